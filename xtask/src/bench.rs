@@ -99,10 +99,8 @@ fn read_results(dir: &Path) -> Result<Vec<Row>> {
     let Ok(children) = std::fs::read_dir(dir) else { return Ok(rows) };
     for child in children.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()) {
         if child.ends_with("new") && child.join("benchmark.json").exists() {
-            rows.push(parse_row(
-                &read_json(&child.join("benchmark.json"))?,
-                &read_json(&child.join("estimates.json"))?,
-            )?);
+            let benchmark = read_json(&child.join("benchmark.json"))?;
+            rows.push(parse_row(&benchmark, &read_json(&child.join("estimates.json"))?)?);
         } else {
             rows.extend(read_results(&child)?);
         }

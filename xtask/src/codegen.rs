@@ -1,13 +1,12 @@
 //! Generates Rust code from `proto/` into `crates/rpc/src/gen/`.
 //!
-//! The output is checked in, so builds need neither this command nor `protoc`. A test checks that it is up to
-//! date.
+//! The output is checked in, so builds need neither this command nor `protoc`. A test detects stale output.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use skald_harness::workspace;
 
 const PROTO_DIR: &str = "proto";
 /// The files to compile, relative to [`PROTO_DIR`].
@@ -22,8 +21,8 @@ const GENERATED_DIR: &str = "crates/rpc/src/gen";
 
 /// Writes the generated code.
 pub(crate) fn run() -> Result<()> {
-    let dir = workspace_root().join(GENERATED_DIR);
-    fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
+    let dir = workspace::root().join(GENERATED_DIR);
+    workspace::create_dir(&dir)?;
     for (name, code) in generate()? {
         let path = dir.join(name);
         fs::write(&path, code).with_context(|| format!("failed to write {}", path.display()))?;
@@ -31,13 +30,9 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-fn workspace_root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is inside the workspace")
-}
-
 /// Generates the code and returns it by file name.
 fn generate() -> Result<BTreeMap<String, String>> {
-    let root = workspace_root().join(PROTO_DIR);
+    let root = workspace::root().join(PROTO_DIR);
     let files =
         protox::compile(FILES.map(|f| root.join(f)), [&root]).context("failed to compile proto files")?;
     let out = tempfile::tempdir().context("failed to create a temporary directory")?;
@@ -50,7 +45,7 @@ fn generate() -> Result<BTreeMap<String, String>> {
         .context("failed to generate code")?;
     let mut generated = BTreeMap::new();
     for entry in fs::read_dir(out.path())? {
-        let path: PathBuf = entry?.path();
+        let path = entry?.path();
         let name = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
         generated.insert(name, fs::read_to_string(&path)?);
     }
@@ -66,7 +61,7 @@ mod tests {
         let generated = generate().unwrap();
         assert!(generated.contains_key("skald.v1.rs"));
         for (name, code) in generated {
-            let path = workspace_root().join(GENERATED_DIR).join(&name);
+            let path = workspace::root().join(GENERATED_DIR).join(&name);
             let checked_in = fs::read_to_string(&path).unwrap_or_default();
             assert!(checked_in == code, "{} is not up to date; run `cargo xtask codegen`", path.display());
         }

@@ -24,8 +24,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let mut settings = Vec::new();
     flatten("", &defaults, &mut settings);
     let path = workspace::root().join("docs/configuration.md");
-    let text =
-        std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+    let text = workspace::read(&path)?;
     let findings = compare(&parse_rows(&text), &settings);
     for finding in &findings {
         println!("docs/configuration.md: {finding}");
@@ -95,10 +94,9 @@ fn compare(rows: &[Row<'_>], settings: &[Setting]) -> Vec<String> {
             for (index, (path, value)) in found {
                 documented[index] = true;
                 if !matches_default(row.default, value) {
-                    findings.push(format!(
-                        "wrong default for {path}: documented {}, actual {value:?}",
-                        row.default
-                    ));
+                    let default = row.default;
+                    findings
+                        .push(format!("wrong default for {path}: documented {default}, actual {value:?}"));
                 }
             }
         }

@@ -1,5 +1,4 @@
-//! Builds the release artifacts: a tarball, a Debian package, checksums, a release index and the container
-//! image.
+//! Builds the release artifacts: a tarball, a Debian package, checksums, a release index and the image.
 //!
 //! All artifacts are written to one directory. The tarball and the package are reproducible from the same
 //! binaries. Each artifact is smoke-tested by unpacking it and running its binaries.
@@ -69,11 +68,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             workspace::target_dir().join("dist")
         }
     };
-    let out = args
-        .out
-        .as_deref()
-        .map_or_else(|| Ok(workspace::target_dir().join("dist/release")), workspace::absolute)?;
-    std::fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
+    let out = args.out.clone().unwrap_or_else(|| workspace::target_dir().join("dist/release"));
+    let out = workspace::absolute(&out)?;
+    workspace::create_dir(&out)?;
     let work = tempfile::tempdir()?;
     for binary in BINARIES {
         strip(&binaries.join(binary), &work.path().join(binary))?;
@@ -160,12 +157,9 @@ fn archive_files(dir: &str, bin_dir: &Path, generated: &GeneratedFiles) -> Resul
     }
     files.push(File::regular("skald.service", std::fs::read(root.join("deploy/debian/skald.service"))?));
     files.extend(generated.man_pages.iter().map(|page| page.with_prefix("man")));
-    files.extend(
-        generated
-            .completions
-            .iter()
-            .map(|(shell, text)| File::regular(&format!("completions/skald.{shell}"), text.clone())),
-    );
+    for (shell, text) in &generated.completions {
+        files.push(File::regular(&format!("completions/skald.{shell}"), text.clone()));
+    }
     Ok(files.iter().map(|file| file.with_prefix(dir)).collect())
 }
 

@@ -174,8 +174,7 @@ pub(crate) async fn list_all(State(state): State<QueryState>) -> Response {
 
 /// `DELETE /api/v1/active-queries/{id}`: cancels a query of any tenant.
 pub(crate) async fn cancel(State(state): State<QueryState>, Path(id): Path<String>) -> HandlerResult {
-    // Remove the query now: if its client is not reading the response, the handler never observes the
-    // cancellation.
+    // Remove the query now: if its client is not reading the response, the handler misses the cancellation.
     let query = id.parse().ok().and_then(|id: u64| state.active.running.lock().remove(&id));
     let Some(query) = query else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no active query with ID {id:?}")));

@@ -165,8 +165,7 @@ pub(crate) struct AuthGuard {
 }
 
 impl AuthGuard {
-    /// Authenticates a request and checks its permissions. Returns `None` if the route needs no
-    /// authentication.
+    /// Authenticates and authorizes a request. Returns `None` if the route needs no authentication.
     async fn authorize(
         &self,
         headers: &HeaderMap,

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
 use http::{HeaderMap, header};
 use http_body_util::BodyExt as _;
-use skald_model::{Error, Kind};
+use skald_model::{Error, Kind, Result};
 use skald_runtime::CancellationToken;
 use skald_runtime::slow_clients::{DisconnectReason, Transfer};
 use tokio::time::{Duration, timeout};
@@ -37,7 +37,7 @@ impl BodyReservation {
         headers: &HeaderMap,
         mut body: Body,
         limit: BodyLimit,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Bytes> {
         let error = match self.receive(headers, &mut body, limit).await {
             Ok(bytes) => return Ok(bytes),
             Err(error) => error,
@@ -51,12 +51,7 @@ impl BodyReservation {
         Err(error)
     }
 
-    async fn receive(
-        &mut self,
-        headers: &HeaderMap,
-        body: &mut Body,
-        limit: BodyLimit,
-    ) -> Result<Bytes, Error> {
+    async fn receive(&mut self, headers: &HeaderMap, body: &mut Body, limit: BodyLimit) -> Result<Bytes> {
         let content_length =
             headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<u64>().ok());
         if let Some(content_length) = content_length.filter(|n| *n > limit.bytes as u64) {
@@ -95,11 +90,7 @@ impl BodyReservation {
 
     /// Returns the next data frame, or an error if the client is too slow. `transfer` starts tracking the
     /// client the first time that a frame is not ready.
-    async fn next_data(
-        &self,
-        body: &mut Body,
-        transfer: &mut Option<Transfer>,
-    ) -> Result<Option<Bytes>, Error> {
+    async fn next_data(&self, body: &mut Body, transfer: &mut Option<Transfer>) -> Result<Option<Bytes>> {
         let frame = match body.frame().now_or_never() {
             Some(frame) => frame,
             None => {
@@ -148,6 +139,7 @@ mod tests {
     use super::budget::tests::budget;
     use super::*;
     use futures::{StreamExt as _, stream};
+    use std::result::Result;
 
     fn frame_stream(frames: &[&'static str]) -> stream::Iter<std::vec::IntoIter<std::io::Result<Bytes>>> {
         let frames: Vec<_> = frames.iter().map(|f| Ok(Bytes::from_static(f.as_bytes()))).collect();
@@ -158,18 +150,12 @@ mod tests {
         HeaderMap::from_iter([(header::CONTENT_LENGTH, bytes.parse().unwrap())])
     }
 
-    async fn read_frames(
-        frames: &[&'static str],
-        content_length: Option<&str>,
-        limit: usize,
-    ) -> Result<Bytes, Kind> {
-        let headers = content_length.map(with_content_length).unwrap_or_default();
+    async fn read_frames(frames: &[&'static str], len: Option<&str>, limit: usize) -> Result<Bytes, Kind> {
+        let headers = len.map(with_content_length).unwrap_or_default();
         let limit = BodyLimit { bytes: limit, setting: "x" };
         let mut reservation = budget(1 << 20).empty_reservation();
-        reservation
-            .read_body(&headers, Body::from_stream(frame_stream(frames)), limit)
-            .await
-            .map_err(|e| e.kind)
+        let body = Body::from_stream(frame_stream(frames));
+        reservation.read_body(&headers, body, limit).await.map_err(|e| e.kind)
     }
 
     #[tokio::test]
@@ -180,11 +166,8 @@ mod tests {
         assert_eq!(read_frames(&["ab", "cde"], None, 4).await, Err(Kind::TooLarge));
         assert_eq!(read_frames(&["ab"], Some("5"), 4).await, Err(Kind::TooLarge));
         assert_eq!(read_frames(&["", "ab", "cd"], Some("x"), 4).await, Ok(Bytes::from("abcd")));
-        assert_eq!(
-            read_frames(&[], Some("1000000"), 2_000_000).await,
-            Err(Kind::TooLarge),
-            "exceeds the budget"
-        );
+        let result = read_frames(&[], Some("1000000"), 2_000_000).await;
+        assert_eq!(result, Err(Kind::TooLarge), "exceeds the budget");
     }
 
     #[tokio::test(start_paused = true)]

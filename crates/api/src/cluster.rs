@@ -80,8 +80,7 @@ pub(crate) struct ClusterState {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// `GET /ring`: lists the ingesters on the ring. `POST /ring` with the form field `forget=NAME` removes a
-/// dead one.
+/// `GET /ring`: lists the ingesters on the ring. `POST /ring` with the form `forget=NAME` removes a dead one.
 pub(crate) async fn ring(State(state): State<ClusterState>, request: Request) -> HandlerResult {
     let path = request.uri().path().to_owned();
     let (parts, params) = Params::from_request(request).await?;

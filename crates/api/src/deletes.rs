@@ -3,25 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use skald_logql::units::{format_go_duration, parse_go_duration};
 use skald_logql::{Expr, ParseOptions, parse_with_budget};
 use skald_model::limits::DeletionMode;
 use skald_model::regex::RegexBudget;
-use skald_model::rfc3339;
 use skald_model::time::SECOND;
-use skald_model::{TenantId, TenantLimits, Timestamp};
+use skald_model::{TenantId, TenantLimits, Timestamp, rfc3339};
 use skald_rpc::DeleteRequests;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
 use skald_runtime::Clock;
 
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
+use crate::push::no_content;
 use crate::query::params::Params;
 use crate::query::{json, response, time};
+use crate::status::with_content_type;
 use crate::tenant::request_tenant;
 
 /// Dependencies of the deletion endpoints.
@@ -91,8 +91,7 @@ pub(crate) async fn generation(State(state): State<DeleteState>, request: Reques
     Ok(response::json_response(format!("\"{generation}\"\n").into_bytes()))
 }
 
-/// Parses and validates a delete request. The checks run in Loki's order, because clients see only the first
-/// error.
+/// Parses a delete request. The checks run in Loki's order, because clients see only the first error.
 fn parse_request(
     params: &Params,
     tenant: TenantId,
@@ -199,15 +198,7 @@ fn list_response(requests: &[DeleteStatus]) -> Response {
         out.push(b'}');
     }
     out.extend_from_slice(b"]\n");
-    let mut response = response::json_response(out);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-fn no_content() -> Response {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    response
+    with_content_type(out, "application/json")
 }
 
 #[cfg(test)]

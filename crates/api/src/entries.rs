@@ -18,8 +18,7 @@ use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, LogEntry, Result, ResultRows};
-use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
-use skald_rpc::frontend::QueryData;
+use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData};
 use skald_rpc::memory::QueryReservation;
 
 use self::format::{Format, to_rows};
@@ -44,8 +43,7 @@ const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
 
 /// Creates encoders that write query results as Parquet files.
 pub trait ResultEncoderFactory: Send + Sync + 'static {
-    /// Starts a new file. Its third column holds log lines if `has_lines` is set, and sample values
-    /// otherwise.
+    /// Starts a new file. Its third column holds log lines if `has_lines` is set, or else sample values.
     ///
     /// # Errors
     /// Fails if the Parquet writer cannot be created.
@@ -105,16 +103,9 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
         Format::Parquet => Some(state.parquet_encoder(true)?),
         _ => None,
     };
-    let mut entry_stream = EntryStream {
-        state,
-        limits,
-        paginator,
-        format,
-        active_query,
-        encoder,
-        page: Page::default(),
-        next_index: 0,
-    };
+    let page = Page::default();
+    let mut entry_stream =
+        EntryStream { state, limits, paginator, format, active_query, encoder, page, next_index: 0 };
     // Fetch the first page before sending headers, so that query errors still produce an error status.
     entry_stream.fetch_page().await?;
     let next_cursor = entry_stream.paginator.cursor().filter(|_| has_limit);
@@ -145,8 +136,7 @@ fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
     response
 }
 
-/// Returns the trailing range of a log query in nanoseconds. For example, `{app="a"} [5m]` selects the last
-/// five minutes.
+/// Returns the trailing range of a log query in nanoseconds, such as the `5m` in `{app="a"} [5m]`.
 fn trailing_range(query: &str) -> Option<i64> {
     if !query.trim_end().ends_with(']') {
         return None;
@@ -190,10 +180,8 @@ impl EntryStream {
             let request = self.limits.with_timeout(self.state.frontend.query_range(query.clone()));
             let response = self.active_query.run(request).await?;
             // The output formats cannot carry warnings, and a finished response must be complete.
-            if let Some(warning) =
-                response.warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT_WARNING))
-            {
-                return Err(skald_model::Error::unavailable(warning.clone()).into());
+            if let Some(warning) = response.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {
+                return Err(Error::unavailable(warning.clone()).into());
             }
             let QueryData::Streams(entries) = response.data else {
                 return Err(ApiError::bad_request(
@@ -203,9 +191,8 @@ impl EntryStream {
             let entries = self.paginator.advance(entries);
             if !entries.is_empty() {
                 let bytes: usize = entries.iter().map(LogEntry::memory_bytes).sum();
-                self.paginator.set_limit(
-                    (TARGET_PAGE_BYTES / (bytes / entries.len()).max(1)).clamp(1, MAX_PAGE_ENTRIES),
-                );
+                let entry_bytes = (bytes / entries.len()).max(1);
+                self.paginator.set_limit((TARGET_PAGE_BYTES / entry_bytes).clamp(1, MAX_PAGE_ENTRIES));
                 self.active_query.add_entries(entries.len());
                 self.page = Page { entries, _reservation: response.memory };
                 return Ok(());
@@ -248,14 +235,8 @@ impl EntryStream {
 
 impl QueryState {
     /// Creates a Parquet encoder for a query result.
-    pub(crate) fn parquet_encoder(
-        &self,
-        has_lines: bool,
-    ) -> std::result::Result<Box<dyn ResultEncoder>, Error> {
-        let factory = self
-            .parquet_encoders
-            .as_ref()
-            .ok_or_else(|| Error::invalid("this server does not support Parquet output"))?;
-        factory.create(has_lines)
+    pub(crate) fn parquet_encoder(&self, has_lines: bool) -> Result<Box<dyn ResultEncoder>> {
+        let unsupported = || Error::invalid("this server does not support Parquet output");
+        self.parquet_encoders.as_ref().ok_or_else(unsupported)?.create(has_lines)
     }
 }

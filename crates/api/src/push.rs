@@ -164,7 +164,7 @@ pub(crate) fn no_streams_error() -> Error {
     Error::new(Kind::Unprocessable, "error at least one valid stream is required for ingestion")
 }
 
-fn no_content() -> Response {
+pub(crate) fn no_content() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response

@@ -15,11 +15,10 @@ pub(crate) mod volume;
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, header};
 use skald_model::TenantId;
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{QueryData, QueryResponse};
@@ -33,6 +32,7 @@ use crate::active_queries::ActiveQueries;
 use crate::config::Config;
 use crate::entries::{ResultEncoderFactory, format};
 use crate::error::{ApiError, HandlerResult};
+use crate::status::with_content_type;
 use crate::tenant::query_tenant;
 
 /// State of the query handlers.
@@ -49,12 +49,9 @@ pub(crate) struct QueryState {
 
 impl QueryState {
     /// Extracts the tenant and the parameters of a query request.
-    pub(crate) async fn parse_request(
-        &self,
-        request: Request,
-    ) -> Result<(TenantId, Parts, Params), ApiError> {
-        let tenant = query_tenant(request.headers(), &self.config)?;
-        let (parts, params) = Params::from_request(request).await?;
+    pub(crate) async fn parse_request(&self, req: Request) -> Result<(TenantId, Parts, Params), ApiError> {
+        let tenant = query_tenant(req.headers(), &self.config)?;
+        let (parts, params) = Params::from_request(req).await?;
         Ok((tenant, parts, params))
     }
 
@@ -72,11 +69,7 @@ impl QueryState {
             Ok(body)
         };
         let (body, _) = self.pool.run(write).await?;
-        let mut response = Response::new(Body::from(body));
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static(format::PARQUET_MEDIA_TYPE));
-        Ok(response)
+        Ok(with_content_type(body, format::PARQUET_MEDIA_TYPE))
     }
 }
 

@@ -7,19 +7,17 @@
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
-use crate::active_queries;
 use crate::auth::Access::{self, Admin, Authenticated, Metrics, Open, Read, Write};
 use crate::cluster::{self, ClusterState, LifecycleState};
 use crate::compactor::{self, CompactionState};
 use crate::deletes::{self, DeleteState};
-use crate::drilldown;
-use crate::entries;
 use crate::push::{self, PushState};
 use crate::query::{self, QueryState, detected, patterns, volume};
 use crate::rules::{self, RuleState};
 use crate::status::{self, FlushState, StatusState};
 use crate::tail::{self, TailState};
 use crate::ui::{self, UiState};
+use crate::{active_queries, drilldown, entries};
 
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
@@ -161,8 +159,7 @@ pub struct Route {
     pub methods: MethodFilter,
     /// The path, with parameters in braces.
     pub path: &'static str,
-    /// Whether `GET` has side effects, for compatibility with Loki tooling. Browsers must use `POST` on such
-    /// routes.
+    /// Whether `GET` has side effects, for compatibility with Loki tooling. Browsers must then use `POST`.
     pub has_mutating_get: bool,
 }
 
@@ -291,10 +288,8 @@ mod tests {
             ("/elasticsearch/_bulk", "elasticsearch_bulk"),
             ("/", "root"),
         ] {
-            assert_eq!(
-                Route { access: Open, methods: GET, path, has_mutating_get: false }.metric_label(),
-                name
-            );
+            let route = Route { access: Open, methods: GET, path, has_mutating_get: false };
+            assert_eq!(route.metric_label(), name);
         }
     }
 }

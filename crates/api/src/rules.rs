@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::extract::{Path, Request, State};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderMap, StatusCode};
 use percent_encoding::percent_decode_str;
 use skald_model::{Error, Kind, TenantId};
 use skald_rpc::Rules;
@@ -18,6 +17,7 @@ use crate::config::Config;
 use crate::error::{ApiError, HandlerResult, http_status};
 use crate::query::json;
 use crate::query::params::{FormBudget, Params};
+use crate::status::with_content_type;
 use crate::tenant::request_tenant;
 
 /// Maximum size of a rule group definition.
@@ -83,10 +83,8 @@ pub(crate) async fn set(
 ) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
     let (parts, body) = request.into_parts();
-    let budget = parts
-        .extensions
-        .get::<FormBudget>()
-        .ok_or_else(|| Error::internal("missing form budget request extension"))?;
+    let budget = parts.extensions.get::<FormBudget>();
+    let budget = budget.ok_or_else(|| Error::internal("missing form budget request extension"))?;
     let mut reservation = budget.0.empty_reservation();
     let text = reservation.read_body(&parts.headers, body, RULE_GROUP_LIMIT).await?;
     // Reserve memory for both the YAML source and the parsed group.
@@ -112,9 +110,8 @@ pub(crate) async fn delete(
     headers: HeaderMap,
 ) -> HandlerResult {
     let tenant = state.tenant(&headers)?;
-    delete_response(
-        state.rules.delete(&tenant, &decode_segment(&namespace), Some(&decode_segment(&group))).await,
-    )
+    let group = decode_segment(&group);
+    delete_response(state.rules.delete(&tenant, &decode_segment(&namespace), Some(&group)).await)
 }
 
 /// `GET /prometheus/api/v1/rules`
@@ -164,9 +161,7 @@ fn decode_segment(segment: &str) -> String {
 }
 
 fn yaml_response(text: String) -> Response {
-    let mut response = Response::new(Body::from(text));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/yaml"));
-    response
+    with_content_type(text, "application/yaml")
 }
 
 fn accepted() -> Response {
@@ -193,10 +188,7 @@ fn prometheus_response(status: StatusCode, data: &str, error_type: &str, error: 
     json::write_string(&mut quoted, error);
     body.push_str(&String::from_utf8_lossy(&quoted));
     body.push('}');
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    (status, with_content_type(body, "application/json")).into_response()
 }
 
 #[cfg(test)]

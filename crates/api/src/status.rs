@@ -90,17 +90,13 @@ pub(crate) async fn metrics(State(state): State<StatusState>) -> HandlerResult {
     encoder.encode(&state.registry.gather(), &mut out).map_err(|e| {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to encode metrics: {e}"))
     })?;
-    let mut response = Response::new(Body::from(out));
-    let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    Ok(response)
+    Ok(with_content_type(out, "text/plain; version=0.0.4; charset=utf-8"))
 }
 
 /// `GET /services`
 pub(crate) async fn services(State(state): State<StatusState>) -> Response {
-    text_response(
-        state.node.services().iter().map(|(name, status)| format!("{name} => {status}\n")).collect(),
-    )
+    let services = state.node.services();
+    text_response(services.iter().map(|(name, status)| format!("{name} => {status}\n")).collect())
 }
 
 /// `GET /config`
@@ -151,9 +147,8 @@ pub(crate) async fn format_query(State(state): State<StatusState>, request: Requ
             json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
         }
         Err(e) => {
-            let mut response = json_response(&json!({ "status": "invalid-query", "error": e.to_string() }));
-            *response.status_mut() = StatusCode::BAD_REQUEST;
-            response
+            let body = json!({ "status": "invalid-query", "error": e.to_string() });
+            (StatusCode::BAD_REQUEST, json_response(&body)).into_response()
         }
     })
 }
@@ -171,9 +166,8 @@ pub(crate) async fn log_level(State(state): State<StatusState>, request: Request
             json_response(&json!({ "message": format!("Log level set to {level}"), "status": "success" }))
         }
         Err(reason) => {
-            let mut response = json_response(&json!({ "message": reason, "status": "failed" }));
-            *response.status_mut() = StatusCode::BAD_REQUEST;
-            response
+            let body = json!({ "message": reason, "status": "failed" });
+            (StatusCode::BAD_REQUEST, json_response(&body)).into_response()
         }
     })
 }
@@ -181,8 +175,7 @@ pub(crate) async fn log_level(State(state): State<StatusState>, request: Request
 /// Flushes in-memory entries to tables, on one ingester or on all of them.
 #[async_trait]
 pub trait Flush: Send + Sync + 'static {
-    /// Flushes the entries currently in memory for `tenant`, or for all tenants if `None`. Returns once they
-    /// are committed.
+    /// Flushes the in-memory entries of `tenant` (all tenants if `None`) and waits for the commit.
     async fn flush(&self, tenant: Option<TenantId>) -> skald_model::Result<()>;
 }
 
@@ -204,20 +197,16 @@ pub(crate) struct FlushState {
 /// `GET` and `POST /flush`: flushes all tenants and returns 204 once the entries are committed. With
 /// `wait=false` it returns immediately, as Loki does.
 pub(crate) async fn flush(state: State<FlushState>, request: Request) -> HandlerResult {
-    run_flush(state, None, request).await
+    run_flush(state.0, None, request).await
 }
 
 /// `POST /flush/tenant`: flushes only the request's tenant.
 pub(crate) async fn flush_tenant(state: State<FlushState>, request: Request) -> HandlerResult {
     let tenant = request_tenant(request.headers(), &state.config)?;
-    run_flush(state, Some(tenant), request).await
+    run_flush(state.0, Some(tenant), request).await
 }
 
-async fn run_flush(
-    State(state): State<FlushState>,
-    tenant: Option<TenantId>,
-    request: Request,
-) -> HandlerResult {
+async fn run_flush(state: FlushState, tenant: Option<TenantId>, request: Request) -> HandlerResult {
     let (_, params) = Params::from_request(request).await?;
     let flush = state.flush;
     if matches!(params.first("wait"), "false" | "0") {
@@ -250,8 +239,8 @@ pub(crate) fn json_response(value: &Value) -> Response {
     with_content_type(value.to_string(), "application/json")
 }
 
-fn with_content_type(body: String, content_type: &'static str) -> Response {
-    let mut response = Response::new(Body::from(body));
+pub(crate) fn with_content_type(body: impl Into<Body>, content_type: &'static str) -> Response {
+    let mut response = Response::new(body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

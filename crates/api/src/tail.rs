@@ -39,8 +39,7 @@ use crate::tenant::request_tenant;
 const MAX_DELAY_SECONDS: i64 = 5;
 /// Pings keep proxies from closing idle connections, and detect dead ones.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Entries that arrive within this interval are coalesced, because a browser cannot handle one frame per line
-/// on a busy tail.
+/// Entries within this interval are coalesced: on a busy tail, browsers cannot handle a frame per line.
 const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// The connection is dropped if the client does not read for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -136,8 +135,7 @@ enum TailEvent {
     Batch(Option<Result<TailBatch, Error>>),
 }
 
-/// `Break` means that the connection has ended: the client disconnected, the tail failed, or the process is
-/// shutting down.
+/// `Break` means that the connection ended because of a client disconnect, a tail failure or shutdown.
 type Step<T> = ControlFlow<(), T>;
 
 async fn serve(
@@ -233,8 +231,7 @@ impl Connection {
         let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
         let frame = CloseFrame { code: close_code::ERROR, reason: Utf8Bytes::from(reason.to_owned()) };
         if self.send(Message::Close(Some(frame))).await.is_continue() {
-            // Wait for the client's reply, so that the connection is not reset before the client has read the
-            // reason.
+            // Wait for the client's reply, so that the connection is not reset before it has read the reason.
             let _ = timeout(CLOSE_TIMEOUT, self.socket.recv()).await;
         }
     }

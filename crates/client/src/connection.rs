@@ -1,5 +1,4 @@
-//! Connection settings: server address, tenant and credentials. Flags take precedence over environment
-//! variables.
+//! Connection settings: server address, tenant and credentials. Flags take precedence over the environment.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -75,8 +74,7 @@ pub(crate) struct Settings {
 }
 
 impl Connection {
-    /// Returns quiet, plain-HTTP connection flags without retries, for a server that the caller started
-    /// locally.
+    /// Returns quiet, plain-HTTP flags without retries, for a server that the caller started locally.
     pub fn for_local_server(address: std::net::SocketAddr) -> Self {
         let timeout = Duration::from_secs(60);
         Self { addr: Some(format!("http://{address}")), timeout, quiet: true, ..Self::default() }
@@ -91,18 +89,14 @@ impl Connection {
         if let Some(tenant) = flag_or_env(&self.tenant, "ORG_ID") {
             headers.insert("x-scope-orgid", header_value("tenant", &tenant)?);
         }
-        let token = match flag_or_env(&self.bearer_token, "BEARER_TOKEN") {
-            Some(token) => Some(token),
-            None => self
-                .bearer_token_file
-                .clone()
-                .or_else(|| prefixed_env_var(&env, "BEARER_TOKEN_FILE").map(PathBuf::from))
-                .map(|path| {
-                    std::fs::read_to_string(&path)
-                        .with_context(|| format!("failed to read the bearer token from {}", path.display()))
-                })
-                .transpose()?,
-        };
+        let mut token = flag_or_env(&self.bearer_token, "BEARER_TOKEN");
+        let env_file = || prefixed_env_var(&env, "BEARER_TOKEN_FILE").map(PathBuf::from);
+        if token.is_none()
+            && let Some(path) = self.bearer_token_file.clone().or_else(env_file)
+        {
+            let context = || format!("failed to read the bearer token from {}", path.display());
+            token = Some(std::fs::read_to_string(&path).with_context(context)?);
+        }
         let user = flag_or_env(&self.username, "USERNAME");
         let credentials = match (user, token) {
             (Some(_), Some(_)) => bail!("basic authentication and a bearer token are mutually exclusive"),
@@ -124,10 +118,9 @@ impl Connection {
                 name.trim().parse().with_context(|| format!("--header {header}: invalid header name"))?;
             headers.append(name, header_value("--header", text.trim())?);
         }
+        let address = flag_or_env(&self.addr, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.into());
         Ok(Settings {
-            address: parse_address(
-                &flag_or_env(&self.addr, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.into()),
-            )?,
+            address: parse_address(&address)?,
             headers,
             tls: self.tls.with_env_fallback(&env),
             compress: self.compress,

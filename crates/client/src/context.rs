@@ -12,7 +12,7 @@ use crate::http::{Client, RetryMode};
 use crate::output::{Printer, format_label_map};
 use crate::pagination::Pager;
 use crate::query::fetch_next_page;
-use crate::response::{self, Entry, QueryResponse, QueryResult};
+use crate::response::{self, Entry, QueryResult};
 use crate::session::Session;
 
 /// How far before and after a match to search for context lines.
@@ -87,46 +87,27 @@ async fn fetch_window(client: &Client, matched: Entry, before: u64, after: u64) 
     let time = matched.timestamp;
     let mut window: Window = Vec::new();
     if before > 0 {
-        let mut entries = fetch_stream_entries(
-            client,
-            &matched,
-            Direction::Backward,
-            time - MAX_CONTEXT_NANOS,
-            time,
-            before,
-        )
-        .await?;
-        entries.reverse();
-        window.extend(entries.into_iter().map(|entry| (entry, false)));
+        let start = time - MAX_CONTEXT_NANOS;
+        let entries = fetch_entries(client, &matched, Direction::Backward, start, time, before).await?;
+        window.extend(entries.into_iter().rev().map(|entry| (entry, false)));
     }
+    let end = time + MAX_CONTEXT_NANOS;
     // The result includes the match itself, possibly after other entries with the same timestamp.
     let mut rest = match after {
         0 => Vec::new(),
-        after => {
-            fetch_stream_entries(
-                client,
-                &matched,
-                Direction::Forward,
-                time,
-                time + MAX_CONTEXT_NANOS,
-                after + 1,
-            )
-            .await?
-        }
+        after => fetch_entries(client, &matched, Direction::Forward, time, end, after + 1).await?,
     };
     if let Some(index) = rest.iter().position(|entry| entry.timestamp == time && entry.line == matched.line) {
         rest.remove(index);
     }
     rest.truncate(after as usize);
-    let same_timestamp = rest.iter().take_while(|entry| entry.timestamp == time).count();
-    let later = rest.split_off(same_timestamp);
     window.push((matched, true));
-    window.extend(rest.into_iter().chain(later).map(|entry| (entry, false)));
+    window.extend(rest.into_iter().map(|entry| (entry, false)));
     Ok(window)
 }
 
 /// Fetches up to `limit` entries from the stream of `matched`.
-async fn fetch_stream_entries(
+async fn fetch_entries(
     client: &Client,
     matched: &Entry,
     direction: Direction,
@@ -140,9 +121,7 @@ async fn fetch_stream_entries(
     else {
         return Ok(Vec::new());
     };
-    let response: QueryResponse =
-        serde_json::from_slice(&body).context("unexpected response: expected a Loki query response")?;
-    let QueryResult::Streams(streams) = response.data else { return Ok(Vec::new()) };
+    let QueryResult::Streams(streams) = response::parse(&body)?.data else { return Ok(Vec::new()) };
     let mut entries = pager.accept(page, response::flatten_streams(streams));
     // The selector also matches streams that have additional labels.
     entries.retain(|entry| entry.labels == matched.labels);
@@ -178,21 +157,12 @@ fn merge_overlapping(windows: Vec<Window>) -> Vec<Window> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::response::LabelMap;
+    use crate::response::tests::{entry, stream};
 
     fn window(app: &str, lines: &[(i64, bool)]) -> Window {
-        let labels = Arc::new(LabelMap::from([("app".to_owned(), app.to_owned())]));
-        let entry = |timestamp: i64| Entry {
-            timestamp,
-            line: timestamp.to_string(),
-            labels: labels.clone(),
-            metadata: LabelMap::new(),
-            parsed: LabelMap::new(),
-        };
-        lines.iter().map(|(time, is_match)| (entry(*time), *is_match)).collect()
+        let entry = |time: i64| Entry { labels: stream(&[("app", app)]), ..entry(time, time) };
+        lines.iter().map(|&(time, is_match)| (entry(time), is_match)).collect()
     }
 
     #[test]
@@ -203,15 +173,9 @@ mod tests {
             window("x", &[(3, false), (4, true), (5, false)]),
             window("x", &[(8, false), (9, true)]),
         ];
-        let rendered: Vec<_> = merge_overlapping(windows)
-            .iter()
-            .map(|window| {
-                let lines = window
-                    .iter()
-                    .map(|(e, is_match)| format!("{}{}", e.line, if *is_match { "!" } else { "" }));
-                lines.collect::<Vec<_>>().join(" ")
-            })
-            .collect();
+        let line = |(e, is_match): &(Entry, bool)| format!("{}{}", e.line, if *is_match { "!" } else { "" });
+        let render = |window: &Window| window.iter().map(line).collect::<Vec<_>>().join(" ");
+        let rendered: Vec<_> = merge_overlapping(windows).iter().map(render).collect();
         assert_eq!(rendered, ["1 2! 3 4! 5", "2! 9", "8 9!"]);
     }
 

@@ -135,10 +135,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
         let start = match (&start_time, args.since) {
             (Some(text), _) => time::parse_flag("--from", text, session.now)?,
             (None, Some(since)) => end.saturating_sub(since),
-            (None, None) => match copier.first_timestamp(end, Direction::Forward).await? {
-                Some(oldest) => oldest,
-                None => end,
-            },
+            (None, None) => copier.first_timestamp(end, Direction::Forward).await?.unwrap_or(end),
         };
         // Round outward to whole seconds, the granularity of the verification queries.
         let (start, end) = (start.div_euclid(SECOND), end.div_euclid(SECOND) + i64::from(end % SECOND != 0));
@@ -146,13 +143,13 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     };
     let state = StateFile::open(args.state.as_deref(), &job, resolve_range).await?;
     if state.done_count() > 0 {
-        session.reporter.info(&format!("resuming import from {}", state.path().display()));
+        session.reporter.info(&format!("resuming import from {}", state.path.display()));
     }
-    let slices = SliceQueue::new(state.range(), args.oldest_first, |slice| state.is_done(slice));
+    let slices = SliceQueue::new(state.range, args.oldest_first, |slice| state.is_done(slice));
     session.reporter.info(&format!(
         "copying {} to {} from {address}",
-        time::format_exact(state.range().start),
-        time::format_exact(state.range().end)
+        time::format_exact(state.range.start),
+        time::format_exact(state.range.end)
     ));
     copy_all(args, &session, copier, state, slices).await
 }
@@ -165,8 +162,7 @@ async fn copy_all(
     state: StateFile,
     slices: SliceQueue,
 ) -> Result<Outcome> {
-    let progress =
-        Arc::new(Progress::new(session.reporter.clone(), slices.total_nanos(), slices.done_nanos()));
+    let progress = Arc::new(Progress::new(session.reporter.clone(), slices.total_nanos, slices.done_nanos));
     let (copier, state, slices) = (Arc::new(copier), Arc::new(state), Arc::new(slices));
     let mut workers = JoinSet::new();
     for _ in 0..args.parallel {
@@ -183,6 +179,7 @@ async fn copy_all(
             anyhow::Ok(())
         });
     }
+    let hint = format!("rerun the same command to resume (state file: {})", state.path.display());
     let interrupted = loop {
         let joined = tokio::select! {
             biased;
@@ -194,18 +191,12 @@ async fn copy_all(
         if let Err(error) = result {
             workers.abort_all();
             progress.print_summary();
-            return Err(error.context(format!(
-                "import failed; rerun the same command to resume (state file: {})",
-                state.path().display()
-            )));
+            return Err(error.context(format!("import failed; {hint}")));
         }
     };
     progress.print_summary();
     if interrupted {
-        session.reporter.info(&format!(
-            "import interrupted; rerun the same command to resume (state file: {})",
-            state.path().display()
-        ));
+        session.reporter.info(&format!("import interrupted; {hint}"));
         return Ok(Outcome::Interrupted);
     }
     if !progress.is_complete() {

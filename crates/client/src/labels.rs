@@ -35,10 +35,10 @@ struct LabelsResponse {
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let path = match &args.name {
         // Form encoding turns a space into `+`, but a path segment needs `%20`.
-        Some(name) => format!(
-            "/loki/api/v1/label/{}/values",
-            byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20")
-        ),
+        Some(name) => {
+            let name = byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20");
+            format!("/loki/api/v1/label/{name}/values")
+        }
         None => "/loki/api/v1/labels".to_owned(),
     };
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();

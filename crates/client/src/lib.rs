@@ -84,8 +84,7 @@ pub enum Command {
 
 /// Runs `command` to completion on a new Tokio runtime and returns the process exit code.
 ///
-/// The code is 0 on success or a broken pipe on stdout, 1 after an error or a rejected entry, and 130 after
-/// Ctrl-C.
+/// It is 0 on success or a broken stdout pipe, 1 after an error or a rejected entry, and 130 after Ctrl-C.
 pub fn run(command: &Command) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {

@@ -162,8 +162,7 @@ impl Printer {
         if self.use_color {
             let _ = write!(self.buffer, "\x1b[2m{timestamp}\x1b[0m ");
         } else {
-            self.buffer.push_str(&timestamp);
-            self.buffer.push(' ');
+            self.buffer.extend([&*timestamp, " "]);
         }
         if !self.display.no_labels {
             let common = self.common.as_ref();
@@ -173,8 +172,7 @@ impl Printer {
             if self.use_color {
                 let _ = write!(self.buffer, "{}{labels}\x1b[0m ", level_color(entry));
             } else {
-                self.buffer.push_str(&labels);
-                self.buffer.push(' ');
+                self.buffer.extend([&*labels, " "]);
             }
         }
         if self.use_color && !is_match {
@@ -240,22 +238,12 @@ pub(crate) fn format_label_map(labels: &LabelMap) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-
-    fn label_map(pairs: &[(&str, &str)]) -> LabelMap {
-        pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect()
-    }
+    use crate::response::tests::{self as fixtures, label_map, stream};
 
     fn entry(line: &str, labels: &[(&str, &str)], metadata: &[(&str, &str)]) -> Entry {
-        Entry {
-            timestamp: 1_700_000_000_123_456_789,
-            line: line.into(),
-            labels: Arc::new(label_map(labels)),
-            metadata: label_map(metadata),
-            parsed: LabelMap::new(),
-        }
+        let entry = fixtures::entry(1_700_000_000_123_456_789, line);
+        Entry { labels: stream(labels), metadata: label_map(metadata), ..entry }
     }
 
     fn render(printer: &mut Printer, entries: &[Entry]) -> String {

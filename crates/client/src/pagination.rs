@@ -45,18 +45,11 @@ pub(crate) struct Pager {
 )]
 pub(crate) struct TimestampOverflow {
     entries: u64,
-    timestamp: Timestamp,
-}
-
-impl TimestampOverflow {
-    pub(crate) fn timestamp(&self) -> Timestamp {
-        self.timestamp
-    }
+    pub(crate) timestamp: Timestamp,
 }
 
 impl Pager {
-    /// Creates a pager for `start <= t < end` that yields at most `limit` entries in total. A `limit` of 0
-    /// means unlimited.
+    /// Creates a pager for `start <= t < end` that yields at most `limit` entries (0 means unlimited).
     pub(crate) fn new(
         direction: Direction,
         start: Timestamp,
@@ -91,17 +84,14 @@ impl Pager {
         }
         let seen = self.boundary.seen();
         if seen >= self.server_limit {
-            return Err(TimestampOverflow {
-                entries: seen,
-                timestamp: self.boundary.timestamp.unwrap_or_default(),
-            });
+            let timestamp = self.boundary.timestamp.unwrap_or_default();
+            return Err(TimestampOverflow { entries: seen, timestamp });
         }
         let limit = self.page_size.max(seen.saturating_mul(2)).min(self.remaining.saturating_add(seen));
         Ok(Some(PageRequest { start: self.start, end: self.end, limit: limit.min(self.server_limit) }))
     }
 
-    /// Caps later requests at the `limit` that the server reported. Returns `false` if the cap was already
-    /// that low.
+    /// Caps later requests at the server's `limit`. Returns `false` if the cap was already that low.
     pub(crate) fn lower_server_limit(&mut self, limit: u64) -> bool {
         let is_lower = limit < self.server_limit;
         self.server_limit = self.server_limit.min(limit);
@@ -116,8 +106,7 @@ impl Pager {
         self.page_size = page_size.max(1);
     }
 
-    /// Consumes the response to `page` and advances. Returns the deduplicated entries, sorted in the query
-    /// direction.
+    /// Consumes the response to `page` and advances. Returns the deduplicated entries in query order.
     pub(crate) fn accept(&mut self, page: PageRequest, mut entries: Vec<Entry>) -> Vec<Entry> {
         let is_full = entries.len() as u64 >= page.limit;
         match self.direction {
@@ -193,22 +182,10 @@ pub(crate) fn parse_entry_limit(message: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use proptest::prelude::*;
 
     use super::*;
-    use crate::response::LabelMap;
-
-    fn entry(timestamp: Timestamp, line: u32) -> Entry {
-        Entry {
-            timestamp,
-            line: line.to_string(),
-            labels: Arc::new(LabelMap::new()),
-            metadata: LabelMap::new(),
-            parsed: LabelMap::new(),
-        }
-    }
+    use crate::response::tests::entry;
 
     /// Provides only the guarantees of the API: the order of ties changes with every request.
     struct FakeServer {
@@ -219,12 +196,8 @@ mod tests {
     impl FakeServer {
         fn query(&mut self, page: PageRequest, direction: Direction) -> Vec<Entry> {
             self.requests += 1;
-            let mut found: Vec<Entry> = self
-                .entries
-                .iter()
-                .filter(|e| (page.start..page.end).contains(&e.timestamp))
-                .cloned()
-                .collect();
+            let mut found = self.entries.clone();
+            found.retain(|e| (page.start..page.end).contains(&e.timestamp));
             let shuffle_key = |e: &Entry| {
                 (e.fingerprint() as u64).wrapping_mul(self.requests.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
             };
@@ -286,8 +259,7 @@ mod tests {
             if limit == 0 || limit as usize >= in_range.len() {
                 prop_assert_eq!(sorted(&actual), sorted(&in_range));
             } else {
-                // The server may pick any entries at the last timestamp, so only the timestamps are
-                // deterministic.
+                // The server may pick any entries at the last timestamp, so compare only timestamps.
                 expected_times.truncate(limit as usize);
                 prop_assert_eq!(times, expected_times);
                 let mut unmatched = sorted(&in_range);

@@ -92,8 +92,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     })
 }
 
-/// Returns the labels to add to every entry. The default label applies only to plain lines, since JSON input
-/// can carry its own labels.
+/// Returns the labels to add to every entry. JSON input carries its own, so it gets no default label.
 fn base_labels(flags: &[(String, String)], format: InputFormat) -> Labels {
     let mut labels = LabelsBuilder::default();
     for (name, value) in flags {
@@ -222,9 +221,8 @@ impl Pusher<'_> {
     fn show_progress(&self, input: &Input) {
         let counts = &self.requests.counts;
         let fraction = input.total_bytes().map(|size| input.bytes_read() as f64 / size.max(1) as f64);
-        self.session
-            .reporter
-            .draw_progress(fraction, || format!("{} entries", format_count(counts.acknowledged())));
+        let message = || format!("{} entries", format_count(counts.acknowledged()));
+        self.session.reporter.draw_progress(fraction, message);
     }
 }
 
@@ -240,13 +238,8 @@ struct InFlightRequests {
 
 impl InFlightRequests {
     fn new(client: PushClient, max_concurrency: usize) -> Self {
-        Self {
-            client,
-            max_concurrency,
-            tasks: JoinSet::new(),
-            pending_entries: 0,
-            counts: PushCounts::default(),
-        }
+        let (tasks, counts) = (JoinSet::new(), PushCounts::default());
+        Self { client, max_concurrency, tasks, pending_entries: 0, counts }
     }
 
     async fn send(&mut self, batch: Batch, session: &Session) -> Result<()> {

@@ -167,10 +167,9 @@ pub(crate) async fn fetch_next_page(
             ("direction", direction.to_owned()),
         ];
         parameters.extend(step.map(|step| ("step", step.to_owned())));
-        let error = match client
-            .get_with_headers("/loki/api/v1/query_range", &parameters, categorize_labels_header(), mode)
-            .await
-        {
+        let headers = categorize_labels_header();
+        let result = client.get_with_headers("/loki/api/v1/query_range", &parameters, headers, mode).await;
+        let error = match result {
             Ok(body) => return Ok(Some((page, body))),
             Err(error) => error,
         };
@@ -193,8 +192,7 @@ fn categorize_labels_header() -> HeaderMap {
 }
 
 fn parse_response(session: &Session, stats: &mut QueryStats, body: &[u8]) -> Result<QueryResponse> {
-    let response: QueryResponse =
-        serde_json::from_slice(body).context("unexpected response: expected a Loki query response")?;
+    let response = response::parse(body)?;
     for warning in &response.warnings {
         session.reporter.info(&format!("warning: {warning}"));
     }

@@ -20,7 +20,7 @@ pub(crate) fn write_stderr(text: &str) {
 }
 
 /// Writes status messages and progress to stderr. Clones share the progress line and the retry state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Reporter {
     quiet: bool,
     is_terminal: bool,
@@ -58,12 +58,7 @@ impl RetryStreak {
 impl Reporter {
     /// If `quiet` is set, only [`Reporter::warn`] produces output.
     pub(crate) fn new(quiet: bool) -> Self {
-        Self {
-            quiet,
-            is_terminal: stderr().is_terminal(),
-            progress_bar: Arc::default(),
-            retries: Arc::default(),
-        }
+        Self { quiet, is_terminal: stderr().is_terminal(), ..Self::default() }
     }
 
     /// Writes a message unless `--quiet` is set.

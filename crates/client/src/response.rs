@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use anyhow::Context as _;
+use serde::Deserialize;
 use serde::de::{Deserializer, Error as _, IgnoredAny, SeqAccess, Visitor};
-use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -79,6 +80,13 @@ impl Sample {
     }
 }
 
+/// The body of a series response.
+#[derive(Deserialize)]
+pub(crate) struct SeriesResponse {
+    #[serde(default)]
+    pub(crate) data: Vec<LabelMap>,
+}
+
 /// A log entry together with its stream labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
@@ -93,8 +101,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Hashes all fields except the timestamp, for deduplication. Two distinct entries collide with a
-    /// probability of 2^-128.
+    /// Hashes all fields except the timestamp, for deduplication. Collision probability is 2^-128.
     pub(crate) fn fingerprint(&self) -> u128 {
         let mut hasher = Xxh3::new();
         let mut write_str = |value: &str| {
@@ -119,6 +126,11 @@ impl Entry {
             .flatten()
             .map(|(name, value)| (name.as_str(), value.as_str()))
     }
+}
+
+/// Parses the body of a query response.
+pub(crate) fn parse(body: &[u8]) -> anyhow::Result<QueryResponse> {
+    serde_json::from_slice(body).context("unexpected response: expected a Loki query response")
 }
 
 /// Concatenates the entries of all streams without sorting them.
@@ -178,7 +190,7 @@ impl<'de> Deserialize<'de> for RawEntry {
 }
 
 /// Loki's `stats.summary` object, summed over all pages of a query.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct QueryStats {
     pub(crate) total_bytes_processed: u64,
@@ -223,17 +235,28 @@ impl QueryStats {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    pub(crate) fn label_map(pairs: &[(&str, &str)]) -> LabelMap {
+        pairs.iter().map(|&(name, value)| (name.into(), value.into())).collect()
+    }
+
+    pub(crate) fn stream(pairs: &[(&str, &str)]) -> Arc<LabelMap> {
+        Arc::new(label_map(pairs))
+    }
+
+    pub(crate) fn entry(timestamp: Timestamp, line: impl ToString) -> Entry {
+        let (metadata, parsed) = Default::default();
+        Entry { timestamp, line: line.to_string(), labels: stream(&[]), metadata, parsed }
+    }
 
     #[test]
     fn parses_entries_with_optional_metadata() {
         let json = r#"{"status":"success","data":{"resultType":"streams","encodingFlags":["categorize-labels"],
             "result":[{"stream":{"app":"x"},"values":[["5","a",{"structuredMetadata":{"t":"1"},"parsed":{"p":"2"}}],
             ["6","b",{}],["7","c"]]}],"stats":{"summary":{"totalBytesProcessed":12,"execTime":0.5}}}}"#;
-        let QueryResult::Streams(streams) = serde_json::from_str::<QueryResponse>(json).unwrap().data else {
-            panic!()
-        };
+        let QueryResult::Streams(streams) = parse(json.as_bytes()).unwrap().data else { panic!() };
         let entries = flatten_streams(streams);
         let lines: Vec<_> = entries.iter().map(|e| (e.timestamp, e.line.as_str())).collect();
         assert_eq!(lines, [(5, "a"), (6, "b"), (7, "c")]);
@@ -245,25 +268,17 @@ mod tests {
     #[test]
     fn parses_metric_results() {
         let json = r#"{"data":{"resultType":"matrix","result":[{"metric":{"a":"b"},"values":[[1.5,"2"],[3,"NaN"]]}]}}"#;
-        let QueryResult::Matrix(series) = serde_json::from_str::<QueryResponse>(json).unwrap().data else {
-            panic!()
-        };
+        let QueryResult::Matrix(series) = parse(json.as_bytes()).unwrap().data else { panic!() };
         assert_eq!((series[0].values[0].timestamp(), series[0].values[1].1.as_str()), (1_500_000_000, "NaN"));
         let json = r#"{"data":{"resultType":"scalar","result":[1,"2"]}}"#;
-        let data = serde_json::from_str::<QueryResponse>(json).unwrap().data;
+        let data = parse(json.as_bytes()).unwrap().data;
         assert!(matches!(data, QueryResult::Scalar(Sample(_, v)) if v == "2"));
     }
 
     #[test]
     fn fingerprint_covers_all_but_timestamp() {
         let pairs = |name: &str, value: &str| LabelMap::from([(name.to_owned(), value.to_owned())]);
-        let base = Entry {
-            timestamp: 1,
-            line: "x".into(),
-            labels: Arc::new(pairs("a", "b")),
-            metadata: LabelMap::new(),
-            parsed: LabelMap::new(),
-        };
+        let base = Entry { labels: Arc::new(pairs("a", "b")), ..entry(1, "x") };
         let others = [
             Entry { line: "y".into(), ..base.clone() },
             Entry { labels: Arc::new(pairs("a", "c")), ..base.clone() },

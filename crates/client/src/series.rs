@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result};
-use serde::Deserialize;
 
 use crate::connection::Connection;
 use crate::flags::{OutputFormat, TimeFlags};
 use crate::metric::{Align, write_table};
 use crate::output::format_label_map;
 use crate::reporter::format_count;
-use crate::response::LabelMap;
+use crate::response::{LabelMap, SeriesResponse};
 use crate::session::Session;
 
 /// Arguments of `skald series`.
@@ -32,12 +31,6 @@ pub struct Args {
     pub(crate) connection: Connection,
 }
 
-#[derive(Deserialize)]
-struct SeriesResponse {
-    #[serde(default)]
-    data: Vec<LabelMap>,
-}
-
 /// Prints one stream per line, or the cardinality table for `--analyze-labels`.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
@@ -48,12 +41,8 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     if args.analyze_labels {
         session.reporter.info(&format!("{} streams", format_count(response.data.len() as u64)));
         let align = [Align::Left, Align::Right, Align::Right];
-        write_table(
-            &mut session.out,
-            ["LABEL", "VALUES", "STREAMS"],
-            &label_cardinality(&response.data),
-            align,
-        )?;
+        let rows = label_cardinality(&response.data);
+        write_table(&mut session.out, ["LABEL", "VALUES", "STREAMS"], &rows, align)?;
     } else {
         for stream in &response.data {
             if args.output == OutputFormat::Jsonl {
@@ -87,13 +76,11 @@ fn label_cardinality(streams: &[LabelMap]) -> Vec<[String; 3]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::tests::label_map;
 
     #[test]
     fn sorts_labels_by_cardinality() {
-        let stream = |pairs: &[(&str, &str)]| -> LabelMap {
-            pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect()
-        };
-        let streams = [stream(&[("app", "x"), ("pod", "1")]), stream(&[("app", "x"), ("pod", "2")])];
+        let streams = [label_map(&[("app", "x"), ("pod", "1")]), label_map(&[("app", "x"), ("pod", "2")])];
         assert_eq!(
             label_cardinality(&streams),
             [["pod", "2", "2"], ["app", "1", "2"]].map(|row| row.map(str::to_owned))

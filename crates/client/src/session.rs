@@ -28,8 +28,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Resolves the connection settings and installs the Ctrl-C handler. Must be called within a Tokio
-    /// runtime.
+    /// Resolves the connection settings and installs the Ctrl-C handler. Requires a Tokio runtime.
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, or if a token or TLS file cannot be read.
@@ -72,10 +71,8 @@ async fn handle_interrupts(interrupt: CancellationToken) {
 
 /// Returns `true` if the consumer of stdout closed the pipe, as `head` does. This counts as success.
 pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error
-        .chain()
-        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
-        .any(|e| e.kind() == ErrorKind::BrokenPipe)
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+    causes.any(|e| e.kind() == ErrorKind::BrokenPipe)
 }
 
 #[cfg(test)]

@@ -192,9 +192,7 @@ impl Tailer {
                     _ => return Err(error),
                 },
             };
-            let response: QueryResponse = serde_json::from_slice(&body)
-                .context("unexpected response: expected a Loki query response")?;
-            let QueryResult::Streams(streams) = response.data else { break };
+            let QueryResult::Streams(streams) = response::parse(&body)?.data else { break };
             let new = self.recent.deduplicate(pager.accept(page, response::flatten_streams(streams)));
             fetched += new.len() as u64;
             emit(&new).context("failed to write")?;

@@ -1,6 +1,6 @@
 //! TLS client configuration, shared by HTTP requests and WebSockets.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use rustls::ClientConfig;
@@ -30,8 +30,7 @@ impl TlsFlags {
     /// Builds the rustls configuration from the flags and the environment variables that `env` looks up.
     ///
     /// # Errors
-    /// Returns an error if a file is missing or invalid, or if only one of the certificate and the key is
-    /// set.
+    /// Returns an error if a file is missing or invalid, or if only one of certificate and key is set.
     pub fn config(&self, env: impl Fn(&str) -> Option<String>) -> Result<ClientConfig> {
         self.with_env_fallback(env).into_config()
     }
@@ -51,13 +50,12 @@ impl TlsFlags {
         }
     }
 
-    /// Builds a configuration that trusts the system roots and `ca_cert`, or any server if `tls_skip_verify`
-    /// is set.
+    /// The result trusts the system roots and `ca_cert`, or any server if `tls_skip_verify` is set.
     pub(crate) fn into_config(self) -> Result<ClientConfig> {
         let Self { ca_cert, cert, key, tls_skip_verify } = self;
         let identity = match (&cert, &key) {
             (Some(cert), Some(key)) => {
-                Some(Identity::new(&read_pem("--cert", cert)?, &read_pem("--key", key)?)?)
+                Some(Identity::new(&Pem::read("--cert", cert)?, &Pem::read("--key", key)?)?)
             }
             (None, None) => None,
             (Some(_), None) => bail!("--cert requires --key (the certificate's private key)"),
@@ -68,18 +66,16 @@ impl TlsFlags {
         }
         let mut roots = system_roots();
         if let Some(path) = &ca_cert {
-            read_pem("--ca-cert", path)?.add_to(&mut roots)?;
+            Pem::read("--ca-cert", path)?.add_to(&mut roots)?;
         }
         Ok(client_config(Trust::SignedBy(roots), identity)?)
     }
 }
 
-fn read_pem(flag: &str, path: &Path) -> Result<Pem> {
-    Ok(Pem::read(flag, path)?)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     #[test]

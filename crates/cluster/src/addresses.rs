@@ -61,8 +61,7 @@ pub(crate) async fn resolve_ip(host: &str) -> Result<IpAddr, String> {
 
 /// Returns the source address of the route to `peers`, falling back to the default route. Sends no packets.
 pub(crate) async fn outgoing_ip(peers: &BTreeSet<SocketAddr>) -> Option<IpAddr> {
-    // An address reserved for documentation (RFC 5737). Connecting a UDP socket only consults the routing
-    // table.
+    // An address reserved for documentation (RFC 5737). Connecting a UDP socket only looks up a route.
     let external = SocketAddr::from(([192, 0, 2, 1], 9));
     for peer in peers.iter().chain([&external]) {
         let wildcard: SocketAddr = if peer.is_ipv4() { ([0; 4], 0).into() } else { ([0u16; 8], 0).into() };

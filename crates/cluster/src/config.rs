@@ -30,8 +30,7 @@ pub struct MemberlistConfig {
     /// A file with the cluster's shared keys, one per line. The first key signs gossip packets, and packets
     /// that no key verifies are dropped. If empty, packets are not signed.
     pub gossip_key_file: PathBuf,
-    /// The interval between gossip rounds. A shorter interval propagates changes faster but sends more
-    /// packets.
+    /// The interval between gossip rounds. A shorter one propagates changes faster but sends more packets.
     #[serde(with = "skald_runtime::units::duration")]
     pub gossip_interval: Duration,
     /// The interval at which `join_members` are resolved and contacted again.

@@ -198,11 +198,8 @@ mod tests {
         pairs.insert("roles".into(), "ingester,oracle,querier".into());
         assert_eq!(decode(&pairs), Some(info.clone()), "unknown roles are ignored");
         pairs.remove("knows");
-        assert_eq!(
-            decode(&pairs),
-            Some(MemberInfo { known_ingesters: None, ..info }),
-            "older versions omit the key"
-        );
+        let older = MemberInfo { known_ingesters: None, ..info };
+        assert_eq!(decode(&pairs), Some(older), "older versions omit the key");
         pairs.remove("grpc");
         assert_eq!(decode(&pairs), None);
     }

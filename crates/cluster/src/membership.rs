@@ -88,12 +88,9 @@ impl Membership {
         tasks: &Tasks,
     ) -> Result<Arc<Self>, StartError> {
         let metrics = Metrics::new(registry).map_err(|e| StartError(e.to_string()))?;
-        let seeds: Vec<String> = config
-            .join_members
-            .iter()
-            .map(|m| parse_seed(m, config.bind_port))
-            .collect::<Result<_, _>>()
-            .map_err(|e| StartError(format!("memberlist.join_members: {e}")))?;
+        let seeds: Result<Vec<_>, _> =
+            config.join_members.iter().map(|m| parse_seed(m, config.bind_port)).collect();
+        let seeds = seeds.map_err(|e| StartError(format!("memberlist.join_members: {e}")))?;
         let bind = bind_address(config, addresses).await?;
         let ip = advertised_ip(config, addresses, bind.ip(), &seeds).await?;
         let port = if config.advertise_port == 0 { bind.port() } else { config.advertise_port };
@@ -192,11 +189,8 @@ impl Membership {
         loop {
             let pending: Vec<String> = {
                 let members = members.borrow_and_update();
-                members
-                    .iter()
-                    .filter(|m| m.has_not_discovered(&incarnation))
-                    .map(|m| m.name.clone())
-                    .collect()
+                let pending = members.iter().filter(|m| m.has_not_discovered(&incarnation));
+                pending.map(|m| m.name.clone()).collect()
             };
             if pending.is_empty() {
                 return;
@@ -317,10 +311,7 @@ impl Membership {
 /// Generates a name for a process without a stable one: the host name with a random suffix.
 pub fn random_name() -> String {
     let host = skald_runtime::host_name();
-    let host = match host.as_str() {
-        "" => "skald",
-        host => host,
-    };
+    let host = if host.is_empty() { "skald" } else { &host };
     format!("{host}-{:08x}", skald_runtime::random() as u32)
 }
 
@@ -330,8 +321,7 @@ fn chitchat_config(config: &MemberlistConfig, self_id: ChitchatId, bind: SocketA
         cluster_id: format!("skald/{}", config.cluster_label),
         gossip_interval: config.gossip_interval,
         listen_addr: bind,
-        // `join_loop` contacts the seeds instead, because it re-resolves their names more often than chitchat
-        // does.
+        // `join_loop` contacts the seeds instead: it re-resolves their names more often than chitchat does.
         seed_nodes: Vec::new(),
         failure_detector_config: failure_detector(config),
         marked_for_deletion_grace_period: Duration::from_secs(3600),
@@ -359,15 +349,13 @@ fn failure_detector(config: &MemberlistConfig) -> FailureDetectorConfig {
 
 fn snapshot_nodes(chitchat: &mut Chitchat) -> Vec<ObservedNode> {
     let alive: HashSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
-    let states = chitchat.node_states().iter();
-    states
-        .map(|(id, state)| ObservedNode {
-            id: id.clone(),
-            heartbeat: state.heartbeat(),
-            alive: alive.contains(id),
-            info: MemberInfo::from_key_values(id, |key| state.get(key)),
-        })
-        .collect()
+    let nodes = chitchat.node_states().iter().map(|(id, state)| ObservedNode {
+        id: id.clone(),
+        heartbeat: state.heartbeat(),
+        alive: alive.contains(id),
+        info: MemberInfo::from_key_values(id, |key| state.get(key)),
+    });
+    nodes.collect()
 }
 
 fn log_member_changes(before: &[MemberInfo], after: &[MemberInfo]) {

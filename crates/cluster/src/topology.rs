@@ -118,8 +118,7 @@ impl View {
         self.active.get(&role).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the number of active distributors, at least 1. Per-tenant ingestion rate limits are divided
-    /// among them.
+    /// Returns the number of active distributors, at least 1. They share each tenant's ingestion rate limit.
     pub fn distributor_count(&self) -> usize {
         self.active(Role::Distributor).len().max(1)
     }
@@ -139,8 +138,7 @@ impl View {
         self.ring.members().iter().filter(|m| !m.tokens.is_empty()).count()
     }
 
-    /// Returns the availability zone of the ingester at `index` in [`View::ingesters`], empty when zones are
-    /// not used.
+    /// Returns the availability zone of the ingester at `index` in [`View::ingesters`], empty without zones.
     pub fn zone(&self, index: usize) -> &str {
         &self.zones[index]
     }
@@ -165,10 +163,9 @@ impl View {
             return false;
         }
         let by_zone = self.is_zone_aware();
-        let missing: HashSet<&str> = missing
-            .into_iter()
-            .map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name })
-            .collect();
+        let domains =
+            missing.into_iter().map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name });
+        let missing: HashSet<&str> = domains.collect();
         missing.len() < self.write_quorum()
     }
 
@@ -251,11 +248,8 @@ impl Topology {
     /// Creates a single-process topology: one ingester, one querier, no replication.
     pub fn single(ingester: Arc<dyn Ingester>, querier: Arc<dyn Querier>) -> Arc<Self> {
         let ring_member = RingMember { name: "local".into(), zone: String::new(), tokens: vec![0] };
-        Self::new(View::new(
-            vec![(ring_member, ingester)],
-            vec![Member { name: "local".into(), service: querier }],
-            1,
-        ))
+        let querier = Member { name: "local".into(), service: querier };
+        Self::new(View::new(vec![(ring_member, ingester)], vec![querier], 1))
     }
 
     /// Returns the current view.

@@ -1,5 +1,4 @@
-//! Gossip transport with packet authentication (if the cluster has a key) and admission control before
-//! decoding.
+//! Gossip transport with packet authentication (if a key is set) and admission control before decoding.
 //!
 //! The `chitchat` crate exposes its codec only through its own UDP socket. That socket is therefore bound to
 //! the loopback interface, and [`GossipSocket`] relays packets between it and the network.
@@ -70,8 +69,7 @@ impl Transport for GossipTransport {
     }
 }
 
-/// Relays packets between the network and chitchat's codec, signing outgoing packets and filtering incoming
-/// ones.
+/// Relays packets between the network and chitchat's codec. Signs outgoing packets, filters incoming ones.
 struct GossipSocket {
     network: UdpSocket,
     codec: Codec,
@@ -134,10 +132,8 @@ impl Socket for GossipSocket {
                     Err(error) => back_off(&error).await,
                 },
                 RecvState::Received { from, len } => {
-                    self.relay
-                        .send(&self.recv_buffer[..len])
-                        .await
-                        .context("failed to send to gossip codec")?;
+                    let packet = &self.recv_buffer[..len];
+                    self.relay.send(packet).await.context("failed to send to gossip codec")?;
                     self.recv_state = RecvState::Forwarded { from, len };
                 }
                 RecvState::Forwarded { from, len } => {
@@ -188,8 +184,7 @@ impl GossipSocket {
     }
 }
 
-/// Receive errors are not fatal: some platforms use them to report that an earlier packet's destination was
-/// unreachable.
+/// Receive errors are not fatal: some platforms report an earlier packet's unreachable destination this way.
 async fn back_off(error: &io::Error) {
     tracing::debug!(%error, "failed to receive gossip");
     tokio::time::sleep(ERROR_BACKOFF).await;
@@ -205,11 +200,8 @@ mod tests {
     fn transport(keys: &str) -> GossipTransport {
         let rejected_packets =
             MetricFactory(&prometheus::Registry::new()).counter_vec("refused", "x", &["reason"]).unwrap();
-        GossipTransport {
-            keys: Arc::new(Keys::parse(keys).unwrap()),
-            member_count: Arc::default(),
-            rejected_packets,
-        }
+        let keys = Arc::new(Keys::parse(keys).unwrap());
+        GossipTransport { keys, member_count: Arc::default(), rejected_packets }
     }
 
     async fn open(transport: &GossipTransport) -> (Box<dyn Socket>, SocketAddr) {
@@ -245,9 +237,8 @@ mod tests {
         let (old, new) = ("the key of yesterday", "the key of today....");
         let receiver = transport(&format!("{new}\n{old}\n"));
         let (mut to, address) = open(&receiver).await;
-        for (keys, is_accepted) in
-            [("", false), ("a key that is another one", false), (old, true), (new, true)]
-        {
+        let cases = [("", false), ("a key that is another one", false), (old, true), (new, true)];
+        for (keys, is_accepted) in cases {
             let (mut socket, _) = open(&transport(keys)).await;
             socket.send(address, syn(keys)).await.unwrap();
             if is_accepted {

@@ -107,12 +107,11 @@ impl ViewBuilder {
         self.connections.retain(|(name, address), _| in_use.contains(&(name, address)));
         let mut absent = plan.absent.clone();
         let mut ingesters: Vec<(RingMember, Arc<dyn Ingester>)> = Vec::with_capacity(plan.ingesters.len());
-        for (ring_member, address) in &plan.ingesters {
-            let in_process = local.services.ingester.clone().filter(|_| ring_member.name == local.name);
-            match in_process.or_else(|| self.get_or_connect(&ring_member.name, address).map(|c| c.ingester)) {
-                Some(service) => ingesters.push((ring_member.clone(), service)),
-                None => absent
-                    .push(AbsentIngester { name: ring_member.name.clone(), zone: ring_member.zone.clone() }),
+        for (member, address) in &plan.ingesters {
+            let in_process = local.services.ingester.clone().filter(|_| member.name == local.name);
+            match in_process.or_else(|| self.get_or_connect(&member.name, address).map(|c| c.ingester)) {
+                Some(service) => ingesters.push((member.clone(), service)),
+                None => absent.push(AbsentIngester { name: member.name.clone(), zone: member.zone.clone() }),
             }
         }
         let queriers = plan.queriers.iter().filter_map(|(name, address)| {
@@ -137,13 +136,11 @@ impl ViewBuilder {
         if let Some(cached) = self.connections.get(&key) {
             return Some(cached.clone());
         }
-        let connection = match Connection::new(address, &self.config, self.limits, self.tls.as_ref()) {
-            Ok(connection) => connection,
-            Err(error) => {
-                tracing::error!(address, %error, "member advertises an invalid gRPC address");
-                return None;
-            }
-        };
+        let connection = Connection::new(address, &self.config, self.limits, self.tls.as_ref())
+            .inspect_err(
+                |error| tracing::error!(address, %error, "member advertises an invalid gRPC address"),
+            )
+            .ok()?;
         let clients = Clients {
             ingester: Arc::new(IngesterClient::new(connection.clone(), name)),
             querier: Arc::new(QuerierClient::new(connection.clone())),

@@ -32,6 +32,7 @@ pub struct KnownMember {
 }
 
 /// Tracks which members are live.
+#[derive(Default)]
 pub(crate) struct Watcher {
     /// How long a member must stay marked dead before it is removed. After a local stall, all peers briefly
     /// appear dead.
@@ -44,13 +45,7 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     pub(crate) fn new(grace_period: Duration) -> Self {
-        Self {
-            grace_period,
-            live: BTreeMap::new(),
-            missing_since: HashMap::new(),
-            heartbeats: HashMap::new(),
-            known_members: Vec::new(),
-        }
+        Self { grace_period, ..Self::default() }
     }
 
     /// Applies the current gossip state. Returns the live members, sorted by name, if they have changed.
@@ -62,20 +57,15 @@ impl Watcher {
     ) -> Option<Vec<MemberInfo>> {
         self.heartbeats.retain(|id, _| observed.iter().any(|node| node.id == *id));
         for node in &observed {
-            let last = self
-                .heartbeats
-                .entry(node.id.clone())
-                .or_insert((node.heartbeat, if node.alive { wall_clock } else { 0 }));
+            let first_seen = if node.alive { wall_clock } else { 0 };
+            let last = self.heartbeats.entry(node.id.clone()).or_insert((node.heartbeat, first_seen));
             if last.0 != node.heartbeat {
                 *last = (node.heartbeat, wall_clock);
             }
         }
         let latest = latest_incarnations(observed);
-        let mut live: BTreeMap<String, MemberInfo> = latest
-            .iter()
-            .filter(|(_, (node, _))| node.alive)
-            .map(|(name, (_, info))| (name.clone(), info.clone()))
-            .collect();
+        let alive = latest.iter().filter(|(_, (node, _))| node.alive);
+        let mut live: BTreeMap<_, _> = alive.map(|(name, (_, info))| (name.clone(), info.clone())).collect();
         self.missing_since.retain(|name, _| !live.contains_key(name));
         for (name, info) in &self.live {
             if live.contains_key(name) || !info.state.is_running() {
@@ -161,10 +151,8 @@ mod tests {
         assert_eq!(watcher.update(both(false), at(1500), 5), None, "a heartbeat resets the grace period");
         assert_eq!(addresses(watcher.update(both(false), at(1600), 6)), Some(vec!["a:1".into()]));
         assert!(!watcher.known_members()[1].alive);
-        assert_eq!(
-            addresses(watcher.update(both(true), at(1700), 7)),
-            Some(vec!["a:1".into(), "b:1".into()])
-        );
+        let members = watcher.update(both(true), at(1700), 7);
+        assert_eq!(addresses(members), Some(vec!["a:1".into(), "b:1".into()]));
     }
 
     #[test]
@@ -172,10 +160,8 @@ mod tests {
         let mut watcher = Watcher::new(GRACE_PERIOD);
         let now = Instant::now();
         assert!(watcher.update(vec![observed("a", 1, State::Left, true)], now, 1).is_some());
-        assert_eq!(
-            addresses(watcher.update(vec![observed("a", 1, State::Left, false)], now, 2)),
-            Some(Vec::new())
-        );
+        let members = watcher.update(vec![observed("a", 1, State::Left, false)], now, 2);
+        assert_eq!(addresses(members), Some(Vec::new()));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Process lifecycle: argument handling, configuration loading and reloading, signals and exit codes.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -67,15 +68,14 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
     if app.arguments.print_config {
         eprintln!("---\n# Loki Config\n{}", config.to_yaml());
     }
-    if let Err(error) = config.validate() {
+    let check_syntax = app.arguments.check_syntax;
+    let validated =
+        config.validate().and_then(|()| if check_syntax { validate_pipelines(&config) } else { Ok(()) });
+    if let Err(error) = validated {
         println!("Unable to parse config: {}: {error}", app.arguments.config_files.join(","));
         return ExitCode::FAILURE;
     }
-    if app.arguments.check_syntax {
-        if let Err(error) = validate_pipelines(&config) {
-            println!("Unable to parse config: {}: {error}", app.arguments.config_files.join(","));
-            return ExitCode::FAILURE;
-        }
+    if check_syntax {
         println!("Valid config file! No syntax issues found");
         return ExitCode::SUCCESS;
     }
@@ -177,16 +177,12 @@ impl App {
         host_name: String,
     ) -> Result<(), String> {
         config.scrape_configs.truncate(1);
-        let inspect = self.arguments.inspect;
+        let options = RunOptions { keep_internal_labels: true, inspect: self.arguments.inspect };
         let labels = match config.scrape_configs.first() {
             Some(scrape) => scrape.static_configs.iter().flat_map(|group| group.labels.clone()).collect(),
-            None => std::collections::BTreeMap::from([
-                ("job".into(), "stdin".into()),
-                ("hostname".into(), host_name),
-            ]),
+            None => BTreeMap::from([("job".into(), "stdin".into()), ("hostname".into(), host_name)]),
         };
-        let plan =
-            ServicePlan::new(config, clients, metrics, RunOptions { keep_internal_labels: true, inspect })?;
+        let plan = ServicePlan::new(config, clients, metrics, options)?;
         Box::pin(plan.run_stdin(labels.into_iter().collect())).await
     }
 
@@ -218,10 +214,8 @@ impl App {
             let (address, port) = (&server.http_listen_address, server.http_listen_port);
             let listener = Server::bind("http", address, port, "server.http_listen_port").await;
             let listener = listener.map_err(|e| e.to_string())?;
-            Some(
-                listener
-                    .with_tls(load_server_tls("server.http_tls_config", server.http_tls_config.as_ref())?),
-            )
+            let tls = load_server_tls("server.http_tls_config", server.http_tls_config.as_ref())?;
+            Some(listener.with_tls(tls))
         };
         let inspect = self.arguments.inspect;
         let mut supervisor =
@@ -234,9 +228,8 @@ impl App {
             let (routes, metrics) = (router(&pages, &server), supervisor.process.server_metrics.clone());
             tracing::info!(address = %listener.address(), "server listening");
             tasks.spawn("http server", move |stop: CancellationToken| async move {
-                listener
-                    .serve(routes, ConnectionLimits::default(), metrics, stop, Duration::from_secs(1))
-                    .await;
+                let limits = ConnectionLimits::default();
+                listener.serve(routes, limits, metrics, stop, Duration::from_secs(1)).await;
             });
         }
         loop {
@@ -278,7 +271,7 @@ struct Supervisor {
 
 impl Supervisor {
     async fn start(&mut self, config: Config, clients: Clients) -> Result<(), String> {
-        let config_yaml = config.to_yaml();
+        let yaml = config.to_yaml();
         let options = RunOptions { inspect: self.inspect, ..RunOptions::default() };
         let plan = ServicePlan::new(config, clients, &self.process.metrics, options)?;
         // Stop the old service first: two services must not tail the same files.
@@ -286,17 +279,13 @@ impl Supervisor {
             previous.stop().await;
         }
         let service = Box::pin(plan.start(&self.process)).await?;
-        *self.pages.active_config.lock() = ActiveConfig {
-            yaml: config_yaml,
-            registries: service.registries.clone(),
-            has_receivers: service.has_receivers,
-        };
+        let (registries, has_receivers) = (service.registries.clone(), service.has_receivers);
+        *self.pages.active_config.lock() = ActiveConfig { yaml, registries, has_receivers };
         self.service = Some(service);
         Ok(())
     }
 
-    /// Reloads the configuration. If it fails to parse or its pipelines fail to compile, the old one stays
-    /// active.
+    /// Reloads the configuration. If it fails to parse or compile, the old one stays active.
     async fn reload(&mut self, app: &App) -> Result<(), String> {
         let result = Box::pin(self.try_reload(app)).await;
         match &result {

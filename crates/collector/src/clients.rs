@@ -73,8 +73,7 @@ impl Clients {
         self.clients.iter().map(|client| client.labels.clone()).collect()
     }
 
-    /// Sends a delivery to all clients concurrently. Returns `false` if `stop` is cancelled before all have
-    /// finished.
+    /// Sends a delivery to all clients concurrently. Returns `false` if `stop` is cancelled first.
     pub(crate) async fn deliver(&self, delivery: &Delivery, stop: &CancellationToken) -> bool {
         if self.is_dry_run {
             dry_run::print_entries(delivery);
@@ -186,14 +185,8 @@ impl Client {
                 return true;
             }
             let delay = self.push_client.retry.delay(attempts, error.retry_after);
-            tracing::warn!(
-                host,
-                tenant,
-                attempts,
-                ?delay,
-                error = error.message,
-                "error sending batch, will retry"
-            );
+            let error = &error.message;
+            tracing::warn!(host, tenant, attempts, ?delay, error, "error sending batch, will retry");
             retries.inc();
             tokio::select! {
                 biased;
@@ -254,12 +247,8 @@ impl SendError {
     fn from_push_error(error: &Error) -> Self {
         let status = error.status().map(|status| status.as_u16());
         let message = error.to_string();
-        Self {
-            is_retryable: status.is_none_or(|status| is_retryable(status, &message)),
-            message,
-            is_rate_limited: status == Some(429),
-            retry_after: error.retry_after(),
-        }
+        let is_retryable = status.is_none_or(|status| is_retryable(status, &message));
+        Self { is_retryable, message, is_rate_limited: status == Some(429), retry_after: error.retry_after() }
     }
 }
 

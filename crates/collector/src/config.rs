@@ -251,10 +251,8 @@ mod tests {
         let text = "client: {url: x, external_labels: {a: file}}\nclients: [{url: y}]";
         let config = Config::parse(text, &overrides).unwrap();
         assert_eq!(config.clients.iter().map(|c| c.url.as_str()).collect::<Vec<_>>(), ["x", "y"]);
-        assert_eq!(
-            config.clients[0].external_labels,
-            [("a".into(), "file".into()), ("b".into(), "flag".into())].into()
-        );
+        let expected = [("a".into(), "file".into()), ("b".into(), "flag".into())];
+        assert_eq!(config.clients[0].external_labels, expected.into());
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! The processing path of a job: runs lines through the pipeline and collects the resulting entries into
-//! batches.
+//! The processing path of a job: runs lines through the pipeline and collects the entries into batches.
 //!
 //! A sealed batch becomes a [`Delivery`], which also carries the position that each file's [`Checkpoint`]
 //! advances to on acknowledgment. That position is always a line boundary, and never passes a line that a
@@ -181,8 +180,7 @@ impl Feed {
         LineWriter { feed: self, entry: Some(entry), now }
     }
 
-    /// Backpressure signal: returns `true` if the source should stop reading until a delivery has been
-    /// popped.
+    /// Returns `true` if backpressure requires the source to stop reading until a delivery is popped.
     pub(crate) fn is_full(&self) -> bool {
         self.ready.len() >= MAX_READY_DELIVERIES
     }
@@ -212,8 +210,7 @@ impl Feed {
         }
     }
 
-    /// Flushes everything after the wall clock was set back, because pending deadlines are now too far in the
-    /// future.
+    /// Flushes everything after the wall clock was set back, because pending deadlines are now too far away.
     pub(crate) fn on_clock_rollback(&mut self, now: Timestamp) {
         self.throttled_until = self.throttled_until.min(now);
         self.flush_pipeline(None, now);
@@ -237,10 +234,9 @@ impl Feed {
     fn flush_pipeline(&mut self, until: Option<Timestamp>, now: Timestamp) {
         let no_labels = Arc::new(LabelSet::default());
         let mut entry = Entry::new(&[], no_labels, std::mem::take(&mut self.buffers));
-        let mut context = Context { now, metrics: &self.metrics.lines, flushed: vec![], throttled_until: 0 };
+        let mut ctx = Context { now, metrics: &self.metrics.lines, flushed: vec![], throttled_until: 0 };
         let batch = &mut self.batch;
-        self.pipeline
-            .flush(until, &mut entry, &mut context, &mut |entry, context| batch.add(entry, context.now));
+        self.pipeline.flush(until, &mut entry, &mut ctx, &mut |entry, ctx| batch.add(entry, ctx.now));
         self.buffers = entry.into_buffers();
     }
 
@@ -287,8 +283,7 @@ pub(crate) struct LineWriter<'f, 's> {
 }
 
 impl LineWriter<'_, '_> {
-    /// Pushes the line at `from..to` of the buffer. `next_position` is the file position of the following
-    /// line.
+    /// Pushes the line at `from..to` of the buffer. `next_position` is the file position of the next line.
     ///
     /// Returns `false` if the caller should stop because of backpressure or a rate limit.
     pub(crate) fn push(
@@ -301,22 +296,15 @@ impl LineWriter<'_, '_> {
     ) -> bool {
         let Self { feed, entry, now } = self;
         let Some(entry) = entry else { return false };
-        let mut context = Context {
-            now: *now,
-            metrics: &feed.metrics.lines,
-            flushed: vec![],
-            throttled_until: feed.throttled_until,
-        };
-        if feed
-            .line_limit
-            .as_ref()
-            .is_none_or(|(limit, drop_excess)| apply_rate_limit(limit, *drop_excess, &mut context))
-        {
+        let (metrics, throttled_until) = (&feed.metrics.lines, feed.throttled_until);
+        let mut ctx = Context { now: *now, metrics, flushed: vec![], throttled_until };
+        let limit = feed.line_limit.as_ref();
+        if limit.is_none_or(|(limit, drop_excess)| apply_rate_limit(limit, *drop_excess, &mut ctx)) {
             entry.start_line(from, to, timestamp, origin);
             let batch = &mut feed.batch;
-            feed.pipeline.run(entry, &mut context, &mut |entry, context| batch.add(entry, context.now));
+            feed.pipeline.run(entry, &mut ctx, &mut |entry, ctx| batch.add(entry, ctx.now));
         }
-        feed.throttled_until = context.throttled_until;
+        feed.throttled_until = ctx.throttled_until;
         feed.record_consumed(origin.file, next_position, *now);
         if feed.batch.is_full() {
             feed.seal_batch();
@@ -324,8 +312,7 @@ impl LineWriter<'_, '_> {
         !feed.is_full() && feed.throttled_until <= *now
     }
 
-    /// Pushes the entire buffer as one line with structured metadata. `next_position` is the position after
-    /// the line.
+    /// Pushes the entire buffer as one line with structured metadata. The line ends at `next_position`.
     pub(crate) fn push_with_metadata(
         &mut self,
         timestamp: Option<Timestamp>,
@@ -335,12 +322,8 @@ impl LineWriter<'_, '_> {
     ) {
         let Self { feed, entry, now } = self;
         let Some(entry) = entry else { return };
-        let mut context = Context {
-            now: *now,
-            metrics: &feed.metrics.lines,
-            flushed: vec![],
-            throttled_until: feed.throttled_until,
-        };
+        let (metrics, throttled_until) = (&feed.metrics.lines, feed.throttled_until);
+        let mut ctx = Context { now: *now, metrics, flushed: vec![], throttled_until };
         entry.start_line(0, entry.source_len(), timestamp.unwrap_or(*now), origin);
         entry.has_generated_timestamp = timestamp.is_none();
         for (name, value) in metadata {
@@ -348,8 +331,8 @@ impl LineWriter<'_, '_> {
             entry.add_metadata(name, value);
         }
         let batch = &mut feed.batch;
-        feed.pipeline.run(entry, &mut context, &mut |entry, context| batch.add(entry, context.now));
-        feed.throttled_until = context.throttled_until;
+        feed.pipeline.run(entry, &mut ctx, &mut |entry, ctx| batch.add(entry, ctx.now));
+        feed.throttled_until = ctx.throttled_until;
         feed.record_consumed(origin.file, next_position, *now);
         if feed.batch.is_full() {
             feed.seal_batch();
@@ -366,15 +349,15 @@ impl Drop for LineWriter<'_, '_> {
 }
 
 /// Applies the global line rate limit. Returns `false` if the line must be dropped.
-fn apply_rate_limit(limit: &Mutex<RateLimiter>, drop_excess: bool, context: &mut Context<'_>) -> bool {
+fn apply_rate_limit(limit: &Mutex<RateLimiter>, drop_excess: bool, ctx: &mut Context<'_>) -> bool {
     let mut limit = limit.lock();
     if !drop_excess {
-        context.throttled_until = context.throttled_until.max(limit.reserve(context.now));
+        ctx.throttled_until = ctx.throttled_until.max(limit.reserve(ctx.now));
         return true;
     }
-    let is_allowed = limit.try_acquire(context.now);
+    let is_allowed = limit.try_acquire(ctx.now);
     if !is_allowed {
-        context.metrics.record_dropped("global_rate_limiter_drop");
+        ctx.metrics.record_dropped("global_rate_limiter_drop");
     }
     is_allowed
 }

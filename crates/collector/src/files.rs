@@ -53,8 +53,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// A poll of the source yields after this many lines, so that other work is not starved.
 const MAX_LINES_PER_POLL: u64 = 20_000;
 
-/// A file without new lines for this long is idle: it is parked, or polled less often if it cannot be
-/// watched.
+/// A file without new lines for this long is idle: it is parked, or polled less often if unwatchable.
 const IDLE_THRESHOLD: i64 = 10_000_000_000;
 
 /// Poll interval for idle files that cannot be watched.
@@ -63,8 +62,7 @@ const IDLE_POLL_INTERVAL: i64 = 1_000_000_000;
 /// Poll interval for parked files. This is a fallback for file systems that do not report every change.
 const PARKED_POLL_INTERVAL: i64 = 600_000_000_000;
 
-/// Maximum number of parked files that stay open. Their last lines can be read even if they are deleted
-/// immediately.
+/// Maximum number of parked files that stay open, so that their last lines survive an immediate deletion.
 const MAX_PARKED_OPEN_FILES: usize = 1_000;
 
 /// Maximum number of tailers started in one poll of the source.
@@ -232,8 +230,7 @@ impl FileSource {
         changed.iter().for_each(|key| self.unpark(key, feed));
     }
 
-    /// Removes the decompressors for which `predicate` returns `false`, along with their metrics and
-    /// positions.
+    /// Removes the decompressors that `predicate` rejects, along with their metrics and positions.
     fn retain_decompressors(&mut self, feed: &mut Feed, predicate: impl Fn(&TailerKey, &Scanner) -> bool) {
         let Self { decompressors, scanner, metrics, positions, registry, .. } = self;
         decompressors.retain(|key, decompressor| {
@@ -300,8 +297,7 @@ impl FileSource {
         }
     }
 
-    /// Publishes read progress to the status pages and metrics. Parked tailers published theirs when they
-    /// were parked.
+    /// Publishes read progress to the status pages and metrics. Parked tailers did so when they were parked.
     fn publish_progress(&mut self) {
         let Self { tailers, decompressors, registry, metrics, .. } = self;
         tailers.values_mut().for_each(|tailer| publish_tailer_progress(tailer, registry, metrics));
@@ -316,7 +312,7 @@ impl FileSource {
     fn poll_tailers(&mut self, feed: &mut Feed, now: Timestamp) {
         let Self { tailers, positions, buffer, last_feed_id, encoding, watcher, dir_cache, .. } = self;
         dir_cache.start_round();
-        let mut context =
+        let mut ctx =
             ReadContext { feed, positions, buffer, last_feed_id, encoding: encoding.as_ref(), dir_cache };
         let (mut deleted, mut drained, mut to_park) = (vec![], vec![], vec![]);
         let mut has_polled = false;
@@ -331,7 +327,7 @@ impl FileSource {
                 }
                 capacity -= 1;
             }
-            if tailer.poll(&mut context, now) == TailerStatus::Deleted {
+            if tailer.poll(&mut ctx, now) == TailerStatus::Deleted {
                 deleted.push(key.clone());
                 continue;
             }
@@ -362,11 +358,10 @@ impl FileSource {
         to_park.into_iter().for_each(|key| self.park(key, feed, now));
     }
 
-    /// Reads the files round-robin, starting after `resume_after`. Returns `true` if more lines may be
-    /// available.
+    /// Reads the files round-robin, starting after `resume_after`. Returns `true` if there may be more lines.
     fn read(&mut self, feed: &mut Feed, now: Timestamp) -> bool {
         let Self { tailers, decompressors, positions, buffer, last_feed_id, encoding, dir_cache, .. } = self;
-        let mut context =
+        let mut ctx =
             ReadContext { feed, positions, buffer, last_feed_id, encoding: encoding.as_ref(), dir_cache };
         let mut lines = 0;
         let mut has_more = false;
@@ -376,12 +371,12 @@ impl FileSource {
         let (later, earlier): (Vec<_>, Vec<_>) = readable.partition(|(key, _)| is_later(key));
         let mut last = after.as_ref();
         for (key, tailer) in later.into_iter().chain(earlier) {
-            if lines >= MAX_LINES_PER_POLL || context.feed.is_full() || context.feed.throttled_until() > now {
+            if lines >= MAX_LINES_PER_POLL || ctx.feed.is_full() || ctx.feed.throttled_until() > now {
                 (self.resume_after, has_more) = (last.cloned(), true);
                 break;
             }
             last = Some(key);
-            let read = tailer.read(&mut context, now);
+            let read = tailer.read(&mut ctx, now);
             if read > 0 {
                 tailer.counters.add_lines(read);
             }
@@ -390,7 +385,7 @@ impl FileSource {
             has_more |= tailer.has_more;
         }
         for decompressor in decompressors.values_mut() {
-            match decompressor.read(&mut context, now) {
+            match decompressor.read(&mut ctx, now) {
                 Ok(0) => {}
                 Ok(read) => {
                     decompressor.counters.add_lines(read);

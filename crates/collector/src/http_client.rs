@@ -15,8 +15,7 @@ impl HttpConfig {
         HttpClient::from_settings(headers, &self.tls_config, &self.proxy_url, timeout)
     }
 
-    /// Returns the credentials for `url`. At most one authentication method may be set, including user info
-    /// in the URL.
+    /// Returns the credentials for `url`. At most one method may be set, including user info in the URL.
     pub(crate) fn authorization(
         &self,
         url: &Url,

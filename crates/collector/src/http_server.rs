@@ -44,12 +44,7 @@ pub(crate) struct StatusPages {
 /// Builds the router with the endpoints that `config` enables.
 pub(crate) fn router(pages: &Arc<StatusPages>, config: &ServerConfig) -> Router {
     let mut routes = Router::new()
-        .route(
-            "/",
-            get(|State(pages): State<Arc<StatusPages>>| async move {
-                Redirect::to(&format!("{}/targets", pages.prefix))
-            }),
-        )
+        .route("/", get(index))
         .route("/ready", get(ready))
         .route("/status", get(status))
         .route("/targets", get(targets))
@@ -63,6 +58,10 @@ pub(crate) fn router(pages: &Arc<StatusPages>, config: &ServerConfig) -> Router 
     }
     let routes = routes.with_state(pages.clone());
     if pages.prefix.is_empty() { routes } else { Router::new().nest(&pages.prefix, routes) }
+}
+
+async fn index(State(pages): State<Arc<StatusPages>>) -> Redirect {
+    Redirect::to(&format!("{}/targets", pages.prefix))
 }
 
 async fn ready(State(pages): State<Arc<StatusPages>>) -> Response {
@@ -81,13 +80,8 @@ async fn ready(State(pages): State<Arc<StatusPages>>) -> Response {
 async fn metrics(State(pages): State<Arc<StatusPages>>) -> Response {
     let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     let now = SystemClock.now();
-    let oldest = pages
-        .active_config
-        .lock()
-        .registries
-        .iter()
-        .filter_map(|(_, registry)| registry.unacknowledged_since())
-        .min();
+    let oldest =
+        pages.active_config.lock().registries.iter().filter_map(|(_, r)| r.unacknowledged_since()).min();
     pages.metrics.oldest_unacknowledged.set(oldest.map_or(0, |since| (now - since) / NANOS_PER_SECOND));
     (content_type, pages.metrics.encode_text(now)).into_response()
 }
@@ -95,14 +89,13 @@ async fn metrics(State(pages): State<Arc<StatusPages>>) -> Response {
 /// Reports the delivery lag of each file and the last error of each client.
 async fn status(State(pages): State<Arc<StatusPages>>) -> Response {
     let now = SystemClock.now();
+    let seconds_since = move |time: i64| ((now - time) / NANOS_PER_SECOND).unsigned_abs();
     let registries = pages.active_config.lock().registries.clone();
     let files = registries.iter().flat_map(|(job, registry)| {
         let file = move |(_, path, file): (u64, Arc<str>, FileProgress)| FileStatus {
             job: job.clone(),
             behind_bytes: file.size.saturating_sub(file.position),
-            behind_seconds: file
-                .unacknowledged_since
-                .map_or(0, |since| ((now - since) / NANOS_PER_SECOND).unsigned_abs()),
+            behind_seconds: file.unacknowledged_since.map_or(0, seconds_since),
             path,
         };
         registry.snapshot().files.into_iter().map(file)
@@ -110,7 +103,7 @@ async fn status(State(pages): State<Arc<StatusPages>>) -> Response {
     let errors = pages.metrics.clients.last_errors.lock().clone();
     let error = |(client, last): (String, LastError)| ClientError {
         client,
-        seconds_ago: ((now - last.time) / NANOS_PER_SECOND).unsigned_abs(),
+        seconds_ago: seconds_since(last.time),
         error: last.message,
     };
     let status = Status { files: files.collect(), errors: errors.into_iter().map(error).collect() };
@@ -136,10 +129,8 @@ async fn show_config(State(pages): State<Arc<StatusPages>>) -> Html<String> {
 }
 
 fn accepts_json(headers: &HeaderMap) -> bool {
-    headers
-        .get(header::ACCEPT)
-        .and_then(|value| value.to_str().ok())
-        .is_some_and(|a| a.contains("application/json"))
+    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    accept.is_some_and(|accept| accept.contains("application/json"))
 }
 
 async fn targets(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> Response {
@@ -148,11 +139,8 @@ async fn targets(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> R
     let mut jobs = vec![];
     for (job, registry) in registries {
         let snapshot = registry.snapshot();
-        let _ = write!(
-            body,
-            "<h2>{}</h2><table><tr><th>Labels</th><th>Path</th><th>Files</th></tr>",
-            escape_html(&job)
-        );
+        let table_header = "<table><tr><th>Labels</th><th>Path</th><th>Files</th></tr>";
+        let _ = write!(body, "<h2>{}</h2>{table_header}", escape_html(&job));
         let mut json_targets = vec![];
         for target in snapshot.targets.iter() {
             let files = snapshot.files_for_target(target.hash);
@@ -160,17 +148,10 @@ async fn targets(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> R
                 format!("{}: {} of {} bytes", escape_html(path), file.position, file.size)
             });
             let lines = lines.collect::<Vec<_>>().join("<br>");
-            let _ = write!(
-                body,
-                "<tr><td>{}</td><td>{}</td><td>{lines}</td></tr>",
-                render_labels(&target.labels),
-                escape_html(&target.path)
-            );
+            body += &render_row(&[render_labels(&target.labels), escape_html(&target.path), lines]);
             let file = |(_, path, file): &(u64, Arc<str>, FileProgress)| json!({"path": path, "position": file.position, "size": file.size});
-            let files = files.iter().map(file);
-            json_targets.push(
-                json!({"labels": target.labels, "path": target.path, "files": files.collect::<Vec<_>>()}),
-            );
+            let files: Vec<_> = files.iter().map(file).collect();
+            json_targets.push(json!({"labels": target.labels, "path": target.path, "files": files}));
         }
         body.push_str("</table>");
         jobs.push(json!({"job": job, "targets": json_targets}));
@@ -188,27 +169,13 @@ async fn service_discovery(State(pages): State<Arc<StatusPages>>, headers: Heade
         let _ = write!(body, "<h2>{}</h2>{table_header}", escape_html(&job));
         let mut json_targets = vec![];
         for (hash, discovered) in &snapshot.discovered {
-            let target = snapshot
-                .targets
-                .iter()
-                .find(|target| target.hash == *hash)
-                .map(|target| target.labels.clone());
-            let target = target.unwrap_or_default();
-            let _ = write!(
-                body,
-                "<tr><td>{}</td><td>{}</td></tr>",
-                render_labels(discovered),
-                render_labels(&target)
-            );
+            let target = snapshot.targets.iter().find(|target| target.hash == *hash);
+            let target = target.map(|target| target.labels.clone()).unwrap_or_default();
+            body += &render_row(&[render_labels(discovered), render_labels(&target)]);
             json_targets.push(json!({"discovered": discovered, "labels": target}));
         }
         for dropped in &snapshot.dropped {
-            let _ = write!(
-                body,
-                "<tr><td>{}</td><td>{}</td></tr>",
-                render_labels(&dropped.discovered),
-                escape_html(&dropped.reason)
-            );
+            body += &render_row(&[render_labels(&dropped.discovered), escape_html(&dropped.reason)]);
             json_targets.push(json!({"discovered": dropped.discovered, "dropped": dropped.reason}));
         }
         body.push_str("</table>");
@@ -236,12 +203,14 @@ fn render_page(title: &str, body: &str) -> Html<String> {
     ))
 }
 
+fn render_row(cells: &[String]) -> String {
+    format!("<tr><td>{}</td></tr>", cells.join("</td><td>"))
+}
+
 fn render_labels(labels: &TargetLabels) -> String {
-    labels
-        .iter()
-        .map(|(name, value)| format!("{}=\"{}\"", escape_html(name), escape_html(value)))
-        .collect::<Vec<_>>()
-        .join("<br>")
+    let pairs =
+        labels.iter().map(|(name, value)| format!("{}=\"{}\"", escape_html(name), escape_html(value)));
+    pairs.collect::<Vec<_>>().join("<br>")
 }
 
 fn escape_html(text: &str) -> String {

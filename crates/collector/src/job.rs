@@ -189,8 +189,7 @@ impl DeliverySender<'_> {
         }
     }
 
-    /// Sends a delivery, or spools it if there is an outage and its files are at risk. Returns `false` if
-    /// aborted.
+    /// Sends a delivery, or spools it if an outage puts its files at risk. Returns `false` if aborted.
     async fn send_or_spool(&self, delivery: &Delivery, mut spool: Option<&mut DeliverySpool>) -> bool {
         let JobContext { clients, abort, .. } = self.context;
         loop {
@@ -258,8 +257,7 @@ async fn wait_until_spool_needed(spool: Option<&mut DeliverySpool>) {
 /// Persists generated timestamps before they are sent, so that lines resent after a restart can be
 /// deduplicated.
 ///
-/// Retries for up to [`SAVE_TIMEOUT`]. After that the delivery proceeds, and a restart may produce
-/// duplicates.
+/// Retries for up to [`SAVE_TIMEOUT`]. Then the delivery proceeds, and a restart may produce duplicates.
 async fn persist_read_times(delivery: &Delivery, context: &JobContext) {
     if !delivery.has_generated_timestamps {
         return;

@@ -29,8 +29,7 @@ pub(crate) struct ApiServerConfig<'c> {
 }
 
 impl ApiServerConfig<'_> {
-    /// Creates a client from `kubeconfig_file` or else `api_server`. If neither is set, uses the in-cluster
-    /// configuration.
+    /// Creates a client from `kubeconfig_file`, or else `api_server`, or else the in-cluster configuration.
     pub(crate) fn client(&self) -> Result<Client, String> {
         let kubeconfig = match (self.kubeconfig_file, self.api_server) {
             ("", "") => None,
@@ -60,8 +59,8 @@ impl ApiServerConfig<'_> {
                 let body = body.collect().await?.to_bytes();
                 let response =
                     http.send(&skald_push::Request { method, url: url.parse()?, headers, body }).await?;
-                if let (http::StatusCode::UNAUTHORIZED, Some(authorization)) =
-                    (response.status(), &*authorization)
+                if response.status() == http::StatusCode::UNAUTHORIZED
+                    && let Some(authorization) = &*authorization
                 {
                     authorization.invalidate_token().await;
                 }

@@ -76,8 +76,10 @@ impl Metrics {
         let registry = Registry::new();
         skald_runtime::metrics::register_process(&registry)?;
         let factory = MetricFactory(&registry);
-        let host = &["host"];
-        let reasons = &["host", "reason", "tenant"];
+        let counter = |name, help| factory.counter(name, help);
+        let by_host = |name, help| factory.counter_vec(name, help, &["host"]);
+        let by_tenant = |name, help| factory.counter_vec(name, help, &["host", "tenant"]);
+        let by_reason = |name, help| factory.counter_vec(name, help, &["host", "reason", "tenant"]);
         let info = factory.gauge_vec(
             "promtail_build_info",
             "Build information; the value is always 1.",
@@ -101,38 +103,17 @@ impl Metrics {
             },
             files: FileMetrics::new(factory.gauge("promtail_files_active_total", "Files being tailed.")?),
             clients: ClientMetrics {
-                encoded_bytes: factory.counter_vec(
-                    "promtail_encoded_bytes_total",
-                    "Bytes encoded and ready to send.",
-                    host,
-                )?,
-                sent_bytes: factory.counter_vec("promtail_sent_bytes_total", "Bytes sent.", host)?,
-                sent_entries: factory.counter_vec("promtail_sent_entries_total", "Entries sent.", host)?,
-                dropped_bytes: factory.counter_vec(
-                    "promtail_dropped_bytes_total",
-                    "Bytes dropped.",
-                    reasons,
-                )?,
-                dropped_entries: factory.counter_vec(
-                    "promtail_dropped_entries_total",
-                    "Entries dropped.",
-                    reasons,
-                )?,
-                mutated_bytes: factory.counter_vec(
+                encoded_bytes: by_host("promtail_encoded_bytes_total", "Bytes encoded and ready to send.")?,
+                sent_bytes: by_host("promtail_sent_bytes_total", "Bytes sent.")?,
+                sent_entries: by_host("promtail_sent_entries_total", "Entries sent.")?,
+                dropped_bytes: by_reason("promtail_dropped_bytes_total", "Bytes dropped.")?,
+                dropped_entries: by_reason("promtail_dropped_entries_total", "Entries dropped.")?,
+                mutated_bytes: by_reason(
                     "promtail_mutated_bytes_total",
                     "Bytes removed by line truncation.",
-                    reasons,
                 )?,
-                mutated_entries: factory.counter_vec(
-                    "promtail_mutated_entries_total",
-                    "Entries truncated.",
-                    reasons,
-                )?,
-                retries: factory.counter_vec(
-                    "promtail_batch_retries_total",
-                    "Batch retries.",
-                    &["host", "tenant"],
-                )?,
+                mutated_entries: by_reason("promtail_mutated_entries_total", "Entries truncated.")?,
+                retries: by_tenant("promtail_batch_retries_total", "Batch retries.")?,
                 last_errors: Arc::default(),
                 request_duration: factory.histogram_vec(
                     "promtail_request_duration_seconds",
@@ -147,28 +128,22 @@ impl Metrics {
                 "Age of the oldest unacknowledged line in a tailed file.",
             )?,
             targets_active: factory.gauge("promtail_targets_active_total", "Active targets.")?,
-            reloads: factory
-                .counter("promtail_config_reload_success_total", "Successful configuration reloads.")?,
-            reload_failures: factory
-                .counter("promtail_config_reload_fail_total", "Failed configuration reloads.")?,
-            syslog_entries: factory
-                .counter("promtail_syslog_target_entries_total", "Syslog messages received.")?,
-            syslog_errors: factory.counter(
+            reloads: counter("promtail_config_reload_success_total", "Successful configuration reloads.")?,
+            reload_failures: counter("promtail_config_reload_fail_total", "Failed configuration reloads.")?,
+            syslog_entries: counter("promtail_syslog_target_entries_total", "Syslog messages received.")?,
+            syslog_errors: counter(
                 "promtail_syslog_target_parsing_errors_total",
                 "Syslog messages that failed to parse.",
             )?,
-            syslog_empty: factory
-                .counter("promtail_syslog_empty_messages_total", "Empty syslog messages.")?,
-            journal_lines: factory
-                .counter("promtail_journal_target_lines_total", "Entries read from the journal.")?,
-            journal_errors: factory.counter(
+            syslog_empty: counter("promtail_syslog_empty_messages_total", "Empty syslog messages.")?,
+            journal_lines: counter("promtail_journal_target_lines_total", "Entries read from the journal.")?,
+            journal_errors: counter(
                 "promtail_journal_target_parsing_errors_total",
                 "Journal entries without a message or without labels.",
             )?,
-            docker_entries: factory
-                .counter("promtail_docker_target_entries_total", "Lines read from Docker.")?,
-            gelf_entries: factory.counter("promtail_gelf_target_entries_total", "GELF messages received.")?,
-            gelf_errors: factory.counter(
+            docker_entries: counter("promtail_docker_target_entries_total", "Lines read from Docker.")?,
+            gelf_entries: counter("promtail_gelf_target_entries_total", "GELF messages received.")?,
+            gelf_errors: counter(
                 "promtail_gelf_target_parsing_errors_total",
                 "GELF messages that failed to parse.",
             )?,
@@ -206,8 +181,7 @@ pub(crate) fn escape_label_value(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
-/// Metrics defined by `metrics` stages. They take their labels from the entries, so label names vary between
-/// series.
+/// Metrics defined by `metrics` stages. Their labels come from the entries, so label names vary by series.
 #[derive(Clone, Default)]
 pub(crate) struct CustomMetrics(Arc<Mutex<BTreeMap<String, Arc<CustomMetric>>>>);
 
@@ -242,8 +216,7 @@ struct Series {
 }
 
 impl CustomMetrics {
-    /// Returns the existing metric with this name and kind, or registers a new one, replacing any of another
-    /// kind.
+    /// Returns the metric with this name and kind, or registers a new one, replacing any of another kind.
     pub(crate) fn get_or_register(
         &self,
         name: String,
@@ -317,11 +290,8 @@ impl CustomMetric {
                 let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}");
             }
             let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {}", series.count);
-            let _ = writeln!(
-                out,
-                "{name}_sum{{{labels}}} {}\n{name}_count{{{labels}}} {}",
-                series.value, series.count
-            );
+            let _ = writeln!(out, "{name}_sum{{{labels}}} {}", series.value);
+            let _ = writeln!(out, "{name}_count{{{labels}}} {}", series.count);
         }
     }
 }

@@ -64,26 +64,26 @@ impl Pipeline {
     pub(crate) fn run(
         &mut self,
         entry: &mut Entry<'_>,
-        context: &mut Context<'_>,
+        ctx: &mut Context<'_>,
         emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
-        self.run_from(0, entry, context, emit);
+        self.run_from(0, entry, ctx, emit);
     }
 
     fn run_from(
         &mut self,
         first: usize,
         entry: &mut Entry<'_>,
-        context: &mut Context<'_>,
+        ctx: &mut Context<'_>,
         emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
         let mut index = first;
         while let Some(stage) = self.0.get_mut(index) {
-            let flow = stage.run(entry, context);
-            if !context.flushed.is_empty() {
+            let flow = stage.run(entry, ctx);
+            if !ctx.flushed.is_empty() {
                 // A stage flushes buffered entries only when it also buffers the current one.
-                let flushed = std::mem::take(&mut context.flushed);
-                self.resume(index + 1, &flushed, entry, context, emit);
+                let flushed = std::mem::take(&mut ctx.flushed);
+                self.resume(index + 1, &flushed, entry, ctx, emit);
                 return;
             }
             match flow {
@@ -92,7 +92,7 @@ impl Pipeline {
                 Flow::Stop => return,
             }
         }
-        emit(entry, context);
+        emit(entry, ctx);
     }
 
     fn resume(
@@ -100,12 +100,12 @@ impl Pipeline {
         index: usize,
         flushed: &[BufferedEntry],
         entry: &mut Entry<'_>,
-        context: &mut Context<'_>,
+        ctx: &mut Context<'_>,
         emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
         for buffered in flushed {
             entry.restore(buffered);
-            self.run_from(index, entry, context, emit);
+            self.run_from(index, entry, ctx, emit);
         }
     }
 
@@ -114,12 +114,12 @@ impl Pipeline {
         &mut self,
         now: Option<Timestamp>,
         entry: &mut Entry<'_>,
-        context: &mut Context<'_>,
+        ctx: &mut Context<'_>,
         emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
         for index in 0..self.0.len() {
             let flushed = self.0[index].flush(now);
-            self.resume(index + 1, &flushed, entry, context, emit);
+            self.resume(index + 1, &flushed, entry, ctx, emit);
         }
     }
 

@@ -25,8 +25,7 @@ use crate::sources::{Outbox, memory_channel, stdin};
 use crate::targets::TargetRegistry;
 use receivers::Receivers;
 
-/// Time allowed for pending deliveries at shutdown. Lines still unacknowledged are read again on the next
-/// start.
+/// Time allowed for pending deliveries at shutdown. The next start rereads any unacknowledged lines.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Process-wide state that survives configuration reloads.
@@ -78,12 +77,7 @@ impl ServicePlan {
         let batch_config = Arc::new(BatchConfig {
             clients: clients.labels(),
             max_bytes: config.clients.iter().map(|client| client.batchsize).min().unwrap_or(1 << 20).max(1),
-            max_wait: config
-                .clients
-                .iter()
-                .map(|client| client.batchwait.0.as_nanos() as i64)
-                .min()
-                .unwrap_or(0),
+            max_wait: config.clients.iter().map(|c| c.batchwait.0.as_nanos() as i64).min().unwrap_or(0),
             max_streams: limits.max_streams as usize,
             max_line_bytes: limits.max_line_size.0,
             truncate_lines: limits.max_line_size_truncate,

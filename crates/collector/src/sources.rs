@@ -149,12 +149,8 @@ impl Inbox {
         for (index, line) in batch.lines.iter().enumerate() {
             // Only the last line advances the position past the batch.
             let next_position = origin.start + u64::from(index + 1 == batch.lines.len());
-            feed.line_writer(&line.text, &labels, now).push_with_metadata(
-                line.timestamp,
-                &line.metadata,
-                origin,
-                next_position,
-            );
+            let mut writer = feed.line_writer(&line.text, &labels, now);
+            writer.push_with_metadata(line.timestamp, &line.metadata, origin, next_position);
         }
     }
 }

@@ -31,21 +31,12 @@ impl FileTarget {
         let path = labels.get("__path__").cloned().ok_or("no path for target")?;
         let exclude =
             labels.get("__path_exclude__").map(|pattern| ExcludePattern::new(pattern)).transpose()?;
-        let public_labels: TargetLabels = labels
-            .iter()
-            .filter(|(name, _)| !name.starts_with("__"))
-            .map(|(n, v)| (n.clone(), v.clone()))
-            .collect();
+        let mut labels = labels.clone();
+        labels.retain(|name, _| !name.starts_with("__"));
         // `FxHasher` has no random seed, so the hash is stable across restarts.
         let mut hasher = FxHasher::default();
-        (&public_labels, &path).hash(&mut hasher);
-        Ok(Self {
-            hash: hasher.finish(),
-            labels: public_labels,
-            pattern: GlobPattern::new(&path)?,
-            path,
-            exclude,
-        })
+        (&labels, &path).hash(&mut hasher);
+        Ok(Self { hash: hasher.finish(), labels, pattern: GlobPattern::new(&path)?, path, exclude })
     }
 
     /// Returns all files that match the target.
@@ -138,8 +129,7 @@ impl TargetRegistry {
         (state.version, state.targets.clone())
     }
 
-    /// Relabels `groups` and replaces the current targets with the result. Deduplicates targets with equal
-    /// labels and path.
+    /// Replaces the targets with the relabeled `groups`. Deduplicates targets with equal labels and path.
     pub(crate) fn sync(
         &self,
         groups: &[Arc<TargetGroup>],

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use skald_model::{LabelsRef, TenantId, Timestamp, Verdict};
-use skald_storage::rewrite::{KeepAll, Removal, RewriteOptions, RowFilter, block_name, rewrite_into};
+use skald_storage::rewrite::{KeepAll, Removal, RowFilter, block_name, rewrite_into};
 use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, NewBlock, Snapshot, block_path};
 use tokio::time::Instant;
 
@@ -38,9 +38,7 @@ impl Removal for ExpiredRows {
             (Verdict::Drop, _) | (_, Verdict::Keep) => Verdict::Drop,
             (undeleted, Verdict::Drop) => undeleted,
             (Verdict::Keep, Verdict::Check(mut retained)) => {
-                Verdict::Check(RowFilter::new(move |timestamp, line, metadata| {
-                    !retained.keeps(timestamp, line, metadata)
-                }))
+                Verdict::Check(RowFilter::new(move |ts, line, metadata| !retained.keeps(ts, line, metadata)))
             }
             (Verdict::Check(mut undeleted), Verdict::Check(mut retained)) => {
                 Verdict::Check(RowFilter::new(move |timestamp, line, metadata| {
@@ -56,8 +54,7 @@ impl Removal for ExpiredRows {
 }
 
 impl Compactor {
-    /// Uploads the expired entries of `blocks` to the archive, if there is one, and writes a manifest for
-    /// them.
+    /// Uploads the expired entries of `blocks` to the archive, if there is one, and writes their manifest.
     ///
     /// Returns the `txn` action (application ID and version) that the caller must add to the commit that
     /// drops or rewrites `blocks` on top of `snapshot`. [`publish_to_archive`](Self::publish_to_archive) then
@@ -106,12 +103,7 @@ impl Compactor {
             }
             Verdict::Check(removal) => removal,
         };
-        let options = RewriteOptions::for_single_block(
-            block,
-            self.config.field_options(),
-            self.config.rewrite_memory_bytes(),
-            writer.clone(),
-        );
+        let options = self.single_block_options(block);
         Ok(rewrite_into(catalog, archive, tenant, &[vec![block.clone()]], &removal, &options).await?.blocks)
     }
 }

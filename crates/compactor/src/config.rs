@@ -39,8 +39,7 @@ pub struct Config {
     /// The size budget for field columns, as a percentage of the compressed lines. A larger budget lets more
     /// queries on JSON and logfmt fields run without reading lines. 0 disables field columns.
     pub field_columns_percent: u8,
-    /// Fields that have priority for a field column, by the names that the `json` and `logfmt` stages
-    /// extract.
+    /// Fields with priority for a field column, by the names that the `json` and `logfmt` stages extract.
     pub preferred_field_columns: Vec<String>,
     /// Fields that never get a column, for example because they are large and rarely queried.
     pub excluded_field_columns: Vec<String>,
@@ -157,8 +156,7 @@ impl Config {
         Ok(())
     }
 
-    /// Returns how long an uploaded file may stay uncommitted. Vacuum could mistake an older one for an
-    /// orphan.
+    /// Returns how long an uploaded file may stay uncommitted. Vacuum may mistake an older one for an orphan.
     pub(crate) fn commit_timeout(&self) -> std::time::Duration {
         self.retention_delete_delay / 4
     }

@@ -160,8 +160,7 @@ impl Compaction for Compactor {
 /// Returns how long a flushed block must keep its push list, and so cannot be merged (the settle time).
 ///
 /// Within this time, every running replica of the same pushes has sealed them, waited for the replicas ahead
-/// of it, and checked the table. A replica that flushes later writes duplicates, which the next merge
-/// removes.
+/// of it, and checked the table. One that flushes later writes duplicates, which the next merge removes.
 pub fn push_list_retention(
     flush_interval: Duration,
     max_flush_delay: Duration,

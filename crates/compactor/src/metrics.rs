@@ -16,17 +16,12 @@ fn status_label(is_success: bool) -> &'static str {
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     pub(crate) removal: RemovalMetrics,
-    /// Rounds over all tables, by status.
     pub(crate) rounds: IntCounterVec,
     /// Duration of the last round.
     pub(crate) round_seconds: Gauge,
-    /// Unix time at which the last successful round ended.
     pub(crate) last_success: Gauge,
-    /// 1 while a round is running.
     pub(crate) running: IntGauge,
-    /// Committed rewrites, by reason.
     pub(crate) rewrites: IntCounterVec,
-    /// Rewrites whose commit conflicted with another one.
     pub(crate) conflicts: IntCounter,
     pub(crate) failures: IntCounter,
     pub(crate) blocks_read: IntCounter,
@@ -34,22 +29,16 @@ pub(crate) struct Metrics {
     pub(crate) bytes_read: IntCounter,
     pub(crate) bytes_written: IntCounter,
     pub(crate) rows_written: IntCounter,
-    /// Rows that were copied without re-encoding.
     pub(crate) rows_copied: IntCounter,
     pub(crate) rows_deduplicated: IntCounter,
     pub(crate) rows_removed: IntCounter,
     pub(crate) rows_archived: IntCounter,
-    /// Blocks that were checked against delete requests and had no matching entry.
     pub(crate) blocks_unchanged: IntCounter,
-    /// Blocks that were removed entirely, without a rewrite.
     pub(crate) blocks_dropped: IntCounter,
-    /// Files deleted by vacuum.
     pub(crate) files_removed: IntCounter,
     pub(crate) file_bytes_removed: IntCounter,
-    /// Unreferenced files whose deletion delay has not passed yet.
     pub(crate) files_pending: IntGauge,
     pub(crate) files_quarantined: IntGauge,
-    /// Tenants owned by this compactor.
     pub(crate) tenants: IntGauge,
     pub(crate) pending_merges: IntGauge,
 }

@@ -74,8 +74,7 @@ impl<'a> Outbox<'a> {
         if manifests.is_empty() {
             return Ok(());
         }
-        // A manifest is written after its files, so this later listing includes the files of every listed
-        // manifest.
+        // A manifest is written after its files, so this later listing has the files of all listed manifests.
         let mut unreferenced = self.archive.data_files(self.tenant).await?;
         let archived = self.archive.snapshot(self.tenant).await?;
         unreferenced.retain(|file| archived.block(&file.path).is_none());

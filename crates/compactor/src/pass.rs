@@ -71,8 +71,7 @@ impl Compactor {
         }
     }
 
-    /// Compacts a table until no work is left or `deadline` passes, then maintains its Delta log and vacuums
-    /// it.
+    /// Compacts a table until no work is left or `deadline` passes, then maintains its log and vacuums it.
     pub(crate) async fn run_pass(&self, tenant: &TenantId, deadline: Instant) -> Result<PassOutcome> {
         let catalog = &self.deps.catalog;
         let snapshot = match catalog.snapshot(tenant).await {
@@ -116,10 +115,9 @@ impl Compactor {
                 break PassOutcome::NotOwned;
             }
             // Replan whenever the delete list changes: a merge must not mix entries from before and after any
-            // request in its snapshot. A later request is harmless, because all entries of the snapshot
-            // precede it.
-            if planned_generation.replace(snapshot.delete_generation()) != Some(snapshot.delete_generation())
-            {
+            // request in its snapshot. A later request is harmless: all entries of the snapshot precede it.
+            let generation = snapshot.delete_generation();
+            if planned_generation.replace(generation) != Some(generation) {
                 *removals = self.plan_removals(tenant, &snapshot).await?;
             }
             self.publish_to_archive(tenant, &snapshot).await?;
@@ -128,11 +126,8 @@ impl Compactor {
             let tasks = self.plan_tasks(&snapshot, removals, &skipped, &unchanged);
             self.update_status(tenant, &snapshot, &tasks, dropped.len());
             if Instant::now() >= deadline {
-                break if tasks.is_empty() && dropped.is_empty() {
-                    PassOutcome::Done
-                } else {
-                    PassOutcome::OutOfTime
-                };
+                let is_done = tasks.is_empty() && dropped.is_empty();
+                break if is_done { PassOutcome::Done } else { PassOutcome::OutOfTime };
             }
             let (inputs, result) = if !dropped.is_empty() {
                 if self.deps.archive.is_some() {
@@ -209,14 +204,13 @@ impl Compactor {
         let usable: Vec<Arc<BlockEntry>> =
             snapshot.blocks.iter().filter(|b| !skipped.contains(&b.path)).cloned().collect();
         let now = self.deps.clock.now().div_euclid(skald_model::time::SECOND);
-        let plan_settings = self.plan_settings();
+        let settings = self.plan_settings();
         // Each group keeps the order of the blocks.
         let mut groups: BTreeMap<Vec<u64>, Vec<Arc<BlockEntry>>> = BTreeMap::new();
         for block in &usable {
             groups.entry((removals.merge_key)(block)).or_default().push(block.clone());
         }
-        let mut jobs: Vec<Job> =
-            groups.values().flat_map(|blocks| plan(blocks, now, &plan_settings)).collect();
+        let mut jobs: Vec<_> = groups.values().flat_map(|blocks| plan(blocks, now, &settings)).collect();
         // Merges also apply removals. A single-block rewrite preserves the push list, so it need not wait for
         // the push list retention.
         let due = removals.rewrite.iter().filter(|path| !unchanged.contains(*path));
@@ -273,13 +267,12 @@ impl Compactor {
 
     /// Plans the rewrite of a single block, which preserves its position in its run and its push list.
     fn single_block_task(&self, block: &Arc<BlockEntry>, reason: &'static str) -> RewriteTask {
-        let options = RewriteOptions::for_single_block(
-            block,
-            self.config.field_options(),
-            self.config.rewrite_memory_bytes(),
-            self.deps.name.clone(),
-        );
-        RewriteTask { reason, runs: vec![vec![block.clone()]], options }
+        RewriteTask { reason, runs: vec![vec![block.clone()]], options: self.single_block_options(block) }
+    }
+
+    pub(crate) fn single_block_options(&self, block: &BlockEntry) -> RewriteOptions {
+        let (fields, memory_bytes) = (self.config.field_options(), self.config.rewrite_memory_bytes());
+        RewriteOptions::for_single_block(block, fields, memory_bytes, self.deps.name.clone())
     }
 
     async fn drop_blocks(
@@ -291,16 +284,11 @@ impl Compactor {
     ) -> table::Result<Arc<Snapshot>> {
         let count = removes.len();
         let blocks: Vec<_> = removes.iter().filter_map(|p| snapshot.block(p).cloned()).collect();
-        let archive_txn =
+        let extra_txn =
             self.stage_for_archive(tenant, snapshot, blocks.iter(), &*removals.archive_selector).await?;
         let rows: u64 = blocks.iter().map(|b| b.summary.rows).sum();
-        let commit = RewriteCommit {
-            base: snapshot.clone(),
-            removes,
-            adds: Vec::new(),
-            data_change: true,
-            extra_txn: archive_txn,
-        };
+        let commit =
+            RewriteCommit { base: snapshot.clone(), removes, adds: Vec::new(), data_change: true, extra_txn };
         let committed = self.deps.catalog.commit_rewrite(tenant, &commit).await?;
         self.metrics.blocks_dropped.inc_by(count as u64);
         let bytes = blocks.iter().map(|b| b.summary.raw_bytes).sum();
@@ -333,7 +321,7 @@ impl Compactor {
             let queried = self.queried_fields(tenant).await;
             fields.queried = fields.queried.iter().chain(&*queried).cloned().collect();
         }
-        let archive_txn = self
+        let extra_txn = self
             .stage_for_archive(tenant, snapshot, runs.iter().flatten(), &*removals.archive_selector)
             .await?;
         let written = rewrite(catalog, tenant, &runs, &removals.removal, &options).await?;
@@ -356,7 +344,7 @@ impl Compactor {
             removes: inputs().map(|b| b.path.clone()).collect(),
             adds: written.blocks.clone(),
             data_change: removed > 0,
-            extra_txn: archive_txn,
+            extra_txn,
         };
         let committed = match catalog.commit_rewrite(tenant, &commit).await {
             Ok(committed) => committed,

@@ -50,8 +50,7 @@ pub struct PlanSettings {
     pub slice_nanos: i64,
     /// The minimum average size of the slices of a past day. Smaller slices are coalesced.
     pub min_slice_bytes: u64,
-    /// The base target size of blocks. Flushed blocks of this total size trigger a merge even below
-    /// `min_blocks`.
+    /// The base block size target. Flushed blocks of this total size trigger a merge even below `min_blocks`.
     pub target_bytes: u64,
     /// The number of flushed blocks that triggers a merge.
     pub min_blocks: usize,
@@ -104,11 +103,9 @@ impl Job {
 /// Returns the merges that are due for a tenant's `blocks` at `now` (Unix seconds). No block is in two jobs.
 /// More jobs may become due once these are committed.
 pub fn plan(blocks: &[Arc<BlockEntry>], now: i64, settings: &PlanSettings) -> Vec<Job> {
-    let mut jobs = Vec::new();
     // Blocks are sorted by path, and therefore by day.
-    for day in blocks.chunk_by(|a, b| a.date == b.date) {
-        jobs.extend(DayPlanner::new(day, now, settings).plan());
-    }
+    let days = blocks.chunk_by(|a, b| a.date == b.date);
+    let mut jobs: Vec<_> = days.flat_map(|day| DayPlanner::new(day, now, settings).plan()).collect();
     // Recent days have priority, because they are queried most.
     jobs.sort_by_key(|job| Reverse(job.inputs().map(|b| b.date).max()));
     jobs
@@ -157,10 +154,9 @@ impl<'a> DayPlanner<'a> {
                     origin.pushes.is_none() || origin.max_received + settings.push_list_retention <= now;
                 let is_recent = !is_mergeable || origin.max_received + settings.close_after > now;
                 for index in slice_range(block, slice_nanos) {
-                    let FlushedBlocks { count, has_recent_entries } =
-                        flushed_by_slice.entry(index).or_default();
-                    *count += 1;
-                    *has_recent_entries |= is_recent;
+                    let slice = flushed_by_slice.entry(index).or_default();
+                    slice.count += 1;
+                    slice.has_recent_entries |= is_recent;
                 }
                 if is_mergeable {
                     flushed.push(block.clone());
@@ -180,8 +176,8 @@ impl<'a> DayPlanner<'a> {
         }
         flushed.sort_by(|a, b| arrival_key(a).cmp(&arrival_key(b)));
         for SliceRuns { gathered, finals } in slices.values_mut() {
-            gathered.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
-            finals.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
+            sort_by_arrival(gathered);
+            sort_by_arrival(finals);
         }
         Self { date, now, settings, slice_nanos, flushed, flushed_by_slice, slices }
     }
@@ -212,27 +208,21 @@ impl<'a> DayPlanner<'a> {
 
     /// Splits `blocks` into jobs that each have at least `min_count` blocks or reach the target size.
     fn batch_into_jobs(&self, blocks: Vec<Arc<BlockEntry>>, min_count: usize) -> Vec<Job> {
-        let mut jobs: Vec<Vec<Run>> = vec![Vec::new()];
+        let PlanSettings { max_runs, target_bytes, .. } = *self.settings;
+        let mut jobs = Vec::new();
+        let mut batch = Vec::new();
         let mut bytes = 0;
         for block in blocks {
-            if let Some(batch) = jobs.last()
-                && (batch.len() >= self.settings.max_runs
-                    || (batch.len() > 1 && bytes >= self.settings.target_bytes))
-            {
-                jobs.push(Vec::new());
+            if batch.len() >= max_runs || (batch.len() > 1 && bytes >= target_bytes) {
+                jobs.push(std::mem::take(&mut batch));
                 bytes = 0;
             }
             bytes += block.size();
-            if let Some(batch) = jobs.last_mut() {
-                batch.push(vec![block]);
-            }
+            batch.push(vec![block]);
         }
         // All jobs but the last one are full.
-        if jobs
-            .last()
-            .is_some_and(|b| b.len() < min_count && (b.len() < 2 || bytes < self.settings.target_bytes))
-        {
-            jobs.pop();
+        if batch.len() >= min_count || (batch.len() > 1 && bytes >= target_bytes) {
+            jobs.push(batch);
         }
         let jobs = jobs.into_iter().filter(|runs| !runs.is_empty());
         jobs.map(|runs| self.job(Reason::Gather, runs, 1)).collect()
@@ -275,7 +265,7 @@ impl<'a> DayPlanner<'a> {
         let reason = if is_late { Reason::Late } else { Reason::Close };
         let mut runs = finals;
         runs.extend(gathered);
-        runs.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
+        sort_by_arrival(&mut runs);
         (runs.len() > 1).then(|| self.job(reason, runs, FINAL_LEVEL))
     }
 
@@ -325,9 +315,7 @@ fn choose_slice_length(blocks: &[Arc<BlockEntry>], date: i32, now: i64, settings
         let slices = slice_range(block, slice_nanos);
         block.origin.level < FINAL_LEVEL || slices.start() == slices.end()
     };
-    let fits = |slice_nanos: &i64| {
-        is_large_enough(*slice_nanos) && blocks.iter().all(|b| is_aligned(b, *slice_nanos))
-    };
+    let fits = |&len: &i64| is_large_enough(len) && blocks.iter().all(|b| is_aligned(b, len));
     slice_lengths(settings.slice_nanos).find(fits).unwrap_or(DAY)
 }
 
@@ -347,7 +335,7 @@ fn slice_lengths(slice_nanos: i64) -> impl Iterator<Item = i64> {
 /// in time: overlaps make queries slower. Among those windows, the one with the fewest bytes per eliminated
 /// run wins.
 fn select_cheapest_window(mut runs: Vec<Run>, max_runs: usize) -> Option<Vec<Run>> {
-    runs.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
+    sort_by_arrival(&mut runs);
     let sizes: Vec<u64> = runs.iter().map(|run| run_bytes(run)).collect();
     let windows = (2..=max_runs.min(runs.len())).flat_map(|length| sizes.windows(length).enumerate());
     let cheapest = windows.min_by(|(_, a), (_, b)| {
@@ -361,8 +349,7 @@ fn select_cheapest_window(mut runs: Vec<Run>, max_runs: usize) -> Option<Vec<Run
     sorted_if_enough(runs.drain(start..start + window.len()).collect(), 2)
 }
 
-/// Selects at least `min_count` runs of similar size, so that merging grows each by `MIN_GROWTH_FACTOR` or
-/// more.
+/// Selects at least `min_count` runs of similar size, so that each grows by `MIN_GROWTH_FACTOR` or more.
 fn select_size_tier(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
     runs.sort_by_key(|run| run_bytes(run));
     let mut total: u64 = runs.iter().map(|r| run_bytes(r)).sum();
@@ -378,13 +365,17 @@ fn select_size_tier(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
 
 /// Sorts `runs` by arrival. Returns `None` if there are fewer than `min_count`, or fewer than two.
 fn sorted_if_enough(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
-    runs.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
+    sort_by_arrival(&mut runs);
     (runs.len() >= min_count.max(2)).then_some(runs)
 }
 
 /// Returns a sort key that orders blocks by arrival, oldest first.
 fn arrival_key(block: &BlockEntry) -> (i64, i64, &str) {
     (block.origin.min_received, block.origin.max_received, &block.path)
+}
+
+fn sort_by_arrival(runs: &mut [Run]) {
+    runs.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
 }
 
 fn run_bytes(run: &[Arc<BlockEntry>]) -> u64 {

@@ -99,46 +99,36 @@ impl RemovalPolicy for RetentionAndDeletes {
         let lists = self.resolver.lists();
         let trusted_now = self.trusted_time(now);
         // A quarantined block may return to the table, and old requests must apply to it then.
-        if lists
-            .for_snapshot(tenant, snapshot)
-            .await?
-            .is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
+        let loaded = lists.for_snapshot(tenant, snapshot).await?;
+        if loaded.is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
             && !crate::vacuum::load_state(&self.catalog, tenant).await?.has_quarantined()
         {
             lists.expire(tenant, trusted_now).await?;
         }
         let (mut drop, mut rewrite) = (Vec::new(), Vec::new());
         for block in snapshot.blocks.iter() {
-            let is_due = match rules.block_verdict(block) {
-                Verdict::Keep => false,
-                Verdict::Drop => {
-                    drop.push(block.path.clone());
-                    false
-                }
-                Verdict::Check(RewriteReason::Deletes) => true,
+            match rules.block_verdict(block) {
+                Verdict::Keep => {}
+                Verdict::Drop => drop.push(block.path.clone()),
+                Verdict::Check(RewriteReason::Deletes) => rewrite.push(block.path.clone()),
                 // If the block is unreadable, its rewrite reports the error without blocking other rewrites.
                 Verdict::Check(RewriteReason::Expiry) => {
-                    self.has_expired_stream(tenant, block, &rules).await.unwrap_or(true)
+                    if self.has_expired_stream(tenant, block, &rules).await.unwrap_or(true) {
+                        rewrite.push(block.path.clone());
+                    }
                 }
-            };
-            if is_due {
-                rewrite.push(block.path.clone());
             }
         }
         let removal: Arc<dyn Removal> = Arc::new(rules.applied.clone());
         let rules = Arc::new(rules);
-        let archive_selector = archive_selector(rules.clone(), removal.clone());
-        let pending_requests = rules.unprocessed_times.clone();
-        let completed_requests = rules.completed.len();
-        let merge_key = Arc::new(move |b: &BlockEntry| rules.merge_key(b));
         Ok(RemovalPlan {
+            archive_selector: archive_selector(rules.clone(), removal.clone()),
             removal,
             drop,
             rewrite,
-            merge_key,
-            archive_selector,
-            pending_requests,
-            completed_requests,
+            pending_requests: rules.unprocessed_times.clone(),
+            completed_requests: rules.completed.len(),
+            merge_key: Arc::new(move |b: &BlockEntry| rules.merge_key(b)),
         })
     }
 }

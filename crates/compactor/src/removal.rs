@@ -62,8 +62,7 @@ pub trait RemovalPolicy: Send + Sync + 'static {
     /// Plans the removals for the tenant's table at `snapshot`. Called before every pass.
     ///
     /// # Errors
-    /// After an error the compactor rewrites nothing in this pass, because it cannot tell which entries to
-    /// keep.
+    /// After an error the compactor rewrites nothing in this pass: it cannot tell which entries to keep.
     async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan>;
 
     /// Returns the time at which to evaluate expiry when the wall clock reads `now`.

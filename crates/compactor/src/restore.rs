@@ -44,12 +44,8 @@ pub async fn restore(
             "the Delta log of tenant {tenant} no longer contains version {version} (table.log_retention)"
         ))
     })?;
-    let adds: Vec<NewBlock> = target
-        .blocks
-        .iter()
-        .filter(|b| base.block(&b.path).is_none())
-        .map(|b| NewBlock::from(&**b))
-        .collect();
+    let missing = target.blocks.iter().filter(|b| base.block(&b.path).is_none());
+    let adds: Vec<_> = missing.map(|b| NewBlock::from(&**b)).collect();
     let removes: Vec<String> =
         base.blocks.iter().filter(|b| target.block(&b.path).is_none()).map(|b| b.path.clone()).collect();
     if adds.is_empty() && removes.is_empty() {

@@ -17,7 +17,7 @@ use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 use skald_model::time::SECOND;
-use skald_model::{Result, TenantId};
+use skald_model::{Error, Result, TenantId};
 use skald_storage::checksum;
 use skald_storage::rewrite::{KeepAll, Removal};
 use skald_storage::store::read_if_exists;
@@ -114,9 +114,8 @@ impl Compactor {
         });
         let snapshot = catalog.snapshot(tenant).await?;
         let cutoff = self.now_seconds() - self.delay_seconds();
-        catalog
-            .vacuum_quarantine(tenant, self.deps.removal_policy.trusted_time(self.deps.clock.now()) / SECOND)
-            .await?;
+        let trusted_now = self.deps.removal_policy.trusted_time(self.deps.clock.now());
+        catalog.vacuum_quarantine(tenant, trusted_now / SECOND).await?;
         catalog.vacuum_delete_lists(tenant, snapshot.delete_generation(), cutoff).await?;
         if let Some(archive) = &self.deps.archive {
             // Publish staged files first. Until then they are unreferenced in the archive.
@@ -152,9 +151,9 @@ impl Compactor {
         let mut due = state.mark(&files, |path| snapshot.block(path).is_some(), now, self.delay_seconds());
         if self.has_disk_pressure() {
             // A file that is newer than its tombstone was uploaded again for an in-flight commit.
-            due.extend(
-                files.iter().filter(|f| tombstones.get(&f.path).is_some_and(|ms| f.modified <= ms / 1000)),
-            );
+            let is_removed =
+                |f: &&DataFile| tombstones.get(&f.path).is_some_and(|ms| f.modified <= ms / 1000);
+            due.extend(files.iter().filter(is_removed));
         }
         let mut obsolete = BTreeMap::new();
         for file in due {
@@ -173,8 +172,7 @@ impl Compactor {
         }
         let deleted = self.delete_files(catalog, tenant, obsolete, &mut state).await;
         if state != previous {
-            let file =
-                checksum::to_json(&state, 0).map_err(|e| skald_model::Error::internal(e.to_string()))?;
+            let file = checksum::to_json(&state, 0).map_err(|e| Error::internal(e.to_string()))?;
             let written = catalog.store().put(&state_path(tenant), file.into()).await;
             written.map_err(|e| store_error("write the vacuum state", tenant, &e))?;
         }

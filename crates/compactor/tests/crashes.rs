@@ -41,8 +41,11 @@ use skald_storage::table::{
 
 const HOUR: i64 = 3600;
 const DELAY: i64 = 24 * HOUR;
-/// The number of seeds per test. `SKALD_SEEDS` overrides it.
-const SEEDS: u64 = 8;
+
+/// Returns the number of seeds per test.
+fn seed_count() -> u64 {
+    std::env::var("SKALD_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(8)
+}
 
 /// The system clock plus an offset in seconds. It must follow the system clock, because [`InMemory`] uses
 /// that for modification times.
@@ -102,6 +105,18 @@ impl Simulation {
         }
     }
 
+    async fn with_flushes(count: usize) -> Self {
+        let mut sim = Self::new();
+        for _ in 0..count {
+            sim.flush().await;
+        }
+        sim
+    }
+
+    async fn snapshot(&self) -> Arc<Snapshot> {
+        self.catalog().snapshot(&self.tenant).await.unwrap()
+    }
+
     fn now(&self) -> i64 {
         self.clock.now() / SECOND
     }
@@ -111,11 +126,7 @@ impl Simulation {
     }
 
     /// Returns a catalog whose store injects faults and retries requests.
-    fn faulty_catalog(&self) -> Catalog {
-        self.faulty_catalog_for(&self.store)
-    }
-
-    fn faulty_catalog_for(&self, store: &Arc<InMemory>) -> Catalog {
+    fn faulty_catalog(&self, store: &Arc<InMemory>) -> Catalog {
         let inner: Arc<dyn ObjectStore> = store.clone();
         let faulty = FaultStore::new(inner, FaultConfig { seed: random(), ..self.faults.clone() });
         let store = Arc::new(RetryStore::new(faulty, RetryPolicy::default()));
@@ -248,10 +259,9 @@ impl Simulation {
         rows
     }
 
-    /// Checks that the latest snapshot has exactly the flushed rows, and that open snapshots are still
-    /// readable.
+    /// Checks that the latest snapshot has exactly the flushed rows, and that open snapshots stay readable.
     async fn check_invariants(&mut self) {
-        let newest = self.catalog().snapshot(&self.tenant).await.unwrap();
+        let newest = self.snapshot().await;
         let rows = self.rows(&newest).await;
         assert!(rows.keys().eq(self.flushed.iter()), "version {}", newest.version);
         let now = self.now();
@@ -301,16 +311,15 @@ fn simulate<T, F: Future<Output = T>>(seed: u64, work: impl FnOnce() -> F) -> T 
 
 #[test]
 fn crashes_leave_no_loss_duplicates_or_orphans() {
-    let seeds = std::env::var("SKALD_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(SEEDS);
-    for seed in 0..seeds {
+    for seed in 0..seed_count() {
         simulate(seed, || async move {
-            let mut sim = Simulation::new();
-            sim.flush().await;
+            let mut sim = Simulation::with_flushes(1).await;
             for _ in 0..20 {
                 for _ in 0..random() % 4 {
                     sim.flush().await;
                 }
-                let (a, b) = (sim.compactor(sim.faulty_catalog()), sim.compactor(sim.faulty_catalog()));
+                let compactor = || sim.compactor(sim.faulty_catalog(&sim.store));
+                let (a, b) = (compactor(), compactor());
                 let kill_after = |max_ms: u64| Duration::from_millis(random() % max_ms);
                 let (first, second) = (kill_after(3000), kill_after(3000));
                 let race = async {
@@ -338,23 +347,17 @@ async fn assert_converges(sim: &mut Simulation, seed: u64) {
         assert_eq!(status.vacuum_pending_since.is_some(), status.files_pending_vacuum > 0, "seed {seed}");
         sim.check_invariants().await;
     }
-    let snapshot = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+    let snapshot = sim.snapshot().await;
     let rows = sim.rows(&snapshot).await;
     let duplicates: Vec<_> = rows.iter().filter(|(_, n)| **n > 1).collect();
-    let blocks = || snapshot.blocks.iter().map(|b| (&b.path, &b.origin, b.summary.min_ts, b.summary.max_ts));
-    assert!(
-        duplicates.is_empty(),
-        "seed {seed}: duplicates remain: {duplicates:?} in {:#?}",
-        blocks().collect::<Vec<_>>()
-    );
+    let blocks: Vec<_> =
+        snapshot.blocks.iter().map(|b| (&b.path, &b.origin, b.summary.min_ts, b.summary.max_ts)).collect();
+    assert!(duplicates.is_empty(), "seed {seed}: duplicates remain: {duplicates:?} in {blocks:#?}");
     let referenced: BTreeSet<String> = snapshot.blocks.iter().map(|b| b.path.clone()).collect();
     assert_eq!(sim.files().await, referenced, "seed {seed}: orphans remain");
     assert_eq!(check(&sim.catalog(), &sim.tenant).await.problem_count(), 0, "seed {seed}");
-    assert_eq!(
-        snapshot.blocks.iter().map(|b| b.summary.rows as usize).sum::<usize>(),
-        sim.flushed.len(),
-        "seed {seed}"
-    );
+    let row_count: usize = snapshot.blocks.iter().map(|b| b.summary.rows as usize).sum();
+    assert_eq!(row_count, sim.flushed.len(), "seed {seed}");
 }
 
 async fn check(catalog: &Catalog, tenant: &TenantId) -> CheckReport {
@@ -388,40 +391,29 @@ impl TenantLimits for ShortRetention {
 
 #[test]
 fn archives_expired_entries_exactly_once() {
-    let seeds = std::env::var("SKALD_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(SEEDS);
-    for seed in 0..seeds {
+    for seed in 0..seed_count() {
         simulate(seed, || async move {
             let mut sim = Simulation::new();
             let archive_store = Arc::new(InMemory::new());
             let archive = open_catalog(&archive_store);
-            let removal =
-                skald_removal::Config { retention_enabled: true, ..skald_removal::Config::default() };
+            let removal = skald_removal::Config { retention_enabled: true, ..Default::default() };
             let removal_policy = |sim: &Simulation| -> Arc<dyn RemovalPolicy> {
                 let (catalog, clock) = (Arc::new(sim.catalog()), Arc::new(sim.clock.clone()));
-                Arc::new(RetentionAndDeletes::new(
-                    catalog,
-                    Arc::new(ShortRetention),
-                    clock,
-                    &removal,
-                    Duration::ZERO,
-                ))
+                let limits = Arc::new(ShortRetention);
+                Arc::new(RetentionAndDeletes::new(catalog, limits, clock, &removal, Duration::ZERO))
             };
             for _ in 0..12 {
                 for _ in 0..1 + random() % 3 {
                     sim.flush().await;
                 }
                 let compactor = || {
-                    sim.compactor_with(
-                        sim.faulty_catalog(),
-                        removal_policy(&sim),
-                        Some(sim.faulty_catalog_for(&archive_store)),
-                    )
+                    let (catalog, policy) = (sim.faulty_catalog(&sim.store), removal_policy(&sim));
+                    sim.compactor_with(catalog, policy, Some(sim.faulty_catalog(&archive_store)))
                 };
                 let (a, b) = (compactor(), compactor());
                 let kill_after = || Duration::from_millis(random() % 6000);
                 let (first, second) = (kill_after(), kill_after());
-                // A second compactor also considers itself the owner. It starts later, when more entries have
-                // expired.
+                // A second compactor also acts as the owner. It starts later, when more entries have expired.
                 let race = async {
                     if chance(1, 3) {
                         tokio::time::sleep(Duration::from_millis(random() % 2000)).await;
@@ -431,7 +423,8 @@ fn archives_expired_entries_exactly_once() {
                 };
                 let (_, ()) = tokio::join!(tokio::time::timeout(first, a.run_round()), race);
                 sim.advance_clock((random() % (6 * HOUR) as u64) as i64);
-                let mut rows = sim.rows(&sim.catalog().snapshot(&sim.tenant).await.unwrap()).await;
+                let snapshot = sim.snapshot().await;
+                let mut rows = sim.rows(&snapshot).await;
                 // Include staged files that the archive table does not reference yet.
                 for path in list_files(&archive, &sim.tenant).await {
                     rows.extend(Simulation::decode_rows(&sim.read_file_from(&archive_store, &path).await));
@@ -444,14 +437,11 @@ fn archives_expired_entries_exactly_once() {
             for _ in 0..3 {
                 sim.advance_clock(2 * DELAY);
                 let archive_catalog = open_catalog(&archive_store);
-                assert!(
-                    sim.compactor_with(sim.catalog(), removal_policy(&sim), Some(archive_catalog))
-                        .run_round()
-                        .await,
-                    "seed {seed}"
-                );
+                let compactor =
+                    sim.compactor_with(sim.catalog(), removal_policy(&sim), Some(archive_catalog));
+                assert!(compactor.run_round().await, "seed {seed}");
             }
-            let remaining = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+            let remaining = sim.snapshot().await;
             assert_eq!(remaining.blocks.len(), 0, "seed {seed}");
             let archived = archive.snapshot(&sim.tenant).await.unwrap();
             let rows = sim.rows_from(&archive_store, &archived).await;
@@ -459,11 +449,8 @@ fn archives_expired_entries_exactly_once() {
             let duplicates = rows.iter().find(|(row, n)| **n > 1 && !sim.duplicated.contains(row));
             assert_eq!(duplicates, None, "seed {seed}: an entry was archived twice");
             let referenced: BTreeSet<String> = archived.blocks.iter().map(|b| b.path.clone()).collect();
-            assert_eq!(
-                list_files(&archive, &sim.tenant).await,
-                referenced,
-                "seed {seed}: orphans in the archive"
-            );
+            let files = list_files(&archive, &sim.tenant).await;
+            assert_eq!(files, referenced, "seed {seed}: orphans in the archive");
             let manifests = archive_store.list(Some(&"_skald/archive".into())).count().await;
             assert_eq!(manifests, 0, "seed {seed}: archive manifests remain");
             assert_eq!(check(&archive, &sim.tenant).await.problem_count(), 0, "seed {seed}");
@@ -474,11 +461,8 @@ fn archives_expired_entries_exactly_once() {
 #[test]
 fn restore_undoes_rewrites_and_keeps_later_flushes() {
     simulate(1, || async {
-        let mut sim = Simulation::new();
-        for _ in 0..9 {
-            sim.flush().await;
-        }
-        let before = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+        let mut sim = Simulation::with_flushes(9).await;
+        let before = sim.snapshot().await;
         sim.advance_clock(2 * HOUR);
         let compactor = sim.compactor(sim.catalog());
         let started = sim.now();
@@ -486,7 +470,7 @@ fn restore_undoes_rewrites_and_keeps_later_flushes() {
         let status = compactor.tables().remove(0);
         let since = status.vacuum_pending_since.unwrap() / SECOND;
         assert!(status.files_pending_vacuum > 0 && (started..=sim.now()).contains(&since), "{status:?}");
-        let compacted = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+        let compacted = sim.snapshot().await;
         assert!(compacted.blocks.iter().all(|b| b.origin.level > 0 || before.block(&b.path).is_some()));
         sim.flush().await;
         let catalog = sim.catalog();
@@ -520,10 +504,7 @@ fn restore_undoes_rewrites_and_keeps_later_flushes() {
 #[test]
 fn reports_and_skips_corrupt_blocks() {
     simulate(2, || async {
-        let mut sim = Simulation::new();
-        for _ in 0..6 {
-            sim.flush().await;
-        }
+        let sim = Simulation::with_flushes(6).await;
         let (catalog, tenant) = (sim.catalog(), sim.tenant.clone());
         let snapshot = catalog.snapshot(&tenant).await.unwrap();
         let [missing, truncated, flipped, ..] = &snapshot.blocks[..] else { panic!("expected six blocks") };
@@ -558,25 +539,18 @@ fn reports_and_skips_corrupt_blocks() {
 #[test]
 fn exports_time_range_and_rebuilds_lost_delta_log() {
     simulate(3, || async {
-        let mut sim = Simulation::new();
-        for _ in 0..20 {
-            sim.flush().await;
-        }
+        let sim = Simulation::with_flushes(20).await;
         sim.advance_clock(2 * HOUR);
         assert!(sim.compactor(sim.catalog()).run_round().await);
-        let before = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+        let before = sim.snapshot().await;
         let rows = sim.rows(&before).await;
 
         // Export six hours.
         let range = TimeRange::new(sim.day_start + 6 * HOUR * SECOND, sim.day_start + 12 * HOUR * SECOND + 5);
         let target_store = Arc::new(InMemory::new());
         let target = open_catalog(&target_store);
-        let options = ExportOptions {
-            range,
-            removal: Arc::new(KeepAll::default()),
-            fields: None,
-            memory_bytes: 32 << 20,
-        };
+        let removal = Arc::new(KeepAll::default());
+        let options = ExportOptions { range, removal, fields: None, memory_bytes: 32 << 20 };
         let blocks = before.blocks.iter().map(|block| (block.clone(), Verdict::Keep)).collect();
         let exported = sim.catalog().export(&sim.tenant, blocks, &target, &options).await.unwrap();
         let copy = target.snapshot(&sim.tenant).await.unwrap();
@@ -608,10 +582,7 @@ fn exports_time_range_and_rebuilds_lost_delta_log() {
 #[test]
 fn quarantines_block_of_lost_commit_until_repair() {
     simulate(4, || async {
-        let mut sim = Simulation::new();
-        for _ in 0..4 {
-            sim.flush().await;
-        }
+        let mut sim = Simulation::with_flushes(4).await;
         for path in ["_delta_log/00000000000000000003.json", "_skald/head.json"] {
             sim.store.delete(&sim.catalog().location(&sim.tenant, path)).await.unwrap();
         }
@@ -624,12 +595,9 @@ fn quarantines_block_of_lost_commit_until_repair() {
 #[test]
 fn recovers_lost_output_from_inputs() {
     simulate(5, || async {
-        let mut sim = Simulation::new();
-        for _ in 0..4 {
-            sim.flush().await;
-        }
+        let mut sim = Simulation::with_flushes(4).await;
         sim.compactor(sim.catalog()).run_round().await;
-        let output = sim.catalog().snapshot(&sim.tenant).await.unwrap().blocks[0].clone();
+        let output = sim.snapshot().await.blocks[0].clone();
         assert!(output.origin.level > 0);
         sim.store.delete(&sim.catalog().location(&sim.tenant, &output.path)).await.unwrap();
         assert!(sim.run_past_delays().await > 0);
@@ -641,16 +609,13 @@ fn recovers_lost_output_from_inputs() {
 #[test]
 fn disk_pressure_skips_deletion_delay() {
     simulate(6, || async {
-        let mut sim = Simulation::new();
-        for _ in 0..4 {
-            sim.flush().await;
-        }
+        let mut sim = Simulation::with_flushes(4).await;
         let (flushed, compactor) = (sim.files().await, sim.compactor(sim.catalog()));
         compactor.run_round().await;
         assert!(sim.files().await.is_superset(&flushed));
         compactor.report_disk_pressure(true);
         compactor.run_round().await;
-        let snapshot = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+        let snapshot = sim.snapshot().await;
         let live: BTreeSet<_> = snapshot.blocks.iter().map(|block| block.path.clone()).collect();
         assert!(!live.is_superset(&flushed));
         assert_eq!(sim.files().await, live);
@@ -667,17 +632,15 @@ fn upgrades_block_without_schema_order() {
         let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
         let path = block_path(epoch_day(meta.streams().totals().min_ts), "1-old-c2-0000000000000001-0000");
         // The block was written for another tenant, so repair adopts it only into an existing table.
-        let create =
-            skald_storage::table::FlushCommit { blocks: vec![], app_id: "test".into(), app_version: 1 };
+        let create = FlushCommit { blocks: vec![], app_id: "test".into(), app_version: 1 };
         catalog.commit_flush(tenant, &create).await.unwrap();
         catalog.put_block(tenant, &path, file).await.unwrap();
         repair(&catalog, tenant).await;
         let old = catalog.snapshot(tenant).await.unwrap().blocks[0].summary.clone();
         sim.compactor(sim.catalog()).run_round().await;
         let new = catalog.snapshot(tenant).await.unwrap().blocks[0].clone();
-        assert!(
-            !old.schema_order && catalog.open_block(tenant, &new).await.unwrap().unwrap().has_schema_order()
-        );
+        let meta = catalog.open_block(tenant, &new).await.unwrap().unwrap();
+        assert!(!old.schema_order && meta.has_schema_order());
         assert_eq!(new.summary.digest, old.digest);
     });
 }

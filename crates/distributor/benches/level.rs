@@ -38,8 +38,7 @@ impl Measurement for CpuTime {
     }
 }
 
-/// Generates `n` lines in the format `kind`. The level is near the start of the line, near its end, or
-/// absent.
+/// Generates `n` lines in the format `kind`. The level is near the line's start, near its end, or absent.
 fn generate_lines(kind: &str, n: usize) -> Vec<String> {
     let levels = ["info", "info", "info", "warn", "error", "debug"];
     (0..n)

@@ -61,9 +61,7 @@ use prometheus::Registry;
 use serde::{Deserialize, Serialize};
 use skald_cluster::Topology;
 use skald_model::time::SECOND;
-use skald_model::{
-    Error, Kind, Limits, Push, PushLabels, PushStamp, Result, TenantId, TenantLimits, Timestamp,
-};
+use skald_model::{Error, Kind, Limits, Push, PushStamp, Result, TenantId, TenantLimits, Timestamp};
 use skald_runtime::Clock;
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 
@@ -72,7 +70,7 @@ use crate::prepared_limits::{PreparedLimits, PreparedLimitsCache};
 use crate::rate_limit::RateLimiter;
 use crate::replicate::Replicator;
 use crate::shards::Sharder;
-use crate::streams::StreamCache;
+use crate::streams::{StreamCache, labels_len};
 use crate::validate::ValidatedPush;
 
 /// Distributor configuration.
@@ -92,8 +90,7 @@ pub struct Config {
     /// such pushes are rejected with 503.
     pub write_through: bool,
     /// Memory budget, in bytes, for acknowledged pushes that are still in flight to their remaining replicas.
-    /// When it is exhausted, the distributor applies backpressure: it responds only after all replicas have
-    /// responded.
+    /// When it is exhausted, the distributor applies backpressure: it responds only after all replicas do.
     pub max_background_bytes: usize,
 }
 
@@ -186,10 +183,8 @@ impl Distributor {
 impl skald_rpc::Distributor for Distributor {
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<()> {
         if push.streams.is_empty() {
-            return Err(Error::new(
-                Kind::Unprocessable,
-                "error at least one valid stream is required for ingestion",
-            ));
+            let message = "error at least one valid stream is required for ingestion";
+            return Err(Error::new(Kind::Unprocessable, message));
         }
         let now = self.clock.now();
         self.metrics.touch_tenant(tenant, now);
@@ -223,13 +218,8 @@ impl skald_rpc::Distributor for Distributor {
         }
         self.metrics.record_received(tenant, lines, bytes);
         let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
-        let stamp = PushStamp {
-            origin: self.origin,
-            sequence,
-            second: now.div_euclid(SECOND),
-            partial: false,
-            imported,
-        };
+        let second = now.div_euclid(SECOND);
+        let stamp = PushStamp { origin: self.origin, sequence, second, partial: false, imported };
         let shard_size = limits.ingestion_tenant_shard_size;
         self.replicator.replicate(&view, tenant, stamp, batch, shard_size).await.inspect_err(|_| {
             self.metrics.append_failures.inc();
@@ -238,14 +228,10 @@ impl skald_rpc::Distributor for Distributor {
     }
 }
 
-/// Estimates the cost of validating a push, in bytes scanned. Labels count eightfold because parsing them is
-/// slower.
+/// Estimates the cost of validating a push, in bytes scanned. Labels parse slower, so they count eightfold.
 fn validation_cost(push: &Push) -> usize {
-    let labels = push.streams.iter().map(|stream| match &stream.labels {
-        PushLabels::Text(text) => text.len(),
-        PushLabels::Set(labels) => labels.packed().len(),
-    });
-    push.entries.memory_bytes() + 8 * labels.sum::<usize>()
+    let label_bytes: usize = push.streams.iter().map(|stream| labels_len(&stream.labels)).sum();
+    push.entries.memory_bytes() + 8 * label_bytes
 }
 
 /// Returns the response to a push while ingestion is blocked for the tenant.
@@ -255,8 +241,6 @@ fn blocked_response(tenant: &TenantId, limits: &Limits) -> Result<()> {
         return Ok(());
     }
     let until = skald_model::rfc3339::format_seconds(limits.block_ingestion_until);
-    Err(Error::new(
-        Kind::Blocked(status),
-        format!("ingestion blocked for user {tenant} until '{until}' with status code '{status}'"),
-    ))
+    let message = format!("ingestion blocked for user {tenant} until '{until}' with status code '{status}'");
+    Err(Error::new(Kind::Blocked(status), message))
 }

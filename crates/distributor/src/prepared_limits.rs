@@ -78,8 +78,7 @@ impl PreparedLimits {
         self.policies.iter().find(|(.., selector)| selector.matches(labels)).map(|(_, name, _)| name.clone())
     }
 
-    /// Returns the time until which ingestion is blocked for `policy`, or `None` if it is not blocked at
-    /// `now`.
+    /// Returns until when ingestion is blocked for `policy`, or `None` if it is not blocked at `now`.
     pub(crate) fn policy_blocked_until(&self, policy: Option<&str>, now: Timestamp) -> Option<Timestamp> {
         let until = *self.limits.block_ingestion_policy_until.get(policy.unwrap_or(NO_POLICY))?;
         (now < until).then_some(until)
@@ -88,14 +87,9 @@ impl PreparedLimits {
     /// Returns the enforced labels, tenant-wide or for `policy`, that are missing from `labels`.
     pub(crate) fn missing_labels<'a>(&'a self, policy: Option<&str>, labels: LabelsRef<'_>) -> Vec<&'a str> {
         let policy_labels = self.limits.policy_enforced_labels.get(policy.unwrap_or(NO_POLICY));
-        let mut missing: Vec<&str> = self
-            .limits
-            .enforced_labels
-            .iter()
-            .chain(policy_labels.into_iter().flatten())
-            .map(String::as_str)
-            .filter(|name| labels.get(name).is_none())
-            .collect();
+        let enforced = self.limits.enforced_labels.iter().chain(policy_labels.into_iter().flatten());
+        let mut missing: Vec<&str> =
+            enforced.map(String::as_str).filter(|name| labels.get(name).is_none()).collect();
         missing.sort_unstable();
         missing.dedup();
         missing

@@ -44,8 +44,7 @@ impl RateLimiter {
         let burst = limits.ingestion_burst_size_mb * MB;
         let mut buckets = self.buckets.lock();
         if buckets.len() >= EVICTION_THRESHOLD && !buckets.contains_key(tenant) {
-            // Approximates every bucket's rate by the calling tenant's. Nearly all tenants have the same
-            // rate.
+            // Approximates every bucket's rate by the calling tenant's, as nearly all have the same rate.
             buckets.retain(|_, b| b.consumed > rate * seconds_between(b.refilled_at, now));
         }
         let bucket = buckets.entry(tenant.clone()).or_insert(Bucket { consumed: 0.0, refilled_at: now });
@@ -78,15 +77,13 @@ pub(crate) fn exceeded_error(
     bytes: u64,
     retry_after: Duration,
 ) -> Error {
-    Error::limit(
-        format!(
-            "ingestion rate limit exceeded for user {tenant} (limit: {} bytes/sec) while attempting to ingest '{lines}' \
-             lines totaling '{bytes}' bytes, reduce log volume or contact your Loki administrator to see if the limit can \
-             be increased (limits_config.ingestion_rate_mb, limits_config.ingestion_burst_size_mb)",
-            rate as u64
-        ),
-        retry_after,
-    )
+    let message = format!(
+        "ingestion rate limit exceeded for user {tenant} (limit: {} bytes/sec) while attempting to ingest '{lines}' \
+         lines totaling '{bytes}' bytes, reduce log volume or contact your Loki administrator to see if the limit can \
+         be increased (limits_config.ingestion_rate_mb, limits_config.ingestion_burst_size_mb)",
+        rate as u64
+    );
+    Error::limit(message, retry_after)
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Quorum replication: sends each ingester its streams of a batch, and responds once every stream has a write
-//! quorum.
+//! Quorum replication: sends each ingester its streams, and responds once every stream has a write quorum.
 //!
 //! Each push runs in its own task, which outlives both a cancelled caller and the response, until all
 //! replicas have responded. No request accounts for its memory at that point, so a background budget bounds
@@ -53,13 +52,11 @@ pub(crate) struct Replicator {
 
 impl Replicator {
     pub(crate) fn new(config: &Config, pool: Arc<WorkPool>, metrics: ReplicationMetrics) -> Self {
-        let background_budget = MemoryBudget::new(config.max_background_bytes);
-        let Config { hedge_after, write_through, .. } = *config;
         Self {
             tasks: Tasks::new(),
-            hedge_after,
-            write_through,
-            background_budget,
+            hedge_after: config.hedge_after,
+            write_through: config.write_through,
+            background_budget: MemoryBudget::new(config.max_background_bytes),
             pool,
             metrics,
             quorum_warning: Arc::default(),
@@ -135,14 +132,14 @@ struct ReplicationTask {
     memory_bytes: usize,
 }
 
-/// A delivery ID and the ingester's response.
-type DeliveryResult = (usize, Result<()>);
+/// Deliveries that each resolve to their ID and the ingester's response.
+type InFlight = FuturesUnordered<BoxFuture<'static, (usize, Result<()>)>>;
 
 impl ReplicationTask {
     async fn run(mut self, reply_tx: oneshot::Sender<Result<()>>) {
         let mut reply_tx = Some(reply_tx);
         let mut reservation = None;
-        let mut in_flight: FuturesUnordered<BoxFuture<'static, DeliveryResult>> = FuturesUnordered::new();
+        let mut in_flight = InFlight::new();
         self.memory_bytes = self.batch.entries.memory_bytes();
         let initial = self.quorum.initial_deliveries();
         self.send(initial, &mut in_flight).await;
@@ -194,11 +191,7 @@ impl ReplicationTask {
         drop(reservation);
     }
 
-    async fn send(
-        &mut self,
-        deliveries: Vec<Delivery>,
-        in_flight: &mut FuturesUnordered<BoxFuture<'static, DeliveryResult>>,
-    ) {
+    async fn send(&mut self, deliveries: Vec<Delivery>, in_flight: &mut InFlight) {
         for Delivery { id, ingester, stream_mask, is_retry, write_through } in deliveries {
             if write_through {
                 self.metrics.write_through_pushes.inc();

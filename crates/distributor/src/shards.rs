@@ -4,6 +4,8 @@
 //! A stream's rate is measured locally, over the last completed window of at least one second. A stream is
 //! not sharded until its first window completes. A push never yields more shards than it has entries.
 
+use std::collections::hash_map::Entry;
+
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_model::limits::ShardStreams;
@@ -39,22 +41,16 @@ struct StreamRate {
 
 impl RateTracker {
     /// Records `bytes` for `stream`, and returns the number of shards that it needs.
-    fn record_and_count_shards(
-        &mut self,
-        stream: StreamId,
-        bytes: u64,
-        desired_rate: u64,
-        now: Timestamp,
-    ) -> u32 {
+    fn record(&mut self, stream: StreamId, bytes: u64, desired_rate: u64, now: Timestamp) -> u32 {
         if now.saturating_sub(self.swept_at) > IDLE_NANOS {
             self.streams.retain(|_, r| now.saturating_sub(r.window_start) <= IDLE_NANOS);
             self.swept_at = now;
         }
         let full = self.streams.len() >= MAX_STREAMS;
         let rate = match self.streams.entry(stream) {
-            std::collections::hash_map::Entry::Occupied(rate) => rate.into_mut(),
-            std::collections::hash_map::Entry::Vacant(_) if full => return 1,
-            std::collections::hash_map::Entry::Vacant(entry) => {
+            Entry::Occupied(rate) => rate.into_mut(),
+            Entry::Vacant(_) if full => return 1,
+            Entry::Vacant(entry) => {
                 entry.insert(StreamRate { window_start: now, bytes: 0, bytes_per_second: 0.0 })
             }
         };
@@ -83,20 +79,15 @@ impl Sharder {
         if !config.enabled {
             return;
         }
-        let mut any_sharded = false;
         let shard_counts: Vec<u32> = {
             let mut rates = self.0.lock();
-            let streams = batch.streams.iter();
-            streams
-                .map(|s| {
-                    let bytes = batch.stream_entries(s).iter().map(entry_bytes).sum();
-                    let shard_count = rates.record_and_count_shards(s.id, bytes, config.desired_rate, now);
-                    any_sharded |= shard_count > 1;
-                    shard_count
-                })
-                .collect()
+            let record = |s: &BatchStream| {
+                let bytes = batch.stream_entries(s).iter().map(entry_bytes).sum();
+                rates.record(s.id, bytes, config.desired_rate, now)
+            };
+            batch.streams.iter().map(record).collect()
         };
-        if !any_sharded {
+        if shard_counts.iter().all(|count| *count <= 1) {
             return;
         }
         let streams = std::mem::take(&mut batch.streams);
@@ -134,11 +125,8 @@ fn shard_stream(
         let mut labels = LabelsBuilder::from_labels(&stream.labels);
         labels.set(SHARD_LABEL, &(first.wrapping_add(i as u32) % shard_count).to_string());
         let labels = labels.build();
-        out.push(BatchStream {
-            id: StreamId::new(tenant, labels.as_ref()),
-            labels,
-            entries: start..start.saturating_add(run_len).min(stream.entries.end),
-        });
+        let entries = start..start.saturating_add(run_len).min(stream.entries.end);
+        out.push(BatchStream { id: StreamId::new(tenant, labels.as_ref()), labels, entries });
     }
 }
 

@@ -98,13 +98,16 @@ fn detach(labels: &PushLabels) -> PushLabels {
     }
 }
 
-fn entry_size(key: &Key, stream: &Stream) -> usize {
-    let key_size = match &key.1 {
+pub(crate) fn labels_len(labels: &PushLabels) -> usize {
+    match labels {
         PushLabels::Text(t) => t.len(),
         PushLabels::Set(l) => l.packed().len(),
-    };
+    }
+}
+
+fn entry_size(key: &Key, stream: &Stream) -> usize {
     // 300 bytes approximate the overhead of the map entry and three allocations.
-    key_size + stream.labels.packed().len() + 300
+    labels_len(&key.1) + stream.labels.packed().len() + 300
 }
 
 fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> Result<Stream> {
@@ -138,10 +141,7 @@ fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> R
         discard_reason: check_label_limits(&labels, service_name_added, limits)
             .or_else(|| has_missing_labels().then_some(DiscardReason::MissingEnforcedLabels)),
         service_name_added,
-        level: prepared
-            .level_detector
-            .as_ref()
-            .and_then(|detector| detector.detect_in_labels(labels.as_ref())),
+        level: prepared.level_detector.as_ref().and_then(|d| d.detect_in_labels(labels.as_ref())),
         policy,
         labels,
     })
@@ -176,7 +176,8 @@ impl Stream {
                 limits.max_label_names_per_series
             ),
             DiscardReason::MaxLabelNamesPerSeries => {
-                let (count, limit) = (self.pushed_label_count(), limits.max_label_names_per_series);
+                let count = labels.len() - usize::from(self.service_name_added);
+                let limit = limits.max_label_names_per_series;
                 format!("entry for stream '{labels}' has {count} label names; limit {limit}")
             }
             DiscardReason::LabelNameTooLong => {
@@ -193,10 +194,6 @@ impl Stream {
             }
             other => format!("stream '{labels}' rejected: {}", other.as_str()),
         }
-    }
-
-    fn pushed_label_count(&self) -> usize {
-        self.labels.len() - usize::from(self.service_name_added)
     }
 }
 
@@ -234,9 +231,9 @@ fn check_label_limits(labels: &Labels, service_name_added: bool, limits: &Limits
 mod tests {
     use super::*;
 
-    fn resolve(cache: &StreamCache, text: &'static str, prepared: &Arc<PreparedLimits>) -> Result<String> {
+    fn resolve(cache: &StreamCache, text: &str, prepared: &Arc<PreparedLimits>) -> Result<String> {
         let tenant = TenantId::new("t").unwrap();
-        let labels = PushLabels::Text(bytes::Bytes::from_static(text.as_bytes()));
+        let labels = PushLabels::Text(bytes::Bytes::copy_from_slice(text.as_bytes()));
         cache.resolve(&tenant, &labels, prepared).map(|s| s.labels.to_string())
     }
 
@@ -268,9 +265,8 @@ mod tests {
         };
         assert_eq!(rejection(15, "}"), None);
         assert!(rejection(16, "}").unwrap().ends_with("has 16 label names; limit 15"));
-        assert!(
-            rejection(60_000, "unparsed suffix").unwrap().contains("more than 1030 label names; limit 15")
-        );
+        let message = rejection(60_000, "unparsed suffix").unwrap();
+        assert!(message.contains("more than 1030 label names; limit 15"));
     }
 
     #[test]
@@ -285,10 +281,8 @@ mod tests {
     fn discovers_service_name_in_configured_order() {
         let (cache, limits) = (StreamCache::new(1 << 20), prepared(Limits::default()));
         for _ in 0..2 {
-            assert_eq!(
-                resolve(&cache, r#"{job="j", app="a"}"#, &limits).unwrap(),
-                r#"{app="a", job="j", service_name="a"}"#
-            );
+            let labels = resolve(&cache, r#"{job="j", app="a"}"#, &limits).unwrap();
+            assert_eq!(labels, r#"{app="a", job="j", service_name="a"}"#);
         }
         assert_eq!(resolve(&cache, "{}", &limits).unwrap(), r#"{service_name="unknown_service"}"#);
         let off = prepared(Limits { discover_service_name: vec![], ..Limits::default() });
@@ -299,12 +293,9 @@ mod tests {
     fn eviction_does_not_change_results() {
         let (cache, limits) = (StreamCache::new(1000), prepared(Limits::default()));
         for i in 0..200 {
-            let text: &'static str = Box::leak(format!("{{app=\"{}\"}}", i % 7).into_boxed_str());
             let name = i % 7;
-            assert_eq!(
-                resolve(&cache, text, &limits).unwrap(),
-                format!(r#"{{app="{name}", service_name="{name}"}}"#)
-            );
+            let labels = resolve(&cache, &format!(r#"{{app="{name}"}}"#), &limits).unwrap();
+            assert_eq!(labels, format!(r#"{{app="{name}", service_name="{name}"}}"#));
         }
         let generations = cache.generations.lock();
         assert!(generations.young.len() + generations.old.len() <= 7);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skald_model::batch::Entries;
 use skald_model::rfc3339;
 use skald_model::{Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp};
 
@@ -15,8 +16,7 @@ pub(crate) struct ValidatedPush {
     /// The accepted entries.
     pub(crate) batch: Batch,
     pub(crate) rejections: Rejections,
-    /// Size of the accepted lines and structured metadata, excluding `detected_level`. Rate limits apply to
-    /// it.
+    /// Size of accepted lines and structured metadata, excluding `detected_level`. Rate limits apply to it.
     pub(crate) bytes: u64,
     pub(crate) truncated_lines: u64,
     /// Total bytes removed from truncated lines.
@@ -51,9 +51,8 @@ pub(crate) fn validate(
         let first = kept;
         let range = pushed.entries.start as usize..pushed.entries.end as usize;
         let blocked_until = prepared.policy_blocked_until(stream.policy.as_deref(), now);
-        if let Some(reason) =
-            blocked_until.map(|_| DiscardReason::BlockedIngestionPolicy).or(stream.discard_reason)
-        {
+        let blocked = blocked_until.map(|_| DiscardReason::BlockedIngestionPolicy);
+        if let Some(reason) = blocked.or(stream.discard_reason) {
             refs[range].iter().for_each(|e| rejections.record(reason, entry_bytes(e)));
             rejections.add_message(|| match blocked_until {
                 Some(until) => blocked_message(&stream, tenant, limits, until),
@@ -116,7 +115,7 @@ fn blocked_message(stream: &Stream, tenant: &TenantId, limits: &Limits, until: T
 
 /// Moves each entry that has the same timestamp as its predecessor, but a different line, to one nanosecond
 /// after that predecessor.
-fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &skald_model::batch::Entries) {
+fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &Entries) {
     let Some(mut original) = refs.first().map(|e| e.timestamp) else { return };
     for i in 1..refs.len() {
         let (previous, e) = (refs[i - 1], refs[i]);
@@ -171,11 +170,8 @@ struct TimeWindow {
 
 impl TimeWindow {
     fn new(limits: &Limits, now: Timestamp) -> Self {
-        let oldest = if limits.reject_old_samples {
-            now.saturating_sub(limits.reject_old_samples_max_age)
-        } else {
-            i64::MIN
-        };
+        let cutoff = now.saturating_sub(limits.reject_old_samples_max_age);
+        let oldest = if limits.reject_old_samples { cutoff } else { i64::MIN };
         Self { oldest, newest: now.saturating_add(limits.creation_grace_period) }
     }
 }
@@ -185,11 +181,10 @@ pub(crate) fn entry_bytes(e: &EntryRef) -> u64 {
     u64::from(e.line_len) + u64::from(e.metadata_len)
 }
 
-/// Checks an entry against the limits. If truncation is enabled, truncates an oversized line instead of
-/// rejecting it.
+/// Checks an entry against the limits. If enabled, truncates an oversized line instead of rejecting it.
 fn check_entry(
     e: &mut EntryRef,
-    entries: &skald_model::batch::Entries,
+    entries: &Entries,
     window: &TimeWindow,
     limits: &Limits,
     truncated: &mut TruncatedLines,
@@ -264,10 +259,8 @@ fn rejection_message(
             rfc3339::format_seconds(window.oldest)
         ),
         DiscardReason::TooFarInFuture => {
-            format!(
-                "entry for stream '{labels}' has timestamp too new: {}",
-                rfc3339::format_seconds(e.timestamp)
-            )
+            let time = rfc3339::format_seconds(e.timestamp);
+            format!("entry for stream '{labels}' has timestamp too new: {time}")
         }
         DiscardReason::DisallowedStructuredMetadata => format!(
             "stream '{labels}' includes structured metadata, but this feature is disallowed. {}",
@@ -299,7 +292,7 @@ fn rejection_message(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skald_model::batch::Entries;
+    use skald_model::limits::PolicySelector;
     use skald_model::{Kind, Labels, PushLabels, PushStream};
 
     fn push(streams: &[(&str, &[(i64, &str)])]) -> Push {
@@ -307,15 +300,10 @@ mod tests {
         let mut body = Vec::new();
         for (app, entries) in streams {
             let start = out.entries.refs.len() as u32;
-            for (timestamp, line) in *entries {
+            for &(timestamp, line) in *entries {
                 let (line_start, line_len) = (body.len() as u32, line.len() as u32);
-                out.entries.refs.push(EntryRef {
-                    timestamp: *timestamp,
-                    line_start,
-                    line_len,
-                    metadata_start: 0,
-                    metadata_len: 0,
-                });
+                let entry = EntryRef { timestamp, line_start, line_len, metadata_start: 0, metadata_len: 0 };
+                out.entries.refs.push(entry);
                 body.extend_from_slice(line.as_bytes());
             }
             let labels = PushLabels::Set(Labels::from_pairs([("app", *app)]));
@@ -335,11 +323,8 @@ mod tests {
         let v = validate_push(p, limits.clone());
         let lines = v.batch.streams.iter().flat_map(|s| {
             v.batch.stream_entries(s).iter().map(|e| {
-                format!(
-                    "{} {}",
-                    s.labels.get("app").unwrap(),
-                    String::from_utf8_lossy(v.batch.entries.line(e))
-                )
+                let line = String::from_utf8_lossy(v.batch.entries.line(e));
+                format!("{} {line}", s.labels.get("app").unwrap())
             })
         });
         (lines.collect(), v.rejections.to_error(&limits).map(|e| e.message))
@@ -355,9 +340,8 @@ mod tests {
         ]);
         let (lines, error) = lines_and_error(p, limits);
         assert_eq!(lines, ["a ok", "a fine", "c x"]);
-        assert!(
-            error.unwrap().starts_with("2 errors: max entry size '4' bytes exceeded for stream '{app=\"a\"")
-        );
+        let error = error.unwrap();
+        assert!(error.starts_with("2 errors: max entry size '4' bytes exceeded for stream '{app=\"a\""));
     }
 
     #[test]
@@ -393,13 +377,9 @@ mod tests {
 
     #[test]
     fn rejects_only_streams_of_blocked_policy() {
-        let selector = r#"{app="b"}"#.to_owned();
+        let selector = PolicySelector { selector: r#"{app="b"}"#.to_owned(), priority: 0 };
         let limits = Limits {
-            policy_stream_mapping: [(
-                "p".to_owned(),
-                vec![skald_model::limits::PolicySelector { selector, priority: 0 }],
-            )]
-            .into(),
+            policy_stream_mapping: [("p".to_owned(), vec![selector])].into(),
             block_ingestion_policy_until: [("p".to_owned(), 3_600_000_000_000)].into(),
             ..Limits::default()
         };
@@ -431,16 +411,12 @@ mod tests {
     #[test]
     fn rejects_entries_outside_time_window() {
         let future = 2_051_222_400_000_000_000;
-        let (lines, error) = lines_and_error(
-            push(&[("a", &[(0, "now"), (future, "new"), (-8 * 86_400_000_000_000, "old")])]),
-            Limits::default(),
-        );
+        let p = push(&[("a", &[(0, "now"), (future, "new"), (-8 * 86_400_000_000_000, "old")])]);
+        let (lines, error) = lines_and_error(p, Limits::default());
         assert_eq!(lines, ["a now"]);
         let error = error.unwrap();
         assert!(error.contains("has timestamp too new: 2035-01-01T00:00:00Z"), "{error}");
-        assert!(
-            error.contains("too old: 1969-12-24T00:00:00Z, oldest acceptable timestamp is: 1969-12-25"),
-            "{error}"
-        );
+        let too_old = "too old: 1969-12-24T00:00:00Z, oldest acceptable timestamp is: 1969-12-25";
+        assert!(error.contains(too_old), "{error}");
     }
 }

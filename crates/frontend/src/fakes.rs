@@ -58,11 +58,8 @@ impl FakeEntry {
     }
 
     fn to_log_entry(self) -> LogEntry {
-        let labels = EntryLabels {
-            stream: self.labels(),
-            structured_metadata: Labels::empty(),
-            parsed: Labels::empty(),
-        };
+        let stream = self.labels();
+        let labels = EntryLabels { stream, structured_metadata: Labels::empty(), parsed: Labels::empty() };
         LogEntry {
             timestamp: self.timestamp,
             line: self.line().into(),
@@ -118,9 +115,8 @@ fn evaluate_metric(entries: impl Fn() -> Vec<FakeEntry>, task: &MetricTask) -> M
         for entry in entries() {
             let (labels, range) = (entry.labels(), leaf.time_range(steps));
             if leaf.selector.matches(labels.as_ref()) && range.contains(entry.timestamp) {
-                observer
-                    .observe(entry.timestamp, entry.line().as_bytes(), &labels, LabelsRef::EMPTY)
-                    .unwrap();
+                let line = entry.line();
+                observer.observe(entry.timestamp, line.as_bytes(), &labels, LabelsRef::EMPTY).unwrap();
             }
         }
         observer.finish().encode()
@@ -346,10 +342,8 @@ impl Querier for FakeQuerier {
     ) -> Result<MetricResult> {
         self.handle_call("metric").await?;
         self.record_task(&blocks, &task.removals);
-        Ok(evaluate_metric(
-            || self.entries_in(&blocks).into_iter().filter(|e| shard.contains(e.stream_id())).collect(),
-            &task,
-        ))
+        let in_shard = |e: &FakeEntry| shard.contains(e.stream_id());
+        Ok(evaluate_metric(|| self.entries_in(&blocks).into_iter().filter(in_shard).collect(), &task))
     }
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         self.handle_call("streams").await?;
@@ -382,16 +376,30 @@ impl Querier for FakeQuerier {
     }
 }
 
+pub(crate) fn empty_catalog() -> Catalog {
+    let registry = prometheus::Registry::new();
+    Catalog::new(&CatalogConfig::default(), Arc::new(InMemory::new()), "", &registry).unwrap()
+}
+
+/// Commits the `n`th block, a file of ten bytes, and returns its path.
+pub(crate) async fn commit_block(catalog: &Catalog, n: usize, summary: BlockSummary) -> String {
+    let path = block_path(skald_model::time::epoch_day(summary.min_ts), &format!("b{n}"));
+    catalog.put_block(&tenant(), &path, bytes::Bytes::from_static(b"0123456789")).await.unwrap();
+    let origin = BlockOrigin::default();
+    let block = NewBlock { path: path.clone(), date: 0, summary, origin, stream_ids: None };
+    let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: n as i64 };
+    catalog.commit_flush(&tenant(), &commit).await.unwrap();
+    path
+}
+
 /// Creates a table with one commit per non-empty block. Returns the catalog, and the entries by block path.
 pub(crate) async fn create_table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec<(String, Vec<FakeEntry>)>>) {
-    let registry = prometheus::Registry::new();
-    let catalog = Catalog::new(&CatalogConfig::default(), Arc::new(InMemory::new()), "", &registry).unwrap();
+    let catalog = empty_catalog();
     let mut committed = Vec::new();
     for (n, entries) in blocks.iter().enumerate().filter(|(_, entries)| !entries.is_empty()) {
         let timestamps = entries.iter().map(|e| e.timestamp);
         let (min_ts, max_ts) = timestamps.clone().min().zip(timestamps.max()).unwrap();
         let apps = entries.iter().map(|e| e.stream.to_string());
-        let path = block_path(skald_model::time::epoch_day(min_ts), &format!("b{n}"));
         let summary = BlockSummary {
             rows: entries.len() as u64,
             streams: 1,
@@ -403,17 +411,7 @@ pub(crate) async fn create_table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec
             label_values: BTreeMap::from([("app".to_owned(), Some(apps.collect()))]),
             ..BlockSummary::default()
         };
-        catalog.put_block(&tenant(), &path, bytes::Bytes::from_static(b"0123456789")).await.unwrap();
-        let block = NewBlock {
-            path: path.clone(),
-            date: 0,
-            summary,
-            origin: BlockOrigin::default(),
-            stream_ids: None,
-        };
-        let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: n as i64 };
-        catalog.commit_flush(&tenant(), &commit).await.unwrap();
-        committed.push((path, entries.clone()));
+        committed.push((commit_block(&catalog, n, summary).await, entries.clone()));
     }
     (catalog, Arc::new(committed))
 }

@@ -1,5 +1,4 @@
-//! Query frontend: splits queries into tasks, fans them out to queriers and ingesters, and merges the
-//! results.
+//! Query frontend: splits queries into tasks for queriers and ingesters, and merges the results.
 //!
 //! Queriers read blocks, and ingesters read their in-memory segments. The frontend plans from the table
 //! snapshot and never reads a block itself. The entry point is [`Frontend`], which implements
@@ -85,8 +84,7 @@ use crate::table_cache::TableCache;
 /// version, so even a second attempt is rare.
 const MAX_SNAPSHOT_ATTEMPTS: usize = 8;
 
-/// Maximum number of corrupt blocks that a query skips under `query_partial_data`. Each one restarts the
-/// query.
+/// Maximum number of corrupt blocks that a query skips under `query_partial_data`. Each restarts it.
 const MAX_SKIPPED_BLOCKS: usize = 64;
 
 /// The query frontend. See the [crate documentation](crate) for its guarantees. Clones share all state.
@@ -201,9 +199,8 @@ impl Frontend {
             match error.corrupt_block_path() {
                 Some(path) if self.snapshot(tenant, true).await?.block(path).is_some() => {
                     self.catalog.count_corruption(ObjectKind::Block);
-                    if !self.limits.for_tenant(tenant).query_partial_data
-                        || skipped_blocks.len() == MAX_SKIPPED_BLOCKS
-                    {
+                    let allows_partial = self.limits.for_tenant(tenant).query_partial_data;
+                    if !allows_partial || skipped_blocks.len() == MAX_SKIPPED_BLOCKS {
                         return Err(error);
                     }
                     warnings.add(format!("{PARTIAL_RESULT_WARNING}: {error}"));
@@ -217,9 +214,8 @@ impl Frontend {
             }
             stale_attempts += 1;
             if stale_attempts == MAX_SNAPSHOT_ATTEMPTS {
-                return Err(Error::unavailable(format!(
-                    "table snapshot became stale on every query attempt: {error}"
-                )));
+                let message = format!("table snapshot became stale on every query attempt: {error}");
+                return Err(Error::unavailable(message));
             }
         }
     }
@@ -234,24 +230,18 @@ impl Frontend {
         };
         Arc::new(Replicas::new(view, options))
     }
+}
 
-    /// Cancels `future` with a timeout error after the tenant's `query_timeout`.
-    async fn with_query_timeout<T>(
-        &self,
-        limits: &Limits,
-        future: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        if limits.query_timeout <= 0 {
-            return future.await;
-        }
-        let limit = Duration::from_nanos(limits.query_timeout as u64);
-        tokio::time::timeout(limit, future).await.unwrap_or_else(|_| {
-            Err(Error::new(
-                Kind::Timeout,
-                format!("the query ran longer than {limit:?} (limits_config.query_timeout)"),
-            ))
-        })
+/// Cancels `future` with a timeout error after the tenant's `query_timeout`.
+async fn with_timeout<T>(limits: &Limits, future: impl Future<Output = Result<T>>) -> Result<T> {
+    if limits.query_timeout <= 0 {
+        return future.await;
     }
+    let limit = Duration::from_nanos(limits.query_timeout as u64);
+    tokio::time::timeout(limit, future).await.unwrap_or_else(|_| {
+        let message = format!("the query ran longer than {limit:?} (limits_config.query_timeout)");
+        Err(Error::new(Kind::Timeout, message))
+    })
 }
 
 #[async_trait]
@@ -262,21 +252,14 @@ impl skald_rpc::QueryFrontend for Frontend {
         let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
         self.admit(&query.tenant, &query.query, &expr, &limits)?;
         self.field_usage.record(&query.tenant, &expr);
-        let canonical_query = canonical(&expr);
+        let text = canonical(&expr);
         let result = match &expr {
             Expr::Log(log) if query.tenant.is_multi_tenant() => {
-                self.with_query_timeout(&limits, multi_tenant::query_logs(self, &query, log, &limits)).await
+                with_timeout(&limits, multi_tenant::query_logs(self, &query, log, &limits)).await
             }
-            Expr::Log(log) => {
-                self.with_query_timeout(&limits, log_query::run(self, &query, log, &canonical_query, &limits))
-                    .await
-            }
+            Expr::Log(log) => with_timeout(&limits, log_query::run(self, &query, log, &text, &limits)).await,
             Expr::Metric(metric) => {
-                self.with_query_timeout(
-                    &limits,
-                    metric_query::run_range(self, &query, metric, &canonical_query, &limits),
-                )
-                .await
+                with_timeout(&limits, metric_query::run_range(self, &query, metric, &text, &limits)).await
             }
         };
         self.finish_query(result, started, &query.query, &query.tags, "range")
@@ -288,18 +271,14 @@ impl skald_rpc::QueryFrontend for Frontend {
         let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
         self.admit(&query.tenant, &query.query, &expr, &limits)?;
         self.field_usage.record(&query.tenant, &expr);
-        let canonical_query = canonical(&expr);
+        let text = canonical(&expr);
         let Expr::Metric(metric) = expr else {
             return Err(Error::invalid(
                 "log queries are not supported as an instant query type, please change your query to a range query type",
             ));
         };
-        let result = self
-            .with_query_timeout(
-                &limits,
-                metric_query::run_instant(self, &query, &metric, &canonical_query, &limits),
-            )
-            .await;
+        let result =
+            with_timeout(&limits, metric_query::run_instant(self, &query, &metric, &text, &limits)).await;
         self.finish_query(result, started, &query.query, &query.tags, "instant")
     }
 

@@ -61,12 +61,9 @@ pub(crate) async fn run(
         frontend.with_snapshot(&query.tenant, &warnings, move |replicas, snapshot, rules| {
             let task = task.clone();
             async move {
-                let range = task.range;
+                let (selector, range) = (&expr.selector, task.range);
                 let rules = rules.within(range);
-                let selector = &expr.selector;
-                frontend
-                    .check_log_bytes(&query.tenant, selector, range, &replicas, &snapshot, &rules)
-                    .await?;
+                frontend.check_log_bytes(&task.tenant, selector, range, &replicas, &snapshot, &rules).await?;
                 let task = LogTask { removals: rules.to_spec(), ..task };
                 execute(frontend, replicas, snapshot, selector, &rules, task, waves).await
             }
@@ -103,8 +100,7 @@ const MAX_WAVE_BLOCKS: usize = 1024;
 /// Minimum page size of a query with `interval`, which discards most of the entries it reads.
 const MIN_SAMPLING_PAGE_ENTRIES: usize = 1000;
 
-/// Maximum number of entries with the same timestamp in one page. In practice the memory limit is reached
-/// first.
+/// Maximum number of entries with the same timestamp in one page. The memory limit usually comes first.
 const MAX_TIED_ENTRIES: usize = u32::MAX as usize;
 
 /// Samples the result so that returned entries are at least `interval` nanoseconds apart.
@@ -180,8 +176,7 @@ fn effective_range(
     limits: &Limits,
 ) -> Result<Option<TimeRange>> {
     let mut range = TimeRange::new(query.start, query.end);
-    // With ties, the caller paginates and `query.end` varies by page, so the caller applies the trailing
-    // range.
+    // With ties, the caller paginates and `query.end` varies by page, so it applies the trailing range.
     if let Some(trailing) = expr.range.filter(|_| !query.with_ties) {
         range.start = range.start.max(query.end.saturating_sub(trailing));
     }
@@ -243,11 +238,11 @@ async fn execute(
         reservation.resize(merger.memory_bytes()).await?;
     }
 
-    let mut blocks = BlockQueue::new(&snapshot, selector, rules, task.range, task.direction);
-    stats.blocks_pruned += blocks.pruned;
+    let mut queue = BlockQueue::new(&snapshot, selector, rules, task.range, task.direction);
+    stats.blocks_pruned += queue.pruned;
     loop {
         let range = merger.remaining_range(task.range);
-        let wave = blocks.take(range, waves.next_size());
+        let wave = queue.take(range, waves.next_size());
         if wave.is_empty() {
             break;
         }
@@ -284,7 +279,7 @@ async fn execute(
             reservation.resize(merger.memory_bytes()).await?;
         }
     }
-    stats.blocks_pruned += blocks.remaining_count() as u64;
+    stats.blocks_pruned += queue.blocks.len() as u64;
     let (entries, duplicates) = merger.finish();
     stats.duplicates += duplicates;
     Ok(LogPage { entries, stats, reservation })
@@ -379,10 +374,6 @@ impl BlockQueue {
             }
         }
         taken
-    }
-
-    fn remaining_count(&self) -> usize {
-        self.blocks.len()
     }
 }
 

@@ -26,7 +26,7 @@ use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
 use crate::table_cache::{TableKey, TableResult};
-use crate::{Frontend, replicas};
+use crate::{Frontend, replicas, with_timeout};
 
 use days::CoveredDays;
 pub(crate) use days::DayStreams;
@@ -49,8 +49,7 @@ impl TableStreams {
         &self.0
     }
 
-    /// Returns the first and last timestamp of `stream` in the table, or `None` if the table does not contain
-    /// it.
+    /// Returns the first and last timestamp of `stream` in the table, or `None` if it is absent.
     pub(crate) fn time_bounds(&self, stream: &StreamStats) -> Option<(Timestamp, Timestamp)> {
         let index = self.0.binary_search_by(|t| t.labels.cmp(&stream.labels)).ok()?;
         Some((self.0[index].min_ts, self.0[index].max_ts))
@@ -138,9 +137,8 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
         async move { querier.field_columns(tenant, blocks).await }
     };
     let limits = frontend.limits.for_tenant(&task.tenant);
-    let responses = frontend
-        .with_query_timeout(&limits, fan_out_to_queriers(frontend, &view, &task.tenant, sample, send))
-        .await?;
+    let responses =
+        with_timeout(&limits, fan_out_to_queriers(frontend, &view, &task.tenant, sample, send)).await?;
     let mut all = FieldColumnStats::default();
     responses.into_iter().for_each(|columns| all.merge(columns));
     Ok(all)
@@ -182,7 +180,7 @@ where
     // Metadata responses cannot carry warnings, so they are discarded.
     let warnings = Warnings::default();
     let limits = frontend.limits.for_tenant(&task.tenant);
-    frontend.with_query_timeout(&limits, frontend.with_snapshot(&task.tenant, &warnings, attempt)).await
+    with_timeout(&limits, frontend.with_snapshot(&task.tenant, &warnings, attempt)).await
 }
 
 /// Finds the matching streams in the ingesters and in `snapshot`. Applies `rules` instead of `task.removals`.
@@ -237,8 +235,8 @@ async fn streams_in_blocks(
     snapshot: &Snapshot,
     remaining: RemainingBlocks<'_>,
 ) -> Result<Arc<TableStreams>> {
-    let range =
-        clamp_to_blocks(task.range, remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts)));
+    let bounds = remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts));
+    let range = clamp_to_blocks(task.range, bounds);
     let key = TableKey::new(&task.tenant, range, &task.selectors, None, &remaining);
     if let Some(TableResult::Streams(table)) = frontend.table_cache.get(&key) {
         return Ok(table);

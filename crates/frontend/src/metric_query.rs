@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
 use skald_logql::ast::{Expr, MetricExpr};
-use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Steps};
+use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Sample, Steps};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::metric_for_tenant;
 use skald_model::rendezvous::rank;
@@ -41,13 +41,13 @@ const MAX_INLINE_MERGE_BYTES: usize = 256 << 10;
 /// If more entries than this are in divergent streams, the streams are listed again before comparing entries.
 const MAX_DIVERGENT_ENTRIES: u64 = 50_000;
 
-/// Runs a range metric query. Queriers and ingesters receive `canonical_query`, which parses identically for
-/// all tenants.
+/// Runs a range metric query. Queriers and ingesters receive the canonical `text`, which parses identically
+/// for all tenants.
 pub(crate) async fn run_range(
     frontend: &Frontend,
     query: &RangeQuery,
     expr: &MetricExpr,
-    canonical_query: &str,
+    text: &str,
     limits: &Limits,
 ) -> Result<QueryResponse> {
     if apply_range_limits(TimeRange::new(query.start, query.end), limits, frontend.clock.now())?.is_none() {
@@ -59,7 +59,7 @@ pub(crate) async fn run_range(
     } else {
         Steps::range(query.start, query.end, query.step)
     };
-    run(frontend, &query.tenant, canonical_query, &query.tags, expr, steps, limits).await
+    run(frontend, &query.tenant, text, &query.tags, expr, steps, limits).await
 }
 
 /// Runs an instant metric query.
@@ -67,16 +67,16 @@ pub(crate) async fn run_instant(
     frontend: &Frontend,
     query: &InstantQuery,
     expr: &MetricExpr,
-    canonical_query: &str,
+    text: &str,
     limits: &Limits,
 ) -> Result<QueryResponse> {
-    run(frontend, &query.tenant, canonical_query, &query.tags, expr, Steps::instant(query.time), limits).await
+    run(frontend, &query.tenant, text, &query.tags, expr, Steps::instant(query.time), limits).await
 }
 
 async fn run(
     frontend: &Frontend,
     tenant: &TenantId,
-    canonical_query: &str,
+    text: &str,
     tags: &str,
     expr: &MetricExpr,
     steps: Steps,
@@ -90,9 +90,8 @@ async fn run(
         reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&merged, steps)).await?;
         let query = query.clone();
         let evaluate = move |cancellation: &Cancellation| {
-            query
-                .evaluate_cancellable(&merged, steps, query_limits, cancellation)
-                .map(|value| build_response(value, stats))
+            let value = query.evaluate_cancellable(&merged, steps, query_limits, cancellation);
+            value.map(|value| build_response(value, stats))
         };
         let (mut response, _) = frontend.pool.run_for(tenant, evaluate).await?;
         response.warnings = warnings.to_vec();
@@ -109,7 +108,7 @@ async fn run(
     }
     if !tenant.is_multi_tenant() {
         let (partials, stats, reservation) =
-            aggregate_tenant(frontend, tenant, canonical_query, &query, steps, limits, &warnings).await?;
+            aggregate_tenant(frontend, tenant, text, &query, steps, limits, &warnings).await?;
         return finish(partials, stats, reservation).await;
     }
     let (mut merged, mut stats) = (Vec::<PartialAggregate>::new(), QueryStats::default());
@@ -117,9 +116,9 @@ async fn run(
     for tenant in tenant.tenants() {
         let expr = metric_for_tenant(expr, tenant.as_str());
         let query = MetricQuery::compile(&expr)?;
-        let canonical_query = canonical(&Expr::Metric(expr));
+        let text = canonical(&Expr::Metric(expr));
         let (partials, tenant_stats, tenant_reservation) =
-            aggregate_tenant(frontend, &tenant, &canonical_query, &query, steps, limits, &warnings).await?;
+            aggregate_tenant(frontend, &tenant, &text, &query, steps, limits, &warnings).await?;
         stats.merge(&tenant_stats);
         if merged.is_empty() {
             merged = partials;
@@ -136,7 +135,7 @@ async fn run(
 async fn aggregate_tenant(
     frontend: &Frontend,
     tenant: &TenantId,
-    canonical_query: &str,
+    text: &str,
     query: &MetricQuery,
     steps: Steps,
     limits: &Limits,
@@ -144,21 +143,20 @@ async fn aggregate_tenant(
 ) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
     let task = MetricTask {
         tenant: tenant.clone(),
-        query: canonical_query.into(),
+        query: text.into(),
         start: steps.start(),
         end: steps.end(),
         step: steps.step(),
         max_bytes: if limits.max_query_bytes_read == 0 { u64::MAX } else { limits.max_query_bytes_read },
         removals: None,
     };
-    frontend
-        .with_snapshot(tenant, warnings, |replicas, snapshot, rules| {
-            let range = read_range(query, steps);
-            let rules = rules.within(range);
-            let task = MetricTask { removals: rules.to_spec(), ..task.clone() };
-            execute(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
-        })
-        .await
+    let attempt = |replicas, snapshot, rules: RemovalRules| {
+        let range = read_range(query, steps);
+        let rules = rules.within(range);
+        let task = MetricTask { removals: rules.to_spec(), ..task.clone() };
+        execute(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
+    };
+    frontend.with_snapshot(tenant, warnings, attempt).await
 }
 
 /// Truncates the result to `max` series and adds a warning if it had more. A `max` of 0 means unlimited.
@@ -177,12 +175,10 @@ fn truncate_series(response: &mut QueryResponse, max: usize) {
 fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
     let data = match value {
         QueryValue::Scalar(time, value) => QueryData::Scalar(time, value),
-        QueryValue::Vector(samples) => QueryData::Vector(
-            samples
-                .into_iter()
-                .map(|s| Series { labels: s.labels, samples: vec![(s.timestamp, s.value)] })
-                .collect(),
-        ),
+        QueryValue::Vector(samples) => {
+            let series = |s: Sample| Series { labels: s.labels, samples: vec![(s.timestamp, s.value)] };
+            QueryData::Vector(samples.into_iter().map(series).collect())
+        }
         QueryValue::Matrix(series) => QueryData::Matrix(
             series.into_iter().map(|s| Series { labels: s.labels, samples: s.points }).collect(),
         ),
@@ -202,20 +198,16 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
     let mut reservation = attempt.frontend.memory.new_tenant_reservation(tenant);
     let mut results = if attempt.replicas.is_single() {
         let listings = attempt.list_ingester_streams().await?;
-        let (speculative, tables) = try_join(
-            attempt.aggregate_speculatively(&listings),
-            attempt.check_limits_and_list_table(&listings),
-        )
-        .await?;
-        let ingester_results = attempt.aggregate_ingesters(listings, tables, Some(speculative));
-        let (ingester_results, blocks) =
-            try_join(ingester_results, attempt.aggregate_blocks(&mut stats)).await?;
+        let speculative = attempt.aggregate_speculatively(&listings);
+        let (speculative, tables) =
+            try_join(speculative, attempt.check_limits_and_list_table(&listings)).await?;
+        let unflushed = attempt.aggregate_ingesters(listings, tables, Some(speculative));
+        let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
         // `None` is possible only with `query_partial_data`.
-        [ingester_results.unwrap_or_default(), blocks].concat()
+        [unflushed.unwrap_or_default(), blocks].concat()
     } else {
-        let (listings, tables) = attempt.list_streams().await?;
-        let initial = Mutex::new(Some((listings, tables)));
-        let ingester_results = attempt.replicas.retry_on_ingester_loss(|| async {
+        let initial = Mutex::new(Some(attempt.list_streams().await?));
+        let unflushed = attempt.replicas.retry_on_ingester_loss(|| async {
             let initial = initial.lock().take();
             let (listings, tables) = match initial {
                 Some(initial) => initial,
@@ -223,18 +215,15 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
             };
             attempt.aggregate_ingesters(listings, tables, None).await
         });
-        let (ingester_results, blocks) =
-            try_join(ingester_results, attempt.aggregate_blocks(&mut stats)).await?;
-        [ingester_results, blocks].concat()
+        let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
+        [unflushed, blocks].concat()
     };
-    let mut partials: Vec<PartialAggregate> =
-        attempt.query.leaves().iter().map(|l| l.empty_aggregate()).collect();
+    let mut partials: Vec<_> = attempt.query.leaves().iter().map(|l| l.empty_aggregate()).collect();
     // The reservation covers the merged aggregates and all results that are still encoded.
     let mut encoded_bytes: usize = results.iter().map(|r| r.partials.len()).sum();
     for result in results.drain(..) {
-        reservation
-            .resize(encoded_bytes + partials.iter().map(PartialAggregate::memory_bytes).sum::<usize>())
-            .await?;
+        let merged_bytes: usize = partials.iter().map(PartialAggregate::memory_bytes).sum();
+        reservation.resize(encoded_bytes + merged_bytes).await?;
         encoded_bytes -= result.partials.len();
         stats.subqueries += 1;
         stats.merge(&result.stats);
@@ -287,10 +276,8 @@ impl Attempt<'_> {
     async fn aggregate_speculatively(&self, listings: &StreamsByIngester) -> Result<Vec<MetricResult>> {
         let read_lsn = listings.first().map(|(_, listing)| listing.read_lsn);
         let send = |ingester: Arc<dyn Ingester>| {
-            let (task, source) = (
-                self.task.clone(),
-                MemorySource { read_lsn, ..MemorySource::at_version(self.snapshot.version) },
-            );
+            let task = self.task.clone();
+            let source = MemorySource { read_lsn, ..MemorySource::at_version(self.snapshot.version) };
             async move { ingester.query_metric(task, source).await }
         };
         Ok(self.replicas.query_all(send).await?.into_iter().map(|(_, result)| result).collect())
@@ -342,10 +329,8 @@ impl Attempt<'_> {
             let streams = || listings.iter().flat_map(|(_, listing)| &listing.streams);
             let Some(start) = streams().map(|s| s.min_ts).min() else { return Ok(Vec::new()) };
             let end = streams().map(|s| s.max_ts).max().unwrap_or(start);
-            let ingester_range = TimeRange::inclusive(start, end);
-            return self
-                .table_streams_in(|leaf| leaf.time_range(self.steps).intersect(&ingester_range))
-                .await;
+            let unflushed = TimeRange::inclusive(start, end);
+            return self.table_streams_in(|leaf| leaf.time_range(self.steps).intersect(&unflushed)).await;
         }
         // Try block-aligned ranges first: their results stay cached while the query's time range slides.
         let tables = self.table_streams_in(|leaf| self.block_aligned_range(leaf)).await?;
@@ -362,19 +347,16 @@ impl Attempt<'_> {
         &self,
         range: impl Fn(&RangeLeaf) -> TimeRange,
     ) -> Result<Vec<Arc<TableStreams>>> {
-        let lookups =
-            self.query.leaves().iter().map(|leaf| {
-                let task = StreamsTask {
-                    tenant: self.task.tenant.clone(),
-                    range: range(leaf),
-                    selectors: [leaf.selector.clone()].into(),
-                    removals: None,
-                };
-                let view = self.replicas.view();
-                async move {
-                    metadata::table_streams(self.frontend, &task, view, &self.snapshot, &self.rules).await
-                }
-            });
+        let Self { frontend, replicas, snapshot, rules, .. } = self;
+        let lookups = self.query.leaves().iter().map(|leaf| {
+            let task = StreamsTask {
+                tenant: self.task.tenant.clone(),
+                range: range(leaf),
+                selectors: [leaf.selector.clone()].into(),
+                removals: None,
+            };
+            async move { metadata::table_streams(frontend, &task, replicas.view(), snapshot, rules).await }
+        });
         try_join_all(lookups).await
     }
 
@@ -395,7 +377,7 @@ impl Attempt<'_> {
     /// match.
     fn is_within_limits(&self, listings: &StreamsByIngester) -> bool {
         let ingester_streams = listings.iter().flat_map(|(_, listing)| &listing.streams);
-        let (ingester_stream_count, ingester_bytes) =
+        let (stream_count, ingester_bytes) =
             ingester_streams.fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
         let mut bytes = 0;
         self.query.leaves().iter().all(|leaf| {
@@ -405,7 +387,7 @@ impl Attempt<'_> {
                 bytes += summary.raw_bytes;
             }
             bytes += ingester_bytes;
-            check_cardinality(&leaf.selector, streams.max(ingester_stream_count), self.limits).is_ok()
+            check_cardinality(&leaf.selector, streams.max(stream_count), self.limits).is_ok()
                 && check_bytes(bytes, self.limits).is_ok()
         })
     }

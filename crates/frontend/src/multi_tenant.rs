@@ -1,5 +1,4 @@
-//! Multi-tenant queries: runs a query once per tenant and merges the results, adding the `__tenant_id__`
-//! label.
+//! Multi-tenant queries: runs a query per tenant and merges the results, adding the `__tenant_id__` label.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -76,9 +75,8 @@ fn promote_tenant_label(mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
     let mut promoted: HashMap<*const EntryLabels, Arc<EntryLabels>> = HashMap::new();
     let mut originals = Vec::new();
     for entry in &mut entries {
-        let labels = promoted
-            .entry(Arc::as_ptr(&entry.labels))
-            .or_insert_with(|| Arc::new(move_tenant_label(&entry.labels)));
+        let promote = || Arc::new(move_tenant_label(&entry.labels));
+        let labels = promoted.entry(Arc::as_ptr(&entry.labels)).or_insert_with(promote);
         // Keep the original labels alive, so that their addresses are not reused while they are keys.
         originals.push(std::mem::replace(&mut entry.labels, labels.clone()));
     }
@@ -129,9 +127,7 @@ pub(crate) async fn series(frontend: &Frontend, request: &MetadataRequest) -> Re
     });
     let results: Vec<_> = stream::iter(queries).buffered(TENANT_CONCURRENCY).try_collect().await?;
     let labeled = results.into_iter().flat_map(|(tenant, streams)| {
-        streams
-            .into_iter()
-            .map(move |stream| StreamStats { labels: with_tenant_label(&stream.labels, &tenant), ..stream })
+        streams.into_iter().map(move |s| StreamStats { labels: with_tenant_label(&s.labels, &tenant), ..s })
     });
     Ok(StreamStats::merge_all(labeled))
 }

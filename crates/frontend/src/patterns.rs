@@ -24,7 +24,7 @@ pub(crate) async fn run(frontend: &Frontend, query: PatternsQuery) -> Result<Vec
         step: query.step,
         exclude: Vec::new(),
     };
-    frontend.with_query_timeout(&limits, execute(frontend, task)).await
+    crate::with_timeout(&limits, execute(frontend, task)).await
 }
 
 async fn execute(frontend: &Frontend, task: PatternsTask) -> Result<Vec<PatternSeries>> {

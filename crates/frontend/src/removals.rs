@@ -1,5 +1,4 @@
-//! Block pruning by removal rules (delete requests and retention), and the rules that tasks still have to
-//! apply.
+//! Block pruning by removal rules (delete requests and retention), and the rules left for tasks to apply.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

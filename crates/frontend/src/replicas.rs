@@ -81,8 +81,7 @@ impl Replicas {
         &self.view
     }
 
-    /// Returns `true` if the cluster has one unreplicated ingester, which therefore holds all unflushed
-    /// entries.
+    /// Returns `true` if the cluster has one unreplicated ingester, which holds all unflushed entries.
     pub(crate) fn is_single(&self) -> bool {
         self.view.ingesters().len() == 1
             && self.view.replication_factor() == 1
@@ -138,8 +137,7 @@ impl Replicas {
         Ok(responses)
     }
 
-    /// Awaits requests that are assigned to specific ingesters, each for as long as its ingester stays
-    /// reachable.
+    /// Awaits requests assigned to specific ingesters, each for as long as its ingester stays reachable.
     ///
     /// Returns `None` if an ingester becomes unreachable and the query can continue without it. The caller
     /// must then reassign the work.

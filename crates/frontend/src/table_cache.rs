@@ -56,8 +56,7 @@ impl TableKey {
         }
     }
 
-    /// Returns the key for the matching streams in those blocks of `date` that the range of `task` covers
-    /// completely.
+    /// Returns the key for the matching streams in the blocks of `date` that `task.range` fully covers.
     pub(crate) fn for_day(task: &StreamsTask, date: i32) -> Self {
         Self {
             tenant: task.tenant.clone(),

@@ -144,8 +144,7 @@ impl Drop for ActiveTailGuard {
 }
 
 impl TailContext {
-    /// Subscribes to all ingesters in the view. Succeeds if at least one responds. The others are retried
-    /// later.
+    /// Subscribes to all ingesters in the view. Succeeds if any responds. The rest are retried later.
     async fn subscribe_all(&self, subscriptions: &mut Subscriptions) -> Result<()> {
         let view = self.frontend.topology.view();
         let replicas = self.frontend.replicas(&self.task.tenant, view.clone(), &Warnings::default());

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use object_store::memory::InMemory;
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use skald_cluster::Topology;
@@ -22,19 +21,14 @@ use skald_rpc::tasks::{
     VolumesTask,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend};
-use skald_storage::table::{
-    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, block_path,
-};
+use skald_storage::table::BlockSummary;
 
-use crate::fakes::build_frontend;
+pub(crate) use crate::fakes::tenant;
+use crate::fakes::{build_frontend, commit_block, empty_catalog};
 use crate::{Config, Frontend};
 
 /// An entry's timestamp and the number in its line. All rows belong to one stream.
 pub(crate) type Row = (i64, u32);
-
-pub(crate) fn tenant() -> TenantId {
-    TenantId::new("t").unwrap()
-}
 
 fn labels() -> Labels {
     Labels::from_pairs([("app", "a")])
@@ -180,13 +174,11 @@ impl Querier for FakeQuerier {
 
 /// Builds a frontend with `ingester` and a table that has one commit per block.
 async fn setup(blocks: &[Vec<Row>], ingester: FakeIngester, limits: Limits) -> (Frontend, Arc<FakeQuerier>) {
-    let registry = prometheus::Registry::new();
-    let catalog = Catalog::new(&CatalogConfig::default(), Arc::new(InMemory::new()), "", &registry).unwrap();
+    let catalog = empty_catalog();
     let mut querier = FakeQuerier::default();
     for (n, rows) in blocks.iter().enumerate() {
         let timestamps = rows.iter().map(|i| i.0);
         let (min_ts, max_ts) = timestamps.clone().min().zip(timestamps.max()).unwrap();
-        let path = block_path(skald_model::time::epoch_day(min_ts), &format!("b{n}"));
         let label_values = BTreeMap::from([("app".to_owned(), Some(BTreeSet::from(["a".to_owned()])))]);
         let summary = BlockSummary {
             rows: 1,
@@ -197,17 +189,7 @@ async fn setup(blocks: &[Vec<Row>], ingester: FakeIngester, limits: Limits) -> (
             label_values,
             ..BlockSummary::default()
         };
-        catalog.put_block(&tenant(), &path, bytes::Bytes::from_static(b"0123456789")).await.unwrap();
-        let block = NewBlock {
-            path: path.clone(),
-            date: 0,
-            summary,
-            origin: BlockOrigin::default(),
-            stream_ids: None,
-        };
-        let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: n as i64 };
-        catalog.commit_flush(&tenant(), &commit).await.unwrap();
-        querier.blocks.push((path, rows.clone()));
+        querier.blocks.push((commit_block(&catalog, n, summary).await, rows.clone()));
     }
     let querier = Arc::new(querier);
     let topology = Topology::single(Arc::new(ingester), querier.clone());
@@ -216,9 +198,7 @@ async fn setup(blocks: &[Vec<Row>], ingester: FakeIngester, limits: Limits) -> (
 
 /// Builds a frontend with the members of `topology` and an empty table.
 pub(crate) fn frontend_without_blocks(config: &Config, topology: Arc<Topology>) -> Frontend {
-    let registry = prometheus::Registry::new();
-    let catalog = Catalog::new(&CatalogConfig::default(), Arc::new(InMemory::new()), "", &registry).unwrap();
-    build_frontend(config, catalog, topology, Limits::default())
+    build_frontend(config, empty_catalog(), topology, Limits::default())
 }
 
 fn query(range: TimeRange, limit: usize, direction: Direction) -> RangeQuery {

@@ -1,8 +1,7 @@
 //! Size queries: `index/stats`, `index/volume` and `index/volume_range`.
 //!
 //! The numbers come from the stream indexes of one table snapshot and from the ingesters. No log lines are
-//! read from blocks. An entry that is duplicated across blocks counts once per block, until compaction
-//! deduplicates it.
+//! read from blocks. An entry that is duplicated across blocks counts once per block until compaction.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -26,7 +25,7 @@ use crate::metadata::{clamp_to_blocks, fan_out_to_queriers};
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
 use crate::table_cache::{TableKey, TableResult};
-use crate::{Frontend, multi_tenant, replicas};
+use crate::{Frontend, multi_tenant, replicas, with_timeout};
 
 /// Maximum number of series in a response if the request sets no limit.
 const DEFAULT_LIMIT: usize = 100;
@@ -155,8 +154,7 @@ fn split_tenants(tenant: &TenantId, selector: &mut Selector) -> Vec<TenantId> {
     selected
 }
 
-/// Computes the volumes of several tenants. Groups with equal labels are summed, because the response has no
-/// tenant label.
+/// Sums the volumes of several tenants by group labels, because the response has no tenant label.
 async fn sum_tenant_volumes(
     frontend: &Frontend,
     limits: &Limits,
@@ -196,7 +194,7 @@ async fn tenant_volumes(
     let query = frontend.with_snapshot(&task.streams.tenant, &warnings, |replicas, snapshot, rules| {
         volumes_at(frontend, &task, replicas, snapshot, rules)
     });
-    Ok((frontend.with_query_timeout(limits, query).await?, warnings.to_vec()))
+    Ok((with_timeout(limits, query).await?, warnings.to_vec()))
 }
 
 /// Computes volumes against one table snapshot. Applies `rules` instead of the removals in `task`.
@@ -214,10 +212,8 @@ async fn volumes_at(
     };
     let mut collector = VolumeCollector::new(spec.clone(), streams.range);
     let ingester_task = task_for(streams.range, rules.within(streams.range).to_spec());
-    for group in replicas
-        .retry_on_ingester_loss(|| ingester_volumes(&replicas, &ingester_task, snapshot.version))
-        .await?
-    {
+    let attempt = || ingester_volumes(&replicas, &ingester_task, snapshot.version);
+    for group in replicas.retry_on_ingester_loss(attempt).await? {
         collector.merge(group)?;
     }
 

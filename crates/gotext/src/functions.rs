@@ -119,8 +119,7 @@ impl Call<'_> {
         self.meter.buffer()
     }
 
-    /// Fails if the execution is cancelled. Functions whose run time is not bounded by their step cost must
-    /// poll this.
+    /// Fails if the execution is cancelled. Functions whose step cost does not bound their time must poll it.
     pub fn check_cancelled(&self) -> Result<(), String> {
         if self.host.is_cancelled() { Err("template execution cancelled".to_owned()) } else { Ok(()) }
     }
@@ -219,11 +218,8 @@ impl Function {
     pub(crate) fn check_arity(&self, count: usize) -> Result<(), String> {
         let (min_args, max_args) = self.arity;
         if count < min_args {
-            return Err(if max_args == VARIADIC {
-                format!("at least {min_args}")
-            } else {
-                min_args.to_string()
-            });
+            let qualifier = if max_args == VARIADIC { "at least " } else { "" };
+            return Err(format!("{qualifier}{min_args}"));
         }
         if count > max_args { Err(max_args.to_string()) } else { Ok(()) }
     }

@@ -140,8 +140,7 @@ fn parse_fraction_element(rest: &str) -> Option<(Element<'static>, usize)> {
     is_complete.then_some((Element::Fraction(separator, digits, digit == b'9'), 1 + digits))
 }
 
-/// Returns the local date and time, the UTC offset and the zone abbreviation, or `None` if `time` is out of
-/// range.
+/// Returns the local date and time, UTC offset and zone abbreviation, or `None` if `time` is out of range.
 pub(crate) fn to_local(time: &Time) -> Option<(NaiveDateTime, FixedOffset, String)> {
     let utc: DateTime<Utc> = DateTime::from_timestamp(time.seconds, time.nanos)?;
     let local = utc.with_timezone(&time.zone);

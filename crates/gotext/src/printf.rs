@@ -22,8 +22,7 @@ const MAX_WIDTH: usize = 1_000_000;
 /// Maximum number of decimal places in an `f64`. Any further digits are zeros.
 const MAX_FRACTION_DIGITS: usize = 1_074;
 
-/// Formats `values` according to `format`. As in Go, format errors appear in the output, such as
-/// `%!d(MISSING)`.
+/// Formats `values` according to `format`. As in Go, errors such as `%!d(MISSING)` appear in the output.
 pub(crate) fn sprintf(
     format: &[u8],
     values: &[Value<'_>],

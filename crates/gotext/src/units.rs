@@ -50,11 +50,8 @@ pub fn parse_prometheus_duration(text: &str) -> Result<i64, String> {
             return Err(invalid());
         }
         next_unit = unit_index + 1;
-        total = i64::try_from(value)
-            .ok()
-            .and_then(|v| v.checked_mul(PROMETHEUS_UNITS[unit_index].1))
-            .and_then(|v| total.checked_add(v))
-            .ok_or("duration out of range")?;
+        let scaled = i64::try_from(value).ok().and_then(|v| v.checked_mul(PROMETHEUS_UNITS[unit_index].1));
+        total = scaled.and_then(|v| total.checked_add(v)).ok_or("duration out of range")?;
     }
     Ok(total)
 }
@@ -336,10 +333,8 @@ mod tests {
         assert_eq!(parse_bytes("5XB").unwrap_err(), "unhandled size name: xb");
         assert_eq!(format_bytes(5_242_880), "5.2MB");
         assert_eq!(format_bytes(20_000), "20kB");
-        assert_eq!(
-            parse_go_float("0x1F").unwrap_err(),
-            "strconv.ParseFloat: parsing \"0x1F\": invalid syntax"
-        );
+        let error = parse_go_float("0x1F").unwrap_err();
+        assert_eq!(error, "strconv.ParseFloat: parsing \"0x1F\": invalid syntax");
         assert_eq!(parse_go_float("0x1p4"), Ok(16.0));
         assert_eq!(parse_go_float("+Inf"), Ok(f64::INFINITY));
         assert!(parse_go_float("").is_err() && parse_go_float("1_0").is_err());

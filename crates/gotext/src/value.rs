@@ -177,14 +177,12 @@ impl<'a> Value<'a> {
 
     /// Creates a map. Fails if it would nest more than 130 levels deep.
     pub fn map(items: impl IntoIterator<Item = (String, Value<'a>)>) -> Result<Self, String> {
-        let items: BTreeMap<String, Value<'a>> =
-            items.into_iter().map(|(k, v)| (k, v.into_shared())).collect();
+        let items: BTreeMap<_, _> = items.into_iter().map(|(k, v)| (k, v.into_shared())).collect();
         let depth = container_depth(items.values())?;
         Ok(Value::Map(Rc::new(Map { items, depth })))
     }
 
-    /// Converts a JSON value. All numbers become floats, as in Go. Fails if it nests more than 130 levels
-    /// deep.
+    /// Converts a JSON value. All numbers become floats, as in Go. Fails beyond 130 levels of nesting.
     pub fn from_json(json: serde_json::Value) -> Result<Self, String> {
         Ok(match json {
             serde_json::Value::Null => Value::Nil,
@@ -241,8 +239,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Appends the value like Go's `fmt.Print`, except that nil prints as `<no value>`. Fails if `out` is
-    /// full.
+    /// Appends the value like Go's `fmt.Print`, but nil prints as `<no value>`. Fails if `out` is full.
     pub fn print(&self, out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
         match self {
             Value::Nil => out.push(b"<no value>"),
@@ -265,8 +262,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Like [`Self::print`], but prints nil as `<nil>`. Used in lists, in maps and for the operands of
-    /// `print`.
+    /// Like [`Self::print`], but prints nil as `<nil>`. Used in lists, maps and the operands of `print`.
     pub(crate) fn print_operand(&self, out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
         match self {
             Value::Nil => out.push(b"<nil>"),

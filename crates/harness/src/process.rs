@@ -14,10 +14,14 @@ use crate::workspace;
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Kills and reaps a child process on drop.
+#[derive(Debug)]
+pub struct KillOnDrop(pub Child);
+
 /// A child process, killed on drop.
 #[derive(Debug)]
 pub struct Process {
-    child: Child,
+    child: KillOnDrop,
     log: PathBuf,
 }
 
@@ -35,7 +39,7 @@ impl Process {
         };
         command.stdin(Stdio::null()).stdout(open(stdout)?).stderr(open(log)?);
         let child = command.spawn().with_context(|| format!("failed to start {command:?}"))?;
-        Ok(Self { child, log: log.to_owned() })
+        Ok(Self { child: KillOnDrop(child), log: log.to_owned() })
     }
 
     /// Polls `condition` until it returns a value.
@@ -57,11 +61,8 @@ impl Process {
             if let Some(status) = status {
                 bail!("process exited with {status} while waiting for {description}\n{}", self.log_tail());
             }
-            ensure!(
-                start.elapsed() < timeout,
-                "timed out after {timeout:?} waiting for {description}\n{}",
-                self.log_tail()
-            );
+            let in_time = start.elapsed() < timeout;
+            ensure!(in_time, "timed out after {timeout:?} waiting for {description}\n{}", self.log_tail());
             sleep(POLL_INTERVAL);
         }
     }
@@ -73,18 +74,15 @@ impl Process {
             if let Some(status) = self.try_wait()? {
                 return Ok(status);
             }
-            ensure!(
-                start.elapsed() < timeout,
-                "process did not exit within {timeout:?}\n{}",
-                self.log_tail()
-            );
+            let in_time = start.elapsed() < timeout;
+            ensure!(in_time, "process did not exit within {timeout:?}\n{}", self.log_tail());
             sleep(POLL_INTERVAL);
         }
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) -> Result<()> {
-        self.child.kill().context("failed to kill the process")?;
+        self.child.0.kill().context("failed to kill the process")?;
         self.wait(TIMEOUT).map(drop)
     }
 
@@ -113,12 +111,12 @@ impl Process {
 
     /// Returns the PID.
     pub fn id(&self) -> u32 {
-        self.child.id()
+        self.child.0.id()
     }
 
     /// Returns the exit status, or `None` if the process is still running.
     pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
-        self.child.try_wait().context("failed to poll the process")
+        self.child.0.try_wait().context("failed to poll the process")
     }
 
     /// Returns the log, including the output of earlier processes that used the same file.
@@ -134,10 +132,10 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // These fail only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }

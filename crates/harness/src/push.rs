@@ -18,6 +18,13 @@ pub struct Entry {
     pub metadata: Pairs,
 }
 
+impl Entry {
+    /// Creates an entry without structured metadata.
+    pub fn new(timestamp: i64, line: impl Into<String>) -> Self {
+        Self { timestamp, line: line.into(), metadata: Vec::new() }
+    }
+}
+
 /// A batch of entries for one stream.
 #[derive(Clone, Debug)]
 pub struct Stream {
@@ -25,6 +32,13 @@ pub struct Stream {
     pub labels: Pairs,
     /// The entries to push.
     pub entries: Vec<Entry>,
+}
+
+impl Stream {
+    /// Creates a batch from borrowed labels.
+    pub fn new(labels: &[(&str, &str)], entries: Vec<Entry>) -> Self {
+        Self { labels: labels.iter().map(|&(name, value)| (name.into(), value.into())).collect(), entries }
+    }
 }
 
 /// A request body and its media type.
@@ -40,23 +54,16 @@ pub struct Body {
 pub fn encode_json(streams: &[Stream]) -> Result<Body> {
     let object =
         |pairs: &Pairs| -> Value { pairs.iter().map(|(name, value)| (name.clone(), json!(value))).collect() };
-    let streams: Vec<Value> = streams
-        .iter()
-        .map(|stream| {
-            let values: Vec<Value> = stream
-                .entries
-                .iter()
-                .map(|entry| {
-                    if entry.metadata.is_empty() {
-                        json!([entry.timestamp.to_string(), entry.line])
-                    } else {
-                        json!([entry.timestamp.to_string(), entry.line, object(&entry.metadata)])
-                    }
-                })
-                .collect();
-            json!({"stream": object(&stream.labels), "values": values})
-        })
-        .collect();
+    let entry = |entry: &Entry| {
+        let mut fields = vec![json!(entry.timestamp.to_string()), json!(entry.line)];
+        fields.extend((!entry.metadata.is_empty()).then(|| object(&entry.metadata)));
+        fields
+    };
+    let stream = |stream: &Stream| {
+        let values: Vec<_> = stream.entries.iter().map(entry).collect();
+        json!({"stream": object(&stream.labels), "values": values})
+    };
+    let streams: Vec<Value> = streams.iter().map(stream).collect();
     let bytes = serde_json::to_vec(&json!({ "streams": streams })).context("failed to write JSON")?;
     Ok(Body { media_type: "application/json", bytes })
 }
@@ -114,14 +121,8 @@ mod tests {
     use super::*;
 
     fn example() -> Vec<Stream> {
-        vec![Stream {
-            labels: vec![("app".into(), "a\"b".into())],
-            entries: vec![Entry {
-                timestamp: 1_000_000_300,
-                line: "x".into(),
-                metadata: vec![("k".into(), "v".into())],
-            }],
-        }]
+        let entry = Entry { metadata: vec![("k".into(), "v".into())], ..Entry::new(1_000_000_300, "x") };
+        vec![Stream::new(&[("app", "a\"b")], vec![entry])]
     }
 
     #[test]

@@ -10,8 +10,7 @@ use crate::push::{Stream, encode_json, encode_protobuf};
 use crate::random::Random;
 use crate::server::Client;
 
-/// Pushes with a randomly chosen encoding. After a failure, fails over to the next server like a load
-/// balancer.
+/// Pushes with a randomly chosen encoding. After a failure, fails over to the next server.
 #[derive(Debug)]
 pub struct Pusher {
     servers: Vec<Client>,
@@ -34,7 +33,7 @@ pub struct Failure {
 impl Pusher {
     /// Creates a pusher whose backoff delay is drawn uniformly from `backoff_ms`.
     pub fn new(servers: &[Client], mut random: Random, backoff_ms: Range<u64>) -> Self {
-        let current = random.within(0..servers.len() as u64) as usize;
+        let current = random.index(servers.len());
         Self { servers: servers.to_vec(), current, random, backoff_ms }
     }
 

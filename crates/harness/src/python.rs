@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::push::Entry;
+use crate::response::sorted_pairs;
 use crate::workspace;
 
 /// A third-party tool that reads a table independently of Skald.
@@ -91,14 +92,8 @@ fn read_rows(
     if output.status.code() == Some(EXIT_READER_UNAVAILABLE) {
         return Ok(None);
     }
-    if !output.status.success() {
-        bail!(
-            "{} failed on {}:\n{}",
-            reader.name(),
-            table.display(),
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{} failed on {}:\n{stderr}", reader.name(), table.display());
     let text = String::from_utf8(output.stdout).context("output of table_rows.py is not UTF-8")?;
     text.lines().map(parse_row).collect::<Result<Vec<_>>>().map(Some)
 }
@@ -106,13 +101,8 @@ fn read_rows(
 fn parse_row(line: &str) -> Result<Row> {
     let value: Value = serde_json::from_str(line).with_context(|| format!("invalid JSON: {line}"))?;
     let string_field = |key: &str| value[key].as_str().with_context(|| format!("missing {key} in {line}"));
-    let mut metadata: Vec<(String, String)> = value["metadata"]
-        .as_object()
-        .with_context(|| format!("missing metadata in {line}"))?
-        .iter()
-        .map(|(name, value)| (name.clone(), value.as_str().unwrap_or_default().to_owned()))
-        .collect();
-    metadata.sort();
+    let metadata = value["metadata"].as_object().with_context(|| format!("missing metadata in {line}"))?;
+    let metadata = sorted_pairs(metadata);
     Ok(Row {
         labels: serde_json::from_str(string_field("labels")?)
             .with_context(|| format!("invalid labels JSON in {line}"))?,

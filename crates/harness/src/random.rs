@@ -26,6 +26,16 @@ impl Random {
         self.0.u64(range)
     }
 
+    /// Returns a uniformly distributed index below `len`, which must not be 0.
+    pub fn index(&mut self, len: usize) -> usize {
+        self.within(0..len as u64) as usize
+    }
+
+    /// Returns a random item. `items` must not be empty.
+    pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.index(items.len())]
+    }
+
     /// Returns `true` with a probability of `percent` / 100.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.within(0..100) < percent

@@ -13,10 +13,8 @@ pub fn entries(response: &Value) -> Result<Vec<(&Value, Entry)>> {
     for stream in streams {
         let values = stream["values"].as_array().context("stream has no values")?;
         for value in values {
-            entries.push((
-                &stream["stream"],
-                parse_entry(value).with_context(|| format!("invalid entry: {value}"))?,
-            ));
+            let entry = parse_entry(value).with_context(|| format!("invalid entry: {value}"))?;
+            entries.push((&stream["stream"], entry));
         }
     }
     Ok(entries)
@@ -24,19 +22,16 @@ pub fn entries(response: &Value) -> Result<Vec<(&Value, Entry)>> {
 
 fn parse_entry(value: &Value) -> Result<Entry> {
     let string_at = |index: usize| value[index].as_str().context("expected a string");
-    let mut metadata: Pairs = match &value[2]["structuredMetadata"] {
-        Value::Object(pairs) => pairs
-            .iter()
-            .map(|(name, value)| (name.clone(), value.as_str().unwrap_or_default().to_owned()))
-            .collect(),
-        _ => Vec::new(),
-    };
-    metadata.sort();
-    Ok(Entry {
-        timestamp: string_at(0)?.parse().context("invalid timestamp")?,
-        line: string_at(1)?.to_owned(),
-        metadata,
-    })
+    let timestamp = string_at(0)?.parse().context("invalid timestamp")?;
+    let metadata = value[2]["structuredMetadata"].as_object().map(sorted_pairs).unwrap_or_default();
+    Ok(Entry { timestamp, line: string_at(1)?.to_owned(), metadata })
+}
+
+pub(crate) fn sorted_pairs(object: &serde_json::Map<String, Value>) -> Pairs {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let mut pairs: Pairs = object.iter().map(|(name, value)| (name.clone(), text(value))).collect();
+    pairs.sort();
+    pairs
 }
 
 #[cfg(test)]

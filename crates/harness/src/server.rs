@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use serde_json::Value;
 
@@ -24,8 +24,7 @@ pub struct Setup {
     pub host: String,
     /// The HTTP listen port.
     pub port: u16,
-    /// A command prefix for starting the server, such as `ip netns exec NAME`. If empty, the binary runs
-    /// directly.
+    /// A command prefix for starting the server, such as `ip netns exec NAME`. May be empty.
     pub launcher: Vec<String>,
     /// The directory that holds `data/`, `config.yaml` and `server.log`.
     pub directory: PathBuf,
@@ -36,8 +35,7 @@ pub struct Setup {
 impl Setup {
     /// Writes `config` (YAML) to `directory` and picks a free port. Does not start the server.
     pub fn new(binary: &Path, directory: &Path, config: &str) -> Result<Self> {
-        std::fs::create_dir_all(directory)
-            .with_context(|| format!("failed to create {}", directory.display()))?;
+        workspace::create_dir(directory)?;
         std::fs::write(directory.join("config.yaml"), config).context("failed to write the configuration")?;
         Ok(Self {
             binary: binary.to_owned(),
@@ -67,6 +65,11 @@ impl Setup {
         self.run_command(&["table", "check", "--rows"]).context("table check failed")
     }
 
+    /// Returns the log of all processes started with this setup.
+    pub fn log(&self) -> Result<String> {
+        std::fs::read_to_string(self.directory.join("server.log")).context("failed to read the log")
+    }
+
     /// Returns the base URL of the HTTP API.
     pub fn base_url(&self) -> String {
         format!("http://{}:{}", self.host, self.port)
@@ -87,15 +90,10 @@ impl Setup {
             }
             None => Command::new(&self.binary),
         };
-        command
-            .arg("serve")
-            .arg("--listen")
-            .arg(format!("{}:{}", self.host, self.port))
-            .arg("--data")
-            .arg(self.data_dir())
-            .arg("--config.file")
-            .arg(self.directory.join("config.yaml"))
-            .envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command.args(["serve", "--listen", &format!("{}:{}", self.host, self.port)]);
+        command.arg("--data").arg(self.data_dir());
+        command.arg("--config.file").arg(self.directory.join("config.yaml"));
+        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         Process::spawn(&mut command, &self.directory.join("server.log"))
     }
 
@@ -109,11 +107,8 @@ impl Setup {
     /// Waits until `/ready` returns 200.
     pub fn wait_ready(&self, server: &mut Process, timeout: Duration) -> Result<()> {
         let client = self.client();
-        server
-            .wait_for("readiness", timeout, |_| {
-                client.get("/ready", &[]).ok().filter(|response| response.status == 200)
-            })
-            .map(drop)
+        let is_ready = || client.get("/ready", &[]).is_ok_and(|response| response.status == 200);
+        server.wait_for("readiness", timeout, |_| is_ready().then_some(()))
     }
 }
 
@@ -152,15 +147,12 @@ impl Response {
 
     /// Parses the body as JSON. Fails if the status is not 200.
     pub fn json(&self) -> Result<Value> {
-        if self.status != 200 {
-            bail!("status {}: {}", self.status, self.text());
-        }
+        ensure!(self.status == 200, "status {}: {}", self.status, self.text());
         serde_json::from_slice(&self.body).with_context(|| format!("invalid JSON: {}", self.text()))
     }
 }
 
-/// A blocking HTTP client. Methods that return a [`Response`] fail only on transport errors, not on error
-/// statuses.
+/// A blocking HTTP client. Methods that return a [`Response`] fail only on transport errors.
 #[derive(Clone, Debug)]
 pub struct Client {
     base_url: String,
@@ -170,12 +162,8 @@ pub struct Client {
 impl Client {
     /// Creates a client for the server at `base_url`.
     pub fn new(base_url: String) -> Self {
-        let agent = ureq::Agent::config_builder()
-            .timeout_global(Some(TIMEOUT))
-            .http_status_as_error(false)
-            .build()
-            .into();
-        Self { base_url, agent }
+        let config = ureq::Agent::config_builder().timeout_global(Some(TIMEOUT)).http_status_as_error(false);
+        Self { base_url, agent: config.build().into() }
     }
 
     /// Returns the server's base URL.
@@ -183,19 +171,20 @@ impl Client {
         &self.base_url
     }
 
+    fn url(&self, path: &str) -> String {
+        format!("{}{path}", self.base_url)
+    }
+
     /// Sends a GET with query parameters.
     pub fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
-        let request = self
-            .agent
-            .get(format!("{}{path}", self.base_url))
-            .header("X-Loki-Response-Encoding-Flags", "categorize-labels")
-            .query_pairs(parameters.iter().copied());
+        let request = self.agent.get(self.url(path)).query_pairs(parameters.iter().copied());
+        let request = request.header("X-Loki-Response-Encoding-Flags", "categorize-labels");
         read_response(path, request.call())
     }
 
     /// Sends a GET and parses the response as JSON.
     pub fn get_json(&self, path: &str) -> Result<Value> {
-        let request = self.agent.get(format!("{}{path}", self.base_url)).header("Accept", "application/json");
+        let request = self.agent.get(self.url(path)).header("Accept", "application/json");
         read_response(path, request.call())?.json()
     }
 
@@ -210,54 +199,38 @@ impl Client {
 
     /// Sends a GET as `tenant`.
     pub fn get_as(&self, tenant: &str, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
-        let request = self
-            .agent
-            .get(format!("{}{path}", self.base_url))
-            .header("X-Scope-OrgID", tenant)
-            .query_pairs(parameters.iter().copied());
-        read_response(path, request.call())
+        let request = self.agent.get(self.url(path)).header("X-Scope-OrgID", tenant);
+        read_response(path, request.query_pairs(parameters.iter().copied()).call())
     }
 
     /// Sends a GET with HTTP basic authentication.
     pub fn get_with_basic_auth(&self, user: &str, password: &str, path: &str) -> Result<Response> {
         let credentials = base64::prelude::BASE64_STANDARD.encode(format!("{user}:{password}"));
-        let request = self
-            .agent
-            .get(format!("{}{path}", self.base_url))
-            .header("Authorization", format!("Basic {credentials}"));
+        let request = self.agent.get(self.url(path)).header("Authorization", format!("Basic {credentials}"));
         read_response(path, request.call())
     }
 
     /// Sends a POST with a body as `tenant`.
     pub fn post_as(&self, tenant: &str, path: &str, media_type: &str, body: &[u8]) -> Result<Response> {
-        let request = self
-            .agent
-            .post(format!("{}{path}", self.base_url))
-            .header("X-Scope-OrgID", tenant)
-            .header("Content-Type", media_type);
-        read_response(path, request.send(body))
+        let request = self.agent.post(self.url(path)).header("X-Scope-OrgID", tenant);
+        read_response(path, request.header("Content-Type", media_type).send(body))
     }
 
     /// Sends a POST with query parameters and no body as `tenant`.
     pub fn post_params_as(&self, tenant: &str, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
-        let request = self
-            .agent
-            .post(format!("{}{path}", self.base_url))
-            .header("X-Scope-OrgID", tenant)
-            .query_pairs(parameters.iter().copied());
-        read_response(path, request.send_empty())
+        let request = self.agent.post(self.url(path)).header("X-Scope-OrgID", tenant);
+        read_response(path, request.query_pairs(parameters.iter().copied()).send_empty())
     }
 
     /// Sends a POST with query parameters and no body.
     pub fn post_params(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
-        let request =
-            self.agent.post(format!("{}{path}", self.base_url)).query_pairs(parameters.iter().copied());
+        let request = self.agent.post(self.url(path)).query_pairs(parameters.iter().copied());
         read_response(path, request.send_empty())
     }
 
     /// Sends a POST with a body.
     pub fn post(&self, path: &str, media_type: &str, body: &[u8]) -> Result<Response> {
-        let request = self.agent.post(format!("{}{path}", self.base_url)).header("Content-Type", media_type);
+        let request = self.agent.post(self.url(path)).header("Content-Type", media_type);
         read_response(path, request.send(body))
     }
 
@@ -269,7 +242,7 @@ impl Client {
         headers: &[(&str, &str)],
         body: Option<&str>,
     ) -> Result<Response> {
-        let request = ureq::http::Request::builder().method(method).uri(format!("{}{path}", self.base_url));
+        let request = ureq::http::Request::builder().method(method).uri(self.url(path));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         match body {
             Some(body) => read_response(path, self.agent.run(request.body(body)?)),
@@ -285,10 +258,9 @@ impl Client {
     /// Flushes all acknowledged entries to the table. Fails if the status is not 2xx.
     pub fn flush(&self) -> Result<()> {
         let response = self.post("/flush", "text/plain", b"")?;
-        match response.status {
-            200..300 => Ok(()),
-            status => Err(anyhow!("POST /flush: status {status}: {}", response.text())),
-        }
+        let status = response.status;
+        ensure!((200..300).contains(&status), "POST /flush: status {status}: {}", response.text());
+        Ok(())
     }
 }
 
@@ -299,11 +271,7 @@ fn read_response(
     let mut response = result.with_context(|| format!("request to {path} failed"))?;
     let status = response.status().as_u16();
     let headers = response.headers().clone();
-    let body = response
-        .body_mut()
-        .with_config()
-        .limit(1 << 30)
-        .read_to_vec()
-        .with_context(|| format!("failed to read response from {path}"))?;
+    let body = response.body_mut().with_config().limit(1 << 30).read_to_vec();
+    let body = body.with_context(|| format!("failed to read response from {path}"))?;
     Ok(Response { status, body, headers })
 }

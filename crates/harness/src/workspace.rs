@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 /// Returns the workspace root.
 pub fn root() -> &'static Path {
@@ -13,6 +13,16 @@ pub fn root() -> &'static Path {
 /// Resolves a command-line path against the current directory.
 pub fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).with_context(|| format!("failed to make {} absolute", path.display()))
+}
+
+/// Reads a text file. The error names the path.
+pub fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
+}
+
+/// Creates a directory and its parents. The error names the path.
+pub fn create_dir(path: &Path) -> Result<()> {
+    std::fs::create_dir_all(path).with_context(|| format!("failed to create {}", path.display()))
 }
 
 /// Returns a Cargo command for the workspace root. Prefers the Cargo binary that started this process.
@@ -38,8 +48,7 @@ pub fn target_dir() -> PathBuf {
     }
 }
 
-/// Returns the path of the binary under test: `explicit` if set, and otherwise the release binary, which is
-/// built first.
+/// Returns the path of the binary under test: `explicit` if set, or else a freshly built release binary.
 pub fn release_binary(explicit: Option<&Path>) -> Result<PathBuf> {
     if let Some(binary) = explicit {
         return absolute(binary);
@@ -51,9 +60,7 @@ pub fn release_binary(explicit: Option<&Path>) -> Result<PathBuf> {
 /// Runs a command to completion. Fails if its exit status is not 0.
 pub fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("failed to start {command:?}"))?;
-    if !status.success() {
-        bail!("{command:?}: {status}");
-    }
+    ensure!(status.success(), "{command:?}: {status}");
     Ok(())
 }
 

@@ -115,13 +115,8 @@ fn generate_batch(index: u64) -> (Batch, u64) {
             let line_len = body.len() as u32 - line_start;
             line_bytes += u64::from(line_len);
             let timestamp = (index * 1000 + i) as i64 * 1_000_000;
-            batch.entries.refs.push(EntryRef {
-                timestamp,
-                line_start,
-                line_len,
-                metadata_start: 0,
-                metadata_len: 0,
-            });
+            let entry = EntryRef { timestamp, line_start, line_len, metadata_start: 0, metadata_len: 0 };
+            batch.entries.refs.push(entry);
         }
         let pod = format!("shop-{stream}");
         let labels = Labels::from_pairs([("app", "shop"), ("namespace", "production"), ("pod", &pod)]);
@@ -160,10 +155,8 @@ fn benches(c: &mut Criterion<CpuTime>) {
     group.bench_function("encode and checksum", |b| {
         b.iter(|| {
             for (batch, _) in &pushes {
-                std::hint::black_box(
-                    EncodedRecord::new(&tenant(), &PushStamp::default(), batch)
-                        .expect("batch fits a WAL record"),
-                );
+                let record = EncodedRecord::new(&tenant(), &PushStamp::default(), batch);
+                std::hint::black_box(record.expect("batch fits a WAL record"));
             }
         });
     });
@@ -185,11 +178,8 @@ fn benches(c: &mut Criterion<CpuTime>) {
         };
         b.iter_batched(make_batches, insert, BatchSize::PerIteration);
     });
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .expect("failed to build runtime");
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.expect("failed to build runtime");
     for (name, fsync) in [("push and flush, fsync on", true), ("push and flush, fsync off", false)] {
         group.bench_function(name, |b| {
             let dir = tempfile::tempdir().expect("failed to create temp dir");
@@ -198,12 +188,8 @@ fn benches(c: &mut Criterion<CpuTime>) {
             let send = |batches: Vec<Arc<Batch>>| {
                 runtime.block_on(async {
                     for batch in batches {
-                        let push = IngesterPush {
-                            tenant: tenant(),
-                            stamp: PushStamp::default(),
-                            batch,
-                            write_through: false,
-                        };
+                        let stamp = PushStamp::default();
+                        let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false };
                         ingester.push(push).await.expect("push failed");
                     }
                     ingester.flush(None).await.expect("flush failed");
@@ -217,12 +203,9 @@ fn benches(c: &mut Criterion<CpuTime>) {
     let ingester = runtime.block_on(async {
         let ingester = start_ingester(dir.path(), false).await;
         for (batch, _) in &pushes {
-            let push = IngesterPush {
-                tenant: tenant(),
-                stamp: PushStamp::default(),
-                batch: Arc::new(batch.clone()),
-                write_through: false,
-            };
+            let batch = Arc::new(batch.clone());
+            let push =
+                IngesterPush { tenant: tenant(), stamp: PushStamp::default(), batch, write_through: false };
             ingester.push(push).await.expect("push failed");
         }
         ingester

@@ -317,10 +317,8 @@ impl Core {
             self.sealed_bytes.fetch_sub(sealed.bytes, Ordering::Relaxed);
             self.metrics.flush_queue_length.dec();
             self.metrics.memory_chunks.sub(sealed.stream_count as i64);
-            self.metrics
-                .chunks_flushed
-                .with_label_values(&[sealed.reason.as_str()])
-                .inc_by(sealed.stream_count as u64);
+            let flushed = self.metrics.chunks_flushed.with_label_values(&[sealed.reason.as_str()]);
+            flushed.inc_by(sealed.stream_count as u64);
         }
         drop(segments);
         if let Some(flushed_lsn) = flushed_lsn {
@@ -446,8 +444,7 @@ impl Core {
         self.ranker.is_some()
     }
 
-    /// Returns this ingester's replica rank for each of the tenant's streams. Without replication, the rank
-    /// is always 0.
+    /// Returns this ingester's replica rank for each of the tenant's streams. Always 0 without replication.
     pub(crate) fn rank_fn(&self, id: &TenantId) -> RankFn {
         match &self.ranker {
             Some(ranker) => ranker.rank_fn(id),

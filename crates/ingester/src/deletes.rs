@@ -31,8 +31,7 @@ impl std::fmt::Debug for FlushDeletes {
 }
 
 impl FlushDeletes {
-    /// Returns the delete rules for a flush that starts now, or `None` if the tenant never had a delete
-    /// request.
+    /// Returns the delete rules for a flush that starts now, or `None` if the tenant never had a request.
     ///
     /// The cached snapshot is fresh enough, because the flush refreshed it after the segment was sealed. Any
     /// later request applies to the whole segment, and the block's delete generation shows that it has not
@@ -58,8 +57,7 @@ impl FlushDeletes {
     }
 }
 
-/// Removes the entries that match final delete requests, and splits the rest at requests that can still be
-/// canceled.
+/// Removes the entries that match final delete requests, and splits the rest at cancelable requests.
 ///
 /// A request applies only to entries received up to its acceptance time. If the segment also has later
 /// entries in the request's streams and time range, they go to a separate part. A pending request thus
@@ -68,12 +66,9 @@ pub(crate) fn apply_deletes(segment: &Arc<Segment>, rules: Option<&FlushRules>) 
     let Some(rules) = rules else { return vec![segment.clone()] };
     let remaining = if rules.applied.is_empty() { segment.clone() } else { without_deleted(segment, rules) };
     let Some((first, last)) = remaining.received_range() else { return Vec::new() };
-    let mut boundaries: Vec<i64> = rules
-        .pending_between(first, last)
-        .into_iter()
-        .filter(|d| has_entries_after(&remaining, d))
-        .map(|d| d.rule().accepted)
-        .collect();
+    let pending = rules.pending_between(first, last).into_iter();
+    let mut boundaries: Vec<i64> =
+        pending.filter(|d| has_entries_after(&remaining, d)).map(|d| d.rule().accepted).collect();
     boundaries.sort_unstable();
     boundaries.dedup();
     if boundaries.is_empty() {
@@ -131,12 +126,8 @@ mod tests {
         for (i, (second, streams)) in pushes.iter().enumerate() {
             let reservation = MemoryBudget::new(1 << 20).try_reserve(1).unwrap();
             let pushed = batch(&tenant("t"), streams);
-            segment.insert(BufferedBatch::new(
-                pushed,
-                i as u64 + 1,
-                PushStamp::unnumbered(*second),
-                reservation,
-            ));
+            let stamp = PushStamp::unnumbered(*second);
+            segment.insert(BufferedBatch::new(pushed, i as u64 + 1, stamp, reservation));
         }
         Arc::new(segment)
     }
@@ -172,9 +163,8 @@ mod tests {
     #[test]
     fn does_not_copy_segment_without_matching_deletes() {
         let segment = segment(&[(10, &[("a", A)])]);
-        for rules in
-            [None, Some(flush_rules(&[], &[])), Some(flush_rules(&[rule(1, 50, r#"{app="b"}"#)], &[]))]
-        {
+        let other_stream = flush_rules(&[rule(1, 50, r#"{app="b"}"#)], &[]);
+        for rules in [None, Some(flush_rules(&[], &[])), Some(other_stream)] {
             let parts = apply_deletes(&segment, rules.as_ref());
             assert!(parts.len() == 1 && Arc::ptr_eq(&parts[0], &segment));
         }
@@ -197,10 +187,8 @@ mod tests {
         let segment =
             segment(&[(10, &[("a", A)]), (12, &[("a", LATE), ("b", A)]), (14, &[("a", &[(8, "z", "")])])]);
         let query = r#"{app="a"} |= "secret""#;
-        let parts = apply_deletes(
-            &segment,
-            Some(&flush_rules(&[], &[rule(1, 11, query), rule(2, 12, query), rule(3, 99, query)])),
-        );
+        let rules = flush_rules(&[], &[rule(1, 11, query), rule(2, 12, query), rule(3, 99, query)]);
+        let parts = apply_deletes(&segment, Some(&rules));
         assert_eq!(lines(&parts), [vec!["a secret", "b"], vec!["a secret", "b", "late secret"], vec!["z"]]);
         let seconds: Vec<_> = parts.iter().map(|p| p.received_range()).collect();
         assert_eq!(seconds, [Some((10, 10)), Some((12, 12)), Some((14, 14))]);

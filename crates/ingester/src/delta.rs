@@ -69,9 +69,8 @@ impl DeltaTable {
 
     /// Leaves Delta checkpoints to the compactors while `topology` has an active one.
     #[must_use]
-    pub fn with_topology(mut self, topology: Arc<Topology>) -> Self {
-        self.topology = Some(topology);
-        self
+    pub fn with_topology(self, topology: Arc<Topology>) -> Self {
+        Self { topology: Some(topology), ..self }
     }
 
     /// Encodes the blocks of `part` on the blocking thread pool.
@@ -80,13 +79,10 @@ impl DeltaTable {
             Some(deletes) => deletes.flush_rules(tenant).await?,
             None => None,
         };
-        // Clones of a volume may assign the same LSNs to different entries, so mix the incarnation into the
-        // name.
+        // Clones of a volume may assign the same LSNs to different entries, so the name uses the incarnation.
         let incarnation = self.lineage.incarnation_at(part.segment.lsn_range().unwrap_or_default().1);
-        let part = FlushPart {
-            fingerprint: xxh3_64_with_seed(incarnation.as_bytes(), part.fingerprint),
-            ..part.clone()
-        };
+        let fingerprint = xxh3_64_with_seed(incarnation.as_bytes(), part.fingerprint);
+        let part = FlushPart { fingerprint, ..part.clone() };
         let options = self.options;
         let fields = self.fields.clone();
         let writer = self.writer.clone();
@@ -117,8 +113,7 @@ impl DeltaTable {
     /// Checkpoints the table if there is no active compactor to do so. A failure does not affect the
     /// preceding commit.
     async fn maintain(&self, tenant: &TenantId) {
-        if self.topology.as_ref().is_some_and(|topology| !topology.view().active(Role::Compactor).is_empty())
-        {
+        if self.topology.as_ref().is_some_and(|t| !t.view().active(Role::Compactor).is_empty()) {
             return;
         }
         if let Err(error) = self.catalog.maintain(tenant).await {
@@ -134,11 +129,9 @@ impl Table for DeltaTable {
     }
 
     async fn delete_requests(&self, tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
-        let deletes = self
-            .deletes
-            .as_ref()
-            .filter(|d| d.limits.for_tenant(tenant).deletion_mode != DeletionMode::Disabled);
-        let Some(deletes) = deletes else { return Ok(Arc::default()) };
+        let is_enabled =
+            |d: &&FlushDeletes| d.limits.for_tenant(tenant).deletion_mode != DeletionMode::Disabled;
+        let Some(deletes) = self.deletes.as_ref().filter(is_enabled) else { return Ok(Arc::default()) };
         let snapshot = self.catalog.snapshot_for_query(tenant).await?;
         Ok(deletes.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default().deletes.clone())
     }
@@ -196,10 +189,8 @@ impl Table for DeltaTable {
             }
             PartWatermark::Partial(flushed_lsn) => {
                 let app_id = self.app_id(self.lineage.incarnation_at(flushed_lsn.unwrap_or(Lsn::MAX)));
-                let flushed_lsn = flushed_lsn.and_then(|lsn| i64::try_from(lsn).ok());
-                self.catalog
-                    .commit_append(tenant, &AppendCommit { blocks, app_id, app_version: flushed_lsn })
-                    .await?
+                let app_version = flushed_lsn.and_then(|lsn| i64::try_from(lsn).ok());
+                self.catalog.commit_append(tenant, &AppendCommit { blocks, app_id, app_version }).await?
             }
         };
         self.maintain(tenant).await;
@@ -227,41 +218,36 @@ fn encode_blocks(
     }
     let mut days = Vec::new();
     for (split_index, segment) in apply_deletes(&part.segment, rules).into_iter().enumerate() {
-        days.extend(
-            segment
-                .rows_by_day()
-                .into_iter()
-                .map(|(date, streams)| (split_index, segment.clone(), date, streams)),
-        );
+        let rows = segment.rows_by_day().into_iter();
+        days.extend(rows.map(|(date, streams)| (split_index, segment.clone(), date, streams)));
     }
     // Commits are atomic, so only the last block needs to carry the push list.
     let block_count = days.len();
-    days.into_iter()
-        .enumerate()
-        .map(|(block_index, (split_index, segment, date, streams))| {
-            let list = part.pushes.as_ref().filter(|_| block_index + 1 == block_count).cloned();
-            let (bytes, summary, pushes) = encode_block(&segment, &streams, list, options, fields)?;
-            let (min_received, max_received) = segment.received_range().unwrap_or_default();
-            let origin = BlockOrigin {
-                level: 0,
-                min_received,
-                max_received,
-                part: part.attempt,
-                writer: writer.to_owned(),
-                pushes,
-                delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
-                run: 0,
-            };
-            let ids = streams.iter().map(|s| segment.streams()[s.stream].id.0 as i64);
-            let stream_ids = ids.clone().min().zip(ids.max());
-            let path = match split_index {
-                0 => block_path(date, &name),
-                _ => block_path(date, &format!("{name}-p{split_index}")),
-            };
-            let meta = NewBlock { path, date, summary, origin, stream_ids };
-            Ok(BuiltBlock { meta, bytes })
-        })
-        .collect()
+    let mut blocks = Vec::with_capacity(block_count);
+    for (block_index, (split_index, segment, date, streams)) in days.into_iter().enumerate() {
+        let list = part.pushes.as_ref().filter(|_| block_index + 1 == block_count).cloned();
+        let (bytes, summary, pushes) = encode_block(&segment, &streams, list, options, fields)?;
+        let (min_received, max_received) = segment.received_range().unwrap_or_default();
+        let origin = BlockOrigin {
+            level: 0,
+            min_received,
+            max_received,
+            part: part.attempt,
+            writer: writer.to_owned(),
+            pushes,
+            delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
+            run: 0,
+        };
+        let ids = streams.iter().map(|s| segment.streams()[s.stream].id.0 as i64);
+        let stream_ids = ids.clone().min().zip(ids.max());
+        let path = match split_index {
+            0 => block_path(date, &name),
+            _ => block_path(date, &format!("{name}-p{split_index}")),
+        };
+        let meta = NewBlock { path, date, summary, origin, stream_ids };
+        blocks.push(BuiltBlock { meta, bytes });
+    }
+    Ok(blocks)
 }
 
 fn encode_block(

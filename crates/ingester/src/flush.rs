@@ -62,19 +62,16 @@ pub(crate) fn worker_count(config: &Config) -> usize {
 
 /// Flushes queued tenants, one part at a time, until canceled.
 ///
-/// Cancellation may leave the outcome of a commit unknown. The next startup resolves it from the table's
-/// watermark.
+/// Cancellation may leave a commit's outcome unknown. The next startup resolves it from the watermark.
 pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: CancellationToken) {
     loop {
         let next = async { queue.lock().await.recv().await };
         let tenant = tokio::select! {
             biased;
             () = token.cancelled() => return,
-            next = next => match next {
-                Some(tenant) => tenant,
-                None => return,
-            },
+            next = next => next,
         };
+        let Some(tenant) = tenant else { return };
         let outcome = tokio::select! {
             biased;
             () = token.cancelled() => return,
@@ -104,8 +101,7 @@ pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: Cancel
     }
 }
 
-/// Refreshes the tenant's watermark and push lists, then flushes at most one part that is due on this
-/// replica.
+/// Refreshes the tenant's watermark and push lists, then flushes at most one part due on this replica.
 ///
 /// Returns the delay before the next step, or `None` if no sealed segments remain.
 async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Duration>> {
@@ -199,12 +195,10 @@ pub(crate) async fn flush_now(core: &Arc<Core>, tenants: Vec<Arc<Tenant>>) -> Re
         };
         let timed_out = || {
             let wait = core.config.flush_wait;
-            Error::new(
-                Kind::Timeout,
-                format!(
-                    "timed out after {wait:?} (ingester.flush_wait); the flush continues in the background"
-                ),
-            )
+            let message = format!(
+                "timed out after {wait:?} (ingester.flush_wait); the flush continues in the background"
+            );
+            Error::new(Kind::Timeout, message)
         };
         failed.push((tenant.id.clone(), error.unwrap_or_else(timed_out)));
     }

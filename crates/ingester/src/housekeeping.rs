@@ -23,11 +23,8 @@ pub(crate) fn period(config: &Config) -> Duration {
 pub(crate) async fn tick(core: Arc<Core>) {
     let now = core.clock.now();
     let idle_cutoff = now.saturating_sub(nanos(core.config.chunk_idle_period));
-    let pinning_tenants = core
-        .wal
-        .get()
-        .map(|w| w.tenants_pinning_excess(core.config.wal.size_target_bytes))
-        .unwrap_or_default();
+    let max_wal_bytes = core.config.wal.size_target_bytes;
+    let pinning_tenants = core.wal.get().map(|w| w.tenants_pinning_excess(max_wal_bytes)).unwrap_or_default();
     let mut streams = 0;
     for tenant in core.all_tenants() {
         if !tenant.lock().in_flight.is_empty() {

@@ -55,13 +55,8 @@ impl Instance {
             let path = path.clone();
             move |e| Error::io(action, &path, e)
         };
-        let mut file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(&path)
-            .map_err(io_error("opening"))?;
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+        let mut file = file.map_err(io_error("opening"))?;
         file.try_lock().map_err(|_| Error::InUse { path: path.clone() })?;
         let mut contents = String::new();
         file.read_to_string(&mut contents).map_err(io_error("reading"))?;
@@ -98,8 +93,7 @@ impl Instance {
     }
 }
 
-/// Returns `configured` with characters that are unsafe in file names replaced by `_`, or `fallback` if it is
-/// empty.
+/// Returns `configured` with characters unsafe in file names replaced by `_`, or `fallback` if empty.
 fn resolve_id(configured: &str, fallback: &str) -> String {
     let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
     match configured {
@@ -139,11 +133,8 @@ mod tests {
         drop(first);
         std::fs::write(dir.path().join("00000000000000000001.wal"), b"").unwrap();
         let lineage = Instance::open(dir.path(), "").unwrap().lineage;
-        assert_eq!(
-            Instance::open(dir.path(), "other").unwrap().id,
-            id,
-            "stored ID overrides the configured ID"
-        );
+        let reopened_id = Instance::open(dir.path(), "other").unwrap().id;
+        assert_eq!(reopened_id, id, "stored ID overrides the configured ID");
         assert_eq!(Instance::open(dir.path(), "").unwrap().lineage, lineage);
         std::fs::remove_file(dir.path().join("00000000000000000001.wal")).unwrap();
         let after_loss = Instance::open(dir.path(), "").unwrap();

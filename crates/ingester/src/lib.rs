@@ -1,5 +1,4 @@
-//! The ingester: persists pushed entries, serves them to queries from memory, and flushes them to Delta
-//! tables.
+//! The ingester: persists pushed entries, serves them from memory, and flushes them to Delta tables.
 //!
 //! An [`Ingester`] owns the write-ahead log ([`wal`]), the in-memory segments ([`segment`]; one active and
 //! any number of sealed segments per tenant), and the workers that flush sealed segments to the tenant's

@@ -85,11 +85,8 @@ impl Lineage {
     pub(crate) fn flushed_lsn(&self, committed_lsn: impl Fn(&str) -> Option<Lsn>) -> Option<Lsn> {
         let ends =
             self.incarnations.iter().skip(1).map(|next| next.first_lsn.saturating_sub(1)).chain([Lsn::MAX]);
-        self.incarnations
-            .iter()
-            .zip(ends)
-            .filter_map(|(incarnation, end)| Some(committed_lsn(&incarnation.id)?.min(end)))
-            .max()
+        let incarnations = self.incarnations.iter().zip(ends);
+        incarnations.filter_map(|(incarnation, end)| Some(committed_lsn(&incarnation.id)?.min(end))).max()
     }
 
     fn position(&self, lsn: Lsn) -> usize {
@@ -109,10 +106,8 @@ mod tests {
         original.start_incarnation(0, 100);
         clone.start_incarnation(0, 100);
         let committed_lsn = |id: &str| (id == original.current()).then_some(150);
-        assert_eq!(
-            (original.flushed_lsn(committed_lsn), clone.flushed_lsn(committed_lsn)),
-            (Some(150), None)
-        );
+        assert_eq!(original.flushed_lsn(committed_lsn), Some(150));
+        assert_eq!(clone.flushed_lsn(committed_lsn), None);
         assert!(clone.descends_from("base") && !clone.descends_from(original.current()));
         // The common ancestor's commit counts only for records from before the fork.
         assert_eq!(clone.flushed_lsn(|id| (id == "base").then_some(150)), Some(99));

@@ -30,8 +30,7 @@ impl OptionalWal {
         Ok(Some((record, reservation)))
     }
 
-    /// Appends a record. Returns its LSN, its write outcome and, if the WAL is enabled, an acknowledgement to
-    /// await.
+    /// Appends a record. Returns its LSN, its write outcome and, with a WAL, an acknowledgement to await.
     pub(crate) fn append(
         &self,
         tenant: &TenantId,

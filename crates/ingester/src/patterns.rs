@@ -26,7 +26,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skald_model::time::SECOND;
-use skald_model::{Batch, Selector, StreamId, TenantId, TimeRange, Timestamp};
+use skald_model::{Batch, Result, Selector, StreamId, TenantId, TimeRange, Timestamp};
 use skald_rpc::patterns::PatternSeries;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::{CancellationToken, Clock};
@@ -71,8 +71,7 @@ impl Default for Config {
     }
 }
 
-/// Capacity of the mining queue. Batches that do not fit are skipped, and the next batch is weighted to
-/// compensate.
+/// Capacity of the mining queue. Batches that do not fit are skipped; the next batch's weight compensates.
 const MAX_QUEUED_BATCHES: usize = 512;
 const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// Interval at which counts are compacted and saved. A crash loses the counts of entries that were both mined
@@ -183,11 +182,7 @@ impl Patterns {
     }
 
     /// Drops the tenant's patterns that may contain text from deleted lines.
-    pub(crate) async fn apply_deletes(
-        &self,
-        tenant: &TenantId,
-        table: &dyn Table,
-    ) -> skald_model::Result<()> {
+    pub(crate) async fn apply_deletes(&self, tenant: &TenantId, table: &dyn Table) -> Result<()> {
         let deletes = table.delete_requests(tenant).await?;
         if !deletes.is_empty() && self.miner.lock().apply_deletes(tenant, &deletes) {
             self.needs_rewrite.store(true, Ordering::Relaxed);
@@ -219,17 +214,11 @@ impl Patterns {
     async fn mine_batch(&self, queued: &QueuedBatch, now: Timestamp) {
         let QueuedBatch { tenant, buffered, .. } = queued;
         let mut total = MiningStats::default();
-        let batch_weight = self.batch_weight(&buffered.batch);
+        let weight = self.batch_weight(&buffered.batch);
+        let received = buffered.stamp.second;
         let mut lines_since_yield = 0;
         for stream in &buffered.batch.streams {
-            let mined = self.miner.lock().mine(
-                tenant,
-                &buffered.batch,
-                stream,
-                buffered.stamp.second,
-                now,
-                batch_weight,
-            );
+            let mined = self.miner.lock().mine(tenant, &buffered.batch, stream, received, now, weight);
             total.lines += mined.lines;
             total.sampled_out += mined.sampled_out;
             total.dropped += mined.dropped;
@@ -250,8 +239,7 @@ impl Patterns {
         self.metrics.bytes.set(bytes as i64);
     }
 
-    /// Returns the weight of each line in `batch`. It exceeds 1 to compensate for batches skipped since the
-    /// last call.
+    /// Returns the weight of each line in `batch`, which compensates for batches skipped since the last call.
     fn batch_weight(&self, batch: &Batch) -> u64 {
         let skipped = self.skipped_lines.swap(0, Ordering::Relaxed);
         let lines = (batch.entries.refs.len() as u64).max(1);

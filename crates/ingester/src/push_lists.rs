@@ -1,5 +1,4 @@
-//! Cache of the blocks' push lists. A replica uses them to detect pushes that another replica has already
-//! flushed.
+//! Cache of the blocks' push lists. A replica uses them to detect pushes that another has already flushed.
 
 use std::collections::VecDeque;
 

@@ -245,12 +245,8 @@ async fn load_bounds_with_retries(
 async fn load_bounds(core: &Arc<Core>, id: &TenantId) -> Result<ReplayBounds> {
     let mut table = core.table.watermark(id).await?;
     // A persisted watermark is valid only if the table has not been rolled back below its version.
-    let watermark = core
-        .wal
-        .get()
-        .and_then(|wal| wal.recovered_watermark(id))
-        .filter(|watermark| watermark.version <= table.version);
-    if let Some(watermark) = watermark.filter(|_| core.is_replicated()) {
+    let persisted = core.wal.get().and_then(|wal| wal.recovered_watermark(id));
+    if let Some(watermark) = persisted.filter(|w| w.version <= table.version && core.is_replicated()) {
         // The table's flushed LSN does not account for records that other replicas flushed.
         table.flushed_lsn = table.flushed_lsn.max(Some(watermark.lsn));
     }
@@ -284,18 +280,16 @@ async fn quarantine_record(core: &Arc<Core>, record: Record, batch: Option<Batch
 fn read_chunk(mut replay: Replay) -> (Replay, Vec<Result<Record>>) {
     let (mut records, mut bytes) = (Vec::new(), 0);
     while bytes < READ_CHUNK_BYTES {
-        let next = match replay.read_next() {
+        match replay.read_next() {
             Ok(None) => break,
             Ok(Some(record)) => {
                 bytes += record.batch.len().max(1);
-                Ok(record)
+                records.push(Ok(record));
             }
-            Err(e) => Err(e.into()),
-        };
-        let has_failed = next.is_err();
-        records.push(next);
-        if has_failed {
-            break;
+            Err(e) => {
+                records.push(Err(e.into()));
+                break;
+            }
         }
     }
     (replay, records)
@@ -330,10 +324,8 @@ async fn insert(core: &Arc<Core>, record: Record, mut batch: Batch) {
             break reservation;
         }
         let flush_error = core.all_tenants().into_iter().find_map(|t| t.progress().borrow().error.clone());
-        tracing::warn!(
-            error = flush_error.map(|e| e.message),
-            "WAL replay is waiting for flushes to free memory"
-        );
+        let error = flush_error.map(|e| e.message);
+        tracing::warn!(error, "WAL replay is waiting for flushes to free memory");
     };
     // The decoded batch may share the encoded buffer, which then outlives the record.
     let Record { lsn, tenant, stamp, batch: _encoded } = record;

@@ -187,10 +187,8 @@ impl Batches {
     /// batch if that duplicate was logged after `read_lsn`.
     pub fn latest_batch(&self, row: &Row, read_lsn: Lsn) -> u32 {
         let buffered = &self.0[row.batch as usize];
-        let latest_duplicate = buffered
-            .latest_duplicate
-            .get()
-            .map(|duplicates| duplicates[row.entry as usize].load(Ordering::Relaxed));
+        let duplicates = buffered.latest_duplicate.get();
+        let latest_duplicate = duplicates.map(|d| d[row.entry as usize].load(Ordering::Relaxed));
         let last = latest_duplicate.and_then(|index| index.checked_sub(1));
         // `self` may be a reader's view that predates the duplicate's batch.
         last.filter(|n| self.0.get(*n as usize).is_some_and(|b| b.lsn <= read_lsn)).unwrap_or(row.batch)

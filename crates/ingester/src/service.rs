@@ -39,8 +39,7 @@ const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between object store health probes.
 const STORE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Accepts pushes, buffers their entries until they are flushed, and serves queries over the buffered
-/// entries.
+/// Accepts pushes, buffers their entries until they are flushed, and serves queries over them.
 ///
 /// Requests are served through the [`skald_rpc::Ingester`] trait.
 pub struct Ingester {
@@ -102,12 +101,8 @@ impl Ingester {
             Core::new(config, clock, limits, metrics, wal, table, patterns, make_ranker(&instance));
         let tasks = Tasks::new();
         if let (Some(patterns), Some(queue)) = (core.patterns.clone(), mining_queue) {
-            let clock = core.clock.clone();
-            let delete_loop = patterns.clone().run_delete_loop(
-                core.table.clone(),
-                clock.clone(),
-                core.config.flush_interval,
-            );
+            let (clock, period) = (core.clock.clone(), core.config.flush_interval);
+            let delete_loop = patterns.clone().run_delete_loop(core.table.clone(), clock.clone(), period);
             tasks.spawn_cancellable("ingester-pattern-deletes", delete_loop);
             tasks.spawn("ingester-patterns", move |token| patterns.run(queue, clock, token));
         }
@@ -130,9 +125,8 @@ impl Ingester {
         }
         if !ingester.core.unusable_tables.unreplayed_tenants().is_empty() {
             let core = ingester.core.clone();
-            ingester
-                .tasks
-                .spawn("ingester-deferred-replay", move |token| replay::retry_deferred(core, token));
+            let retry = move |token| replay::retry_deferred(core, token);
+            ingester.tasks.spawn("ingester-deferred-replay", retry);
         }
         let core = ingester.core.clone();
         ingester.tasks.spawn_every("ingester-housekeeping", housekeeping::period(&core.config), move || {
@@ -158,14 +152,11 @@ impl Ingester {
             let error = t.progress().borrow().error.clone();
             error.map(|e| (t.id.clone(), e.message))
         };
-        Status {
-            rejection_reason,
-            failing_flushes: self.core.all_tenants().iter().filter_map(flush_failure).collect(),
-        }
+        let failing_flushes = self.core.all_tenants().iter().filter_map(flush_failure).collect();
+        Status { rejection_reason, failing_flushes }
     }
 
-    /// Closes all live tails and rejects new ones. Otherwise their open connections would block a graceful
-    /// shutdown.
+    /// Closes all live tails and rejects new ones, because their connections would block a graceful shutdown.
     pub fn close_tails(&self) {
         self.core.tails.close();
     }
@@ -253,11 +244,8 @@ fn open_wal(
 ) -> std::result::Result<(Instance, OptionalWal, Option<wal::Replay>), wal::Error> {
     if !config.wal.enabled {
         tracing::warn!("write-ahead log is disabled, a crash will lose unflushed entries");
-        return Ok((
-            Instance::without_wal(&config.instance_id),
-            OptionalWal::Disabled(AtomicU64::new(1)),
-            None,
-        ));
+        let instance = Instance::without_wal(&config.instance_id);
+        return Ok((instance, OptionalWal::Disabled(AtomicU64::new(1)), None));
     }
     let mut instance = Instance::open(&config.wal.dir, &config.instance_id)?;
     let (wal, replay) = Wal::open(&config.wal, &metrics.wal)?;
@@ -356,13 +344,9 @@ impl skald_rpc::Ingester for Ingester {
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
         let oldest = |t: &Arc<crate::tenant::Tenant>| t.lock().oldest_second();
-        let oldest_stamp = self
-            .core
-            .all_tenants()
-            .iter()
-            .filter_map(oldest)
-            .chain(self.core.unusable_tables.oldest_unreplayed_second())
-            .min();
+        let tenants = self.core.all_tenants();
+        let buffered = tenants.iter().filter_map(oldest);
+        let oldest_stamp = buffered.chain(self.core.unusable_tables.oldest_unreplayed_second()).min();
         Ok(FlushProgress { name: self.instance.id.clone(), oldest_stamp })
     }
 
@@ -389,12 +373,9 @@ impl skald_rpc::Ingester for Ingester {
         if let Some(rejection) = self.core.rejection() {
             return Err(rejection);
         }
-        let executor = TailExecutor {
-            pool: self.pool.clone(),
-            tenant: task.tenant.clone(),
-            bounds: self.query_memory.bounds(),
-        };
-        let (query_text, bounds) = (task.query.clone(), executor.bounds);
+        let bounds = self.query_memory.bounds();
+        let executor = TailExecutor { pool: self.pool.clone(), tenant: task.tenant.clone(), bounds };
+        let query_text = task.query.clone();
         let parse = move |_: &Cancellation| query::parse_log(&query_text, bounds);
         let ((query, bytes), _) = self.pool.run_for(&task.tenant, parse).await?;
         let mut query_reservation = self.query_memory.new_tenant_reservation(&task.tenant);

@@ -91,10 +91,8 @@ struct TableHandle {
 
 impl TenantTable {
     fn watermark(&self, writer: &str) -> TableWatermark {
-        TableWatermark {
-            version: self.commits.len() as i64 - 1,
-            flushed_lsn: self.flushed_lsns.get(writer).copied(),
-        }
+        let flushed_lsn = self.flushed_lsns.get(writer).copied();
+        TableWatermark { version: self.commits.len() as i64 - 1, flushed_lsn }
     }
 }
 
@@ -149,8 +147,7 @@ impl Table for TableHandle {
             };
             stored.flushed_lsns.extend(previous.max(flushed_lsn).map(|lsn| (self.writer.clone(), lsn)));
             let version = stored.commits.len() as i64;
-            // Include the writer: the fingerprint is derived from LSNs, which are not unique across
-            // ingesters.
+            // Include the writer: the fingerprint derives from LSNs, which are not unique across ingesters.
             let name = format!("{}-{:x}-{}", self.writer, part.fingerprint, part.attempt);
             let block = stored.blocks.entry(name).or_insert_with(|| StoredBlock {
                 max_received: part.segment.received_range().map_or(0, |s| s.1),
@@ -258,8 +255,7 @@ impl Node {
         }
     }
 
-    /// Returns the in-memory entries that table version `version` does not contain, or `None` if the version
-    /// is too old.
+    /// Returns the in-memory entries that table `version` does not contain, or `None` if it is too old.
     pub(crate) async fn unflushed(&self, tenant_id: &str, version: i64) -> Option<Vec<Entry>> {
         match self.ingester.core.visible_at(&tenant(tenant_id), version).await {
             Ok(segments) => Some(segments.iter().flat_map(|s| segment_entries(s)).collect()),
@@ -274,6 +270,11 @@ impl Node {
     }
 }
 
+/// Returns an empty WAL directory and table.
+fn storage() -> (tempfile::TempDir, Arc<MemoryTable>) {
+    (tempfile::tempdir().unwrap(), Arc::default())
+}
+
 fn entry(app: &str, time: i64, line: &str) -> Entry {
     (app.to_owned(), time, line.to_owned(), String::new())
 }
@@ -281,8 +282,7 @@ fn entry(app: &str, time: i64, line: &str) -> Entry {
 /// Replay must not resurrect entries that an expired delete request may have deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn quarantines_records_older_than_expired_deletes() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::<MemoryTable>::default();
+    let (dir, table) = storage();
     let node = Node::start(config(dir.path()), &table).await;
     node.push("t", &[("a", &[(START, "old", "")])]).await.unwrap();
     node.clock.set(START + SECOND);
@@ -301,8 +301,7 @@ async fn quarantines_records_older_than_expired_deletes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_visible_exactly_once_across_flush_and_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let node = Node::start(config(dir.path()), &table).await;
     node.push("t", &[("a", &[(START, "one", ""), (START + 1, "two", "")])]).await.unwrap();
     node.push("t", &[("a", &[(START, "one", "")]), ("b", &[(START, "three", "")])]).await.unwrap();
@@ -331,8 +330,7 @@ async fn entries_visible_exactly_once_across_flush_and_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_commit_response_causes_no_duplicates() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     // Disable pattern mining, whose queue would keep batches in memory.
     let patterns = crate::patterns::Config { enabled: false, ..Default::default() };
     let node = Node::start(Config { patterns, ..config(dir.path()) }, &table).await;
@@ -359,8 +357,7 @@ async fn lost_commit_response_causes_no_duplicates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_failed_flush_without_data_loss() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let node = Node::start(config(dir.path()), &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     // Inject enough faults that no retry succeeds before the assertions.
@@ -395,8 +392,7 @@ async fn joining_ingester_serves_queries_and_rejects_pushes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_snapshot_older_than_last_release() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let node = Node::start(config(dir.path()), &table).await;
     let id = tenant("t");
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
@@ -416,8 +412,7 @@ async fn rejects_snapshot_older_than_last_release() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let node = Node::start(Config { min_flush_bytes: 0, ..config(dir.path()) }, &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     let mut progress = node.ingester.core.get_or_create_tenant(&tenant("t")).progress();
@@ -437,8 +432,7 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applies_backpressure_when_memory_is_full_and_recovers() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let config =
         Config { memory_budget: 32 << 10, memory_wait: Duration::from_millis(20), ..config(dir.path()) };
     let node = Node::start(config, &table).await;
@@ -468,8 +462,7 @@ async fn applies_backpressure_when_memory_is_full_and_recovers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replay_flushes_when_wal_exceeds_memory_budget() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let node = Node::start(config(dir.path()), &table).await;
     let line = "x".repeat(1 << 10);
     for i in 0..100 {
@@ -489,8 +482,7 @@ async fn replay_flushes_when_wal_exceeds_memory_budget() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_rejection_persists_only_accepted_entries() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let limits = Limits { max_global_streams_per_user: 2, ..Limits::default() };
     let node = Node::start_with_limits(config(dir.path()), &table, limits.clone()).await;
     let old = START - 3601 * SECOND;
@@ -513,8 +505,7 @@ async fn partial_rejection_persists_only_accepted_entries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_flushes_if_configured_and_rejects_pushes() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let mut config = config(dir.path());
     config.wal.flush_on_shutdown = true;
     let node = Node::start(config, &table).await;
@@ -528,8 +519,7 @@ async fn shutdown_flushes_if_configured_and_rejects_pushes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flushes_on_shutdown_when_wal_is_disabled() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let mut config = config(dir.path());
     config.wal.enabled = false;
     let node = Node::start(config, &table).await;
@@ -542,8 +532,7 @@ async fn flushes_on_shutdown_when_wal_is_disabled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_reads_see_acknowledged_entries_exactly_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let table = Arc::new(MemoryTable::default());
+    let (dir, table) = storage();
     let mut config = config(dir.path());
     config.wal.segment_bytes = 4 << 10;
     config.segment_target_bytes = 8 << 10;
@@ -579,11 +568,8 @@ async fn concurrent_reads_see_acknowledged_entries_exactly_once() {
         let seen = node.visible("t").await;
         let distinct: std::collections::BTreeSet<_> = seen.iter().collect();
         assert_eq!(distinct.len(), seen.len(), "duplicate entries");
-        assert!(
-            seen.len() as i64 >= 2 * before,
-            "saw {} entries after {before} acknowledged pushes",
-            seen.len()
-        );
+        let len = seen.len() as i64;
+        assert!(len >= 2 * before, "saw {len} entries after {before} acknowledged pushes");
         reads += 1;
     }
     pusher.await.unwrap();
@@ -618,8 +604,7 @@ proptest! {
     fn exactly_once_under_random_faults_and_crashes(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
-            let dir = tempfile::tempdir().unwrap();
-            let table = Arc::new(MemoryTable::default());
+            let (dir, table) = storage();
             let mut node = Node::start(config(dir.path()), &table).await;
             let mut expected = std::collections::BTreeSet::new();
             for (n, step) in steps.iter().enumerate() {

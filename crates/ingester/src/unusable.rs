@@ -53,11 +53,7 @@ impl UnusableTables {
     /// Returns the tenants that have unreplayed WAL records.
     pub(crate) fn unreplayed_tenants(&self) -> Vec<TenantId> {
         let tables = self.0.read();
-        tables
-            .iter()
-            .filter(|(_, u)| u.oldest_unreplayed.is_some())
-            .map(|(tenant, _)| tenant.clone())
-            .collect()
+        tables.iter().filter(|(_, u)| u.oldest_unreplayed.is_some()).map(|(id, _)| id.clone()).collect()
     }
 
     /// Returns the oldest stamp of all unreplayed records, in Unix seconds.

@@ -217,11 +217,9 @@ impl WriteOutcome {
 }
 
 impl Wal {
-    /// Opens the WAL in `config.dir` for appending. Also returns a reader of the records left by earlier
-    /// processes.
+    /// Opens the WAL in `config.dir` for appending, and returns a reader of earlier processes' records.
     ///
-    /// Do not append until the replay has finished, because only the last file with records may have a torn
-    /// tail.
+    /// Do not append until the replay has finished: only the last file with records may have a torn tail.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or a new segment file or the writer thread cannot be created.
@@ -229,11 +227,7 @@ impl Wal {
         Self::open_with(config, metrics, writer::disk_file_factory())
     }
 
-    fn open_with(
-        config: &WalConfig,
-        metrics: &WalMetrics,
-        file_factory: FileFactory,
-    ) -> Result<(Self, Replay)> {
+    fn open_with(config: &WalConfig, metrics: &WalMetrics, factory: FileFactory) -> Result<(Self, Replay)> {
         std::fs::create_dir_all(&config.dir).map_err(|e| Error::io("creating", &config.dir, e))?;
         let files = Arc::new(SegmentFiles::new(&config.dir));
         let replay = Replay::new(&files, config.corrupt_action, metrics)?;
@@ -244,7 +238,7 @@ impl Wal {
             tracing::error!(dir = %config.dir.display(), "newest WAL segment file is missing, its unflushed entries are lost");
         }
         let sequence = replay.last_sequence().max(files.recovered_last_sequence()).map_or(1, |s| s + 1);
-        let writer = Writer::new(config, sequence, file_factory, &files, metrics, &queue)?;
+        let writer = Writer::new(config, sequence, factory, &files, metrics, &queue)?;
         let writer_mode = if Deterministic::is_enabled() {
             WriterMode::Inline(Box::new(writer))
         } else {
@@ -309,20 +303,13 @@ impl Wal {
         record: EncodedRecord,
         reservation: Reservation,
     ) -> Result<(Lsn, Ack)> {
-        let (sender, receiver) = oneshot::channel();
+        let (ack, receiver) = oneshot::channel();
         let outcome = WriteOutcome::default();
-        let request_outcome = outcome.clone();
-        let request = |lsn| WriteRequest {
-            lsn,
-            tenant: tenant.clone(),
-            record,
-            ack: sender,
-            outcome: request_outcome,
-            reservation,
-        };
+        let handle = Ack { receiver, outcome: outcome.clone() };
+        let request = |lsn| WriteRequest { lsn, tenant: tenant.clone(), record, ack, outcome, reservation };
         let lsn = self.queue.push(request)?;
         self.write_if_inline();
-        Ok((lsn, Ack { receiver, outcome }))
+        Ok((lsn, handle))
     }
 
     /// Records that `tenant` is flushed up to `watermark`, which unpins its segment files up to that LSN.

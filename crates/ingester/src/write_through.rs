@@ -1,5 +1,4 @@
-//! Write-through: a push that lacks a quorum of ingesters is acknowledged only after it is committed to the
-//! table.
+//! Write-through: a push that lacks a write quorum is acknowledged only after it is committed to the table.
 //!
 //! Such a push goes to the WAL and to memory as usual, and then waits for a flush. Tenants with waiting
 //! pushes are served round-robin, one per `write_through_interval`. Each flush writes all of the tenant's

@@ -116,8 +116,7 @@ impl LineOp {
 pub struct LineFilter {
     /// The operator.
     pub op: LineOp,
-    /// The operands; never empty. A line passes if any of them matches or, for a negated operator, if none
-    /// does.
+    /// The operands; never empty. A line passes if any matches or, for a negated operator, if none does.
     pub alternatives: Vec<LineOperand>,
 }
 

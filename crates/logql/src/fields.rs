@@ -125,8 +125,7 @@ pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
     fields.into_iter().map(|(name, f)| f.finish(name)).collect()
 }
 
-/// Returns the first `limit` distinct values of the field `name` in `entries`, sorted. Collection stops at 4
-/// MiB.
+/// Returns the first `limit` distinct values of field `name` in `entries`, sorted. Stops at 4 MiB.
 pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
     let mut extractor = FieldExtractor::default();
     let (mut values, mut bytes) = (BTreeSet::new(), 0);

@@ -108,11 +108,9 @@ impl SampleSource {
     }
 }
 
-/// The combiner of a decomposable aggregation: for example, the maximum of partial maxima is the overall
-/// maximum.
+/// The combiner of a decomposable aggregation: e.g. the maximum of partial maxima is the overall maximum.
 ///
-/// If a vector aggregation and its range aggregation have the same combiner, the planner pushes the grouping
-/// down.
+/// If a vector aggregation and its range aggregation share a combiner, the planner pushes the grouping down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Combiner {
     Sum,

@@ -119,8 +119,7 @@ struct NamedMatcher {
 pub(crate) struct ParserHints {
     /// The labels that later stages or the result read; `None` means all.
     required: Option<Vec<NameId>>,
-    /// Single-label filters from later stages. The parser drops the line as soon as it extracts a label that
-    /// fails one.
+    /// Single-label filters from later stages. The parser drops the line as soon as a label fails one.
     filters: Vec<(NameId, Filter)>,
 }
 
@@ -203,8 +202,7 @@ impl Pipeline {
         !self.stages.is_empty()
     }
 
-    /// Creates a task that runs this pipeline. Use [`PipelineTask::set_bounds`] to set its limits and
-    /// cancellation.
+    /// Creates a task for this pipeline. [`PipelineTask::set_bounds`] sets its limits and cancellation.
     pub fn task(self: &Arc<Self>) -> PipelineTask {
         let mut task = PipelineTask {
             pipeline: self.clone(),
@@ -296,17 +294,14 @@ impl PipelineTask {
         Ok(Some(ProcessedEntry { line, labels: self.state.finish() }))
     }
 
-    /// Takes the error that aborted the last [`PipelineTask::run`]. Returns `Ok` if a filter dropped the
-    /// entry instead.
+    /// Takes the error that aborted the last [`PipelineTask::run`]. `Ok` means a filter dropped the entry.
     pub(crate) fn take_failure(&mut self) -> Result<(), Error> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    /// Runs an entry through the pipeline, leaves its labels in `state`, and returns whether the line
-    /// changed.
+    /// Processes an entry, leaves its labels in `state`, and returns whether the line changed.
     ///
-    /// Returns `None` if the entry was filtered out or aborted; [`PipelineTask::take_failure`] distinguishes
-    /// the two.
+    /// Returns `None` if the entry was filtered out or aborted; [`Self::take_failure`] tells which.
     pub(crate) fn run(
         &mut self,
         timestamp: Timestamp,

@@ -10,8 +10,7 @@ use crate::pipeline::{
     DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, FieldFilter, Filter, Pipeline, RequiredLabels, line,
 };
 
-/// A compiled log query: filters that are pushed down to storage, and a pipeline for the entries that pass
-/// them.
+/// A compiled log query: filters pushed down to storage, and a pipeline for the entries that pass them.
 #[derive(Clone, Debug)]
 pub struct LogQuery {
     /// The stream selector.
@@ -84,8 +83,7 @@ impl PushdownFilters {
         Self::split(&expr.stages).0
     }
 
-    /// Splits `stages` into pushdown filters and residual stages. Also returns the first error of an invalid
-    /// line filter.
+    /// Splits `stages` into pushdown filters and residual stages. Also returns the first line filter error.
     fn split(stages: &[Stage]) -> (Self, Vec<Stage>, Option<ParseError>) {
         let mut predicate = LinePredicate::default();
         let mut residual = vec![];

@@ -219,8 +219,7 @@ fn compile_regex_for_haystack(call: &mut Call<'_>, pattern: &str, haystack: &[u8
     Ok(regex)
 }
 
-/// Replaces all matches in `haystack`. If `expand` is set, capture group references in `replacement` are
-/// expanded.
+/// Replaces all matches in `haystack`. If `expand` is set, `replacement` may refer to capture groups.
 fn replace_all<'a>(
     call: &mut Call<'_>,
     pattern: &str,

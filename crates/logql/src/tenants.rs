@@ -3,24 +3,15 @@
 
 use skald_model::{MatchOp, Matcher};
 
-use crate::ast::{Expr, LabelFormat, LabelFormatValue, LogExpr, MetricExpr, Stage};
+use crate::ast::{LabelFormat, LabelFormatValue, LogExpr, MetricExpr, Stage};
 
 /// The label that identifies the tenant of an entry or series.
 pub const TENANT_LABEL: &str = "__tenant_id__";
 
-/// Rewrites a multi-tenant query for one tenant.
+/// Rewrites a multi-tenant log query for one tenant.
 ///
 /// Matchers on `__tenant_id__` are evaluated against `tenant` and removed, and a `label_format` stage adds
 /// the label to every entry. If a matcher rejects the tenant, the rewritten selector matches no stream.
-#[must_use]
-pub fn for_tenant(expr: &Expr, tenant: &str) -> Expr {
-    match expr {
-        Expr::Log(log) => Expr::Log(log_for_tenant(log, tenant)),
-        Expr::Metric(metric) => Expr::Metric(metric_for_tenant(metric, tenant)),
-    }
-}
-
-/// Like [`for_tenant`], for a log query.
 #[must_use]
 pub fn log_for_tenant(log: &LogExpr, tenant: &str) -> LogExpr {
     let mut out = log.clone();
@@ -37,7 +28,7 @@ pub fn log_for_tenant(log: &LogExpr, tenant: &str) -> LogExpr {
     out
 }
 
-/// Like [`for_tenant`], for a metric query.
+/// Like [`log_for_tenant`], for a metric query.
 #[must_use]
 pub fn metric_for_tenant(metric: &MetricExpr, tenant: &str) -> MetricExpr {
     let mut out = metric.clone();
@@ -61,17 +52,16 @@ fn rewrite(expr: &mut MetricExpr, tenant: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{canonical, parse};
+    use crate::{Expr, canonical, parse};
 
     #[track_caller]
     fn assert_rewrites(query: &str, expected: &str) {
-        let expr = for_tenant(&parse(query).unwrap(), "a");
-        assert_eq!(canonical(&expr), expected);
-        assert_eq!(
-            canonical(&parse(&canonical(&expr)).unwrap()),
-            expected,
-            "rewritten query must round-trip"
-        );
+        let rewritten = canonical(&match parse(query).unwrap() {
+            Expr::Log(log) => Expr::Log(log_for_tenant(&log, "a")),
+            Expr::Metric(metric) => Expr::Metric(metric_for_tenant(&metric, "a")),
+        });
+        assert_eq!(rewritten, expected);
+        assert_eq!(canonical(&parse(&rewritten).unwrap()), expected, "rewritten query must round-trip");
     }
 
     #[test]

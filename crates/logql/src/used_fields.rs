@@ -10,8 +10,7 @@ use crate::pipeline::source_names;
 /// Maximum number of labels tracked at once. This keeps the analysis linear in the query length.
 const MAX_LABELS: usize = 64;
 
-/// Returns the JSON and logfmt fields that a query references, named as the `json` and `logfmt` stages name
-/// them.
+/// Returns the fields that a query references, named as the `json` and `logfmt` stages name them.
 ///
 /// Labels that appear in the stream selector are excluded. Other stream labels are indistinguishable from
 /// fields. Fields used by explicit extractions (`json a="b"`) or templates are also excluded, because those

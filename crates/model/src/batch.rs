@@ -17,8 +17,7 @@
 //! an earlier entry's metadata, where `slot` indexes a ring buffer of the 16 most recent values. Version 1,
 //! in which `metadata` is the plain length, can still be decoded.
 //!
-//! If the client's request was Snappy-compressed, it is reused as the body, so a WAL append needs no
-//! compression.
+//! A Snappy-compressed client request is reused as the body, so a WAL append needs no compression.
 
 use bytes::{Bytes, BytesMut};
 
@@ -143,8 +142,7 @@ pub enum DecodeError {
     Body,
 }
 
-/// Decompresses a raw Snappy block to exactly the given length. Injected so that this crate needs no codec
-/// dependency.
+/// Decompresses a raw Snappy block to exactly the given length. Injected to avoid a codec dependency.
 pub type Decompress<'a> = &'a dyn Fn(&[u8], usize) -> Option<Vec<u8>>;
 
 const VERSION: u8 = 2;
@@ -214,8 +212,7 @@ impl Batch {
         &self.entries.refs[stream.entries.start as usize..stream.entries.end as usize]
     }
 
-    /// Copies the streams for which `keep` returns `true` into a new batch. Used when replicas receive
-    /// different streams.
+    /// Copies the streams that pass `keep` into a new batch, for replicas that receive different streams.
     pub fn select(&self, mut keep: impl FnMut(&BatchStream) -> bool) -> Batch {
         let mut body = BytesMut::new();
         let mut metadata = BytesMut::new();

@@ -17,8 +17,7 @@ thread_local! {
 }
 
 impl Cancellation {
-    /// Runs `work` with this token as the thread's [current](Self::current) one, so that deeply nested code
-    /// can poll it.
+    /// Runs `work` with this token as the thread's [current](Self::current) one, for nested code to poll.
     pub fn scope<T>(&self, work: impl FnOnce() -> T) -> T {
         let previous = CURRENT.replace(self.clone());
         let result = work();
@@ -26,8 +25,7 @@ impl Cancellation {
         result
     }
 
-    /// Returns the token of the innermost [`Self::scope`] on this thread, or a default token outside of any
-    /// scope.
+    /// Returns the token of this thread's innermost [`Self::scope`], or a default token if there is none.
     pub fn current() -> Self {
         CURRENT.with_borrow(Clone::clone)
     }

@@ -6,8 +6,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::labels::LabelsRef;
 use crate::time::Timestamp;
 
-/// The 128-bit XXH3 hash that identifies an entry within its stream. Covers timestamp, line and structured
-/// metadata.
+/// The XXH3-128 hash of timestamp, line and structured metadata. Identifies an entry within its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryHash(pub u128);
 

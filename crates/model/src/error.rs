@@ -71,8 +71,7 @@ impl Error {
         Self::internal(format!("{CORRUPT_BLOCK}{path}: {reason}; see `skald table check`"))
     }
 
-    /// Returns the path given to [`Error::corrupt_block`]. It is parsed from the message, so it survives
-    /// RPCs.
+    /// Returns the path given to [`Error::corrupt_block`], parsed from the message to survive RPCs.
     pub fn corrupt_block_path(&self) -> Option<&str> {
         let (_, rest) = self.message.split_once(CORRUPT_BLOCK).filter(|_| self.kind == Kind::Internal)?;
         Some(rest.split_once(": ")?.0)

@@ -29,12 +29,10 @@ pub enum LabelTextError {
     TooMany(usize),
 }
 
-/// Parses a label set, dropping empty values and the metric name (`__name__`). An empty string yields the
-/// empty set.
+/// Parses a label set, dropping empty values and the metric name (`__name__`). `""` yields the empty set.
 ///
 /// # Errors
-/// Fails on invalid syntax or a duplicate name. Messages match Loki's, without its `couldn't parse labels: `
-/// prefix.
+/// Fails on invalid syntax or a duplicate name, with Loki's messages minus `couldn't parse labels: `.
 pub fn parse_label_set(text: &str) -> Result<Labels, LabelTextError> {
     parse_label_set_limited(text, usize::MAX)
 }
@@ -61,8 +59,7 @@ pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, L
     Ok(labels.build())
 }
 
-/// Parses a selector such as `{a="b", c=~"d.*"}` from the configuration. Queries use the LogQL parser
-/// instead.
+/// Parses a selector such as `{a="b", c=~"d.*"}` from the configuration. Queries use the LogQL parser.
 ///
 /// # Errors
 /// Fails on invalid syntax, with the position and the expected token, or on an invalid regular expression.

@@ -25,8 +25,7 @@ pub struct Limits {
     pub ingestion_burst_size_mb: f64,
     /// Whether the rate limit applies per distributor or across the cluster.
     pub ingestion_rate_strategy: RateStrategy,
-    /// Shuffle shard size: how many ingesters receive the tenant's entries, at least the replication factor.
-    /// 0 means all.
+    /// Shuffle shard size: the tenant's number of ingesters, at least the replication factor. 0 means all.
     pub ingestion_tenant_shard_size: usize,
     /// Maximum label name length in bytes.
     pub max_label_name_length: usize,
@@ -46,8 +45,7 @@ pub struct Limits {
     pub max_line_size_truncate: bool,
     /// Suffix appended to truncated lines. Counts toward `max_line_size`.
     pub max_line_size_truncate_identifier: String,
-    /// Adds 1 ns to an entry's timestamp if the previous entry of its stream has the same timestamp but a
-    /// different line.
+    /// Adds 1 ns to an entry's timestamp if its stream's previous entry has the same one but another line.
     pub increment_duplicate_timestamp: bool,
     /// Accepts structured metadata.
     pub allow_structured_metadata: bool,
@@ -77,8 +75,7 @@ pub struct Limits {
     pub block_ingestion_until: i64,
     /// HTTP status for pushes blocked by `block_ingestion_until`. With 200 they are dropped silently.
     pub block_ingestion_status_code: u16,
-    /// Per policy, rejects streams until this timestamp, in Unix nanoseconds. `*` matches streams without a
-    /// policy.
+    /// Per policy, rejects streams until this time, in Unix nanoseconds. `*` matches those without a policy.
     pub block_ingestion_policy_until: BTreeMap<String, i64>,
     /// The selectors that assign streams to each policy.
     pub policy_stream_mapping: BTreeMap<String, Vec<PolicySelector>>,
@@ -144,8 +141,7 @@ pub struct Limits {
     pub ruler_max_rules_per_rule_group: usize,
     /// Maximum number of rule groups. 0 means unlimited.
     pub ruler_max_rule_groups_per_tenant: usize,
-    /// Evaluation delay in nanoseconds, so that rule queries include late entries. A rule group can override
-    /// it.
+    /// Evaluation delay in nanoseconds, so that rules see late entries. A rule group can override it.
     pub ruler_evaluation_delay_duration: i64,
     /// Per-tenant Alertmanager settings of `ruler`, as JSON. Empty if not overridden.
     pub ruler_alertmanager_config: String,

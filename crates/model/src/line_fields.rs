@@ -1,5 +1,4 @@
-//! Fields extracted from structured lines, and the projection that lets a query read field columns instead of
-//! lines.
+//! Fields extracted from structured lines, and the projection that lets queries read them instead of lines.
 
 use std::fmt;
 use std::sync::Arc;
@@ -73,8 +72,7 @@ impl FieldProjection {
         self.order_guards.iter().any(|condition| condition.name() == name && !condition.matches(value))
     }
 
-    /// Returns `true` if extracted fields suffice to evaluate the query on a line with this [`LineFormat`]
-    /// discriminant.
+    /// Returns `true` if extracted fields suffice for the query on lines of this [`LineFormat`] discriminant.
     pub fn covers_format(&self, format: u8) -> bool {
         match LineFormat::from_u8(format) {
             Some(LineFormat::Unknown) | None => false,

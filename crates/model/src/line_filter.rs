@@ -23,8 +23,7 @@ pub enum LineFilter {
     NotMatches(LineRegex),
     /// At least one of the filters matches (`or` chains).
     Any(Vec<LineFilter>),
-    /// An opaque filter such as `ip()` or a pattern. Storage evaluates it on every line that passes the other
-    /// filters.
+    /// An opaque filter such as `ip()` or a pattern. Storage runs it on lines that pass the other filters.
     Custom(std::sync::Arc<dyn CustomFilter>),
 }
 
@@ -133,8 +132,7 @@ impl LineFilter {
     }
 }
 
-/// Merges one clause per `or` alternative into a single clause. Returns no clause if any alternative has
-/// none.
+/// Merges one clause per `or` alternative into one. Returns no clause if any alternative has none.
 fn union_clauses<T>(alternatives: impl Iterator<Item = Option<Vec<T>>>) -> Vec<Vec<T>> {
     let clauses: Option<Vec<Vec<T>>> = alternatives.collect();
     clauses.map_or_else(Vec::new, |c| vec![c.into_iter().flatten().collect()])

@@ -67,11 +67,6 @@ impl LogMerger {
         (self.entries.len() >= self.limit).then(|| self.entries.last().map(|e| e.timestamp)).flatten()
     }
 
-    /// Returns `true` if the limit is reached.
-    pub fn is_full(&self) -> bool {
-        self.entries.len() >= self.limit
-    }
-
     /// Returns the approximate memory size of the retained entries, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.entries.iter().map(LogEntry::memory_bytes).sum()

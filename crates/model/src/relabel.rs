@@ -90,8 +90,7 @@ impl Relabeling {
     /// Compiles the rules.
     ///
     /// # Errors
-    /// Fails if a rule has an unknown action or an invalid regex, or if a field that its action requires is
-    /// missing or invalid.
+    /// Fails on an unknown action, an invalid regex, or a missing or invalid field that an action requires.
     pub fn compile(configs: &[RelabelConfig]) -> Result<Self, String> {
         configs.iter().map(Rule::compile).collect::<Result<_, _>>().map(Self)
     }

@@ -2,8 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Returns the index of the member with the highest score for `key`. Removing a member reassigns only its own
-/// keys.
+/// Returns the index of the highest-scoring member for `key`. Removing a member reassigns only its own keys.
 pub fn choose<'a>(key: &str, members: impl Iterator<Item = &'a str>) -> Option<usize> {
     let seed = xxh3_64_with_seed(key.as_bytes(), 0);
     members.enumerate().max_by_key(|(_, m)| xxh3_64_with_seed(m.as_bytes(), seed)).map(|(i, _)| i)

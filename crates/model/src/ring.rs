@@ -1,5 +1,4 @@
-//! Consistent hash ring with zone-aware replication and shuffle sharding. Stream placement is a pure function
-//! of the members.
+//! Consistent hash ring with zone-aware replication and shuffle sharding. Placement depends only on members.
 
 use std::collections::BTreeSet;
 
@@ -42,8 +41,7 @@ impl Ring {
         &self.members
     }
 
-    /// Returns, for each of [`Ring::members`], the fraction of the token space (0 to 1) for which it is the
-    /// first replica.
+    /// Returns the fraction of the token space (0 to 1) where each of [`Ring::members`] is the first replica.
     pub fn ownership(&self) -> Vec<f64> {
         let mut fractions = vec![0.0; self.members.len()];
         let Some((last, _)) = self.tokens.last() else { return fractions };

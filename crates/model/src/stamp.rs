@@ -12,8 +12,7 @@ pub struct PushStamp {
     pub sequence: u64,
     /// The receive time in Unix seconds, according to that process's clock.
     pub second: i64,
-    /// Whether the ingester rejected some entries and holds only part of the push. Other replicas may have
-    /// accepted them.
+    /// Whether the ingester rejected some entries of the push. Other replicas may have accepted them.
     pub partial: bool,
     /// See [`Push::imported`](crate::Push::imported). Only relevant during ingestion, and not encoded.
     pub imported: bool,

@@ -8,8 +8,7 @@ use crate::error::{Error, Result};
 /// Maximum length of a tenant ID in bytes, as in Loki.
 pub const MAX_TENANT_ID_BYTES: usize = 150;
 
-/// The directory for cluster-wide objects. It is a sibling of the tenant directories, so no tenant may use
-/// its name.
+/// The directory for cluster-wide objects. It is next to the tenant directories, so its name is reserved.
 const RESERVED: &str = "_skald";
 
 /// A validated tenant ID that is safe to use as a directory name: up to 150 bytes of `0-9A-Za-z!-_.*'()`,
@@ -21,8 +20,7 @@ impl TenantId {
     /// Validates a single tenant ID.
     ///
     /// # Errors
-    /// Returns `Unauthenticated` if `id` is empty and `InvalidArgument` if it is invalid, with Loki's
-    /// messages.
+    /// `Unauthenticated` if `id` is empty and `InvalidArgument` if it is invalid, with Loki's messages.
     pub fn new(id: &str) -> Result<Self> {
         if id.is_empty() {
             return Err(Error::new(crate::Kind::Unauthenticated, "no org id"));

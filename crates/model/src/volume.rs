@@ -10,8 +10,7 @@ use crate::error::{Error, Result};
 use crate::labels::{Labels, LabelsRef};
 use crate::time::{TimeRange, Timestamp};
 
-/// Maximum number of (group, step) points in a result. Each uses about 40 bytes, excluding the group's
-/// labels.
+/// Maximum number of (group, step) points in a result. Each uses about 40 bytes, excluding labels.
 const MAX_POINTS: usize = 1 << 20;
 
 /// How streams are grouped.
@@ -183,8 +182,7 @@ impl VolumeCollector {
         let bytes = self.spec.round_bytes(chunk.bytes);
         let (from, to) = (self.range.start.max(min_ts), self.range.end.min(max_ts.saturating_add(1)));
         let span = i128::from(max_ts) - i128::from(min_ts) + 1;
-        // The portion of `total` before `t`. Each step gets a difference of prefixes, so rounding errors
-        // cancel out.
+        // The portion of `total` before `t`. Rounding errors cancel out in differences of prefixes.
         let prefix = |total: u64, t: Timestamp| {
             let portion = i128::from(total) * (i128::from(t) - i128::from(min_ts)) / span;
             u64::try_from(portion).unwrap_or(0)

@@ -41,8 +41,7 @@ pub enum Authorization {
     OAuth2(Box<OAuth2>),
 }
 
-/// Fetches access tokens with the OAuth 2.0 client credentials grant (RFC 6749, section 4.4), and caches the
-/// latest one.
+/// Fetches and caches access tokens with the OAuth 2.0 client credentials grant (RFC 6749, section 4.4).
 pub struct OAuth2 {
     settings: OAuth2Settings,
     token: Mutex<Option<CachedToken>>,
@@ -111,8 +110,7 @@ impl Authorization {
     /// Returns the header value for the next request.
     ///
     /// # Errors
-    /// Fails if a secret file cannot be read, the token request fails, or the result is not a valid header
-    /// value.
+    /// Fails if a secret file is unreadable, the token request fails, or the header value is invalid.
     pub async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
         match self {
             Self::Basic { username, password } => {

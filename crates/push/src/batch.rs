@@ -265,10 +265,8 @@ mod tests {
                 batch.add(&labels, entry);
                 let added = batch.bytes() - labels.packed().len();
                 assert_eq!(entry.encoded_len(), added, "{size} {timestamp}");
-                assert_eq!(
-                    decompressed_message(batch).len(),
-                    field_len(field_len(r#"{app="x"}"#.len()) + added)
-                );
+                let expected = field_len(field_len(r#"{app="x"}"#.len()) + added);
+                assert_eq!(decompressed_message(batch).len(), expected);
             }
         }
     }

@@ -25,8 +25,7 @@ pub struct SrvRecord {
 /// Returns an empty list if the name does not exist.
 ///
 /// # Errors
-/// Fails if `/etc/resolv.conf` is unreadable, or if no records were found and a lookup failed on every
-/// nameserver.
+/// Fails if `/etc/resolv.conf` is unreadable, or if nothing was found and a lookup failed on all nameservers.
 pub async fn lookup_srv(name: &str) -> io::Result<Vec<SrvRecord>> {
     let resolv_conf = fs::read_to_string("/etc/resolv.conf")?;
     let mut result = Ok(vec![]);
@@ -99,8 +98,7 @@ fn encode_query(id: u16, name: &str) -> Vec<u8> {
     out
 }
 
-/// Parses a DNS response. Returns `None` if it is truncated or malformed. `NXDOMAIN` (code 3) yields no
-/// records.
+/// Parses a DNS response. Returns `None` if truncated or malformed. `NXDOMAIN` (code 3) yields no records.
 fn parse_response(response: &[u8]) -> Option<io::Result<Vec<SrvRecord>>> {
     let read_u16 =
         |offset: usize| Some(u16::from_be_bytes([*response.get(offset)?, *response.get(offset + 1)?]));
@@ -131,8 +129,7 @@ fn parse_response(response: &[u8]) -> Option<io::Result<Vec<SrvRecord>>> {
 /// Parses a domain name, following compression pointers. Returns the name and the offset after it.
 fn parse_name(response: &[u8], mut offset: usize) -> Option<(String, usize)> {
     let (mut name, mut end) = (String::new(), None);
-    // Each iteration consumes a label or follows a pointer. The bound stops pointer loops; no valid name
-    // reaches it.
+    // Each iteration reads a label or a pointer. The bound stops pointer loops; no valid name reaches it.
     for _ in 0..256 {
         match usize::from(*response.get(offset)?) {
             0 => return Some((name, end.unwrap_or(offset + 1))),

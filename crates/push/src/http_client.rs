@@ -213,13 +213,8 @@ impl HttpClient {
         if status.is_success() && status.as_u16() != STATUS_INGESTION_BLOCKED {
             return Ok(response);
         }
-        let path = request.url.path().to_owned();
-        Err(Error::Status {
-            path,
-            status,
-            message: parse_error_body(&response.into_bytes().await?),
-            retry_after,
-        })
+        let message = parse_error_body(&response.into_bytes().await?);
+        Err(Error::Status { path: request.url.path().to_owned(), status, message, retry_after })
     }
 }
 
@@ -242,8 +237,7 @@ impl HttpResponse {
     /// Reads the entire body and decompresses it if it is gzip-encoded.
     ///
     /// # Errors
-    /// Fails if the connection closes before the body is complete, or if the body exceeds 1 GiB or is invalid
-    /// gzip.
+    /// Fails if the body is incomplete, exceeds 1 GiB or is invalid gzip.
     pub async fn into_bytes(mut self) -> Result<Bytes, Error> {
         let mut body = Vec::new();
         while let Some(chunk) = self.next_chunk().await? {
@@ -252,12 +246,8 @@ impl HttpResponse {
             }
             body.extend_from_slice(&chunk);
         }
-        let encoding = self.inner.headers().get(CONTENT_ENCODING);
-        if encoding.is_some_and(|encoding| encoding == "gzip") {
-            gunzip(self.url.path(), &body)
-        } else {
-            Ok(body.into())
-        }
+        let is_gzip = self.inner.headers().get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip");
+        if is_gzip { gunzip(self.url.path(), &body) } else { Ok(body.into()) }
     }
 }
 
@@ -294,9 +284,7 @@ fn gunzip(path: &str, body: &[u8]) -> Result<Bytes, Error> {
 /// Truncates it to about 2,000 bytes.
 pub fn parse_error_body(body: &[u8]) -> String {
     let json: Option<serde_json::Value> = serde_json::from_slice(body).ok();
-    let json_message = json.as_ref().and_then(|json| {
-        ["message", "error"].iter().find_map(|key| json.get(key).and_then(|text| text.as_str()))
-    });
+    let json_message = ["message", "error"].iter().find_map(|key| json.as_ref()?.get(key)?.as_str());
     let text = json_message.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), str::to_owned);
     if text.is_empty() {
         return "(no reason given)".into();
@@ -350,13 +338,8 @@ pub(crate) mod tests {
         let counter = calls.clone();
         let handler = any(move || async move {
             let attempt = counter.fetch_add(1, Ordering::SeqCst);
-            match statuses.get(attempt) {
-                Some(status) => {
-                    let status = StatusCode::from_u16(*status).unwrap();
-                    (status, [("Retry-After", "0")], "not now\n").into_response()
-                }
-                None => "done".into_response(),
-            }
+            let Some(status) = statuses.get(attempt) else { return "done".into_response() };
+            (StatusCode::from_u16(*status).unwrap(), [("Retry-After", "0")], "not now\n").into_response()
         });
         (Router::new().route("/x", handler), calls)
     }

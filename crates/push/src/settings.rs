@@ -148,9 +148,7 @@ impl TlsConfig {
         let certificate = load_pem("cert", &self.cert, &self.cert_file)?;
         let identity = match (certificate, load_pem("key", &self.key.0, &self.key_file)?) {
             (None, None) => None,
-            (Some(certificate), Some(key)) => {
-                Some(Identity::new(&certificate, &key).map_err(|e| e.to_string())?)
-            }
+            (Some(cert), Some(key)) => Some(Identity::new(&cert, &key).map_err(|e| e.to_string())?),
             _ => return Err("tls_config: certificate and key must be set together".into()),
         };
         client_config(trust, identity).map_err(|e| e.to_string())
@@ -263,10 +261,7 @@ fn credentials_from_url(url: &Url) -> Option<authorization::Authorization> {
 }
 
 fn secret_source(inline: &Secret, file: Option<&Path>) -> SecretSource {
-    match file {
-        Some(file) => SecretSource::File(file.to_owned()),
-        None => SecretSource::Inline(inline.0.clone()),
-    }
+    file.map_or_else(|| SecretSource::Inline(inline.0.clone()), |file| SecretSource::File(file.to_owned()))
 }
 
 #[cfg(test)]

@@ -18,16 +18,14 @@ use skald_storage::cache::{ByteCache, CacheMetrics, Weigh};
 pub(crate) use skald_storage::reader::ReadPages as Pages;
 use skald_storage::table::Catalog;
 
-use crate::removals;
 use crate::streams::StreamCollector;
+use crate::{Config, removals};
 
-/// Maximum uncompressed size of a foreign Parquet file (one written by another tool), which is converted in
-/// memory.
+/// Maximum uncompressed size of a foreign Parquet file (from another tool). It is converted in memory.
 const MAX_CONVERTED_BYTES: u64 = 512 << 20;
 /// The count index cache and the ID filter cache each get one eighth of the block cache's capacity.
 const INDEX_CACHE_DIVISOR: u64 = 8;
-/// Estimated upper bound on the size of one ID's filter slices in a block. Only IDs that occur in most lines
-/// exceed it.
+/// Estimated maximum size of one ID's filter slices in a block. Only IDs in most lines exceed it.
 const ID_SLICES_BYTES: u64 = 8 << 10;
 /// Maximum number of blocks that one task opens concurrently.
 pub(crate) const MAX_CONCURRENT_OPENS: u64 = 32;
@@ -59,19 +57,14 @@ impl Weigh for Block {
 }
 
 impl BlockLoader {
-    pub(crate) fn new(
-        catalog: Arc<Catalog>,
-        cache_bytes: u64,
-        max_fetch_bytes: u64,
-        metrics: &CacheMetrics,
-    ) -> Self {
-        let index_cache_bytes = cache_bytes / INDEX_CACHE_DIVISOR;
+    pub(crate) fn new(catalog: Arc<Catalog>, config: &Config, metrics: &CacheMetrics) -> Self {
+        let index_cache_bytes = config.block_cache_bytes / INDEX_CACHE_DIVISOR;
         Self {
             catalog,
-            block_cache: ByteCache::new("block", cache_bytes - 2 * index_cache_bytes, metrics),
+            block_cache: ByteCache::new("block", config.block_cache_bytes - 2 * index_cache_bytes, metrics),
             count_index_cache: ByteCache::new("count_index", index_cache_bytes, metrics),
             id_filter_cache: ByteCache::new("id_filter", index_cache_bytes, metrics),
-            memory: MemoryBudget::new(max_fetch_bytes.max(1) as usize),
+            memory: MemoryBudget::new(config.max_fetch_bytes.max(1) as usize),
         }
     }
 
@@ -193,10 +186,8 @@ async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Resul
     };
     let totals = meta.streams().totals();
     if totals.min_ts < block.min_ts || totals.max_ts > block.max_ts {
-        return Err(Error::corrupt_block(
-            &block.path,
-            "the file and the Delta log disagree on the time range",
-        ));
+        let reason = "the file and the Delta log disagree on the time range";
+        return Err(Error::corrupt_block(&block.path, reason));
     }
     Ok(Arc::new(Block { name: block.path, tenant, meta, converted }))
 }
@@ -220,8 +211,7 @@ impl Block {
         block_error(&self.name, e)
     }
 
-    /// Collects the streams that match any selector and have entries in `range`, excluding deleted and
-    /// expired data.
+    /// Collects the streams that match any selector and have entries in `range`, excluding removed data.
     pub(crate) fn add_streams(
         &self,
         selectors: &[Selector],
@@ -256,16 +246,14 @@ impl Block {
         for ordinal in self.select_streams(selectors, range)? {
             cancelled.check()?;
             let info = self.meta.streams().get(ordinal).map_err(|e| self.read_error(&e))?;
-            if let Some(chunk) =
-                removals::remaining_chunk(rules, source, &info, info.bytes + info.metadata_bytes)
-            {
+            let bytes = info.bytes + info.metadata_bytes;
+            if let Some(chunk) = removals::remaining_chunk(rules, source, &info, bytes) {
                 collector.add_chunk(&info.labels, &chunk)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the block's field columns.
     pub(crate) fn field_columns(&self) -> Result<FieldColumnStats> {
         let entries = u64::from(self.meta.rows());
         let columns = self.meta.field_columns().map_err(|e| self.read_error(&e))?;

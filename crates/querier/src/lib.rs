@@ -105,8 +105,7 @@ pub struct Querier {
 }
 
 impl Querier {
-    /// Creates a querier that reads blocks from the object store of `catalog`. Its tasks reserve from
-    /// `memory`.
+    /// Creates a querier that reads blocks from the object store of `catalog`. Tasks reserve from `memory`.
     pub fn new(
         config: &Config,
         memory: QueryMemory,
@@ -116,12 +115,7 @@ impl Querier {
     ) -> std::result::Result<Self, prometheus::Error> {
         let pool = WorkPool::new(config.max_concurrent);
         Ok(Self {
-            blocks: BlockLoader::new(
-                catalog,
-                config.block_cache_bytes,
-                config.max_fetch_bytes,
-                cache_metrics,
-            ),
+            blocks: BlockLoader::new(catalog, config, cache_metrics),
             open_block_limiter: OpenBlockLimiter::new(&pool),
             pool,
             log_queries: LogQueryCache::new(memory.clone()),
@@ -188,9 +182,8 @@ impl skald_rpc::Querier for Querier {
         while let Some((block, source)) = opened.try_next().await? {
             let (selectors, rules) = (selectors.clone(), rules.clone());
             let collect = move |cancelled: &Cancellation| {
-                block
-                    .add_volumes(&selectors, range, &rules, &source, &mut collector, cancelled)
-                    .map(|()| collector)
+                block.add_volumes(&selectors, range, &rules, &source, &mut collector, cancelled)?;
+                Ok(collector)
             };
             (collector, _) = self.pool.run_for(&tenant, collect).await?;
         }

@@ -39,8 +39,7 @@ const MAX_BATCH_BYTES: u64 = 16 << 20;
 const MAX_PLANNED_BYTES: usize = 4 << 20;
 /// Maximum number of blocks that a task searches concurrently.
 const MAX_CONCURRENT_SEARCHES: usize = 16;
-/// Initial limit on the total candidate line pages of the searches started so far. It doubles with each
-/// finished search.
+/// Initial limit on the total candidate line pages of started searches. Doubles with each finished search.
 const INITIAL_PAGE_WINDOW: usize = 64;
 /// A fetch of at most this size needs no open-block permit.
 const SMALL_FETCH_BYTES: u64 = 1 << 20;
@@ -153,16 +152,14 @@ async fn run_searches(
             }
         }
         let Some(output) = running.try_next().await? else { return Ok(()) };
-        let SearchOutput { entries, stats: block_stats, reservation: block_reservation, empty: empty_block } =
-            output;
         max_pages = max_pages.saturating_mul(2);
-        stats.merge(&block_stats);
-        empty_block.iter().for_each(|block| empty.insert(block));
+        stats.merge(&output.stats);
+        output.empty.iter().for_each(|block| empty.insert(block));
         if stats.block_bytes > task.max_bytes {
             return Err(crate::bytes_limit_error(stats.block_bytes));
         }
-        merger.add(entries);
-        drop(block_reservation);
+        merger.add(output.entries);
+        drop(output.reservation);
         reservation.resize(merger.memory_bytes()).await?;
     }
 }
@@ -237,8 +234,7 @@ struct SearchOutput {
     empty: Option<BlockRef>,
 }
 
-/// Runs one block search to completion. `bytes_read` is the number of line bytes that the task has already
-/// read.
+/// Runs one block search to completion. `bytes_read` counts the line bytes that the task has already read.
 async fn run_search(
     querier: &Querier,
     mut search: Box<BlockSearch>,
@@ -417,7 +413,6 @@ impl BlockSearch {
         }
     }
 
-    /// Returns `true` if the block's time range overlaps `range`.
     fn overlaps(&self, range: TimeRange) -> bool {
         let totals = self.block.meta.streams().totals();
         range.overlaps(totals.min_ts, totals.max_ts)
@@ -428,8 +423,7 @@ impl BlockSearch {
         self.top.stats().bytes
     }
 
-    /// Runs the query's stages on the selected rows. Stages can greatly enlarge entries, so the reservation
-    /// grows as needed.
+    /// Runs the query's stages on the selected rows. They can enlarge entries, so the reservation may grow.
     fn finish(self: Box<Self>, mut reservation: QueryReservation) -> Result<Progress> {
         let Self { block, top, mut stages, mut labels, matched_streams, fully_covered, .. } = *self;
         let scanned = *top.stats();

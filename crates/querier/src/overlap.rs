@@ -58,8 +58,7 @@ pub(crate) fn for_each_overlap(spans: &[Span], mut f: impl FnMut(usize, usize)) 
     }
 }
 
-/// The deduplication set: identities of scanned entries that may also occur in another block, by stream
-/// labels.
+/// Identities of scanned entries that may also occur in another block, by stream labels.
 #[derive(Debug, Default)]
 pub(crate) struct SeenEntries {
     sets: FxHashMap<Labels, FxHashSet<EntryHash>>,

@@ -13,8 +13,7 @@ use skald_storage::block::PreparedPredicate;
 
 use crate::id_search::IdSearch;
 
-/// Queriers accept the full language, because the query frontend has already checked the query against the
-/// tenant's limits.
+/// Queriers accept the full language, because the frontend has already applied the tenant's limits.
 pub(crate) const PARSE_OPTIONS: ParseOptions = ParseOptions { loki_strict: false };
 /// Cache capacity. Regular expressions account for most of it.
 const MAX_BYTES: u64 = 16 << 20;

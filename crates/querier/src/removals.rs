@@ -138,8 +138,7 @@ impl BlockDeleteFilter {
     }
 }
 
-/// Estimates the part of a stream of size `bytes` that is neither deleted nor expired. Returns `None` if
-/// nothing remains.
+/// Estimates the part of a stream of size `bytes` that is neither deleted nor expired, if any.
 pub(crate) fn remaining_chunk(
     rules: &RemovalRules,
     source: &EntrySource,

@@ -43,8 +43,7 @@ pub(crate) enum CachedResult {
     Task(Bytes),
     /// The partial aggregate of one range aggregation over an entire block.
     Block(BlockAggregate),
-    /// The block's aggregate is not cached yet. Partial scans so far add up to this fraction of its time
-    /// span.
+    /// The block's aggregate is not cached yet. Partial scans add up to this fraction of its time span.
     ScannedFraction(f64),
     /// The blocks that contain no match for a log query; see [`crate::empty_blocks`].
     EmptyBlocks(Arc<FxHashSet<u128>>),

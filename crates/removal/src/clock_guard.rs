@@ -1,8 +1,7 @@
 //! Protects retention from a clock that jumps far ahead.
 //!
 //! The guard tracks a trusted time, stored in `_skald/clock.json` so that it survives restarts. While the
-//! wall clock is too far ahead of it, retention uses the trusted time, which advances only with process
-//! uptime.
+//! wall clock is too far ahead of it, retention uses the trusted time, which advances only with uptime.
 //!
 //! Downtime is indistinguishable from a jump, so a jump is accepted once it has persisted for as long as its
 //! size exceeds `max_clock_jump`. A weekend of downtime is accepted within days; a clock set to the wrong
@@ -66,8 +65,7 @@ impl ClockGuard {
     /// Advances the trusted time after at least `elapsed` of uptime. Returns how far `now` is ahead of the
     /// clamped time, in nanoseconds.
     pub async fn advance(&self, now: Timestamp, elapsed: Duration) -> i64 {
-        // If the trusted time followed a large backward jump, the clock's correction would look like a
-        // forward jump.
+        // If the trusted time followed a large backward jump, its correction would look like a forward jump.
         let is_far_behind =
             self.max_jump > 0 && self.state.lock().trusted.saturating_sub(now) > self.max_jump;
         let next = if self.clamp(now) == now && !is_far_behind {

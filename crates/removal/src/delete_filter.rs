@@ -22,8 +22,7 @@ pub struct Entry<'a> {
     pub metadata: LabelsRef<'a>,
 }
 
-/// Evaluates [`RowRules`] on individual rows. It reuses its buffers, so a scan should use one filter for all
-/// its streams.
+/// Evaluates [`RowRules`] on individual rows. It reuses its buffers, so use one filter per scan.
 #[derive(Debug)]
 pub struct DeleteFilter {
     rules: RemovalRules,
@@ -50,8 +49,7 @@ impl DeleteFilter {
         &self.rules
     }
 
-    /// Returns whether `entry` is kept. `rules` must come from the verdict for its stream, which has
-    /// `labels`.
+    /// Returns whether `entry` is kept. `rules` must be from the verdict for its stream, which has `labels`.
     pub fn keeps(&mut self, rules: &RowRules, labels: &Labels, entry: Entry<'_>) -> bool {
         rules.kept_ranges.iter().any(|r| r.contains(entry.timestamp))
             && !rules.delete_indexes.iter().any(|index| self.matches_delete(*index as usize, labels, entry))

@@ -66,11 +66,8 @@ impl CompiledList {
 impl DeleteLists {
     /// Creates a handle to the delete lists of the tables in `catalog`.
     pub fn new(catalog: Arc<Catalog>) -> Self {
-        Self {
-            catalog,
-            cache: moka::sync::Cache::new(CACHE_CAPACITY),
-            queries: CompiledQueryCache::default(),
-        }
+        let cache = moka::sync::Cache::new(CACHE_CAPACITY);
+        Self { catalog, cache, queries: CompiledQueryCache::default() }
     }
 
     /// Returns the counter of quarantined requests, for the caller to register.
@@ -101,8 +98,7 @@ impl DeleteLists {
     /// Updates a tenant's list and returns the value that `change` produces.
     ///
     /// `change` receives the latest list and its snapshot. It returns the next list, or `None` for no change.
-    /// It is called again after a conflict, and must be idempotent: the list may then already contain its
-    /// change.
+    /// It is called again after a conflict, and must be idempotent: the list may already have its change.
     ///
     /// # Errors
     /// Fails if `change` or the object store fails, or if every attempt conflicts.

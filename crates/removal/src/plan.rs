@@ -245,8 +245,7 @@ mod tests {
     const HOUR: i64 = 3600 * SECOND;
     const DAY_START: Timestamp = 20_000 * DAY;
 
-    /// Creates a table. Each block is a list of `(app, hours)` streams, with one 10-byte line at each of the
-    /// hours.
+    /// Creates a table. Each block is a list of `(app, hours)` streams, with one 10-byte line at each hour.
     async fn create_table(tenant: &TenantId, blocks: &[&[(&str, &[i64])]]) -> Catalog {
         let store = Arc::new(InMemory::new());
         let catalog = Catalog::new(&CatalogConfig::default(), store, "", &Registry::new()).unwrap();

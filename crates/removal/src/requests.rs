@@ -7,8 +7,7 @@ use skald_model::removal::DeleteRule;
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result, TimeRange, Timestamp};
 
-/// How long processed requests stay in the list. A replayed WAL may contain deleted entries that are this
-/// old.
+/// How long processed requests stay in the list. A replayed WAL may contain deleted entries this old.
 pub const PROCESSED_RETENTION: Duration = Duration::from_secs(35 * 24 * 3600);
 /// The maximum number of unprocessed requests per tenant. Every query must apply all of them.
 pub const MAX_PENDING: usize = 1000;
@@ -73,8 +72,7 @@ impl DeleteRequest {
         self.created.div_euclid(SECOND)
     }
 
-    /// Returns whether the cancel period has ended at `now`, so that matching entries may be physically
-    /// removed.
+    /// Returns whether the cancel period has ended at `now`, so matching entries may be physically removed.
     pub fn is_final(&self, now: Timestamp, cancel_period: Duration) -> bool {
         self.processed.is_some() || now >= self.final_at(cancel_period)
     }

@@ -40,13 +40,8 @@ impl Resolver {
     /// Creates a resolver for the delete requests in `catalog` and the retention rules in `limits`.
     pub fn new(catalog: Arc<Catalog>, limits: Arc<dyn TenantLimits>, retention_enabled: bool) -> Self {
         let lists = Arc::new(DeleteLists::new(catalog));
-        Self {
-            clock_guard: None,
-            lists,
-            limits,
-            retention_enabled,
-            retention_cache: moka::sync::Cache::new(CACHE_CAPACITY),
-        }
+        let retention_cache = moka::sync::Cache::new(CACHE_CAPACITY);
+        Self { clock_guard: None, lists, limits, retention_enabled, retention_cache }
     }
 
     /// Evaluates retention at the time that `guard` trusts.

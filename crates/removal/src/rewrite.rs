@@ -48,8 +48,7 @@ impl RewriteRules {
     /// Returns whether to keep, drop or rewrite a block for which no merge is due.
     ///
     /// A stream's expired entries stay in the block until its cutoff has passed the block's newest entry. So
-    /// a block is rewritten at most once per retention rule. Queries hide the expired entries in the
-    /// meantime.
+    /// a block is rewritten at most once per retention rule. Queries hide the expired entries until then.
     pub fn block_verdict(&self, block: &BlockEntry) -> Verdict<RewriteReason> {
         if self.applied.block_verdict(block) == Verdict::Drop {
             Verdict::Drop
@@ -186,18 +185,12 @@ impl Resolver {
 mod tests {
     use skald_model::TimeRange;
     use skald_model::removal::DeleteRule;
-    use skald_storage::table::BlockOrigin;
 
     use super::*;
 
     fn block(min_received: i64, delete_generation: u64) -> BlockEntry {
         let origin = BlockOrigin { min_received, delete_generation, ..BlockOrigin::default() };
-        BlockEntry {
-            path: String::new(),
-            date: 1,
-            summary: skald_storage::block::BlockSummary::default(),
-            origin,
-        }
+        BlockEntry { path: String::new(), date: 1, summary: Default::default(), origin }
     }
 
     #[test]

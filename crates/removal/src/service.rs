@@ -197,12 +197,8 @@ pub(crate) fn completed_ids(
             && now >= request.final_at(cancel_period).saturating_add(nanos(flush_drain_time))
             && !snapshot.blocks.iter().any(|b| delete.is_due(b))
     };
-    final_requests
-        .iter()
-        .zip(&*compiled.deletes)
-        .filter(is_completed)
-        .map(|(request, _)| request.id.clone())
-        .collect()
+    let completed = final_requests.iter().zip(&*compiled.deletes).filter(is_completed);
+    completed.map(|(request, _)| request.id.clone()).collect()
 }
 
 #[cfg(test)]

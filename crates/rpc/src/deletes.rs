@@ -52,8 +52,7 @@ pub struct DeleteStatus {
 /// Manages the delete requests of all tenants.
 #[async_trait]
 pub trait DeleteRequests: Send + Sync + 'static {
-    /// Stores a request and returns its ID. Queries that start afterwards no longer return the matching
-    /// entries.
+    /// Stores a request and returns its ID. Queries that start afterwards omit the matching entries.
     ///
     /// # Errors
     /// `Kind::InvalidArgument` if the query cannot select entries, `Kind::LimitExceeded` if too many requests
@@ -66,8 +65,7 @@ pub trait DeleteRequests: Send + Sync + 'static {
     /// Cancels a request. A partially applied request is cancelled only with `force`.
     ///
     /// # Errors
-    /// `Kind::NotFound` if there is no request with this ID, `Kind::InvalidArgument` if it has already been
-    /// applied.
+    /// `Kind::NotFound` if the ID is unknown, `Kind::InvalidArgument` if it has already been applied.
     async fn cancel(&self, tenant: &TenantId, id: &str, force: bool) -> Result<()>;
 
     /// Returns the tenant's delete generation, which increases whenever its list of requests changes.

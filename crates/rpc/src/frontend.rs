@@ -22,13 +22,11 @@ pub struct RangeQuery {
     pub query: String,
     /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// End of the range, in nanoseconds: exclusive for log queries, the last evaluation time for metric
-    /// queries.
+    /// Range end, in nanoseconds: exclusive for log queries, the last evaluation time for metric queries.
     pub end: Timestamp,
     /// The evaluation step, in nanoseconds. Must be positive.
     pub step: i64,
-    /// The minimum interval between returned entries, in nanoseconds. Entries in between are skipped; 0
-    /// returns all.
+    /// Minimum interval between returned entries, in nanoseconds; others are skipped. 0 returns all.
     pub interval: i64,
     /// The maximum number of entries that a log query returns.
     pub limit: usize,
@@ -112,8 +110,7 @@ pub struct QueryResponse {
     pub stats: QueryStats,
     /// Warnings for the client, for example that the result is incomplete.
     pub warnings: Vec<String>,
-    /// The memory reservation for `data`, held until the response is sent; `None` if it came from another
-    /// process.
+    /// The reservation for `data`, held until the response is sent; `None` if it came from another process.
     pub memory: Option<Arc<QueryReservation>>,
 }
 
@@ -239,8 +236,7 @@ pub trait QueryFrontend: Send + Sync + 'static {
     /// Returns size statistics of the streams that match the request's single selector.
     async fn index_stats(&self, request: MetadataRequest) -> Result<IndexStats>;
 
-    /// Returns the volume of streams, largest series first: a vector, or a matrix if there is more than one
-    /// step.
+    /// Returns the volume of streams, largest series first: a vector, or a matrix if there are several steps.
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse>;
 
     /// Returns labels with their cardinality, sorted by name.

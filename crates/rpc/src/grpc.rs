@@ -30,7 +30,6 @@ mod tests;
 mod tls;
 mod volumes;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ use skald_runtime::tls::ClientTls;
 use tonic::codegen::http::Uri;
 use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 pub use batch::EncodedBatch;
 pub use distributor::DistributorClient;
@@ -55,6 +54,9 @@ pub use querier::QuerierClient;
 #[path = "gen/skald.v1.rs"]
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::restriction, reason = "generated code")]
 mod proto;
+
+type GrpcResult<T> = std::result::Result<T, Status>;
+type Reply<T> = GrpcResult<Response<T>>;
 
 /// Timeouts for calls to other processes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,8 +98,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Creates a connection to `peer` (`host:port`), over TLS if `tls` is set. Does not connect until the
-    /// first call.
+    /// Creates a connection to `peer` (`host:port`), over TLS if `tls` is set. Connects on the first call.
     ///
     /// # Errors
     /// Fails if `peer` is not a valid address.
@@ -126,18 +127,28 @@ impl Connection {
         Ok(Self { channel, peer: peer.into(), config: Arc::new(config.clone()), limits })
     }
 
-    /// Returns the peer address as passed to [`Connection::new`].
-    pub fn peer(&self) -> &str {
-        &self.peer
+    /// Creates a request whose deadline is the query timeout.
+    fn query_request<T>(&self, message: T) -> Request<T> {
+        request_with_deadline(message, self.config.query_timeout)
     }
 
-    /// Awaits `response` for at most `deadline`. [`request_with_deadline`] sends the same deadline to the
-    /// peer.
+    /// Awaits a chunked response and reassembles it with `receive`, all within the query timeout.
+    async fn query<C, T, F: Future<Output = GrpcResult<T>>>(
+        &self,
+        operation: &'static str,
+        response: impl Future<Output = Reply<Streaming<C>>>,
+        receive: impl FnOnce(Streaming<C>) -> F,
+    ) -> Result<T> {
+        let response = async { receive(response.await?.into_inner()).await };
+        self.call(operation, self.config.query_timeout, response).await
+    }
+
+    /// Awaits `response` for at most `deadline`. [`request_with_deadline`] sends the same one to the peer.
     async fn call<T>(
         &self,
         operation: &'static str,
         deadline: Duration,
-        response: impl Future<Output = std::result::Result<T, Status>>,
+        response: impl Future<Output = GrpcResult<T>>,
     ) -> Result<T> {
         match tokio::time::timeout(deadline, response).await {
             Ok(Ok(value)) => Ok(value),
@@ -157,8 +168,7 @@ fn request_with_deadline<T>(message: T, deadline: Duration) -> Request<T> {
     request
 }
 
-/// Creates a request for a stream that lasts until the client drops it. HTTP/2 keep-alive detects a dead
-/// peer.
+/// Creates a request for a stream that lasts until dropped. HTTP/2 keep-alive detects a dead peer.
 fn request_without_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(parent) = current_traceparent().and_then(|p| p.parse().ok()) {

@@ -19,8 +19,7 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::units::format_bytes;
 
-/// Headroom that a scan reserves in advance, so that one step can allocate this much without growing its
-/// reservation.
+/// Headroom that a scan reserves in advance, so that one step can allocate this much without reserving.
 pub const SCAN_HEADROOM_BYTES: usize = 1 << 20;
 /// Each tenant must leave 1/N of the budget to other tenants.
 const TENANT_HEADROOM_DIVISOR: usize = 8;
@@ -87,14 +86,8 @@ impl QueryMemory {
         let budget = MemoryBudget::new(config.budget as usize);
         let max_query_bytes = (config.max_query_bytes as usize).min(max_tenant_bytes(&budget));
         let (wait, bounds) = (config.wait, config.bounds);
-        Self(Arc::new(Inner {
-            budget,
-            max_query_bytes,
-            wait,
-            slow_clients,
-            bounds,
-            tenant_budgets: Mutex::default(),
-        }))
+        let tenant_budgets = Mutex::default();
+        Self(Arc::new(Inner { budget, max_query_bytes, wait, slow_clients, bounds, tenant_budgets }))
     }
 
     /// Returns the resource limits for query expressions.
@@ -178,9 +171,8 @@ impl QueryReservation {
     pub async fn resize(&mut self, bytes: usize) -> Result<()> {
         self.check_query_limit(bytes)?;
         let Inner { slow_clients, wait, .. } = &*self.memory.0;
-        for reservation in
-            self.tenant.iter_mut().map(|(reservation, _)| reservation).chain([&mut self.global])
-        {
+        let tenant = self.tenant.iter_mut().map(|(reservation, _)| reservation);
+        for reservation in tenant.chain([&mut self.global]) {
             if bytes <= reservation.bytes() {
                 reservation.shrink_to(bytes);
             } else if !slow_clients.grow_with_eviction(reservation, bytes, *wait).await {
@@ -262,12 +254,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn evicts_slow_client_to_free_memory() {
         let slow_clients = SlowClients::default();
-        let config = QueryMemoryConfig {
-            budget: 1024,
-            max_query_bytes: 1024,
-            wait: Duration::from_secs(3),
-            ..QueryMemoryConfig::default()
-        };
+        let wait = Duration::from_secs(3);
+        let config = QueryMemoryConfig { budget: 1024, max_query_bytes: 1024, wait, ..Default::default() };
         let memory = QueryMemory::with_slow_clients(&config, slow_clients.clone());
         let mut response = memory.new_reservation();
         response.grow_to(800).unwrap();

@@ -22,8 +22,7 @@ pub struct BlockRef {
     pub tail_offset: u64,
     /// Length of the count index, which ends at `tail_offset`; 0 if the block has none.
     pub count_index_bytes: u64,
-    /// Length of the ID filter's header, which directly precedes the count index; 0 if it is not stored
-    /// there.
+    /// Length of the ID filter's header, which directly precedes the count index; 0 if not stored there.
     pub id_filter_header_bytes: u64,
     /// Length of the ID filter's slices, which directly precede its header.
     pub id_filter_slices_bytes: u64,

@@ -25,8 +25,7 @@ pub struct LogTask {
     pub direction: Direction,
     /// The maximum number of entries to return.
     pub limit: usize,
-    /// The maximum uncompressed line bytes to read. Exceeding it fails the task with a `max_query_bytes_read`
-    /// error.
+    /// The maximum uncompressed line bytes to read. Beyond it, the task fails with `max_query_bytes_read`.
     pub max_bytes: u64,
     /// Delete and retention rules to apply; `None` if there are none.
     pub removals: Option<Arc<RemovalSpec>>,
@@ -73,8 +72,7 @@ pub struct MetricTask {
     pub end: i64,
     /// The evaluation step, in nanoseconds; 0 for an instant query (`start == end`).
     pub step: i64,
-    /// The maximum uncompressed line bytes to read. Exceeding it fails the task with a `max_query_bytes_read`
-    /// error.
+    /// The maximum uncompressed line bytes to read. Beyond it, the task fails with `max_query_bytes_read`.
     pub max_bytes: u64,
     /// Delete and retention rules to apply; `None` if there are none.
     pub removals: Option<Arc<RemovalSpec>>,
@@ -123,8 +121,7 @@ pub struct StreamsTask {
     pub range: TimeRange,
     /// Stream selectors, combined with OR. An empty list matches all streams.
     pub selectors: Arc<[Selector]>,
-    /// Delete and retention rules to apply; `None` if there are none. Streams with no remaining entries are
-    /// omitted.
+    /// Delete and retention rules to apply, if any. Streams left without entries are omitted.
     pub removals: Option<Arc<RemovalSpec>>,
 }
 

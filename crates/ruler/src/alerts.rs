@@ -1,7 +1,6 @@
 //! Alert state machine: pending, firing, resolved. Callers pass in the time, so it is deterministic.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use serde::{Deserialize, Serialize};
 use skald_model::time::SECOND;
@@ -111,23 +110,18 @@ impl Alerts {
         }
         self.0.retain(|labels, alert| by_labels.contains_key(labels) || alert.mark_absent(options, time));
         for (labels, AlertCandidate { annotations, value, .. }) in by_labels {
-            match self.0.entry(labels) {
-                Entry::Occupied(mut entry) if entry.get().is_active() => {
-                    let alert = entry.get_mut();
+            match self.0.get_mut(&labels) {
+                Some(alert) if alert.is_active() => {
                     alert.annotations = annotations;
                     alert.value = value;
                     alert.keep_firing_since = None;
                     alert.last_seen_at = time;
                 }
-                Entry::Occupied(mut entry) => drop(entry.insert(Alert::new(annotations, value, time))),
-                Entry::Vacant(entry) => drop(entry.insert(Alert::new(annotations, value, time))),
+                _ => drop(self.0.insert(labels, Alert::new(annotations, value, time))),
             }
         }
         for alert in self.0.values_mut() {
-            if alert.state == AlertState::Pending && time - alert.active_at >= options.hold_duration {
-                alert.state = AlertState::Firing;
-                alert.fired_at = Some(time);
-            }
+            alert.fire_if_held(options.hold_duration, time);
         }
         let active = self.active().count();
         if options.limit > 0 && active > options.limit {
@@ -149,22 +143,19 @@ impl Alerts {
         }
     }
 
-    /// Moves a pending alert's start back to `active_at`, because its condition already held before the
+    /// Moves a pending alert's start back to `since`, because its condition already held before the
     /// rule's first evaluation.
     pub(crate) fn backdate(
         &mut self,
         labels: &Labels,
-        active_at: Timestamp,
+        since: Timestamp,
         hold_duration: i64,
         time: Timestamp,
     ) {
         let Some(alert) = self.0.get_mut(labels) else { return };
         if alert.state == AlertState::Pending {
-            alert.active_at = alert.active_at.min(active_at);
-            if time - alert.active_at >= hold_duration {
-                alert.state = AlertState::Firing;
-                alert.fired_at = Some(time);
-            }
+            alert.active_at = alert.active_at.min(since);
+            alert.fire_if_held(hold_duration, time);
         }
     }
 
@@ -185,14 +176,10 @@ impl Alerts {
         due
     }
 
-    /// Returns the rule's state: firing if any alert is firing, otherwise pending if any is pending,
-    /// otherwise resolved.
+    /// Returns the rule's state: firing if any alert is, otherwise pending if any is, otherwise resolved.
     pub(crate) fn state(&self) -> AlertState {
-        let states = || self.0.values().map(|alert| alert.state);
-        [AlertState::Firing, AlertState::Pending]
-            .into_iter()
-            .find(|expected| states().any(|state| state == *expected))
-            .unwrap_or(AlertState::Resolved)
+        let has = |state: &AlertState| self.0.values().any(|alert| alert.state == *state);
+        [AlertState::Firing, AlertState::Pending].into_iter().find(has).unwrap_or(AlertState::Resolved)
     }
 
     /// Returns each alert's labels, state and `active_at`. These change on state transitions, but not when
@@ -217,12 +204,18 @@ impl Alert {
         }
     }
 
+    fn fire_if_held(&mut self, hold_duration: i64, time: Timestamp) {
+        if self.state == AlertState::Pending && time - self.active_at >= hold_duration {
+            self.state = AlertState::Firing;
+            self.fired_at = Some(time);
+        }
+    }
+
     pub(crate) fn is_active(&self) -> bool {
         self.state != AlertState::Resolved
     }
 
-    /// Records that the evaluation at `time` did not return the series. Returns `false` if the alert can be
-    /// dropped.
+    /// Records that the series was absent at `time`. Returns `false` if the alert can be dropped.
     fn mark_absent(&mut self, options: &AlertOptions, time: Timestamp) -> bool {
         match (self.state, self.resolved_at) {
             (AlertState::Pending, _) => false,
@@ -235,7 +228,7 @@ impl Alert {
                 true
             }
             (AlertState::Resolved, resolved_at) => {
-                resolved_at.is_some_and(|resolved_at| time - resolved_at <= RESOLVED_RETENTION)
+                resolved_at.is_some_and(|t| time - t <= RESOLVED_RETENTION)
             }
         }
     }
@@ -244,10 +237,7 @@ impl Alert {
         match (self.state, self.sent_at) {
             (AlertState::Pending, _) => false,
             (_, None) => true,
-            (_, Some(sent_at)) => {
-                self.resolved_at.is_some_and(|resolved_at| resolved_at > sent_at)
-                    || time - sent_at > resend_delay
-            }
+            (_, Some(sent)) => self.resolved_at.is_some_and(|t| t > sent) || time - sent > resend_delay,
         }
     }
 }

@@ -2,12 +2,13 @@
 
 use skald_gotext::strings::quote;
 use skald_logql::syntax::try_for_each_range;
-use skald_logql::{Expr, MetricExpr, canonical, format_one_line};
+use skald_logql::{Expr, canonical, format_one_line};
 use skald_model::{Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::alerts::AlertOptions;
 use crate::rules::{Pairs, Rule, RuleGroup, parse_expression};
+use crate::schedule::nanos;
 use crate::template::NamedTemplate;
 
 /// The annotation that holds sample log lines when `alert_lines` is set.
@@ -70,14 +71,9 @@ impl CompiledRule {
 
     /// Returns the state machine options for this rule. `limit` is the group's alert limit.
     pub(crate) fn alert_options(&self, limit: usize) -> AlertOptions {
-        let nanos = |duration: Option<std::time::Duration>| {
-            i64::try_from(duration.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
-        };
-        AlertOptions {
-            hold_duration: nanos(self.rule.hold_duration),
-            keep_firing_for: nanos(self.rule.keep_firing_for),
-            limit,
-        }
+        let hold_duration = nanos(self.rule.hold_duration.unwrap_or_default());
+        let keep_firing_for = nanos(self.rule.keep_firing_for.unwrap_or_default());
+        AlertOptions { hold_duration, keep_firing_for, limit }
     }
 }
 
@@ -103,7 +99,7 @@ pub(crate) struct LineSource {
 impl LineSource {
     fn from_expr(expr: &Expr) -> Option<Self> {
         let Expr::Metric(metric) = expr else { return None };
-        let range = first_range(metric)?;
+        let range = try_for_each_range(metric, &mut |range| Err(range)).err()?;
         let query = canonical(&Expr::Log(range.log.clone()));
         Some(Self { query, interval: range.interval, offset: range.offset })
     }
@@ -121,21 +117,13 @@ impl LineSource {
     }
 }
 
-fn first_range(metric: &MetricExpr) -> Option<&skald_logql::ast::RangeAggregation> {
-    try_for_each_range(metric, &mut |range| Err(range)).err()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn compile(expr: &str, group_labels: &[(&str, &str)]) -> CompiledRule {
-        let rule = Rule {
-            alert: "A".into(),
-            expr: expr.into(),
-            labels: [("own".to_owned(), "1".to_owned())].into(),
-            ..Rule::default()
-        };
+        let labels = [("own".to_owned(), "1".to_owned())].into();
+        let rule = Rule { alert: "A".into(), expr: expr.into(), labels, ..Rule::default() };
         let labels = group_labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         CompiledRule::new(&rule, &labels, 3).unwrap()
     }

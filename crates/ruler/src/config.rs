@@ -90,30 +90,23 @@ impl Config {
     /// # Errors
     /// Returns a message that names the invalid setting.
     pub fn validate(&self) -> Result<(), String> {
-        let invalid = |key: &str, error: &dyn std::fmt::Display| Err(format!("ruler.{key}: {error}"));
+        let invalid = |key: &str, error: &dyn std::fmt::Display| format!("ruler.{key}: {error}");
         if self.evaluation_interval.is_zero() || self.poll_interval.is_zero() {
             return Err("ruler.evaluation_interval and ruler.poll_interval must be greater than 0".into());
         }
         if self.max_concurrent == 0 {
             return Err("ruler.max_concurrent must be greater than 0".into());
         }
-        if let Err(error) = Relabeling::compile(&self.alertmanager.alert_relabel_configs) {
-            return invalid("alert_relabel_configs", &error);
-        }
-        for url in self.alertmanager.alertmanager_url.split(',').map(str::trim).filter(|url| !url.is_empty())
-        {
-            if let Err(error) = Url::parse(url) {
-                return invalid("alertmanager_url", &error);
-            }
+        let AlertmanagerConfig { alert_relabel_configs, alertmanager_url, .. } = &self.alertmanager;
+        Relabeling::compile(alert_relabel_configs).map_err(|e| invalid("alert_relabel_configs", &e))?;
+        for url in alertmanager_url.split(',').map(str::trim).filter(|url| !url.is_empty()) {
+            Url::parse(url).map_err(|e| invalid("alertmanager_url", &e))?;
         }
         for (name, client) in &self.remote_write.clients {
             let key = format!("remote_write.clients.{name}");
-            if let Err(error) = Url::parse(&client.url) {
-                return invalid(&format!("{key}.url"), &error);
-            }
-            if let Err(error) = Relabeling::compile(&client.write_relabel_configs) {
-                return invalid(&format!("{key}.write_relabel_configs"), &error);
-            }
+            Url::parse(&client.url).map_err(|e| invalid(&format!("{key}.url"), &e))?;
+            Relabeling::compile(&client.write_relabel_configs)
+                .map_err(|e| invalid(&format!("{key}.write_relabel_configs"), &e))?;
         }
         Ok(())
     }
@@ -184,7 +177,7 @@ pub struct AlertmanagerClient {
 }
 
 /// The `ruler.kubernetes` section.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KubernetesConfig {
     /// Loads rules from the cluster's `PrometheusRule`, `AlertingRule` and `RecordingRule` objects.
@@ -195,17 +188,6 @@ pub struct KubernetesConfig {
     pub tenant: String,
     /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     pub kubeconfig: PathBuf,
-}
-
-impl Default for KubernetesConfig {
-    fn default() -> Self {
-        Self {
-            enabled: false,
-            rule_selector: String::new(),
-            tenant: String::new(),
-            kubeconfig: PathBuf::new(),
-        }
-    }
 }
 
 /// The `ruler.wal` section.

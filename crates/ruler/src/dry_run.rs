@@ -104,12 +104,9 @@ impl DryRun {
                 let result = output
                     .map_err(|error| error.message)
                     .and_then(|output| state.update(rule, output, time, group.limit()));
-                let (samples, error) = match result {
-                    Ok(samples) => (samples, None),
-                    Err(error) => (vec![], Some(error)),
-                };
+                let error = result.as_ref().err().cloned();
                 let (group, rule) = (group.id.name.clone(), rule.rule.name().to_owned());
-                outcomes.push(RuleOutcome { group, rule, samples, error });
+                outcomes.push(RuleOutcome { group, rule, samples: result.unwrap_or_default(), error });
             }
         }
         outcomes

@@ -24,7 +24,6 @@ const MAX_LINE_BYTES: usize = 2048;
 /// The output of one rule evaluation.
 #[derive(Debug, PartialEq)]
 pub(crate) enum RuleOutput {
-    /// The output of an alerting rule.
     Alerts(Vec<AlertCandidate>),
     /// The output of a recording rule, with the final labels applied.
     Series(Vec<Sample>),
@@ -42,8 +41,7 @@ impl Evaluator {
     /// Evaluates `rule` at `time`.
     ///
     /// # Errors
-    /// Returns the query's error. Use [`is_retryable`] to distinguish transient failures from errors in the
-    /// rule.
+    /// Returns the query's error. [`is_retryable`] tells transient failures from errors in the rule.
     pub(crate) async fn evaluate(&self, rule: &Arc<CompiledRule>, time: Timestamp) -> Result<RuleOutput> {
         let samples = self.query(rule, time).await?;
         if rule.rule.is_alerting() {
@@ -64,13 +62,8 @@ impl Evaluator {
             rule.rule.name().chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
         let tags = format!("source=ruler,rule_name={name},rule_type={kind}");
         let result = self.query_client.samples(&self.tenant, &rule.rule.expr, time, &tags).await;
-        result.map_err(|error| {
-            if is_retryable(&error) || error.message == NOT_VECTOR_ERROR {
-                error
-            } else {
-                error.context("rule evaluation failed")
-            }
-        })
+        let is_verbatim = |e: &Error| is_retryable(e) || e.message == NOT_VECTOR_ERROR;
+        result.map_err(|e| if is_verbatim(&e) { e } else { e.context("rule evaluation failed") })
     }
 
     /// Converts samples to alert candidates. Expands the templates on a blocking thread, runs the queries
@@ -98,18 +91,16 @@ impl Evaluator {
                 return Ok(results.into_iter().flatten().collect());
             }
             for (draft, expansion) in drafts.iter_mut().zip(results) {
-                for template_query in expansion.err().into_iter().flatten() {
-                    let result = self
-                        .run_template_query(rule, &draft.sample.labels, &template_query, time, &mut cache)
-                        .await;
-                    draft.query_results.insert(template_query, result);
+                for query in expansion.err().into_iter().flatten() {
+                    let series = &draft.sample.labels;
+                    let result = self.run_template_query(rule, series, &query, time, &mut cache).await;
+                    draft.query_results.insert(query, result);
                 }
             }
         }
     }
 
-    /// Runs a query requested by a template. `cache` deduplicates identical queries across the alerts of one
-    /// rule.
+    /// Runs a query requested by a template. `cache` deduplicates queries across the alerts of one rule.
     async fn run_template_query(
         &self,
         rule: &CompiledRule,
@@ -129,17 +120,14 @@ impl Evaluator {
             return result.clone();
         }
         if cache.len() >= MAX_QUERIES_PER_RULE {
-            return QueryResult::Failed(format!(
-                "rule templates exceed the limit of {MAX_QUERIES_PER_RULE} queries"
-            ));
+            let message = format!("rule templates exceed the limit of {MAX_QUERIES_PER_RULE} queries");
+            return QueryResult::Failed(message);
         }
         let result = match lines {
             None => {
-                self.query_client.samples(&self.tenant, &query, time, "source=ruler").await.map(|samples| {
-                    let convert =
-                        |Sample { labels, value }| TemplateSample { labels: TemplateLabels(labels), value };
-                    QueryResult::Samples(samples.into_iter().map(convert).collect())
-                })
+                let samples = self.query_client.samples(&self.tenant, &query, time, "source=ruler").await;
+                let convert = |s: Sample| TemplateSample { labels: TemplateLabels(s.labels), value: s.value };
+                samples.map(|samples| QueryResult::Samples(samples.into_iter().map(convert).collect()))
             }
             Some((_, 0)) => Ok(QueryResult::Lines(vec![])),
             Some((range, count)) => {
@@ -184,13 +172,8 @@ impl AlertDraft {
         external: &ExternalConfig,
         time: Timestamp,
     ) -> std::result::Result<AlertCandidate, Vec<TemplateQuery>> {
-        let series = &self.sample.labels;
-        let data = TemplateData {
-            labels: TemplateLabels(series.clone()),
-            value: self.sample.value,
-            external,
-            now: time,
-        };
+        let (series, value) = (&self.sample.labels, self.sample.value);
+        let data = TemplateData { labels: TemplateLabels(series.clone()), value, external, now: time };
         let mut missing = vec![];
         let mut expand = |templates: &[NamedTemplate]| {
             let mut expanded = Pairs::new();
@@ -212,12 +195,7 @@ impl AlertDraft {
             builder.set(name, value);
         }
         builder.set("alertname", &rule.rule.alert);
-        Ok(AlertCandidate {
-            series: series.clone(),
-            labels: builder.build(),
-            annotations,
-            value: self.sample.value,
-        })
+        Ok(AlertCandidate { series: series.clone(), labels: builder.build(), annotations, value })
     }
 }
 

@@ -10,7 +10,7 @@ use skald_model::TenantId;
 
 use crate::compiled::CompiledRule;
 use crate::rules::RuleGroup;
-use crate::schedule::Schedule;
+use crate::schedule::{Schedule, nanos};
 use crate::state::GroupState;
 
 pub(crate) use run::GroupContext;
@@ -30,8 +30,7 @@ impl GroupId {
     }
 }
 
-/// Group settings that come from the ruler configuration and the tenant's limits. Durations are in
-/// nanoseconds.
+/// Group settings from the ruler configuration and the tenant's limits. Durations are in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupDefaults {
     pub(crate) interval: i64,
@@ -63,13 +62,10 @@ impl Group {
         defaults: GroupDefaults,
         state: GroupState,
     ) -> Result<Self, String> {
-        let nanos = |duration: std::time::Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
         let interval = definition.interval.map_or(defaults.interval, nanos);
         let query_offset = definition.query_offset.map_or(defaults.query_offset, nanos);
-        let rules: Vec<_> = CompiledRule::compile_group(&definition, defaults.alert_lines)?
-            .into_iter()
-            .map(Arc::new)
-            .collect();
+        let rules = CompiledRule::compile_group(&definition, defaults.alert_lines)?;
+        let rules: Vec<_> = rules.into_iter().map(Arc::new).collect();
         Ok(Self {
             schedule: Schedule::new(interval, &id.key()),
             state: Mutex::new(state.align_with(&rules)),

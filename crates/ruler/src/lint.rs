@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use skald_logql::ast::{Binary, LineOp, LineOperand, RangeAggregation, Stage, VectorAggregation};
 use skald_logql::syntax::try_for_each_range;
+use skald_logql::units::format_prometheus_duration;
 use skald_logql::{Expr, MetricExpr};
 use skald_model::Selector;
 
 use crate::rules::{Rule, RuleGroup, parse_expression};
+use crate::schedule::nanos;
 
 /// A lint warning about one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,20 +27,14 @@ pub struct Lint {
 pub fn lint_groups(groups: &[RuleGroup], default_interval: i64) -> Vec<Lint> {
     let mut lints = vec![];
     for group in groups {
-        let interval = group
-            .interval
-            .map_or(default_interval, |duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX));
+        let interval = group.interval.map_or(default_interval, nanos);
         for (index, rule) in group.rules.iter().enumerate() {
             let mut messages = lint_rule(rule, interval);
             if group.rules[..index].contains(rule) {
                 messages.push("duplicate rule in group".to_owned());
             }
-            let (group, rule) = (&group.name, rule.name());
-            lints.extend(messages.into_iter().map(|message| Lint {
-                group: group.clone(),
-                rule: rule.to_owned(),
-                message,
-            }));
+            let lint = |message| Lint { group: group.name.clone(), rule: rule.name().to_owned(), message };
+            lints.extend(messages.into_iter().map(lint));
         }
     }
     lints
@@ -97,11 +93,10 @@ fn lint_range(range: &RangeAggregation, interval: i64) -> Vec<String> {
         }
     }
     if range.interval < interval {
-        let format_duration = |nanos| skald_logql::units::format_prometheus_duration(nanos);
         messages.push(format!(
             "range {} is shorter than the evaluation interval {}, so some lines are never evaluated",
-            format_duration(range.interval),
-            format_duration(interval)
+            format_prometheus_duration(range.interval),
+            format_prometheus_duration(interval)
         ));
     }
     messages
@@ -160,17 +155,15 @@ fn lint_template_labels(rule: &Rule, metric: &MetricExpr) -> Vec<String> {
     let Some(available) = result_labels(metric) else { return vec![] };
     let templates = rule.labels.iter().chain(&rule.annotations);
     let used: BTreeSet<_> = templates.flat_map(|(_, text)| referenced_labels(text)).collect();
-    let missing = used.into_iter().filter(|name| !available.contains(*name));
-    missing
-        .map(|name| {
-            let available = available.iter().cloned().collect::<Vec<_>>().join(", ");
-            let available = if available.is_empty() { "none".to_owned() } else { available };
-            format!(
-                "template references label {name}, which the query does not return (available labels: \
-                 {available}); it expands to an empty string"
-            )
-        })
-        .collect()
+    let names = available.iter().cloned().collect::<Vec<_>>().join(", ");
+    let names = if names.is_empty() { "none" } else { names.as_str() };
+    let message = |name| {
+        format!(
+            "template references label {name}, which the query does not return (available labels: \
+             {names}); it expands to an empty string"
+        )
+    };
+    used.into_iter().filter(|name| !available.contains(*name)).map(message).collect()
 }
 
 /// Returns the label names that the query can return; `None` if they are not statically known.
@@ -259,20 +252,14 @@ mod tests {
         assert_lints(r#"sum(rate({a="b"}[5m]))"#, "", &["missing comparison"]);
         assert_lints(r#"sum(rate({a="b"}[5m])) > bool 1"#, "", &["`bool`"]);
         assert_lints(r#"absent_over_time({a="b"}[5m])"#, "", &[]);
-        assert_lints(
-            r#"sum(rate({a="b"}[10s])) > 1"#,
-            "",
-            &["10s is shorter than the evaluation interval 1m"],
-        );
+        let short_range = r#"sum(rate({a="b"}[10s])) > 1"#;
+        assert_lints(short_range, "", &["10s is shorter than the evaluation interval 1m"]);
     }
 
     #[test]
     fn lints_unknown_template_labels() {
-        assert_lints(
-            r#"sum by (app) (rate({a="b"}[5m])) > 1"#,
-            "{{ $labels.app }} {{ .Labels.pod }}",
-            &["label pod"],
-        );
+        let annotation = "{{ $labels.app }} {{ .Labels.pod }}";
+        assert_lints(r#"sum by (app) (rate({a="b"}[5m])) > 1"#, annotation, &["label pod"]);
         assert_lints(r#"sum(rate({a="b"}[5m])) > 1"#, "{{ $labels.app }}", &["available labels: none"]);
         assert_lints(r#"sum without (pod) (rate({a="b"}[5m])) > 1"#, "{{ $labels.app }}", &[]);
     }

@@ -5,7 +5,6 @@ use skald_runtime::MetricFactory;
 
 const GROUP_LABELS: [&str; 2] = ["rule_group", "user"];
 
-/// All ruler metrics.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     rules: IntGaugeVec,
@@ -24,7 +23,6 @@ pub(crate) struct Metrics {
     pub(crate) notifications: NotificationMetrics,
 }
 
-/// The metrics of one rule group.
 pub(crate) struct GroupMetrics {
     pub(crate) iterations: IntCounter,
     pub(crate) missed: IntCounter,
@@ -49,7 +47,6 @@ pub(crate) struct WriteMetrics {
     pub(crate) dropped: IntCounterVec,
 }
 
-/// Notifier metrics.
 #[derive(Clone)]
 pub(crate) struct NotificationMetrics {
     pub(crate) sent: IntCounterVec,
@@ -63,8 +60,9 @@ impl Metrics {
         let factory = MetricFactory(registry);
         let group_gauge =
             |name: &str, help: &str| factory.register(GaugeVec::new(Opts::new(name, help), &GROUP_LABELS)?);
-        const TENANT_LABELS: [&str; 1] = ["tenant"];
-        const REMOTE_LABELS: [&str; 3] = ["remote_name", "tenant", "url"];
+        let group_counter = |name, help| factory.counter_vec(name, help, &GROUP_LABELS);
+        let remote_counter = |name, help| factory.counter_vec(name, help, &["remote_name", "tenant", "url"]);
+        let tenant_gauge = |name, help| factory.gauge_vec(name, help, &["tenant"]);
         const ALERTMANAGER_LABELS: [&str; 2] = ["alertmanager", "user"];
         Ok(Self {
             rules: factory.gauge_vec(
@@ -76,20 +74,17 @@ impl Metrics {
                 "loki_prometheus_rule_group_interval_seconds",
                 "Evaluation interval of the rule group.",
             )?,
-            iterations: factory.counter_vec(
+            iterations: group_counter(
                 "loki_prometheus_rule_group_iterations_total",
                 "Total rule group evaluations.",
-                &GROUP_LABELS,
             )?,
-            missed: factory.counter_vec(
+            missed: group_counter(
                 "loki_prometheus_rule_group_iterations_missed_total",
                 "Total rule group evaluations skipped because they were too far overdue.",
-                &GROUP_LABELS,
             )?,
-            backfilled: factory.counter_vec(
+            backfilled: group_counter(
                 "skald_ruler_group_iterations_backfilled_total",
                 "Total missed rule group evaluations that were backfilled.",
-                &GROUP_LABELS,
             )?,
             last_evaluation: group_gauge(
                 "loki_prometheus_rule_group_last_evaluation_timestamp_seconds",
@@ -104,15 +99,10 @@ impl Metrics {
                 "Number of samples produced by the last rule group evaluation.",
                 &GROUP_LABELS,
             )?,
-            evaluations: factory.counter_vec(
-                "loki_prometheus_rule_evaluations_total",
-                "Total rule evaluations.",
-                &GROUP_LABELS,
-            )?,
-            failures: factory.counter_vec(
+            evaluations: group_counter("loki_prometheus_rule_evaluations_total", "Total rule evaluations.")?,
+            failures: group_counter(
                 "loki_prometheus_rule_evaluation_failures_total",
                 "Total failed rule evaluations.",
-                &GROUP_LABELS,
             )?,
             last_reload_successful: factory.gauge_vec(
                 "loki_ruler_config_last_reload_successful",
@@ -123,42 +113,35 @@ impl Metrics {
                 appended: factory.counter_vec(
                     "loki_ruler_wal_samples_appended_total",
                     "Total samples appended to the ruler WAL.",
-                    &TENANT_LABELS,
+                    &["tenant"],
                 )?,
-                ready: factory.gauge_vec(
+                ready: tenant_gauge(
                     "loki_ruler_wal_appender_ready",
                     "Whether the tenant's ruler WAL is ready for appends.",
-                    &TENANT_LABELS,
                 )?,
-                series: factory.gauge_vec(
+                series: tenant_gauge(
                     "loki_ruler_wal_storage_active_series",
                     "Number of active series written by the tenant's rules.",
-                    &TENANT_LABELS,
                 )?,
-                disk_size: factory.gauge_vec(
+                disk_size: tenant_gauge(
                     "loki_ruler_wal_disk_size",
                     "Size of the tenant's ruler WAL in bytes.",
-                    &TENANT_LABELS,
                 )?,
-                sent: factory.counter_vec(
+                sent: remote_counter(
                     "loki_ruler_wal_prometheus_remote_storage_samples_total",
                     "Total samples sent by remote write, including rejected ones.",
-                    &REMOTE_LABELS,
                 )?,
-                failed: factory.counter_vec(
+                failed: remote_counter(
                     "loki_ruler_wal_prometheus_remote_storage_samples_failed_total",
                     "Total samples that remote write failed to send with a non-retryable error.",
-                    &REMOTE_LABELS,
                 )?,
-                retried: factory.counter_vec(
+                retried: remote_counter(
                     "loki_ruler_wal_prometheus_remote_storage_samples_retried_total",
                     "Total samples retried by remote write.",
-                    &REMOTE_LABELS,
                 )?,
-                dropped: factory.counter_vec(
+                dropped: remote_counter(
                     "loki_ruler_wal_prometheus_remote_storage_samples_dropped_total",
                     "Total unsent samples dropped because the WAL exceeded its age or size limit.",
-                    &REMOTE_LABELS,
                 )?,
             },
             notifications: NotificationMetrics {
@@ -186,17 +169,17 @@ impl Metrics {
         })
     }
 
-    /// Creates the metrics of a group and records its rule count and interval.
+    /// Creates the metrics of a group and records its rule count and its interval in `seconds`.
     pub(crate) fn register_group(
         &self,
         group: &str,
         tenant: &str,
         rules: usize,
-        interval_seconds: f64,
+        seconds: f64,
     ) -> GroupMetrics {
         let labels = [group, tenant];
         self.rules.with_label_values(&labels).set(rules as i64);
-        self.interval.with_label_values(&labels).set(interval_seconds);
+        self.interval.with_label_values(&labels).set(seconds);
         GroupMetrics {
             iterations: self.iterations.with_label_values(&labels),
             missed: self.missed.with_label_values(&labels),

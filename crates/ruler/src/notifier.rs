@@ -101,17 +101,14 @@ impl Notifier {
         if notifier.alertmanagers.is_empty() {
             return;
         }
-        let alerts = notifications
-            .into_iter()
-            .filter_map(|notification| self.to_postable(&notifier.relabeling, notification));
-        let alerts: Vec<_> = alerts.collect();
+        let to_postable = |notification| self.to_postable(&notifier.relabeling, notification);
+        let alerts: Vec<_> = notifications.into_iter().filter_map(to_postable).collect();
         for alertmanager in &notifier.alertmanagers {
             alertmanager.enqueue(alerts.iter().cloned());
         }
     }
 
-    /// Applies external labels and relabeling. Returns the queue key and the alert, or `None` if relabeling
-    /// drops it.
+    /// Applies external labels and relabeling. Returns the queue key and the alert, unless it is dropped.
     fn to_postable(
         &self,
         relabeling: &Relabeling,
@@ -180,13 +177,11 @@ impl Notifier {
 
     /// Returns the global configuration with the tenant's overrides applied.
     fn tenant_config(&self, tenant: &TenantId) -> AlertmanagerConfig {
-        match apply_overrides(&self.config, &self.limits.for_tenant(tenant).ruler_alertmanager_config) {
-            Ok(config) => config,
-            Err(error) => {
-                tracing::error!(%tenant, %error, "ignoring invalid ruler_alertmanager_config");
-                self.config.clone()
-            }
-        }
+        let config = apply_overrides(&self.config, &self.limits.for_tenant(tenant).ruler_alertmanager_config);
+        config.unwrap_or_else(|error| {
+            tracing::error!(%tenant, %error, "ignoring invalid ruler_alertmanager_config");
+            self.config.clone()
+        })
     }
 }
 
@@ -207,13 +202,12 @@ pub(crate) fn apply_overrides(
     for (key, value) in overrides {
         settings[key] = value;
     }
-    let merged: AlertmanagerConfig = serde_json::from_value(settings)?;
-    if has_client {
-        Ok(merged)
-    } else {
+    let mut merged: AlertmanagerConfig = serde_json::from_value(settings)?;
+    if !has_client {
         // Serialization redacts secrets, so restore the original client settings.
-        Ok(AlertmanagerConfig { alertmanager_client: config.alertmanager_client.clone(), ..merged })
+        merged.alertmanager_client = config.alertmanager_client.clone();
     }
+    Ok(merged)
 }
 
 /// Returns a URL that opens `query` in Grafana Explore or in Skald's web UI.
@@ -250,11 +244,8 @@ mod tests {
         let mut config =
             AlertmanagerConfig { notification_queue_capacity: 7, ..AlertmanagerConfig::default() };
         config.alertmanager_client.basic_auth_password.0 = "secret".into();
-        let merged = apply_overrides(
-            &config,
-            r#"{"alertmanager_url": "http://mine", "enable_alertmanager_v2": true}"#,
-        );
-        let merged = merged.unwrap();
+        let overrides = r#"{"alertmanager_url": "http://mine", "enable_alertmanager_v2": true}"#;
+        let merged = apply_overrides(&config, overrides).unwrap();
         assert_eq!(merged, AlertmanagerConfig { alertmanager_url: "http://mine".into(), ..config.clone() });
         assert!(apply_overrides(&config, r#"{"notification_timeout": "soon"}"#).is_err());
     }

@@ -82,8 +82,7 @@ impl RemoteWriter {
         });
     }
 
-    /// Appends samples with timestamp `time` and syncs them to disk. On I/O errors, logs and drops the
-    /// samples.
+    /// Appends samples with timestamp `time` and syncs them to disk. On I/O errors, logs and drops them.
     pub(crate) async fn append(self: &Arc<Self>, tenant: &TenantId, samples: &[Sample], time: Timestamp) {
         let time_ms = time.div_euclid(1_000_000);
         let series = samples.iter().map(|s| TimeSeries::new(&s.labels, &[(time_ms, s.value)])).collect();
@@ -132,14 +131,10 @@ impl RemoteWriter {
         let directory = self.wal_config.dir.join(tenant.as_str());
         let opened = wal.map_or_else(|| Wal::open(&directory).map(Arc::new), Ok);
         self.metrics.ready.with_label_values(&[tenant.as_str()]).set(i64::from(opened.is_ok()));
-        let wal = match opened {
-            Ok(wal) => wal,
-            Err(error) => {
-                let directory = directory.display();
-                tracing::error!(%tenant, %directory, %error, "failed to open ruler WAL");
-                return None;
-            }
+        let log = |error: &std::io::Error| {
+            tracing::error!(%tenant, directory = %directory.display(), %error, "failed to open ruler WAL");
         };
+        let wal = opened.inspect_err(log).ok()?;
         let writer = Arc::new(self.start_clients(tenant, wal, configs, &directory));
         tenants.insert(tenant.clone(), writer.clone());
         Some(writer)
@@ -157,15 +152,8 @@ impl RemoteWriter {
         let mut clients = vec![];
         for (name, config) in &configs {
             let position_file = directory.join(format!("{}.position", sanitize_file_name(name)));
-            let add_org_id_header = self.config.add_org_id_header;
-            match WriteClient::new(
-                name,
-                config,
-                tenant.as_str(),
-                add_org_id_header,
-                position_file,
-                &self.metrics,
-            ) {
+            let add_org_id = self.config.add_org_id_header;
+            match WriteClient::new(name, config, tenant.as_str(), add_org_id, position_file, &self.metrics) {
                 Ok(client) => clients.push(Arc::new(client)),
                 Err(error) => {
                     tracing::error!(%tenant, client = name, error, "failed to create remote write client")
@@ -192,13 +180,10 @@ impl RemoteWriter {
         if !self.config.enabled || limits.ruler_remote_write_disabled {
             return ClientConfigs::new();
         }
-        match apply_overrides(&self.config.clients, &limits.ruler_remote_write_config) {
-            Ok(configs) => configs,
-            Err(error) => {
-                tracing::error!(%tenant, %error, "ignoring invalid ruler_remote_write_config");
-                self.config.clients.clone()
-            }
-        }
+        apply_overrides(&self.config.clients, &limits.ruler_remote_write_config).unwrap_or_else(|error| {
+            tracing::error!(%tenant, %error, "ignoring invalid ruler_remote_write_config");
+            self.config.clients.clone()
+        })
     }
 
     fn truncate_wals(&self) {
@@ -230,10 +215,8 @@ impl RemoteWriter {
         let samples: usize = requests.map(|request| request.series.len()).sum();
         if samples > 0 {
             tracing::error!(%tenant, samples, "ruler WAL exceeded max_age or max_size, dropped unsent samples");
-            clients
-                .iter()
-                .filter(|client| client.position() <= min_position)
-                .for_each(|client| client.record_dropped(samples));
+            let slowest = clients.iter().filter(|client| client.position() <= min_position);
+            slowest.for_each(|client| client.record_dropped(samples));
         }
     }
 }
@@ -257,8 +240,7 @@ pub fn encode_remote_write(series: &[BackfillSeries]) -> Result<Vec<u8>, String>
     snap::raw::Encoder::new().compress_vec(&request).map_err(|e| e.to_string())
 }
 
-/// Applies a tenant's overrides, a JSON object that maps client names to settings. An unknown name adds a
-/// client.
+/// Applies a tenant's overrides, a JSON map from client name to settings. An unknown name adds a client.
 ///
 /// # Errors
 /// Fails if `overrides` does not have that shape or has an invalid value.
@@ -270,7 +252,6 @@ pub(crate) fn apply_overrides(clients: &ClientConfigs, overrides: &str) -> serde
     };
     for (name, overrides) in overrides {
         let base = clients.get(&name).cloned().unwrap_or_default();
-        let secrets = (base.basic_auth.clone(), base.authorization.clone(), base.oauth2.clone());
         let mut settings = serde_json::to_value(&base)?;
         let has_credentials =
             ["basic_auth", "authorization", "oauth2"].iter().any(|k| overrides.contains_key(*k));
@@ -280,7 +261,8 @@ pub(crate) fn apply_overrides(clients: &ClientConfigs, overrides: &str) -> serde
         let mut config: WriteClientConfig = serde_json::from_value(settings)?;
         if !has_credentials {
             // Serialization redacts secrets, so restore the original credentials.
-            (config.basic_auth, config.authorization, config.oauth2) = secrets;
+            (config.basic_auth, config.authorization, config.oauth2) =
+                (base.basic_auth, base.authorization, base.oauth2);
         }
         merged.insert(name, config);
     }

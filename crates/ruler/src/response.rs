@@ -80,11 +80,9 @@ pub(crate) fn group_response(group: &Group, state: &GroupState, filter: &RuleFil
     if !is_allowed(&filter.groups, &group.id.name) || !is_allowed(&filter.namespaces, &group.id.namespace) {
         return None;
     }
-    let kind = |rule: &CompiledRule| {
-        if rule.rule.is_alerting() { RuleKind::Alerting } else { RuleKind::Recording }
-    };
     let rules = group.rules.iter().zip(&state.rules).filter(|(rule, _)| {
-        filter.kind.is_none_or(|expected| expected == kind(rule))
+        let kind = if rule.rule.is_alerting() { RuleKind::Alerting } else { RuleKind::Recording };
+        filter.kind.is_none_or(|expected| expected == kind)
             && is_allowed(&filter.names, rule.rule.name())
             && matches_selectors(&filter.selectors, &rule.rule.labels)
     });

@@ -1,5 +1,4 @@
-//! Rule manager: syncs all tenants' rule groups from the rule store and evaluates the groups that this ruler
-//! owns.
+//! Rule manager: syncs all tenants' rule groups from the rule store and evaluates those this ruler owns.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,6 +22,7 @@ use crate::notifier::Notifier;
 use crate::query_client::{QueryClient, Sample};
 use crate::remote_write::RemoteWriter;
 use crate::rules::RuleGroup;
+use crate::schedule::nanos;
 use crate::state::{GroupState, STALE_NAN};
 use crate::state_store::{EXPIRY_INTERVAL, StateStore, StoredGroup};
 use crate::store::{KubernetesRuleWatcher, MergedRuleStore, RuleStore};
@@ -30,7 +30,6 @@ use crate::template::ExternalConfig;
 
 /// How often to check for group state that is due to be persisted.
 const SAVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Delay before a failed sync is retried.
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long shutdown waits for cancelled evaluations to exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,8 +69,7 @@ pub struct Ruler {
     external: Arc<ExternalConfig>,
     context: GroupContext,
     metrics: Metrics,
-    /// The evaluation tasks. They are tracked separately so that they stop before the final state is
-    /// persisted.
+    /// Tracked separately from other tasks, so that they stop before the final state is persisted.
     evaluations: Tasks,
     /// Tenants whose rules changed through the API or Kubernetes and need an immediate sync.
     changed_tenants: Mutex<BTreeSet<TenantId>>,
@@ -94,42 +92,27 @@ impl Ruler {
     /// Fails if its metrics are already registered.
     pub fn new(
         config: &Config,
-        dependencies: Dependencies,
+        deps: Dependencies,
         tasks: &Tasks,
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
         let Dependencies {
-            name,
-            clock,
-            limits,
-            ownership,
-            query_client,
-            rules: store,
-            kubernetes,
-            state_storage,
-            deletes,
-        } = dependencies;
+            clock, limits, ownership, query_client, rules: store, kubernetes, deletes, ..
+        } = deps;
         let rules: Arc<dyn RuleStore> = match &kubernetes {
             Some(kubernetes) => Arc::new(MergedRuleStore { store, kubernetes: kubernetes.clone() }),
             None => store,
         };
         let metrics = Metrics::new(registry)?;
-        let external = Arc::new(ExternalConfig {
-            labels: config.external_labels.clone(),
-            url: config.external_url.clone(),
-        });
-        let state_store = Arc::new(StateStore::new(state_storage, clock.clone(), name));
+        let (labels, url) = (config.external_labels.clone(), config.external_url.clone());
+        let external = Arc::new(ExternalConfig { labels, url });
+        let state_store = Arc::new(StateStore::new(deps.state_storage, clock.clone(), deps.name));
         let writes = metrics.writes.clone();
         let writer =
             RemoteWriter::new(&config.wal, &config.remote_write, limits.clone(), tasks.clone(), writes);
-        let notifier = Notifier::new(
-            config,
-            external.clone(),
-            clock.clone(),
-            limits.clone(),
-            tasks.clone(),
-            metrics.notifications.clone(),
-        );
+        let counters = metrics.notifications.clone();
+        let notifier =
+            Notifier::new(config, external.clone(), clock.clone(), limits.clone(), tasks.clone(), counters);
         let context = GroupContext {
             clock,
             // The queue needs no bound, because each group has at most one query outstanding.
@@ -248,18 +231,13 @@ impl Ruler {
         for tenant in tenants {
             let result = self.sync_tenant(&tenant).await;
             let is_success = result.as_ref().is_ok_and(|errors| errors.is_empty());
-            self.metrics
-                .last_reload_successful
-                .with_label_values(&[tenant.as_str()])
-                .set(i64::from(is_success));
-            match result {
-                Ok(errors) => errors.iter().for_each(|error| {
-                    tracing::warn!(%tenant, error, "failed to load rules, keeping previous version");
-                }),
-                // A store failure may affect only this tenant, so continue with the others.
-                Err(error) if first_error.is_ok() => first_error = Err(error),
-                Err(_) => {}
+            let gauge = self.metrics.last_reload_successful.with_label_values(&[tenant.as_str()]);
+            gauge.set(i64::from(is_success));
+            for error in result.iter().flatten() {
+                tracing::warn!(%tenant, error, "failed to load rules, keeping previous version");
             }
+            // A store failure may affect only this tenant, so continue with the others.
+            first_error = first_error.and(result.map(drop));
         }
         first_error
     }
@@ -282,14 +260,12 @@ impl Ruler {
         }
         let groups = self.compile(tenant, definitions, &mut errors).await?;
         let owns = |group: &Arc<Group>| self.ownership.owns(&group.id.key());
-        let is_running = |loaded: &GroupsByName<LoadedGroup>, group: &Arc<Group>| {
-            let name = (group.id.namespace.clone(), group.id.name.clone());
-            loaded.get(&name).is_some_and(|entry| entry.stop.is_some())
-        };
         let starts_new_group = {
             let tenants = self.tenants.lock();
             let loaded = tenants.get(tenant);
-            groups.values().any(|g| owns(g) && !loaded.is_some_and(|loaded| is_running(loaded, g)))
+            groups.iter().any(|(name, group)| {
+                owns(group) && loaded.and_then(|loaded| loaded.get(name)).is_none_or(|g| g.stop.is_none())
+            })
         };
         // Another ruler may have owned these groups until now, so resume from the persisted state.
         let states = if starts_new_group { self.state_store.load(tenant).await? } else { HashMap::new() };
@@ -302,14 +278,9 @@ impl Ruler {
         Ok(errors)
     }
 
-    /// Returns the currently loaded group definitions of a namespace.
     fn loaded_definitions(&self, tenant: &TenantId, namespace: &str) -> GroupsByName<Arc<RuleGroup>> {
         let tenants = self.tenants.lock();
-        let groups = tenants
-            .get(tenant)
-            .into_iter()
-            .flatten()
-            .filter(|((group_namespace, _), _)| group_namespace == namespace);
+        let groups = tenants.get(tenant).into_iter().flatten().filter(|((ns, _), _)| ns == namespace);
         groups.map(|(name, loaded)| (name.clone(), loaded.group.definition.clone())).collect()
     }
 
@@ -426,14 +397,9 @@ impl Ruler {
             tenant: group.id.tenant.clone(),
             external: self.external.clone(),
         };
+        let (label, tenant) = (self.metric_label(&group.id), group.id.tenant.as_str());
         let interval_seconds = group.interval as f64 / 1e9;
-        let label = self.metric_label(&group.id);
-        let metrics = self.metrics.register_group(
-            &label,
-            group.id.tenant.as_str(),
-            group.rules.len(),
-            interval_seconds,
-        );
+        let metrics = self.metrics.register_group(&label, tenant, group.rules.len(), interval_seconds);
         let (context, stopped) = (self.context.clone(), stop.clone());
         self.evaluations.spawn(format!("ruler-group {}", group.id.key()), move |shutdown| async move {
             tokio::select! {
@@ -465,10 +431,9 @@ impl Ruler {
         tenant: &TenantId,
         mut groups: Vec<(Arc<Group>, GroupState)>,
     ) -> Vec<(Arc<Group>, GroupState)> {
-        let has_alerts = groups
-            .iter()
-            .flat_map(|(_, state)| &state.rules)
-            .any(|rule| rule.alerts.state_summary().next().is_some());
+        let has_alerts =
+            |state: &GroupState| state.rules.iter().any(|r| r.alerts.state_summary().next().is_some());
+        let has_alerts = groups.iter().any(|(_, state)| has_alerts(state));
         let Some(deletes) = self.deletes.as_ref().filter(|_| has_alerts) else { return groups };
         if let Some(created_at) = deletes.latest_created_at(tenant).await.unwrap_or(Some(i64::MAX)) {
             // A delete request takes effect when it is committed, shortly after its creation timestamp.
@@ -515,7 +480,3 @@ const PATH_SEGMENT: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANU
     .remove(b'=')
     .remove(b':')
     .remove(b'@');
-
-fn nanos(duration: Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
-}

@@ -22,7 +22,7 @@ pub type Pairs = BTreeMap<String, String>;
 #[serde(default)]
 pub struct RuleGroup {
     /// The group's name, unique within its namespace.
-    #[serde(deserialize_with = "yaml::nullable_string")]
+    #[serde(deserialize_with = "yaml::nullable")]
     pub name: String,
     /// The evaluation interval. Defaults to `ruler.evaluation_interval`.
     #[serde(with = "yaml::duration", skip_serializing_if = "Option::is_none")]
@@ -38,7 +38,7 @@ pub struct RuleGroup {
     #[serde(deserialize_with = "yaml::nullable_pairs", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Pairs,
     /// The rules, in evaluation order.
-    #[serde(deserialize_with = "yaml::nullable_list")]
+    #[serde(deserialize_with = "yaml::nullable")]
     pub rules: Vec<Rule>,
 }
 
@@ -47,13 +47,13 @@ pub struct RuleGroup {
 #[serde(default)]
 pub struct Rule {
     /// The metric name that a recording rule writes.
-    #[serde(deserialize_with = "yaml::nullable_string", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "yaml::nullable", skip_serializing_if = "String::is_empty")]
     pub record: String,
     /// The name of an alerting rule, used as the `alertname` label.
-    #[serde(deserialize_with = "yaml::nullable_string", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "yaml::nullable", skip_serializing_if = "String::is_empty")]
     pub alert: String,
     /// The LogQL query.
-    #[serde(deserialize_with = "yaml::nullable_string")]
+    #[serde(deserialize_with = "yaml::nullable")]
     pub expr: String,
     /// How long an alert stays pending before it fires.
     #[serde(rename = "for", with = "yaml::duration", skip_serializing_if = "is_none_or_zero")]

@@ -2,14 +2,19 @@
 //! new owner can resume where the previous one stopped.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Evaluations that are overdue by at most this many nanoseconds are never skipped, however short the
-/// interval.
+/// Evaluations overdue by at most this many nanoseconds are never skipped, however short the interval.
 const MAX_CATCH_UP_LAG: i64 = 10 * SECOND;
+
+/// Converts a duration to nanoseconds, saturating.
+pub(crate) fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}
 
 /// One evaluation per interval, at an offset hashed from the group's key to spread the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,8 +24,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Creates the schedule for the group `key`. `interval` is in nanoseconds and is raised to at least 100
-    /// ms.
+    /// Creates the schedule for the group `key`. `interval` is in nanoseconds, and raised to at least 100 ms.
     pub(crate) fn new(interval: i64, key: &str) -> Self {
         let interval = interval.max(SECOND / 10);
         // Prometheus samples have millisecond timestamps.
@@ -32,10 +36,6 @@ impl Schedule {
     pub(crate) fn next_after(&self, time: Timestamp) -> Timestamp {
         let elapsed = (time - self.offset).rem_euclid(self.interval);
         time - elapsed + self.interval
-    }
-
-    fn last_at_or_before(&self, time: Timestamp) -> Timestamp {
-        self.next_after(time) - self.interval
     }
 
     /// Returns the next timestamp to evaluate and the number of evaluations skipped before it.
@@ -58,7 +58,7 @@ impl Schedule {
         } else if now - next <= MAX_CATCH_UP_LAG {
             next
         } else {
-            self.last_at_or_before(now)
+            self.next_after(now) - self.interval
         };
         if first > next { (first, ((first - next) / self.interval) as u64) } else { (next, 0) }
     }
@@ -112,8 +112,7 @@ mod tests {
     #[test]
     fn backfill_catches_up_unless_evaluations_are_slow() {
         let schedule = Schedule { interval: 10 * SECOND, offset: 0 };
-        // Returns the number of skipped evaluations after a 1,000 s outage, if each evaluation takes
-        // `seconds`.
+        // Counts the skipped evaluations after a 1,000 s outage, if each evaluation takes `seconds`.
         let missed_with_duration = |seconds: i64| {
             let mut now = 1000 * SECOND;
             let mut last_evaluation = 0;

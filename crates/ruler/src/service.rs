@@ -101,21 +101,18 @@ impl Ruler {
 
     async fn check_limits(&self, tenant: &TenantId, namespace: &str, group: &RuleGroup) -> Result<()> {
         let limits = self.limits.for_tenant(tenant);
-        let check = |limit_name: &str, limit: usize, actual: usize| match limit {
-            0 => Ok(()),
-            limit if actual <= limit => Ok(()),
-            _ => Err(Error::invalid(format!(
-                "per-user {limit_name} limit (limit: {limit} actual: {actual}) exceeded"
-            ))),
+        let check = |name: &str, limit: usize, actual: usize| {
+            if limit == 0 || actual <= limit {
+                return Ok(());
+            }
+            Err(Error::invalid(format!("per-user {name} limit (limit: {limit} actual: {actual}) exceeded")))
         };
         check("rules per rule group", limits.ruler_max_rules_per_rule_group, group.rules.len())?;
         if limits.ruler_max_rule_groups_per_tenant == 0 {
             return Ok(());
         }
         let existing = self.rules.groups(tenant).await?;
-        let others = existing.iter().flat_map(|(group_namespace, groups)| {
-            groups.iter().flatten().map(move |g| (group_namespace, &g.name))
-        });
+        let others = existing.iter().flat_map(|(ns, gs)| gs.iter().flatten().map(move |g| (ns, &g.name)));
         let others = others.filter(|name| *name != (&namespace.to_owned(), &group.name)).count();
         check("rule groups", limits.ruler_max_rule_groups_per_tenant, others + 1)
     }

@@ -46,8 +46,7 @@ pub(crate) struct RuleState {
 }
 
 impl GroupState {
-    /// Rebuilds the rule states to match `rules` by key. Existing rules keep their state, and new rules start
-    /// empty.
+    /// Rebuilds the rule states to match `rules` by key. New rules start empty.
     pub(crate) fn align_with(mut self, rules: &[impl AsRef<CompiledRule>]) -> Self {
         let mut previous = std::mem::take(&mut self.rules);
         for rule in rules {
@@ -61,12 +60,8 @@ impl GroupState {
 
     /// Returns the series that `self` wrote and that are absent from `next`.
     pub(crate) fn stale_series(&self, next: Option<&GroupState>) -> Vec<Labels> {
-        let is_retained = |series: &Labels| {
-            next.is_some_and(|next| {
-                next.rules.iter().flat_map(|rule| &rule.series).any(|s| s.contains(series))
-            })
-        };
-        self.series().filter(|series| !is_retained(series)).cloned().collect()
+        let retained = || next.into_iter().flat_map(|next| &next.rules).flat_map(|rule| &rule.series);
+        self.series().filter(|series| !retained().any(|set| set.contains(series))).cloned().collect()
     }
 
     /// Returns the series written by the last evaluation of each rule.
@@ -115,12 +110,10 @@ impl RuleState {
         };
         let alert_samples = |(labels, alert): (&Labels, &crate::alerts::Alert)| {
             let state = Some(("alertstate", alert.state.as_str()));
+            let active_at = alert.active_at.div_euclid(skald_model::time::SECOND) as f64;
             [
                 Sample { labels: series(labels, "ALERTS", state), value: 1.0 },
-                Sample {
-                    labels: series(labels, "ALERTS_FOR_STATE", None),
-                    value: alert.active_at.div_euclid(skald_model::time::SECOND) as f64,
-                },
+                Sample { labels: series(labels, "ALERTS_FOR_STATE", None), value: active_at },
             ]
         };
         self.alerts.active().flat_map(alert_samples).collect()

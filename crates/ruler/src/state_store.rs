@@ -71,8 +71,7 @@ impl StateStore {
         deadlines.insert(tenant.clone(), earliest);
     }
 
-    /// Removes and returns the tenants whose save is due. With `force`, returns all tenants with a scheduled
-    /// save.
+    /// Removes and returns the tenants whose save is due, or with `force`, scheduled at all.
     pub(crate) fn take_due(&self, force: bool) -> Vec<TenantId> {
         let now = Instant::now();
         let mut deadlines = self.deadlines.lock();
@@ -101,8 +100,7 @@ impl StateStore {
         let read_error = |e: object_store::Error| {
             Error::unavailable(format!("failed to read ruler state from {prefix}: {e}"))
         };
-        let objects: Vec<ObjectMeta> =
-            self.store.list(Some(&prefix)).try_collect().await.map_err(read_error)?;
+        let objects: Vec<_> = self.store.list(Some(&prefix)).try_collect().await.map_err(read_error)?;
         let mut newest = HashMap::<(String, String), GroupState>::new();
         for object in objects.iter().filter(|object| !self.is_expired(object)) {
             let Some(json) = read_if_exists(&self.store, &object.location).await.map_err(read_error)? else {
@@ -122,12 +120,10 @@ impl StateStore {
         Ok(newest)
     }
 
-    /// Deletes the state of departed rulers, because its annotations may quote log lines that were deleted
-    /// later.
+    /// Deletes the state of departed rulers, because its annotations may quote since-deleted log lines.
     pub(crate) async fn delete_expired(self: Arc<Self>) {
         let delete = async {
-            let objects: Vec<ObjectMeta> =
-                self.store.list(Some(&Path::from(STATE_PREFIX))).try_collect().await?;
+            let objects: Vec<_> = self.store.list(Some(&Path::from(STATE_PREFIX))).try_collect().await?;
             for object in
                 objects.iter().filter(|o| o.location.extension() == Some("json") && self.is_expired(o))
             {
@@ -174,10 +170,8 @@ mod tests {
         let last_evaluation = |name: &str| states[&("ns".to_owned(), name.to_owned())].last_evaluation;
         assert_eq!((last_evaluation("x"), last_evaluation("y")), (Some(7), Some(5)));
         b.save(&tenant, &[]).await.unwrap();
-        assert_eq!(
-            a.load(&tenant).await.unwrap()[&("ns".to_owned(), "x".to_owned())].last_evaluation,
-            Some(5)
-        );
+        let states = a.load(&tenant).await.unwrap();
+        assert_eq!(states[&("ns".to_owned(), "x".to_owned())].last_evaluation, Some(5));
     }
 
     #[tokio::test]

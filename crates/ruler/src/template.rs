@@ -24,7 +24,6 @@ const PRELUDE: &str = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabel
 /// A label or annotation whose value is a template.
 #[derive(Clone, Debug)]
 pub(crate) struct NamedTemplate {
-    /// The label or annotation name.
     pub(crate) name: String,
     text: TemplateText,
 }
@@ -36,16 +35,11 @@ enum TemplateText {
     Template(Box<Template>),
 }
 
-/// Validates a template of the alerting rule named `alert`.
-///
-/// # Errors
-/// Returns the parse error, worded as in Go's `text/template`.
-pub(crate) fn validate_template(alert: &str, text: &str) -> Result<(), String> {
-    NamedTemplate::parse(alert, "", text).map(drop)
-}
-
 impl NamedTemplate {
     /// Parses `text`, the value of the label or annotation `name` in the rule `alert`.
+    ///
+    /// # Errors
+    /// Returns the parse error, worded as in Go's `text/template`.
     pub(crate) fn parse(alert: &str, name: &str, text: &str) -> Result<Self, String> {
         let text = if text.contains("{{") {
             let template =
@@ -84,7 +78,6 @@ pub(crate) enum TemplateQuery {
     Lines(usize),
 }
 
-/// The result of a [`TemplateQuery`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum QueryResult {
     Samples(Vec<TemplateSample>),
@@ -106,7 +99,6 @@ pub(crate) struct TemplateData<'d> {
     pub(crate) now: Timestamp,
 }
 
-/// The outcome of expanding a template.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Expansion {
     /// The expanded text, or an error message if execution failed.

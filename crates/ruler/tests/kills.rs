@@ -120,10 +120,8 @@ impl Simulation {
     }
 
     fn fault_window(&self) -> Range<i64> {
-        self.fault_window
-            .get()
-            .cloned()
-            .unwrap_or(i64::MAX - ALL_FIRING_DURATION..i64::MAX - ALL_FIRING_DURATION)
+        let never = i64::MAX - ALL_FIRING_DURATION;
+        self.fault_window.get().cloned().unwrap_or(never..never)
     }
 
     /// Returns `true` for about one in `one_in` 400 ms slots of the fault window.
@@ -233,11 +231,8 @@ impl Simulation {
         let times = self.evaluations(alert).into_iter().filter(|time| {
             let lines = self.count_all_lines(alert, *time);
             let sample = samples.get(&(alert, time.div_euclid(MS)));
-            assert!(
-                sample.is_none_or(|value| *value == lines as f64),
-                "seed {}: {sample:?} for {lines} lines",
-                self.seed
-            );
+            let is_correct = sample.is_none_or(|value| *value == lines as f64);
+            assert!(is_correct, "seed {}: {sample:?} for {lines} lines", self.seed);
             lines > 0 && sample.is_none()
         });
         times.collect()
@@ -487,19 +482,13 @@ fn run_simulation(seed: u64, fault_duration: i64) {
     (0..RULERS).for_each(|index| cluster.kill(index));
 
     for ((_, alert), notifications) in &*sim.notifications.lock() {
-        let expected_spans = sim.expected_spans(*alert);
+        let spans = sim.expected_spans(*alert);
         for (start, end) in notifications {
-            let expected_end =
-                expected_spans.iter().find(|(expected_start, _)| expected_start == start).map(|(_, end)| end);
-            assert!(
-                expected_end.is_some(),
-                "seed {seed}, alert {alert}: start {start} not in {expected_spans:?}"
-            );
+            let expected_end = spans.iter().find(|span| span.0 == *start).map(|(_, end)| end);
+            assert!(expected_end.is_some(), "seed {seed}, alert {alert}: start {start} not in {spans:?}");
             let is_resolved = (end - start) % INTERVAL == 0;
-            assert!(
-                !is_resolved || Some(end) == expected_end,
-                "seed {seed}, alert {alert}: end {end} not in {expected_spans:?}"
-            );
+            let is_valid = !is_resolved || Some(end) == expected_end;
+            assert!(is_valid, "seed {seed}, alert {alert}: end {end} not in {spans:?}");
         }
     }
 }

@@ -16,9 +16,7 @@ use skald_cluster::{Ownership, Role};
 use skald_model::{Labels, Limits, Result, TenantId, TimeRange, Timestamp};
 use skald_ruler::rules::parse_group;
 use skald_ruler::store::{BucketRuleStore, RuleStore as _};
-use skald_ruler::{
-    Config, Dependencies, QueryClient, QueueConfig, RemoteWriteConfig, Ruler, Sample, WriteClientConfig,
-};
+use skald_ruler::{Config, Dependencies, QueryClient, QueueConfig, Ruler, Sample, WriteClientConfig};
 use skald_runtime::{SystemClock, Tasks};
 use tokio::sync::mpsc;
 
@@ -73,11 +71,8 @@ fn start_ruler(
     let client = WriteClientConfig { url: url.to_owned(), queue_config, ..WriteClientConfig::default() };
     let mut config = Config::default();
     config.wal.dir = directory.path().to_owned();
-    config.remote_write = RemoteWriteConfig {
-        enabled: true,
-        clients: [("receiver".to_owned(), client)].into(),
-        ..RemoteWriteConfig::default()
-    };
+    config.remote_write.enabled = true;
+    config.remote_write.clients = [("receiver".to_owned(), client)].into();
     let dependencies = Dependencies {
         deletes: None,
         name: name.to_owned(),

@@ -33,8 +33,7 @@ impl Deterministic {
         Self { previous_rng: SEEDED_RNG.replace(Some(Rng::with_seed(seed))), _not_send: PhantomData }
     }
 
-    /// Returns `true` if this thread is in deterministic mode. It must then not offload work to other
-    /// threads.
+    /// Returns `true` if this thread is in deterministic mode. It must then not offload work.
     pub fn is_enabled() -> bool {
         SEEDED_RNG.with_borrow(Option::is_some)
     }

@@ -157,8 +157,7 @@ impl<K, T> Default for QueueState<K, T> {
 }
 
 impl<K: Clone + Eq + Hash, T> QueueState<K, T> {
-    /// Grants a permit if one is free and no task is waiting, or if `key` may overcommit. Returns `true` on
-    /// success.
+    /// Grants a permit if one is free and no task is waiting, or if `key` may overcommit, and returns `true`.
     fn try_acquire(&mut self, key: &K) -> bool {
         let is_available = (self.in_use < self.limit && self.order.is_empty()) || self.can_overcommit(key);
         if is_available {
@@ -199,8 +198,7 @@ impl<K: Clone + Eq + Hash, T> QueueState<K, T> {
         }
     }
 
-    /// Grants a permit, if possible, to the oldest waiter of the next eligible key. Returns the key and the
-    /// waiter.
+    /// Grants a permit, if possible, to the oldest waiter of the next eligible key. Returns key and waiter.
     fn grant_next(&mut self) -> Option<(K, T)> {
         let index = if self.in_use < self.limit {
             0

@@ -30,8 +30,7 @@ impl Default for MessageLimits {
     }
 }
 
-/// Converts `routes` into a router for [`crate::http::Server::serve`]. Each call runs in its own tracing
-/// span.
+/// Converts `routes` into a router for [`crate::http::Server::serve`]. Each call has its own tracing span.
 pub fn router(routes: Routes) -> Router {
     routes.prepare().into_axum_router().layer(from_fn(trace_call))
 }

@@ -5,8 +5,7 @@
 //! A connection holds a permit while its socket is open. When no permit is free, the server evicts the
 //! connection that has been idle longest, or whose client is furthest behind in sending a request or reading
 //! a response (see [`crate::slow_clients`]). If no connection can be evicted, a public port accepts a few
-//! overflow connections. These serve priority paths immediately; other requests must wait for a regular
-//! permit.
+//! overflow connections. These serve priority paths immediately; others wait for a regular permit.
 
 mod exchange;
 mod socket;
@@ -69,15 +68,13 @@ const MAX_PUBLIC_HEADER_BYTES: u32 = 80 << 10;
 /// Connection limits and timeouts of a server.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Maximum number of open connections; 0 is unlimited. At the limit, a new connection evicts an idle one
-    /// or waits.
+    /// Maximum open connections; 0 is unlimited. At the limit, a new one evicts an idle one or waits.
     pub max_connections: usize,
     /// Timeout for the first byte on a new connection.
     pub first_byte_timeout: Duration,
     /// Timeout for the TLS handshake.
     pub handshake_timeout: Duration,
-    /// Timeout from the end of one request to the end of the next request's headers. It closes idle
-    /// connections.
+    /// Timeout from the end of one request to the end of the next request's headers. Closes idle connections.
     pub idle_timeout: Duration,
     /// Maximum number of concurrent streams per HTTP/2 connection; 0 is unlimited.
     pub max_concurrent_streams: u32,
@@ -88,8 +85,7 @@ pub struct ConnectionLimits {
 /// Limits for a port that untrusted clients can reach.
 #[derive(Clone, Debug)]
 pub struct PublicPortLimits {
-    /// How far a client may fall behind the minimum transfer rate while sending a request or reading a
-    /// response.
+    /// How far a client may fall behind the minimum transfer rate on a request or a response.
     pub max_lag: Duration,
     /// Memory budget for responses that clients have not yet read, in bytes.
     pub max_response_bytes: usize,
@@ -381,14 +377,11 @@ impl ServerState {
 
     fn lag_limits(&self, is_overflow: bool) -> LagLimits {
         const NEVER: Duration = Duration::from_secs(365 * 86_400);
+        let uniform = |lag| LagLimits { first_request: lag, active: lag, idle: lag };
         let first_request = self.limits.first_byte_timeout;
         match &self.limits.public_port {
-            None => LagLimits { first_request: NEVER, active: NEVER, idle: NEVER },
-            Some(_) if is_overflow => LagLimits {
-                first_request: OVERFLOW_MAX_LAG,
-                active: OVERFLOW_MAX_LAG,
-                idle: OVERFLOW_MAX_LAG,
-            },
+            None => uniform(NEVER),
+            Some(_) if is_overflow => uniform(OVERFLOW_MAX_LAG),
             Some(port) => LagLimits { first_request, active: port.max_lag, idle: self.limits.idle_timeout },
         }
     }
@@ -544,10 +537,8 @@ fn estimate_request_bytes(request: &Request) -> usize {
 
 /// Calls the router and converts a panic into a 500 response, or the gRPC status `INTERNAL`.
 async fn call_router(router: Router, panics: IntCounter, request: Request) -> Result<Response, Infallible> {
-    let is_grpc = request
-        .headers()
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    let is_grpc = content_type.is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
     let parent = remote_parent(request.headers());
     let mut future = pin!(router.oneshot(request));
     let caught = poll_fn(|cx| {
@@ -560,13 +551,10 @@ async fn call_router(router: Router, panics: IntCounter, request: Request) -> Re
         }
     })
     .await;
-    match caught {
-        Some(response) => response,
-        None => {
-            panics.inc();
-            Ok(panic_response(is_grpc))
-        }
-    }
+    caught.unwrap_or_else(|| {
+        panics.inc();
+        Ok(panic_response(is_grpc))
+    })
 }
 
 fn panic_response(is_grpc: bool) -> Response {
@@ -598,6 +586,7 @@ fn connection_builder(limits: &ConnectionLimits, window_size: WindowSize) -> aut
         // The protocol's initial window size. The connection window cannot be smaller.
         WindowSize::Small => (u16::MAX.into(), u16::MAX.into()),
     };
+    let max_header_bytes = if is_public { MAX_PUBLIC_HEADER_BYTES } else { crate::grpc::MAX_HEADER_BYTES };
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(limits.idle_timeout);
     if is_public {
@@ -611,11 +600,7 @@ fn connection_builder(limits: &ConnectionLimits, window_size: WindowSize) -> aut
         .max_concurrent_streams((limits.max_concurrent_streams > 0).then_some(limits.max_concurrent_streams))
         .initial_stream_window_size(stream)
         .initial_connection_window_size(connection)
-        .max_header_list_size(if is_public {
-            MAX_PUBLIC_HEADER_BYTES
-        } else {
-            crate::grpc::MAX_HEADER_BYTES
-        });
+        .max_header_list_size(max_header_bytes);
     builder
 }
 
@@ -698,12 +683,8 @@ mod tests {
             release_signal.notified().await;
             "late but complete"
         };
-        let server = start(
-            Router::new().route("/", get(handler)),
-            ConnectionLimits::default(),
-            Duration::from_secs(30),
-        )
-        .await;
+        let router = Router::new().route("/", get(handler));
+        let server = start(router, ConnectionLimits::default(), Duration::from_secs(30)).await;
         let response = tokio::spawn(async move { http_get(server.address, "/").await });
         entered.notified().await;
         server.stop.cancel();

@@ -1,5 +1,4 @@
-//! Memory budgets with backpressure. Callers reserve bytes before allocating, and release them by dropping
-//! the reservation.
+//! Memory budgets with backpressure. Callers reserve bytes before allocating; dropping releases them.
 
 use std::sync::Arc;
 use std::time::Duration;

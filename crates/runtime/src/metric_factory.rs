@@ -6,8 +6,7 @@ use prometheus::{
     Registry, Result,
 };
 
-/// Creates metrics and registers them in a registry. Every method fails if the name is invalid or already
-/// registered.
+/// Creates metrics and registers them in a registry. Every method fails if the name is invalid or taken.
 #[derive(Clone, Copy, Debug)]
 pub struct MetricFactory<'a>(pub &'a Registry);
 

@@ -43,8 +43,7 @@ pub struct BuildInfo {
     pub date: &'static str,
 }
 
-/// `USER_HZ`, the unit of CPU times in `/proc`. It is 100 on Linux since 2.6, regardless of the kernel's tick
-/// rate.
+/// `USER_HZ`, the unit of CPU times in `/proc`. Always 100 since Linux 2.6, regardless of the tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 struct ProcessCollector {

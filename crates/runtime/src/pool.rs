@@ -80,8 +80,7 @@ impl WorkPool {
     /// its [`Cancellation`].
     ///
     /// # Errors
-    /// Returns the error from `work`, `Internal` if it panics, or `Unavailable` if the process is shutting
-    /// down.
+    /// Returns the error from `work`, `Internal` if it panics, or `Unavailable` during shutdown.
     pub async fn run_for<T: Send + 'static>(
         &self,
         tenant: &TenantId,

@@ -83,8 +83,7 @@ impl SlowClients {
         Transfer { clients: self.clone(), id, state }
     }
 
-    /// Disconnects the client that is furthest behind the minimum rate. Returns `false` if no client is
-    /// behind.
+    /// Disconnects the client that is furthest behind the minimum rate. Returns `false` if none is.
     pub fn evict_slowest(&self) -> bool {
         let now = Instant::now();
         let registry = self.0.lock();

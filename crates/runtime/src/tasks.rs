@@ -43,11 +43,6 @@ impl Tasks {
         Self::default()
     }
 
-    /// Returns a token that is cancelled at the end of [`Tasks::shutdown`].
-    pub fn token(&self) -> CancellationToken {
-        self.0.token.child_token()
-    }
-
     /// Spawns a task, which should finish promptly once its token is cancelled.
     ///
     /// The future is not aborted before the shutdown timeout, so it can complete its current work. Does

@@ -58,8 +58,7 @@ pub enum Error {
     AlreadyInitialized(String),
 }
 
-/// Handle to the process-wide telemetry. Dropping it does not stop logging. Call [`Telemetry::shutdown`] to
-/// flush traces.
+/// The process-wide telemetry. Dropping it does not stop logging. [`Telemetry::shutdown`] flushes traces.
 pub struct Telemetry {
     level: LogLevel,
     tracer_provider: Option<SdkTracerProvider>,

@@ -1,8 +1,7 @@
 //! TLS for servers and clients, based on rustls, with hot reloading of certificates.
 //!
 //! An invalid configuration fails at startup with an error that names the setting and the file. A failed
-//! reload is logged, and the last valid certificates stay in use. Reloading does not affect established
-//! connections.
+//! reload is logged, and the last valid certificates stay in use. Established connections are unaffected.
 
 #[cfg(test)]
 mod authority;

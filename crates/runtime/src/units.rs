@@ -1,5 +1,4 @@
-//! Parsing and formatting of human-readable durations and byte sizes, such as `1h30m`, `7d`, `256KB` and
-//! `1.5MB`.
+//! Parses and formats human-readable durations and byte sizes, such as `1h30m`, `7d`, `256KB` and `1.5MB`.
 //!
 //! The submodules are adapters for `#[serde(with = "…")]`. They round-trip, so a printed configuration can be
 //! loaded again.

@@ -70,11 +70,8 @@ impl Cluster {
         let (tenant, query, end) = (self.0.tenant.clone(), query.to_owned(), self.now());
         let result =
             self.0.deletes.add(NewDeleteRequest { tenant, query: query.clone(), start: 0, end }).await;
-        trace_event!(
-            self.0.trace,
-            "delete {query}: {}",
-            if result.is_ok() { "accepted" } else { "rejected" }
-        );
+        let status = if result.is_ok() { "accepted" } else { "rejected" };
+        trace_event!(self.0.trace, "delete {query}: {status}");
         result
     }
 
@@ -112,26 +109,19 @@ impl Cluster {
             tags: String::new(),
         };
         trace_event!(self.0.trace, "query started");
-        let response = match self.0.frontend.query_range(query).await {
-            Ok(response) => self.record_success(response),
-            Err(error) => return Err(self.record_failure(error)),
-        };
+        let response = self.record_query(self.0.frontend.query_range(query).await)?;
         let mut returned = Vec::new();
         if let QueryData::Streams(entries) = response.data {
             for e in entries {
                 let app = APPS.iter().position(|a| e.labels.stream.get("app") == Some(*a));
-                let entry = parse_entry_id(&e.line).zip(app);
-                match entry {
+                match parse_entry_id(&e.line).zip(app) {
                     Some((id, app)) => returned.push(Entry { id, app, timestamp: e.timestamp }),
                     None => self.check(Err(format!("exactly-once reads: {e:?} was never pushed"))),
                 }
             }
         }
-        trace_event!(
-            self.0.trace,
-            "{direction:?} query with limit {limit} returned {} entries",
-            returned.len()
-        );
+        let len = returned.len();
+        trace_event!(self.0.trace, "{direction:?} query with limit {limit} returned {len} entries");
         let expected = LogQueryExpectation { visible, deleted, direction, limit };
         let result = check_log_query(&self.0.history.lock(), &expected, &returned);
         self.check(result);
@@ -151,10 +141,7 @@ impl Cluster {
             tags: String::new(),
         };
         trace_event!(self.0.trace, "count started");
-        let response = match self.0.frontend.query(query).await {
-            Ok(response) => self.record_success(response),
-            Err(error) => return Err(self.record_failure(error)),
-        };
+        let response = self.record_query(self.0.frontend.query(query).await)?;
         let mut counts = BTreeMap::new();
         if let QueryData::Vector(series) = response.data {
             for s in series {
@@ -187,16 +174,10 @@ impl Cluster {
         Ok(apps)
     }
 
-    /// Returns the IDs of the entries that a query starting now must return, and of those that it must not
-    /// return.
+    /// Returns the IDs of the entries that a query starting now must return, and of those it must not.
     fn expected_ids(&self) -> (Vec<u64>, Vec<u64>) {
         let history = self.0.history.lock();
         (history.visible(), history.deleted())
-    }
-
-    fn record_success<T>(&self, response: T) -> T {
-        self.0.query_counts.lock().succeeded += 1;
-        response
     }
 
     /// Returns the numbers of successful and failed queries so far.
@@ -204,15 +185,19 @@ impl Cluster {
         *self.0.query_counts.lock()
     }
 
-    /// Records a failed query. Unavailability, timeouts and limits are expected under faults; any other error
-    /// is a violation.
-    fn record_failure(&self, error: skald_model::Error) -> skald_model::Error {
+    /// Records the result of a query. Unavailability, timeouts and limits are expected under faults; any
+    /// other error is a violation.
+    fn record_query<T>(&self, result: Result<T>) -> Result<T> {
+        let Err(error) = &result else {
+            self.0.query_counts.lock().succeeded += 1;
+            return result;
+        };
         self.0.query_counts.lock().failed += 1;
         trace_event!(self.0.trace, "query failed: {error}");
         if !matches!(error.kind, Kind::Unavailable | Kind::Timeout | Kind::LimitExceeded) {
             self.check(Err(format!("exactly-once reads: unexpected query error: {error}")));
         }
-        error
+        result
     }
 
     /// Reads all rows of the table with a generic Parquet reader, bypassing the query path.

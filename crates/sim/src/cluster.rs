@@ -1,5 +1,4 @@
-//! The simulated cluster: wires the services to the simulated network and object store, and controls fault
-//! injection.
+//! The simulated cluster: wires the services to the simulated network and object store, and injects faults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -164,23 +163,16 @@ impl Cluster {
         let memory = QueryMemory::default();
         let querier = Querier::new(&config, memory.clone(), catalog.clone(), &cache_metrics, &registry)
             .expect("failed to create querier");
-        let dyn_limits: Arc<dyn TenantLimits> = Arc::new(limits.clone());
+        let provider: Arc<dyn TenantLimits> = Arc::new(limits.clone());
         let config = skald_frontend::Config {
             ingester_timeout: Duration::from_secs(4),
             retention_enabled: !cluster_config.retention.is_zero(),
             ..Default::default()
         };
         let (reader_clock, view) = (Arc::new(clock.fork()), views[DISTRIBUTORS.len()].1.clone());
-        let frontend = Frontend::new(
-            &config,
-            memory,
-            reader_clock,
-            dyn_limits.clone(),
-            catalog.clone(),
-            view,
-            &registry,
-        )
-        .expect("failed to create frontend");
+        let frontend =
+            Frontend::new(&config, memory, reader_clock, provider.clone(), catalog.clone(), view, &registry)
+                .expect("failed to create frontend");
         let lists = Arc::new(DeleteLists::new(catalog.clone()));
         let deletes_clock = Arc::new(clock.fork());
         let deletes = skald_removal::Service::new(lists, deletes_clock, CANCEL_PERIOD, &Registry::new())
@@ -188,7 +180,7 @@ impl Cluster {
         let distributor_clock = clock.fork();
         let distributors = views.iter().take(DISTRIBUTORS.len()).map(|(_, view)| {
             let (config, clock) = (skald_distributor::Config::default(), Arc::new(distributor_clock.clone()));
-            Distributor::new(&config, clock, dyn_limits.clone(), view.clone(), &Registry::new())
+            Distributor::new(&config, clock, provider.clone(), view.clone(), &Registry::new())
                 .expect("failed to create distributor")
         });
         let distributors = distributors.collect();
@@ -234,11 +226,6 @@ impl Cluster {
     /// Returns the clock shared by both distributors.
     pub fn distributor_clock(&self) -> &SimClock {
         &self.0.distributor_clock
-    }
-
-    /// Returns the clock of an ingester.
-    pub fn ingester_clock(&self, name: &str) -> SimClock {
-        self.0.members.lock()[name].clock.clone()
     }
 
     /// Sets the probabilities of message loss and delay.
@@ -304,10 +291,8 @@ impl Cluster {
             let ring_member = RingMember { name: name.clone(), zone: String::new(), tokens };
             ingesters.push((ring_member, Arc::new(link) as Arc<dyn skald_rpc::Ingester>));
         }
-        let queriers = vec![ViewMember {
-            name: READER.to_owned(),
-            service: self.0.querier.clone() as Arc<dyn skald_rpc::Querier>,
-        }];
+        let service: Arc<dyn skald_rpc::Querier> = self.0.querier.clone();
+        let queriers = vec![ViewMember { name: READER.to_owned(), service }];
         View::new(ingesters, queriers, self.0.config.replication_factor).with_absent(absent)
     }
 }

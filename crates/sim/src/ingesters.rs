@@ -149,13 +149,12 @@ impl Cluster {
         self.update_member(name, |m| (m.is_on_ring, m.is_disk_lost) = (false, true));
         trace_event!(self.0.trace, "{name} lost its disk");
         let (cluster, name) = (self.clone(), name.to_owned());
-        let deregister = async move {
+        self.0.tasks.spawn(async move {
             while !cluster.peers_flushed_through(&name, crash_second + 30).await {
                 tokio::time::sleep(Duration::from_secs(2)).await;
             }
             cluster.deregister(&name);
-        };
-        self.0.tasks.spawn(deregister);
+        });
     }
 
     /// Kills an ingester and replaces its volume. It can then restart under the same name.
@@ -168,8 +167,7 @@ impl Cluster {
         });
     }
 
-    /// Adds a stopped ingester `clone` with a copy of the volume of `name`. Both write under the same
-    /// instance ID.
+    /// Adds a stopped ingester `clone` with a copy of the volume of `name`, and thus the same instance ID.
     pub fn clone_volume(&self, name: &str, clone: &str) {
         self.register(clone);
         let dir = self.update_member(name, |m| copy_volume(m.dir.path())).expect("unknown ingester");
@@ -179,12 +177,9 @@ impl Cluster {
     /// Registers a new incarnation. If it does not descend from the previous one, the lost WAL is registered
     /// as an absent ingester, and every process sees that before the new incarnation serves queries.
     async fn register_incarnation(&self, name: &str, lineage: &Lineage) {
-        let previous = self
-            .update_member(name, |m| m.registered_incarnation.replace(lineage.current().to_owned()))
-            .flatten();
-        if self.0.config.replication_factor > 1
-            && previous.is_some_and(|previous| !lineage.descends_from(&previous))
-        {
+        let current = lineage.current().to_owned();
+        let previous = self.update_member(name, |m| m.registered_incarnation.replace(current)).flatten();
+        if self.0.config.replication_factor > 1 && previous.is_some_and(|id| !lineage.descends_from(&id)) {
             let lost = format!("{name}.lost");
             self.register(&lost);
             self.lose_disk(&lost).await;
@@ -192,8 +187,7 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if all other ingesters are running and have flushed every push stamped `second` or
-    /// earlier.
+    /// Returns `true` if all other ingesters are running and have flushed every push stamped up to `second`.
     async fn peers_flushed_through(&self, name: &str, second: i64) -> bool {
         if self.now() / 1_000_000_000 < second {
             return false;
@@ -226,32 +220,25 @@ impl Cluster {
         loop {
             let registry = Registry::new();
             let catalog = self.catalog_for(name, &registry);
+            let limits: Arc<dyn TenantLimits> = Arc::new(self.0.limits.clone());
+            let lists = Arc::new(DeleteLists::new(catalog.clone()));
+            let clock = Arc::new(clock.clone());
             let deletes = FlushDeletes {
-                lists: Arc::new(DeleteLists::new(catalog.clone())),
-                limits: Arc::new(self.0.limits.clone()),
-                clock: Arc::new(clock.clone()),
+                lists,
+                limits: limits.clone(),
+                clock: clock.clone(),
                 cancel_period: CANCEL_PERIOD,
             };
             let open_table = move |instance: &Instance| -> Arc<dyn skald_ingester::table::Table> {
                 let table = DeltaTable::new(catalog, BlockOptions::default(), instance);
                 Arc::new(table.with_deletes(deletes))
             };
-            let ranker: Arc<dyn ReplicaRanker> = Arc::new(RingRanker {
-                topology: topology.clone(),
-                limits: Arc::new(self.0.limits.clone()),
-                name: name.to_owned(),
-            });
-            let config = self.ingester_config(name, &dir);
-            let limits: Arc<dyn TenantLimits> = Arc::new(self.0.limits.clone());
-            let start = Ingester::start(
-                config,
-                QueryMemory::default(),
-                Arc::new(clock.clone()),
-                limits,
-                &registry,
-                open_table,
-                |_| (self.0.config.replication_factor > 1).then_some(ranker),
-            );
+            let ranker =
+                RingRanker { topology: topology.clone(), limits: limits.clone(), name: name.to_owned() };
+            let ranker =
+                (self.0.config.replication_factor > 1).then(|| Arc::new(ranker) as Arc<dyn ReplicaRanker>);
+            let (config, memory) = (self.ingester_config(name, &dir), QueryMemory::default());
+            let start = Ingester::start(config, memory, clock, limits, &registry, open_table, |_| ranker);
             match Box::pin(start).await {
                 Ok(ingester) => {
                     self.register_incarnation(name, &ingester.instance().lineage).await;
@@ -279,7 +266,7 @@ impl Cluster {
                 dir: dir.to_owned(),
                 fsync: false,
                 segment_bytes: 32 << 10,
-                ..WalConfig::default()
+                ..Default::default()
             },
             min_flush_bytes: 0,
             memory_budget: self.0.config.memory_budget,
@@ -292,8 +279,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a new ingester. It registers, waits until all readers have discovered it, and then joins the
-    /// ring.
+    /// Starts a new ingester. It registers, waits for all readers to discover it, and then joins the ring.
     pub async fn join(&self, name: &str) {
         trace_event!(self.0.trace, "{name} joins");
         self.register(name);
@@ -394,11 +380,8 @@ pub(crate) fn tokens(name: &str) -> Vec<u32> {
 
 fn copy_volume(dir: &Path) -> TempDir {
     let copy = tempfile::tempdir().expect("failed to create WAL directory");
-    for file in std::fs::read_dir(dir)
-        .expect("failed to list volume")
-        .flatten()
-        .filter(|entry| entry.path().is_file())
-    {
+    let entries = std::fs::read_dir(dir).expect("failed to list volume");
+    for file in entries.flatten().filter(|entry| entry.path().is_file()) {
         std::fs::copy(file.path(), copy.path().join(file.file_name())).expect("failed to copy file");
     }
     copy

@@ -11,17 +11,16 @@ use crate::history::{Entry, History};
 /// The result of an invariant check. The error describes the violation.
 pub type CheckResult = Result<(), String>;
 
-/// Durability: after a full flush, the table contains every acknowledged entry that no delete request
-/// affects.
+fn ensure(holds: bool, violation: impl FnOnce() -> String) -> CheckResult {
+    if holds { Ok(()) } else { Err(violation()) }
+}
+
+/// Durability: after a full flush, the table has every acknowledged entry that no delete request affects.
 pub fn check_durability(history: &History, stored: &[Entry]) -> CheckResult {
     let stored: BTreeSet<u64> = stored.iter().map(|e| e.id).collect();
     let is_lost = |n: &u64| history.is_live(*n) && !stored.contains(n);
     let lost: Vec<u64> = history.acknowledged().into_iter().filter(is_lost).collect();
-    if lost.is_empty() {
-        Ok(())
-    } else {
-        Err(format!("durability: entries {lost:?} are missing from the table"))
-    }
+    ensure(lost.is_empty(), || format!("durability: entries {lost:?} are missing from the table"))
 }
 
 /// The parameters of a log query, and the state of the history when the query started.
@@ -112,11 +111,7 @@ pub fn check_parquet_readable(history: &History, rows: &Result<Vec<Entry>, Strin
 /// Bounded memory: an ingester's entries use at most `budget` bytes, and none once everything is flushed.
 pub fn check_memory_bound(name: &str, used: u64, budget: u64, all_flushed: bool) -> CheckResult {
     let limit = if all_flushed { 0 } else { budget };
-    if used <= limit {
-        Ok(())
-    } else {
-        Err(format!("bounded memory: {name} uses {used} bytes, limit is {limit}"))
-    }
+    ensure(used <= limit, || format!("bounded memory: {name} uses {used} bytes, limit is {limit}"))
 }
 
 /// Deduplication: after full compaction, the table contains no duplicate entries.
@@ -143,9 +138,5 @@ pub fn check_written_once(history: &History, stored: &[Entry]) -> CheckResult {
     stored.iter().for_each(|e| *copies.entry(e.id).or_default() += 1);
     let pushed_once = |id: &u64| history.entries()[*id as usize].push_count == 1;
     let duplicates: Vec<_> = copies.iter().filter(|(id, copies)| pushed_once(id) && **copies > 1).collect();
-    if duplicates.is_empty() {
-        Ok(())
-    } else {
-        Err(format!("write once: duplicates as (ID, copies): {duplicates:?}"))
-    }
+    ensure(duplicates.is_empty(), || format!("write once: duplicates as (ID, copies): {duplicates:?}"))
 }

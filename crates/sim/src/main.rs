@@ -1,5 +1,4 @@
-//! The binary behind `cargo xtask sim`: runs a range of seeds and reports the first that violates an
-//! invariant.
+//! The binary behind `cargo xtask sim`: runs a range of seeds and reports the first to violate an invariant.
 
 #![expect(clippy::print_stdout, reason = "a command line tool reports on standard output")]
 

@@ -37,8 +37,7 @@ struct Inner {
     /// Partitioned `(caller, ingester)` pairs.
     partitions: Mutex<Vec<(String, String)>>,
     frozen: Mutex<BTreeSet<String>>,
-    /// Notified when a process is thawed. Unlike a watch channel, `Notify` wakes waiters in a deterministic
-    /// order.
+    /// Notified when a process is thawed. Unlike a watch channel, `Notify` wakes waiters deterministically.
     thawed: Notify,
 }
 
@@ -112,8 +111,7 @@ impl Network {
         }
     }
 
-    /// Simulates an RPC from `caller` to the ingester `name`. `handler` runs on the ingester if the request
-    /// arrives.
+    /// Simulates an RPC from `caller` to the ingester `name`, where `handler` runs if the request arrives.
     pub(crate) async fn call<T, F: Future<Output = Result<T>>>(
         &self,
         caller: &str,
@@ -124,10 +122,7 @@ impl Network {
         let call = self.deliver(caller, name, method, handler);
         let timed_out = |_| Err(Error::new(Kind::Unavailable, format!("request to {name} timed out")));
         let result = tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(timed_out);
-        let status = match &result {
-            Ok(_) => "ok",
-            Err(error) => error.message.as_str(),
-        };
+        let status = result.as_ref().map_or_else(|error| error.message.as_str(), |_| "ok");
         trace_event!(self.0.trace, "{caller} -> {name} {method}: {status}");
         result
     }

@@ -204,12 +204,8 @@ impl Driver {
                 111 if !has_lost_disk && !has_left => {
                     if let Some(name) = choose(cluster.running()) {
                         (has_lost_disk, has_left) = (true, true);
-                        cluster
-                            .replace_volume(
-                                &name,
-                                if rng::chance(0.5) { Volume::Empty } else { Volume::Snapshot },
-                            )
-                            .await;
+                        let volume = if rng::chance(0.5) { Volume::Empty } else { Volume::Snapshot };
+                        cluster.replace_volume(&name, volume).await;
                         self.spawn(|cluster| async move { cluster.restart(&name).await });
                     }
                 }

@@ -29,11 +29,8 @@ pub(crate) async fn read_rows(
         read_block(&file, &mut rows).map_err(|e| format!("{path}: {e}"))?;
         let meta = BlockMeta::parse(&file, file.len() as u64).map_err(|e| format!("{path}: {e}"))?;
         if meta.rows() as usize != rows.len() - rows_before {
-            return Err(format!(
-                "{path}: footer declares {} rows, Parquet reader found {}",
-                meta.rows(),
-                rows.len() - rows_before
-            ));
+            let (declared, found) = (meta.rows(), rows.len() - rows_before);
+            return Err(format!("{path}: footer declares {declared} rows, Parquet reader found {found}"));
         }
     }
     Ok(rows)
@@ -62,9 +59,6 @@ fn parse_row(row: &Row) -> Option<Entry> {
     };
     let labels = std::str::from_utf8(bytes_field("labels")?).ok()?;
     let app = APPS.iter().position(|app| labels.contains(&format!("\"app\":\"{app}\"")))?;
-    Some(Entry {
-        id: parse_entry_id(bytes_field("line")?)?,
-        app,
-        timestamp: micros * 1000 + i64::from(*nanos),
-    })
+    let id = parse_entry_id(bytes_field("line")?)?;
+    Some(Entry { id, app, timestamp: micros * 1000 + i64::from(*nanos) })
 }

@@ -33,14 +33,8 @@ struct Events {
 
 impl Trace {
     pub(crate) fn new(print_events: bool) -> Self {
-        let (recent, hasher) = (VecDeque::new(), Xxh3::new());
-        Self(Arc::new(Mutex::new(Events {
-            started_at: Instant::now(),
-            recent,
-            hasher,
-            count: 0,
-            print_events,
-        })))
+        let (started_at, recent, hasher) = (Instant::now(), VecDeque::new(), Xxh3::new());
+        Self(Arc::new(Mutex::new(Events { started_at, recent, hasher, count: 0, print_events })))
     }
 
     /// Records an event at the current simulated time.

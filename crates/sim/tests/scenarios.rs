@@ -22,7 +22,29 @@ fn scenario<F: Future<Output = ()>>(seed: u64, body: impl FnOnce() -> F) {
 }
 
 async fn start() -> Cluster {
-    Box::pin(Cluster::start(ClusterConfig::default())).await
+    start_with(ClusterConfig::default()).await
+}
+
+async fn start_with(config: ClusterConfig) -> Cluster {
+    Box::pin(Cluster::start(config)).await
+}
+
+/// Configures a cluster in which each of the ingesters holds every stream.
+fn replicas(names: &[&'static str]) -> ClusterConfig {
+    ClusterConfig { ingesters: names.to_vec(), replication_factor: names.len(), ..ClusterConfig::default() }
+}
+
+async fn push_bypassing(cluster: &Cluster, unreachable: &str) {
+    cluster.partition("distributor-0", unreachable);
+    cluster.push(0, &cluster.entry_per_app()).await.expect("push to two of three replicas failed");
+    cluster.heal();
+}
+
+async fn restart_all(cluster: &Cluster) {
+    for name in ["a", "b", "c"] {
+        cluster.crash(name).await;
+        cluster.restart(name).await;
+    }
 }
 
 async fn sleep(seconds: f64) {
@@ -172,26 +194,15 @@ fn rejects_stamp_from_skewed_clock() {
         cluster.push(0, &entries).await.expect("push failed");
         flush_all(&cluster).await;
         cluster.check(check_written_once(&cluster.history(), &assert_durable(&cluster).await));
-        assert_eq!(
-            (
-                query_and_check(&cluster).await,
-                cluster.read_table().await.expect("failed to read table").len()
-            ),
-            (6, 6)
-        );
+        assert_eq!(query_and_check(&cluster).await, 6);
+        assert_eq!(cluster.read_table().await.expect("failed to read table").len(), 6);
     });
 }
 
 /// Returns the sorted IDs of all entries that a query returns. Ignores invariant violations, because the
 /// history does not track [`Cluster::delete`].
 async fn query_ids(cluster: &Cluster) -> Vec<u64> {
-    let mut ids: Vec<u64> = cluster
-        .query(Direction::Forward, NO_LIMIT)
-        .await
-        .expect("query failed")
-        .iter()
-        .map(|e| e.id)
-        .collect();
+    let mut ids = entry_ids(&cluster.query(Direction::Forward, NO_LIMIT).await.expect("query failed"));
     ids.sort_unstable();
     let counted = cluster.count().await.expect("query failed").values().sum::<u64>();
     assert_eq!(counted, ids.len() as u64, "metric query and log query disagree");
@@ -212,24 +223,15 @@ fn deletes_survive_crashes_and_flushes() {
         let cluster = start().await;
         cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
         flush_all(&cluster).await;
-        cluster.partition("distributor-0", "c");
-        cluster.push(0, &cluster.entry_per_app()).await.expect("push to two of three replicas failed");
-        cluster.heal();
+        push_bypassing(&cluster, "c").await;
         cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
         assert_eq!(query_ids(&cluster).await.len(), 18);
 
         cluster.delete(r#"{app=~".+"}"#).await.expect("delete request failed");
-        assert_eq!(query_ids(&cluster).await, [] as [u64; 0]);
-        for name in ["a", "b", "c"] {
-            cluster.crash(name).await;
-            cluster.restart(name).await;
-        }
+        assert_eq!(query_ids(&cluster).await, [0u64; 0]);
+        restart_all(&cluster).await;
         sleep(7.0).await;
-        assert_eq!(
-            query_ids(&cluster).await,
-            [] as [u64; 0],
-            "WAL replay should not restore deleted entries"
-        );
+        assert_eq!(query_ids(&cluster).await, [0u64; 0], "WAL replay should not restore deleted entries");
         let later = cluster.entry_per_app();
         cluster.push(0, &later).await.expect("push failed");
         assert_eq!(query_ids(&cluster).await, entry_ids(&later));
@@ -241,18 +243,14 @@ fn deletes_survive_crashes_and_flushes() {
         cluster.delete(r#"{app=~".+"}"#).await.expect("delete request failed");
         sleep(31.0).await;
         flush_all(&cluster).await;
-        assert_eq!(query_ids(&cluster).await, [] as [u64; 0]);
-        for name in ["a", "b", "c"] {
-            cluster.crash(name).await;
-            cluster.restart(name).await;
-        }
+        assert_eq!(query_ids(&cluster).await, [0u64; 0]);
+        restart_all(&cluster).await;
         sleep(7.0).await;
-        assert_eq!(query_ids(&cluster).await, [] as [u64; 0]);
+        assert_eq!(query_ids(&cluster).await, [0u64; 0]);
     });
 }
 
-/// Entries that are pushed again after a delete are visible, whether the deleted copies are in memory or in
-/// the table.
+/// Entries pushed again after a delete are visible, whether the deleted copies are in memory or in the table.
 ///
 /// Mutation: keep the first copy's receive time when deduplicating (`record_duplicate` in
 /// `ingester/src/segment/rows.rs`). The second copy is then deleted too.
@@ -272,10 +270,7 @@ fn entries_pushed_again_after_delete_survive() {
             cluster.push(1, &entries).await.expect("push to two of three replicas failed");
             cluster.heal();
             assert_eq!(query_and_check(&cluster).await, 8);
-            for name in ["a", "b", "c"] {
-                cluster.crash(name).await;
-                cluster.restart(name).await;
-            }
+            restart_all(&cluster).await;
             sleep(7.0).await;
             assert_eq!(query_and_check(&cluster).await, 8, "WAL replay should restore both copies");
             flush_all(&cluster).await;
@@ -289,8 +284,7 @@ fn entries_pushed_again_after_delete_survive() {
 
 /// Compaction removes deleted entries from the table, and keeps later ones.
 ///
-/// Mutation: keep every row (`RemovalRules::verdict` in `removal/src/rewrite.rs`). The deleted entries then
-/// reappear.
+/// Mutation: keep every row (`RemovalRules::verdict` in `removal/src/rewrite.rs`). Deleted entries reappear.
 #[test]
 fn compaction_removes_deleted_entries() {
     scenario(15, || async {
@@ -313,17 +307,13 @@ fn compaction_removes_deleted_entries() {
         }
         let stored = cluster.read_table().await.expect("failed to read table");
         assert_eq!(stored.len(), later.len(), "only later entries should remain");
-        for name in ["a", "b", "c"] {
-            cluster.crash(name).await;
-            cluster.restart(name).await;
-        }
+        restart_all(&cluster).await;
         sleep(100.0).await;
         assert_eq!(query_ids(&cluster).await, entry_ids(&later));
     });
 }
 
-/// A delete rewrites blocks whose push lists a lagging replica still needs, and the replica finds the lists
-/// afterward.
+/// A delete rewrites blocks whose push lists a lagging replica still needs, and the replica still finds them.
 ///
 /// Mutation: drop the push list in the rewrite (`is_in_place` in `storage/src/rewrite.rs` returns `false`).
 /// The replica then flushes duplicates.
@@ -356,11 +346,13 @@ fn cancelled_delete_restores_entries() {
         let cluster = start().await;
         cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
         let id = cluster.delete(r#"{app=~".+"}"#).await.expect("delete request failed");
-        assert_eq!(query_ids(&cluster).await, [] as [u64; 0]);
+        assert_eq!(query_ids(&cluster).await, [0u64; 0]);
         flush_all(&cluster).await;
         cluster.cancel_delete(&id).await.expect("failed to cancel delete request");
         assert_eq!(query_ids(&cluster).await.len(), 6);
-        assert_durable_after_delete(&cluster).await;
+        // Check only the table: queries recorded violations while the untracked delete request was active.
+        let stored = cluster.read_table().await.expect("failed to read table");
+        check_durability(&cluster.history(), &stored).expect("acknowledged entries were lost");
     });
 }
 
@@ -374,7 +366,7 @@ fn cache_key_covers_flushes_deletes_and_retention() {
         // Start an hour after midnight, so that all entries fall on the same day.
         let start = ClusterConfig::default().start + 3600 * SECOND;
         let config = ClusterConfig { start, retention: Duration::from_secs(300), ..ClusterConfig::default() };
-        let cluster = Box::pin(Cluster::start(config)).await;
+        let cluster = start_with(config).await;
         // Both blocks cover the same time range, so that the range does not distinguish the cache keys.
         let (old, new) = (cluster.now() - 200 * SECOND, cluster.now());
         let rounds: [(&[usize], &[usize], &[&str]); 2] = [
@@ -399,13 +391,6 @@ fn cache_key_covers_flushes_deletes_and_retention() {
         sleep(200.0).await;
         assert_eq!(cluster.apps().await.expect("query failed"), ["d", "e", "f"]);
     });
-}
-
-/// Asserts durability in the table only. Ignores violations that queries recorded while an untracked delete
-/// request was active.
-async fn assert_durable_after_delete(cluster: &Cluster) {
-    let stored = cluster.read_table().await.expect("failed to read table");
-    check_durability(&cluster.history(), &stored).expect("acknowledged entries were lost");
 }
 
 /// Each entry is written once, even if the writer is slow.
@@ -434,9 +419,7 @@ fn replicas_flush_pushes_missed_by_writer() {
     scenario(12, || async {
         let cluster = start().await;
         for unreachable in ["a", "b", "c"] {
-            cluster.partition("distributor-0", unreachable);
-            cluster.push(0, &cluster.entry_per_app()).await.expect("push to two of three replicas failed");
-            cluster.heal();
+            push_bypassing(&cluster, unreachable).await;
         }
         sleep(200.0).await;
         assert_stored_once(&cluster).await;
@@ -470,9 +453,7 @@ fn replica_retains_entries_missing_from_push_list() {
         let cluster = start().await;
         for unreachable in ["a", "b", "c"] {
             cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
-            cluster.partition("distributor-0", unreachable);
-            cluster.push(0, &cluster.entry_per_app()).await.expect("push to two of three replicas failed");
-            cluster.heal();
+            push_bypassing(&cluster, unreachable).await;
         }
         sleep(5.0).await;
         flush_all(&cluster).await;
@@ -487,9 +468,7 @@ fn replica_retains_entries_missing_from_push_list() {
 fn replays_unflushed_entries_after_partial_flush() {
     scenario(10, || async {
         let cluster = start().await;
-        cluster.partition("distributor-0", "c");
-        cluster.push(0, &cluster.entry_per_app()).await.expect("push to two of three replicas failed");
-        cluster.heal();
+        push_bypassing(&cluster, "c").await;
         // The ingester flushes only the streams for which it is the writer, and then waits for the others.
         let flushed = tokio::time::timeout(Duration::from_secs(1), cluster.flush("a")).await;
         assert!(flushed.is_err(), "flush should wait for the other writers");
@@ -511,9 +490,7 @@ fn replays_unflushed_entries_after_partial_flush() {
 #[test]
 fn writes_through_with_one_of_two_replicas_down() {
     scenario(19, || async {
-        let config =
-            ClusterConfig { ingesters: vec!["a", "b"], replication_factor: 2, ..ClusterConfig::default() };
-        let cluster = Box::pin(Cluster::start(config)).await;
+        let cluster = start_with(replicas(&["a", "b"])).await;
         cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
         cluster.crash("b").await;
         for round in 0..20 {
@@ -542,13 +519,7 @@ fn writes_through_with_one_of_two_replicas_down() {
 fn rejects_push_without_quorum_or_store() {
     scenario(20, || async {
         let store_faults = FaultConfig { error: 1.0, ..FaultConfig::default() };
-        let config = ClusterConfig {
-            ingesters: vec!["a", "b"],
-            replication_factor: 2,
-            store_faults,
-            ..ClusterConfig::default()
-        };
-        let cluster = Box::pin(Cluster::start(config)).await;
+        let cluster = start_with(ClusterConfig { store_faults, ..replicas(&["a", "b"]) }).await;
         cluster.crash("b").await;
         sleep(7.0).await;
         let entries = cluster.entry_per_app();
@@ -619,18 +590,17 @@ fn rewrite_keeps_files_after_ambiguous_commit() {
             flush_all(&cluster).await;
         }
         sleep(push_list_retention().as_secs_f64() + 1.0).await;
-        let (done, ()) = futures::join!(
-            cluster.compact("compactor-0", push_list_retention(), Duration::from_secs(600)),
-            async {
-                // The compactor's object store client was created last.
-                let faults = cluster.fault_handles().pop().expect("no fault handles");
-                (0..1000).for_each(|_| faults.arm(Request::Put, "_delta_log/", Fault::Lost));
-                while faults.counts().lost == 0 {
-                    sleep(0.005).await;
-                }
-                (0..1000).for_each(|_| faults.arm(Request::Get, "_delta_log/", Fault::Error));
+        let lose_commit = async {
+            // The compactor's object store client was created last.
+            let faults = cluster.fault_handles().pop().expect("no fault handles");
+            (0..1000).for_each(|_| faults.arm(Request::Put, "_delta_log/", Fault::Lost));
+            while faults.counts().lost == 0 {
+                sleep(0.005).await;
             }
-        );
+            (0..1000).for_each(|_| faults.arm(Request::Get, "_delta_log/", Fault::Error));
+        };
+        let compaction = cluster.compact("compactor-0", push_list_retention(), Duration::from_secs(600));
+        let (done, ()) = futures::join!(compaction, lose_commit);
         assert!(!done, "commit outcome should be unknown to the compactor");
         assert_stored_once(&cluster).await;
         assert_eq!(query_and_check(&cluster).await, 18);
@@ -678,12 +648,7 @@ async fn push_and_flush(cluster: &Cluster, pushes: usize) {
 #[test]
 fn restored_volume_keeps_later_pushes() {
     scenario(40, || async {
-        let cluster = Box::pin(Cluster::start(ClusterConfig {
-            ingesters: vec!["a"],
-            replication_factor: 1,
-            ..ClusterConfig::default()
-        }))
-        .await;
+        let cluster = start_with(replicas(&["a"])).await;
         cluster.crash("a").await;
         cluster.restart("a").await;
         push_and_flush(&cluster, 3).await;
@@ -698,12 +663,7 @@ fn restored_volume_keeps_later_pushes() {
 #[test]
 fn cloned_volume_loses_no_pushes() {
     scenario(41, || async {
-        let cluster = Box::pin(Cluster::start(ClusterConfig {
-            ingesters: vec!["a"],
-            replication_factor: 1,
-            ..ClusterConfig::default()
-        }))
-        .await;
+        let cluster = start_with(replicas(&["a"])).await;
         cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
         cluster.crash("a").await;
         cluster.clone_volume("a", "b");
@@ -720,21 +680,14 @@ fn cloned_volume_loses_no_pushes() {
 fn replica_with_lost_wal_does_not_count_toward_read_quorum() {
     for volume in [Volume::Empty, Volume::Snapshot] {
         scenario(42, || async move {
-            let cluster = Box::pin(Cluster::start(ClusterConfig {
-                ingesters: vec!["a", "b"],
-                replication_factor: 2,
-                ..ClusterConfig::default()
-            }))
-            .await;
+            let cluster = start_with(replicas(&["a", "b"])).await;
             cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
             cluster.crash("a").await;
             cluster.replace_volume("b", volume).await;
             cluster.restart("b").await;
             sleep(10.0).await;
-            assert_eq!(
-                cluster.count().await.expect_err("no running replica has the entries").kind,
-                Kind::Unavailable
-            );
+            let error = cluster.count().await.expect_err("no running replica has the entries");
+            assert_eq!(error.kind, Kind::Unavailable);
             cluster.restart("a").await;
             sleep(180.0).await;
             cluster.crash("a").await;

@@ -50,6 +50,11 @@ enum ManifestState {
 }
 
 impl Manifest {
+    /// Reads the manifest, or returns an empty one in `state` if there is none.
+    async fn read_or(catalog: &Catalog, state: ManifestState) -> Result<Self> {
+        Ok(Self::read(catalog).await?.unwrap_or(Self { state, ..Self::default() }))
+    }
+
     async fn read(catalog: &Catalog) -> Result<Option<Self>> {
         let file = read_if_exists(catalog.store(), &Path::from(MANIFEST_PATH)).await?;
         let manifest = file.map(|file| checksum::from_json(&file, 0)).transpose();
@@ -143,11 +148,8 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
 pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
     let config = crate::load_config(&args.config)?.config;
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
-    ensure!(
-        Box::pin(copy_store(&config, &storage, &args.tenants)).await?,
-        "no backup found in {}",
-        storage.location()
-    );
+    let was_found = Box::pin(copy_store(&config, &storage, &args.tenants)).await?;
+    ensure!(was_found, "no backup found in {}", storage.location());
     Ok(())
 }
 
@@ -161,9 +163,7 @@ pub(crate) async fn is_restoring(catalog: &Catalog) -> Result<bool> {
 pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[String]) -> Result<bool> {
     let source = stores::open(config, storage, Access::Read).await?;
     let location = config.common.storage.location();
-    let manifest = Manifest::read(&source)
-        .await?
-        .unwrap_or(Manifest { state: ManifestState::Complete, ..Manifest::default() });
+    let manifest = Manifest::read_or(&source, ManifestState::Complete).await?;
     ensure!(manifest.state == ManifestState::Complete, "the copy in {} is unfinished", storage.location());
     let found = stores::list_tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
     let tenants = select_tenants(found.chain(manifest.tables.keys().cloned()).collect(), selected)?;
@@ -220,12 +220,9 @@ pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[S
 /// Fails if a table's Delta log or delete requests are unreadable, or if its version is below `min_version`.
 async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64) -> Result<()> {
     let snapshot = source.snapshot(tenant).await?;
-    ensure!(snapshot.version != NO_VERSION, "the table is missing");
-    ensure!(
-        snapshot.version >= min_version,
-        "the table is at version {}, expected {min_version}",
-        snapshot.version
-    );
+    let version = snapshot.version;
+    ensure!(version != NO_VERSION, "the table is missing");
+    ensure!(version >= min_version, "the table is at version {version}, expected {min_version}");
     if snapshot.delete_generation() > 0 {
         source.read_delete_list(tenant, snapshot.delete_generation()).await?;
     }
@@ -235,9 +232,7 @@ async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64)
 /// Marks `target` as restoring. Fails if the restore would overwrite data, unless an interrupted restore
 /// wrote that data.
 async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &str) -> Result<()> {
-    let mut manifest = Manifest::read(target)
-        .await?
-        .unwrap_or(Manifest { state: ManifestState::Restoring, ..Manifest::default() });
+    let mut manifest = Manifest::read_or(target, ManifestState::Restoring).await?;
     ensure!(manifest.state == ManifestState::Restoring, "cannot restore into {location}: it is a backup");
     for name in tenants {
         let tenant = TenantId::new(name)?;
@@ -276,12 +271,9 @@ impl TableCopy<'_> {
 
     async fn try_run(&self, tenant: &str, failures: &mut usize) -> Result<i64> {
         let tenant = TenantId::new(tenant)?;
-        let style = ProgressStyle::with_template(
-            "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left",
-        )?;
-        let bar = ProgressBar::new(0)
-            .with_style(style.progress_chars("=> "))
-            .with_message(format!("tenant {tenant}"));
+        let template = "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left";
+        let style = ProgressStyle::with_template(template)?.progress_chars("=> ");
+        let bar = ProgressBar::new(0).with_style(style).with_message(format!("tenant {tenant}"));
         let progress = |done: u64, total: u64| {
             // Without a terminal, print one line per 10% of progress.
             if bar.is_hidden() && done * 10 / total.max(1) > bar.position() * 10 / total.max(1) {
@@ -350,15 +342,12 @@ async fn open_rule_store(
         Some(storage) if access == Access::Read && storage.directory().is_some_and(|dir| !dir.exists()) => {
             return Ok(None);
         }
-        Some(storage) => {
-            stores::open(config, storage, access).await.context("ruler_storage")?.store().clone()
-        }
+        Some(bucket) => stores::open(config, bucket, access).await.context("ruler_storage")?.store().clone(),
         None => default_rule_store(catalog),
     }))
 }
 
-/// Returns `true` if `path` is `rules/<tenant>/<namespace>/<group>` for one of `tenants` (any tenant if
-/// empty).
+/// Returns `true` if `path` is `rules/<tenant>/<namespace>/<group>` for one of `tenants` (any if empty).
 fn is_selected_rule(path: &str, tenants: &[String]) -> bool {
     let [_, rule_tenant, _, _] = path.split('/').collect::<Vec<_>>()[..] else { return false };
     tenants.is_empty() || tenants.iter().any(|tenant| Path::from(tenant.as_str()).as_ref() == rule_tenant)
@@ -382,30 +371,22 @@ async fn back_up_rules(
     manifest: &mut Manifest,
 ) -> Result<usize> {
     groups.retain(|path, _| should_update(path.as_ref()));
-    for path in read_rules(target, &[])
-        .await?
-        .keys()
-        .filter(|path| should_update(path.as_ref()) && !groups.contains_key(*path))
-    {
+    let previous = read_rules(target, &[]).await?;
+    for path in previous.keys().filter(|path| should_update(path.as_ref()) && !groups.contains_key(*path)) {
         delete_if_exists(target, path).await?;
     }
-    manifest.rules.retain(|recorded, _| {
-        !should_update(recorded) || groups.keys().any(|path| path.as_ref() == recorded)
-    });
+    manifest.rules.retain(|old, _| !should_update(old) || groups.keys().any(|path| path.as_ref() == old));
     let corrupt = discard_corrupt_rules(&mut groups);
     write_rules(target, &groups).await?;
     manifest.rules.extend(groups.iter().map(|(path, group)| (path.to_string(), crc32fast::hash(group))));
     Ok(corrupt)
 }
 
-/// Returns the path of a rule group that is in the default rule store of `previous` but not in that of
-/// `current`.
+/// Returns the path of a rule group that the default rule store of `previous` has and `current` lacks.
 pub(crate) async fn find_missing_rule(previous: &Catalog, current: &Catalog) -> Result<Option<Path>> {
     let current = read_rules(&default_rule_store(current), &[]).await?;
-    Ok(read_rules(&default_rule_store(previous), &[])
-        .await?
-        .into_keys()
-        .find(|path| !current.contains_key(path)))
+    let previous = read_rules(&default_rule_store(previous), &[]).await?;
+    Ok(previous.into_keys().find(|path| !current.contains_key(path)))
 }
 
 /// Prints and counts the corrupt rule groups of `tenants` (all if empty).
@@ -417,12 +398,9 @@ pub(crate) async fn check_rules(config: &Config, catalog: &Catalog, tenants: &[S
 fn discard_corrupt_rules(groups: &mut BTreeMap<Path, Bytes>) -> usize {
     let count = groups.len();
     groups.retain(|path, group| {
-        let report = |error: &String| {
-            println!(
-                "error: rule group {path} is corrupt: {error}; set it again or delete it through the API"
-            )
-        };
-        decode_group(group).inspect_err(report).is_ok()
+        let Err(error) = decode_group(group) else { return true };
+        println!("error: rule group {path} is corrupt: {error}; set it again or delete it through the API");
+        false
     });
     count - groups.len()
 }
@@ -431,10 +409,8 @@ async fn write_rules(store: &dyn ObjectStore, groups: &BTreeMap<Path, Bytes>) ->
     for (path, group) in groups {
         if read_if_exists(store, path).await?.as_ref() != Some(group) {
             store.put(path, group.clone().into()).await?;
-            ensure!(
-                read_if_exists(store, path).await?.as_ref() == Some(group),
-                "failed to verify {path}: content differs from what was written"
-            );
+            let is_intact = read_if_exists(store, path).await?.as_ref() == Some(group);
+            ensure!(is_intact, "failed to verify {path}: content differs from what was written");
         }
     }
     println!("rules: {} groups", groups.len());

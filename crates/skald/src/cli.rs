@@ -369,13 +369,13 @@ pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = String>) -> Vec
         return out;
     }
     match first.trim_start_matches('-') {
-        "version" if first.starts_with('-') => return with_command(out, "version"),
+        "version" if first.starts_with('-') => return [out, vec!["version".into()]].concat(),
         "health" if first.starts_with('-') => {
             arguments.next();
-            out = with_command(out, "health");
+            out.push("health".into());
         }
         "h" | "help" | "V" | "" => {}
-        _ if first.starts_with('-') => out = with_command(out, "serve"),
+        _ if first.starts_with('-') => out.push("serve".into()),
         _ => {}
     }
     while let Some(argument) = arguments.next() {
@@ -412,11 +412,6 @@ fn join_set_flags(arguments: Vec<String>) -> Vec<String> {
         }
     }
     out
-}
-
-fn with_command(mut arguments: Vec<String>, command: &str) -> Vec<String> {
-    arguments.push(command.into());
-    arguments
 }
 
 #[cfg(test)]

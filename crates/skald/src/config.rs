@@ -1,5 +1,4 @@
-//! Layered configuration. In increasing order of precedence: defaults, the file, environment variables,
-//! flags.
+//! Layered configuration. In increasing precedence: defaults, the file, environment variables, flags.
 //!
 //! Settings that exist in Loki use Loki's keys, and a Loki configuration file keeps its meaning. Loki keys
 //! and flags that Skald ignores are reported once, grouped by reason. Unknown keys are an error. Each crate
@@ -30,12 +29,15 @@ use figment::Figment;
 use figment::providers::Serialized;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skald_model::TenantId;
+use skald_runtime::telemetry::LogLevel;
 use skald_runtime::tls::TlsError;
 
 pub(crate) use flags::is_known as is_flag;
 pub(crate) use ignored::{IgnoredSetting, IgnoredSummary};
 use layer::Layer;
 pub(crate) use limits::LimitsSection;
+use memory::MemoryLimit;
 pub(crate) use memory::cgroup_limit;
 pub(crate) use overrides::{LimitsView, Overrides};
 pub(crate) use sections::{
@@ -54,6 +56,11 @@ pub(crate) const CLIENT_TLS: &str = "ingester_client.grpc_client_config";
 #[expect(clippy::disallowed_methods, reason = "the environment is a configuration layer")]
 pub(crate) fn environment() -> Vec<(String, String)> {
     std::env::vars().collect()
+}
+
+/// Returns the value of the environment variable `name`.
+pub(crate) fn env_var(name: &str) -> Option<String> {
+    environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
 }
 
 /// The root of the configuration.
@@ -145,14 +152,12 @@ pub(crate) struct Flag {
     pub(crate) name: String,
     /// The dotted key, or `None` for a Loki flag, whose key is derived from its name.
     pub(crate) key: Option<String>,
-    /// The unparsed value.
     pub(crate) value: String,
 }
 
 /// A loaded configuration, with details about its sources.
 #[derive(Debug)]
 pub(crate) struct LoadedConfig {
-    /// The effective configuration.
     pub(crate) config: Config,
     /// Loki keys, variables and flags that were set but have no effect in Skald.
     pub(crate) ignored: Vec<IgnoredSetting>,
@@ -173,14 +178,11 @@ impl Config {
     /// # Errors
     /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another.
     pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig, Error> {
-        Self::merge_layers(sources).map_err(|Error(message)| {
+        Self::merge_layers(sources).map_err(|Error(mut message)| {
             if message.contains("${") && !sources.expand_env {
-                Error(format!(
-                    "{message}\nvariables in the file are only expanded with -config.expand-env=true"
-                ))
-            } else {
-                Error(message)
+                message += "\nvariables in the file are only expanded with -config.expand-env=true";
             }
+            Error(message)
         })
     }
 
@@ -208,8 +210,8 @@ impl Config {
             |figment: &Figment| figment.extract::<Config>().map_err(|e| Error(layer::format_errors(e)));
         let mut config = extract(&figment)?;
         let limit = match config.common.memory_limit {
-            0 => sources.cgroup_limit.map(memory::MemoryLimit::Detected),
-            bytes => Some(memory::MemoryLimit::Configured(bytes)),
+            0 => sources.cgroup_limit.map(MemoryLimit::Detected),
+            bytes => Some(MemoryLimit::Configured(bytes)),
         };
         if let Some(limit) = limit {
             let is_set = |key: &str| layers.iter().any(|(layer, _)| layer.sets(key));
@@ -217,8 +219,7 @@ impl Config {
                 memory::derive_budgets(limit, &target_roles(&config.target), &to_tree(&config), is_set);
             config = extract(&budgets.into_iter().fold(figment, |figment, budget| figment.merge(budget)))?;
         }
-        let memory_limit = limit
-            .map(|(memory::MemoryLimit::Configured(bytes) | memory::MemoryLimit::Detected(bytes))| bytes);
+        let memory_limit = limit.map(|(MemoryLimit::Configured(bytes) | MemoryLimit::Detected(bytes))| bytes);
         if shares_loki_store {
             loki_file::separate_tables(&mut config.common, uses_data_flag);
         }
@@ -271,31 +272,23 @@ impl Config {
             self.common.replication_factor = if self.is_clustered() { 3 } else { 1 };
         }
         let prefix = &self.common.path_prefix;
-        if self.ingester.wal.dir.as_os_str().is_empty() {
-            self.ingester.wal.dir = prefix.join("wal");
-        }
-        if self.ruler.wal.dir.as_os_str().is_empty() {
-            self.ruler.wal.dir = prefix.join("ruler-wal");
-        }
-        let cache = &mut self.chunk_store_config.chunk_cache_config.disk_cache.directory;
-        if cache.as_os_str().is_empty() {
-            *cache = prefix.join("cache");
+        for (dir, name) in [
+            (&mut self.ingester.wal.dir, "wal"),
+            (&mut self.ruler.wal.dir, "ruler-wal"),
+            (&mut self.chunk_store_config.chunk_cache_config.disk_cache.directory, "cache"),
+            (&mut self.common.storage.filesystem.chunks_directory, "tables"),
+        ] {
+            if dir.as_os_str().is_empty() {
+                *dir = prefix.join(name);
+            }
         }
         secrets::extract_credentials(&mut self.common.storage.s3);
-        let tables = &mut self.common.storage.filesystem.chunks_directory;
-        if tables.as_os_str().is_empty() {
-            *tables = prefix.join("tables");
-        }
     }
 
     fn validate(&self) -> Result<(), Error> {
         let fail = |message: String| Err(Error(message));
-        if let Err(e) = skald_model::TenantId::new(&self.no_auth_tenant) {
-            return fail(format!("no_auth_tenant: {e}"));
-        }
-        if let Err(e) = skald_runtime::telemetry::LogLevel::new(&self.server.log_level) {
-            return fail(format!("server.log_level: {e}"));
-        }
+        TenantId::new(&self.no_auth_tenant).map_err(|e| Error(format!("no_auth_tenant: {e}")))?;
+        LogLevel::new(&self.server.log_level).map_err(|e| Error(format!("server.log_level: {e}")))?;
         let prefix = &self.server.http_path_prefix;
         if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.ends_with('/')) {
             return fail(format!(
@@ -308,10 +301,10 @@ impl Config {
         if self.ingester.memory_budget < 1 << 20 {
             return fail("ingester.memory_budget must be at least 1MB".into());
         }
-        if !(0.0..=1.0).contains(&self.tracing.sample_ratio) {
+        let ratio = self.tracing.sample_ratio;
+        if !(0.0..=1.0).contains(&ratio) {
             return fail(format!(
-                "invalid tracing.sample_ratio: expected a value between 0 and 1, got {}",
-                self.tracing.sample_ratio
+                "invalid tracing.sample_ratio: expected a value between 0 and 1, got {ratio}"
             ));
         }
         self.validate_compactor()?;
@@ -354,8 +347,7 @@ impl Config {
         Ok(())
     }
 
-    /// Validates the TLS settings without reading files, so that a configuration can be checked on another
-    /// machine.
+    /// Validates the TLS settings without reading files, so that they can be checked on another machine.
     fn validate_tls(&self) -> Result<(), TlsError> {
         self.server.http_tls_config.validate(HTTP_TLS)?;
         self.server.grpc_tls_config.validate(GRPC_TLS)?;

@@ -20,10 +20,7 @@ const MAX_SECONDS_PER_PUSH: i64 = 120;
 
 /// Runs the demo server. Without `--data`, it uses a temporary directory that is deleted on exit.
 pub(crate) fn run(mut args: ServeArgs) -> Result<()> {
-    let temp_dir = tempfile::Builder::new()
-        .prefix("skald-demo-")
-        .tempdir()
-        .context("failed to create temporary directory")?;
+    let temp_dir = crate::temp_dir("skald-demo-")?;
     args.data.get_or_insert_with(|| temp_dir.path().to_owned());
     let loaded = load_config(&args)?;
     crate::build_runtime()?.block_on(serve(loaded))
@@ -34,10 +31,8 @@ async fn serve(loaded: LoadedConfig) -> Result<()> {
     let ui_url = client.url.join("/")?;
     let generator = async {
         if let Err(error) = push_sample_logs(&client).await {
-            tracing::error!(
-                error = format!("{error:#}"),
-                "failed to push sample logs, the server keeps running"
-            );
+            let error = format!("{error:#}");
+            tracing::error!(error, "failed to push sample logs, the server keeps running");
         }
         std::future::pending::<()>().await;
     };

@@ -59,9 +59,8 @@ mod tests {
         register(&registry, directory.path().to_owned()).unwrap();
         let families = registry.gather();
         let value = |name: &str| {
-            families.iter().find(|family| family.name() == name).unwrap().get_metric()[0]
-                .get_gauge()
-                .get_value()
+            let family = families.iter().find(|family| family.name() == name).unwrap();
+            family.get_metric()[0].get_gauge().get_value()
         };
         assert!(value("loki_storage_bytes_used") > 0.0);
         assert!(value("loki_storage_bytes_used") <= value("loki_storage_bytes_total"));

@@ -1,6 +1,6 @@
 //! `skald health`: a readiness probe for containers without a shell.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use skald_client::TlsFlags;
 
-use crate::config::environment;
+use crate::config::env_var;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -42,35 +42,22 @@ pub(crate) fn request(method: &str, url: &str, tls: &TlsFlags, timeout: Duration
     };
     let response = response.with_context(|| format!("no response from {url}"))?;
     let (headers, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+    let status_line = headers.lines().next().unwrap_or("(empty)");
     match headers.split_whitespace().nth(1) {
         Some("200" | "204") => Ok(()),
-        _ => bail!(
-            "unexpected response from {url}: {} {}",
-            headers.lines().next().unwrap_or("(empty)"),
-            body.trim()
-        ),
+        _ => bail!("unexpected response from {url}: {status_line} {}", body.trim()),
     }
 }
 
-fn send_request(
-    mut stream: impl Read + Write,
-    method: &str,
-    host: &str,
-    path: &str,
-) -> std::io::Result<String> {
+fn send_request(mut stream: impl Read + Write, method: &str, host: &str, path: &str) -> io::Result<String> {
     write!(stream, "{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut response = String::new();
     stream.take(64 << 10).read_to_string(&mut response)?;
     Ok(response)
 }
 
-fn wrap_tls(
-    stream: TcpStream,
-    host_and_port: &str,
-    flags: &TlsFlags,
-) -> Result<StreamOwned<ClientConnection, TcpStream>> {
-    let config =
-        flags.config(|name| environment().into_iter().find(|(n, _)| n == name).map(|(_, value)| value))?;
+fn wrap_tls(stream: TcpStream, host_and_port: &str, flags: &TlsFlags) -> Result<impl Read + Write + use<>> {
+    let config = flags.config(env_var)?;
     let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
     let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']').to_owned())
         .with_context(|| format!("invalid TLS server name {host}"))?;

@@ -1,7 +1,6 @@
 //! Detects a changed storage location at startup.
 //!
-//! An ingester records where its tables are stored, so that a changed storage setting cannot silently hide
-//! them.
+//! An ingester records where its tables are, so that a changed storage setting cannot silently hide them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -101,12 +100,8 @@ pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<
         }
         // There is no record, so search the likely locations.
         None => {
-            ensure_tables_copied(
-                config,
-                catalog,
-                &Storage::from_directory(common.path_prefix.join("tables")),
-            )
-            .await?;
+            let default = Storage::from_directory(common.path_prefix.join("tables"));
+            ensure_tables_copied(config, catalog, &default).await?;
             if !catalog.tenants().await?.is_empty() {
                 return Ok(());
             }
@@ -123,9 +118,8 @@ pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<
 pub(crate) async fn report_lost_commits(config: &Config, catalog: &Catalog) {
     // Ignore errors here: an unreadable table is reported when it is used.
     let compare = |(tenant, version)| async move { drop(catalog.expect_version(&tenant, version).await) };
-    stream::iter(flushed_versions(&config.ingester.wal.dir))
-        .for_each_concurrent(MAX_CONCURRENT_TABLES, compare)
-        .await;
+    let flushed = flushed_versions(&config.ingester.wal.dir);
+    stream::iter(flushed).for_each_concurrent(MAX_CONCURRENT_TABLES, compare).await;
 }
 
 /// Fails if the store has no tables although this ingester has flushed to it.
@@ -171,15 +165,10 @@ async fn ensure_tables_present(
     tables: Vec<TableVersion>,
 ) -> Result<()> {
     for table in tables {
-        if !TableVersion::read(catalog, &table.tenant)
-            .await?
-            .is_some_and(|current| current.is_same_or_newer(&table))
-        {
-            return Err(storage_changed_error(
-                config,
-                previous,
-                &format!("data for tenant {}", table.tenant),
-            ));
+        let current = TableVersion::read(catalog, &table.tenant).await?;
+        if !current.is_some_and(|current| current.is_same_or_newer(&table)) {
+            let missing = format!("data for tenant {}", table.tenant);
+            return Err(storage_changed_error(config, previous, &missing));
         }
     }
     Ok(())

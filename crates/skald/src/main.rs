@@ -38,12 +38,7 @@ fn main() -> ExitCode {
         return skald_client::run(command);
     }
     let result = match cli.command {
-        Command::Collect { arguments } => {
-            let env_var = |name: &str| {
-                config::environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
-            };
-            return skald_collector::run(arguments, env_var);
-        }
+        Command::Collect { arguments } => return skald_collector::run(arguments, config::env_var),
         Command::Rules(command) => rules::run(*command),
         command => run(command).map(|()| ExitCode::SUCCESS),
     };
@@ -75,10 +70,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Block(BlockCommand::Inspect { files }) => inspect::run(&files),
         Command::Retention(RetentionCommand::Plan { tenants, args }) => {
-            print!(
-                "{}",
-                build_runtime()?.block_on(retention::describe(load_config(&args)?.config, &tenants))?
-            );
+            let plan =
+                build_runtime()?.block_on(retention::describe(load_config(&args)?.config, &tenants))?;
+            print!("{plan}");
             Ok(())
         }
         Command::Table(command) => build_runtime()?.block_on(table::run(command)),
@@ -160,6 +154,10 @@ fn serve(args: &ServeArgs) -> anyhow::Result<()> {
     // Do not wait for blocking tasks: they can run for a long time, and their results are no longer needed.
     runtime.shutdown_background();
     result
+}
+
+fn temp_dir(prefix: &str) -> anyhow::Result<tempfile::TempDir> {
+    tempfile::Builder::new().prefix(prefix).tempdir().context("failed to create temporary directory")
 }
 
 fn build_runtime() -> anyhow::Result<tokio::runtime::Runtime> {

@@ -50,10 +50,8 @@ pub(crate) use target::{is_all, names as target_names, roles as target_roles};
 
 /// Timeout for exporting the remaining traces at shutdown.
 const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for background tasks to stop.
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// One sixth of `server.graceful_shutdown_timeout` is reserved for the steps that follow the draining of
-/// requests.
+/// One sixth of `server.graceful_shutdown_timeout` is reserved for the steps after requests have drained.
 const POST_DRAIN_DIVISOR: u32 = 6;
 
 /// Maximum number of concurrent HTTP/2 streams per connection.
@@ -112,8 +110,7 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
     result.map(drop)
 }
 
-/// Validates the roles, users, tenant overrides and certificates, without accessing stored data or the
-/// network.
+/// Validates the roles, users, tenant overrides and certificates, without using stored data or the network.
 ///
 /// # Errors
 /// Fails with the same errors as startup, and also on invalid tenant overrides, which startup only logs.
@@ -204,7 +201,6 @@ struct Node {
     process: Arc<ProcessStatus>,
     metrics: ServerMetrics,
     tasks: Tasks,
-    /// The HTTP listen address.
     address: SocketAddr,
     http: ServerTask,
     /// Tracks clients that read responses slowly, so that they can be evicted.
@@ -250,14 +246,10 @@ impl Node {
             }
             Ok(tls)
         };
-        let http = Server::bind(
-            "http",
-            &server.http_listen_address,
-            server.http_listen_port,
-            "--listen or server.http_listen_port",
-        )
-        .await?
-        .with_tls(load_tls(config::HTTP_TLS, &server.http_tls_config)?);
+        let setting = "--listen or server.http_listen_port";
+        let http =
+            Server::bind("http", &server.http_listen_address, server.http_listen_port, setting).await?;
+        let http = http.with_tls(load_tls(config::HTTP_TLS, &server.http_tls_config)?);
         let mut grpc = None;
         if !targets.is_all() || config.is_clustered() {
             let setting = "server.grpc_listen_port";
@@ -267,9 +259,8 @@ impl Node {
         }
         let metrics = ServerMetrics::new(registry)?;
         let router = Arc::new(OnceLock::new());
-        let gate = Router::new()
-            .fallback(dispatch)
-            .with_state(StartupGate { router: router.clone(), process: process.clone() });
+        let gate = StartupGate { router: router.clone(), process: process.clone() };
+        let gate = Router::new().fallback(dispatch).with_state(gate);
         let slow_readers = SlowClients::default();
         let limits = ConnectionLimits {
             max_connections: max_connections(server.http_listen_conn_limit, 2),
@@ -361,12 +352,8 @@ impl Node {
         )?;
         let grpc = self.grpc.take().map(|server| {
             let port = server.address().port();
-            let task = self.serve_grpc(
-                &config.server,
-                server,
-                roles.handles.services.clone(),
-                context.member_name(),
-            );
+            let services = roles.handles.services.clone();
+            let task = self.serve_grpc(&config.server, server, services, context.member_name());
             if let Some(cluster) = cluster.clone() {
                 self.tasks.spawn("cluster-activate", move |token| cluster.activate(port, ingester, token));
             }
@@ -482,10 +469,7 @@ struct StartupGate {
 /// Forwards the request to the roles' router, or responds with 503 during startup.
 async fn dispatch(State(gate): State<StartupGate>, request: Request) -> Response {
     match gate.router.get() {
-        Some(router) => match router.clone().oneshot(request).await {
-            Ok(response) => response,
-            Err(never) => match never {},
-        },
+        Some(router) => router.clone().oneshot(request).await.unwrap_or_else(|never| match never {}),
         None => {
             let reason = skald_api::Node::not_ready_reason(&*gate.process).unwrap_or_default();
             (http::StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response()
@@ -493,7 +477,6 @@ async fn dispatch(State(gate): State<StartupGate>, request: Request) -> Response
     }
 }
 
-/// Listens for SIGTERM and SIGINT.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,

@@ -12,8 +12,7 @@ use skald_storage::table::Catalog;
 
 use crate::config::{Config, Overrides};
 
-/// Describes what retention would remove from the tables of `tenants` (all if empty) under the limits in
-/// `config`.
+/// Describes what retention under `config` would remove from the tables of `tenants` (all if empty).
 ///
 /// # Errors
 /// Fails if a table cannot be read or a tenant ID is invalid.
@@ -50,14 +49,9 @@ fn write_plan(out: &mut String, tenant: &TenantId, plan: &RetentionPlan) {
         let _ = writeln!(out, "  nothing to remove");
     }
     for expired in &plan.by_rule {
-        let _ = writeln!(
-            out,
-            "  {}: {} entries in {} streams, {} of lines",
-            expired.rule,
-            expired.entries,
-            expired.streams,
-            format_bytes(expired.bytes)
-        );
+        let (rule, entries, streams) = (&expired.rule, expired.entries, expired.streams);
+        let size = format_bytes(expired.bytes);
+        let _ = writeln!(out, "  {rule}: {entries} entries in {streams} streams, {size} of lines");
     }
     for (action, blocks, bytes) in [
         ("delete", plan.dropped_blocks, plan.dropped_bytes),

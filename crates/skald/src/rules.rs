@@ -15,9 +15,11 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use skald_client::{Connection, Session};
 
 use report::{Report, ReportFormat};
+
+/// The evaluation interval for groups that do not set one.
+const DEFAULT_INTERVAL: i64 = 60 * skald_model::time::SECOND;
 
 /// Subcommands of `skald rules`.
 #[derive(Debug, Subcommand)]
@@ -74,8 +76,4 @@ pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
 fn print_report(report: &Report, format: &ReportArgs) -> bool {
     print!("{}", report.render(format.format));
     report.is_success()
-}
-
-fn connect(connection: &Connection) -> Result<Session> {
-    Session::new(connection)
 }

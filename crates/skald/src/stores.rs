@@ -11,7 +11,7 @@ use skald_model::TenantId;
 use skald_storage::store::{self, StoreConfig};
 use skald_storage::table::{self, Catalog, NO_VERSION};
 
-use crate::config::{Config, Sources, Storage, environment};
+use crate::config::{Config, Sources, Storage, env_var, environment};
 
 /// How a store is opened. Opening for writing creates a missing directory and runs a write probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,8 +54,7 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
     Ok(Catalog::new(&config.table, store, "", &registry)?)
 }
 
-/// Returns the rule store to use if `ruler_storage` is not set. Its prefix, `_skald`, is not a valid tenant
-/// ID.
+/// Returns the rule store to use if `ruler_storage` is unset. Its prefix is not a valid tenant ID.
 pub(crate) fn default_rule_store(catalog: &Catalog) -> Arc<dyn ObjectStore> {
     Arc::new(PrefixStore::new(catalog.store().clone(), "_skald"))
 }
@@ -101,7 +100,6 @@ fn parse_location(primary: &Storage, location: &str) -> Result<Storage> {
         return Ok(Storage::from_directory(location.into()));
     };
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let env_var = |key: &str| environment().into_iter().find(|(name, _)| name == key).map(|(_, value)| value);
     let mut storage = Storage { prefix: prefix.trim_matches('/').into(), ..Storage::default() };
     match scheme {
         "file" => return Ok(Storage::from_directory(rest.into())),
@@ -125,8 +123,7 @@ fn parse_location(primary: &Storage, location: &str) -> Result<Storage> {
     Ok(storage)
 }
 
-/// Returns a string that is equal for any two configurations of the same location. It contains no
-/// credentials.
+/// Returns a credential-free string that is equal for any two configurations of the same location.
 pub(crate) fn canonical_location(storage: &Storage) -> String {
     if let Some(directory) = storage.directory() {
         return absolute_path(&directory).display().to_string();

@@ -135,11 +135,11 @@ async fn restore(args: &TableArgs, version: i64) -> Result<()> {
 async fn export(
     args: &TableArgs,
     range: TimeRange,
-    location: Option<String>,
+    into: Option<String>,
     file: Option<PathBuf>,
 ) -> Result<()> {
     let TableContext { config, catalog, tenant } = TableContext::open(args, Access::Read).await?;
-    let storage = stores::resolve(&config, location.as_deref(), file.as_deref())?;
+    let storage = stores::resolve(&config, into.as_deref(), file.as_deref())?;
     let target = stores::open(&config, &storage, Access::Write).await?;
     let destination = storage.location();
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())

@@ -130,9 +130,7 @@ fn run_queries(server: &Server, start: i64) -> BTreeMap<String, Value> {
     let mut results = BTreeMap::new();
     let end = start + SPAN + 60 * SECOND;
     let mut run = |name: String, path: String| {
-        let (status, body) = server.get(&path);
-        assert_eq!(status, 200, "{name}: {body}");
-        let response: Value = serde_json::from_str(&body).unwrap();
+        let response = server.get_json(&path);
         let data = response["data"].get("result").unwrap_or(&response["data"]);
         results.insert(name, normalize(data));
     };

@@ -6,7 +6,7 @@ mod support;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use support::{Server, expect_failure, now, replace_file, skald};
+use support::{Server, assert_contains, expect_failure, now, replace_file, skald};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -77,19 +77,9 @@ fn reports_invalid_auth_file_and_unauthenticated_listener() {
     std::fs::write(&users, "tokens: [{name: a, sha256: x, tenants: [t], permissions: [read]}]").unwrap();
     let data = dir.path().join("data");
     let file = format!("auth.file={}", users.display());
-    let error = expect_failure(&[
-        "serve",
-        "--listen",
-        "127.0.0.1:0",
-        "--data",
-        data.to_str().unwrap(),
-        "--set",
-        &file,
-    ]);
-    assert!(
-        error.contains("auth.file") && error.contains("users.yaml") && error.contains("sha256 of a"),
-        "{error}"
-    );
+    let data_dir = data.to_str().unwrap();
+    let error = expect_failure(&["serve", "--listen", "127.0.0.1:0", "--data", data_dir, "--set", &file]);
+    assert_contains(&error, &["auth.file", "users.yaml", "sha256 of a"]);
     let mut server = Server::start(&data, &["--listen", "0.0.0.0:0"]);
     let warning = server.wait_for_log("authentication is disabled");
     assert!(warning.contains("level=warn") && warning.contains("auth.file"), "{warning}");

@@ -6,18 +6,22 @@
 mod support;
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use support::{Server, now, skald};
+use support::{Server, assert_contains, now, skald};
+
+/// Returns a command that connects to `server` and whose standard error is captured.
+fn client(server: &Server, arguments: &[&str]) -> Command {
+    let mut command = skald(arguments);
+    command.env("SKALD_ADDR", format!("http://{}", server.address())).stderr(Stdio::piped());
+    command
+}
 
 /// Runs a command against a server, with `input` on standard input.
 fn run_client(server: &Server, arguments: &[&str], input: &str) -> Output {
-    let mut command = skald(arguments);
-    command.env("SKALD_ADDR", format!("http://{}", server.address()));
-    run_with_stdin(&mut command, input)
+    run_with_stdin(&mut client(server, arguments), input)
 }
 
 fn run_with_stdin(command: &mut Command, input: &str) -> Output {
@@ -42,19 +46,11 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-fn start_server(dir: &Path) -> Server {
-    Server::start(dir, &[])
-}
-
 #[test]
 fn queries_pushed_lines() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start_server(dir.path());
-    let pushed = run_client(
-        &server,
-        &["push", "-l", "app=demo", "-l", "env=test", "-m", "trace_id=7f"],
-        "one\ntwo\n\nthree",
-    );
+    let (_dir, server) = Server::start_temp(&[]);
+    let args = ["push", "-l", "app=demo", "-l", "env=test", "-m", "trace_id=7f"];
+    let pushed = run_client(&server, &args, "one\ntwo\n\nthree");
     assert!(pushed.status.success(), "{pushed:?}");
     assert_eq!(stderr(&pushed), "pushed 3 entries in 1 requests\n");
 
@@ -73,20 +69,14 @@ fn queries_pushed_lines() {
     let stdout = String::from_utf8(default_output.stdout.clone()).unwrap();
     assert!(stdout.lines().all(|line| line.contains("Z {} ")) && !stdout.contains('\x1b'), "{stdout}");
     let diagnostics = stderr(&default_output);
-    assert!(
-        diagnostics.contains(r#"common labels: {app="demo""#) && diagnostics.contains("processed "),
-        "{diagnostics}"
-    );
+    assert_contains(&diagnostics, &[r#"common labels: {app="demo""#, "processed "]);
 
     assert_eq!(
         client_stdout(&server, &["query", "--instant", r#"sum(count_over_time({app="demo"}[5m]))"#], ""),
         "VALUE  LABELS\n    3  {}\n"
     );
-    let steps = client_stdout(
-        &server,
-        &["query", r#"count_over_time({app="demo"}[5m])"#, "--step", "10m", "-o", "jsonl"],
-        "",
-    );
+    let args = ["query", r#"count_over_time({app="demo"}[5m])"#, "--step", "10m", "-o", "jsonl"];
+    let steps = client_stdout(&server, &args, "");
     assert!(steps.lines().all(|line| line.contains(r#""app":"demo""#)), "{steps}");
 
     let labels = client_stdout(&server, &["labels"], "");
@@ -100,8 +90,7 @@ fn queries_pushed_lines() {
 
 #[test]
 fn paginates_large_results() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start_server(dir.path());
+    let (dir, server) = Server::start_temp(&[]);
     // Four entries share each timestamp, so that page boundaries fall between entries with equal timestamps.
     let start = now() - 60_000_000_000;
     let mut input = String::new();
@@ -115,11 +104,8 @@ fn paginates_large_results() {
     }
     let file = dir.path().join("input.jsonl");
     std::fs::write(&file, input).unwrap();
-    let pushed = run_client(
-        &server,
-        &["push", "--format", "jsonl", "--batch-bytes", "64KB", file.to_str().unwrap()],
-        "",
-    );
+    let args = ["push", "--format", "jsonl", "--batch-bytes", "64KB", file.to_str().unwrap()];
+    let pushed = run_client(&server, &args, "");
     assert!(stderr(&pushed).starts_with("pushed 12,000 entries in "), "{pushed:?}");
 
     for (arguments, forward) in
@@ -140,19 +126,16 @@ fn paginates_large_results() {
         assert_eq!(lines, expected.iter().map(|(_, line)| line.clone()).collect::<Vec<_>>(), "{arguments:?}");
     }
     // This page size exceeds the server's limit, so the client must reduce it.
-    let limited = client_stdout(
-        &server,
-        &["query", r#"{app=~".+"}"#, "-n", "7000", "--batch", "20000", "-o", "raw"],
-        "",
-    );
+    let args = ["query", r#"{app=~".+"}"#, "-n", "7000", "--batch", "20000", "-o", "raw"];
+    let limited = client_stdout(&server, &args, "");
     assert_eq!(limited.lines().count(), 7000);
 }
 
 #[test]
 fn jsonl_output_round_trips_through_push() {
     let dir = tempfile::tempdir().unwrap();
-    let server = start_server(&dir.path().join("a"));
-    let other = start_server(&dir.path().join("b"));
+    let server = Server::start(&dir.path().join("a"), &[]);
+    let other = Server::start(&dir.path().join("b"), &[]);
     run_client(&server, &["push", "-l", "app=demo", "-m", "k=v"], "one\n{\"two\": 2}\n");
     let query = ["query", r#"{app="demo"}"#, "-o", "jsonl", "-n", "0"];
     let copied = client_stdout(&server, &query, "");
@@ -162,8 +145,7 @@ fn jsonl_output_round_trips_through_push() {
 
 #[test]
 fn reports_errors_and_exit_codes() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start_server(dir.path());
+    let (_dir, server) = Server::start_temp(&[]);
     let input = r#"{"line":"good","labels":{"app":"demo"}}
 not json
 {"line":"old","timestamp":1,"labels":{"app":"demo"}}
@@ -172,10 +154,7 @@ not json
     let diagnostics = stderr(&output);
     assert_eq!(output.status.code(), Some(1), "{diagnostics}");
     assert!(diagnostics.contains("standard input, line 2: invalid JSON entry"), "{diagnostics}");
-    assert!(
-        diagnostics.contains("timestamp too old") && diagnostics.contains("1 input lines were invalid"),
-        "{diagnostics}"
-    );
+    assert_contains(&diagnostics, &["timestamp too old", "1 input lines were invalid"]);
     assert_eq!(client_stdout(&server, &["query", r#"{app="demo"}"#, "-o", "raw"], ""), "good\n");
 
     let unacknowledged =
@@ -202,15 +181,12 @@ not json
 
 #[test]
 fn query_exits_cleanly_on_broken_pipe() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start_server(dir.path());
+    let (_dir, server) = Server::start_temp(&[]);
     let line = "x".repeat(200);
     let input = format!("{line}\n").repeat(5000);
     assert!(run_client(&server, &["push", "-l", "app=demo"], &input).status.success());
-    let mut child = skald(&["query", r#"{app="demo"}"#, "-n", "0", "--batch", "100", "-o", "raw"])
-        .env("SKALD_ADDR", format!("http://{}", server.address()))
+    let mut child = client(&server, &["query", r#"{app="demo"}"#, "-n", "0", "--batch", "100", "-o", "raw"])
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     drop(child.stdout.take());
@@ -220,14 +196,12 @@ fn query_exits_cleanly_on_broken_pipe() {
 
 #[test]
 fn interrupted_push_sends_buffered_lines() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start_server(dir.path());
-    let mut child = skald(&["push", "-l", "app=demo", "--batch-wait", "1h", "--batch-bytes", "64KB"])
-        .env("SKALD_ADDR", format!("http://{}", server.address()))
-        .stdin(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let (_dir, server) = Server::start_temp(&[]);
+    let mut child =
+        client(&server, &["push", "-l", "app=demo", "--batch-wait", "1h", "--batch-bytes", "64KB"])
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
     let mut pipe = child.stdin.take().unwrap();
     // The long line overflows the batch of short lines. Once those reach the server, the client has read the
     // long one.
@@ -244,14 +218,11 @@ fn interrupted_push_sends_buffered_lines() {
 
 #[test]
 fn tail_prints_existing_and_new_lines() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = start_server(dir.path());
+    let (_dir, server) = Server::start_temp(&[]);
     let push = |line: &str| assert!(run_client(&server, &["push", "-l", "app=demo"], line).status.success());
     push("before");
-    let mut child = skald(&["tail", r#"{app="demo"} != "hidden""#, "-o", "raw"])
-        .env("SKALD_ADDR", format!("http://{}", server.address()))
+    let mut child = client(&server, &["tail", r#"{app="demo"} != "hidden""#, "-o", "raw"])
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();

@@ -2,17 +2,15 @@
 //! even when members crash, restart or leave.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::path::Path;
-use std::time::Instant;
 
 use serde_json::Value;
-use support::{Server, WAIT_TIMEOUT, expect_failure, list_files, now, skald};
+use support::{Server, assert_contains, expect_failure, list_files, now, poll_until, skald};
 
 /// State shared by all processes of a test cluster.
 struct Cluster {
@@ -68,17 +66,9 @@ fn ring(server: &Server) -> BTreeMap<String, String> {
 }
 
 fn wait_for_ring(server: &Server, expected: &[(&str, &str)]) {
-    let expected = expected.iter().map(|(n, s)| ((*n).to_owned(), (*s).to_owned())).collect();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while ring(server) != expected {
-        assert!(
-            Instant::now() < deadline,
-            "expected ring {expected:?}, got {:?}\n{}",
-            ring(server),
-            server.log()
-        );
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
+    let expected: BTreeMap<_, _> = expected.iter().map(|(n, s)| ((*n).to_owned(), (*s).to_owned())).collect();
+    let describe = || format!("expected ring {expected:?}, got {:?}\n{}", ring(server), server.log());
+    poll_until(|| ring(server) == expected, describe);
 }
 
 fn count_entries(server: &Server) -> u64 {
@@ -144,7 +134,7 @@ fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
     assert_eq!(status.code(), Some(0), "{log}");
     assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json", "c.json"], "{log}");
     push_and_check(&gateway, &mut pushed, 50);
-    assert_eq!(gateway.post("/flush", "text/plain", "").0, 204);
+    gateway.flush();
     push_and_check(&gateway, &mut pushed, 50);
     for server in [a, c, querier, gateway] {
         let (status, log) = server.terminate();
@@ -179,8 +169,7 @@ fn ring_forget_requires_unhealthy_ingester() {
 
 #[test]
 fn prepare_shutdown_persists_and_flushes_on_exit() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (dir, server) = Server::start_temp(&[]);
     assert_eq!(
         ring(&server).values().collect::<Vec<_>>(),
         ["ACTIVE"],
@@ -211,10 +200,7 @@ fn prepare_shutdown_persists_and_flushes_on_exit() {
 #[test]
 fn reports_missing_or_invalid_join_members() {
     let error = expect_failure(&["serve", "--target", "distributor"]);
-    assert!(
-        error.contains("distributor needs ingester") && error.contains("memberlist.join_members"),
-        "{error}"
-    );
+    assert_contains(&error, &["distributor needs ingester", "memberlist.join_members"]);
     let error = expect_failure(&["serve", "--set", "memberlist.join_members=dnssrv+x"]);
     assert!(error.contains("memberlist.join_members") && error.contains("dnssrv"), "{error}");
 }
@@ -244,7 +230,7 @@ fn bootstrap_member_migrates_standalone_data() {
     let cluster = Cluster::new();
     let standalone = Server::start(&cluster.data("first"), &["--set=memberlist.node_name=first"]);
     standalone.push(&[(now(), "flushed")]);
-    assert_eq!(standalone.post("/flush", "text/plain", "").0, 204);
+    standalone.flush();
     standalone.push(&[(now(), "unflushed")]);
     standalone.kill();
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::{Server, WAIT_TIMEOUT, list_files, now, url_encode};
+use support::{Server, WAIT_TIMEOUT, list_files, now, poll_until, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -32,10 +32,6 @@ fn start_with(data: &Path, config: &str, limits: &str) -> Server {
     Server::start(data, &["--config.file", path.to_str().unwrap()])
 }
 
-fn flush(server: &Server) {
-    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
-}
-
 /// Polls the compactor's status for the table until it satisfies `predicate`, and returns it.
 fn wait_for_table(server: &Server, predicate: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -53,9 +49,7 @@ fn wait_for_table(server: &Server, predicate: impl Fn(&Value) -> bool) -> Value 
 }
 
 fn delete_status(server: &Server) -> String {
-    let (status, body) = server.get("/loki/api/v1/delete");
-    assert_eq!(status, 200, "{body}");
-    let response: Value = serde_json::from_str(&body).unwrap();
+    let response = server.get_json("/loki/api/v1/delete");
     response[0]["status"].as_str().unwrap().to_owned()
 }
 
@@ -82,11 +76,7 @@ fn wait_for_metric(server: &Server, name: &str, predicate: impl Fn(f64) -> bool)
 }
 
 fn wait_until_delete_processed(server: &Server) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while delete_status(server) != "processed" {
-        assert!(Instant::now() < deadline, "{}", delete_status(server));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    poll_until(|| delete_status(server) == "processed", || delete_status(server));
 }
 
 #[test]
@@ -94,7 +84,7 @@ fn delete_without_matches_does_not_rewrite_block() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path(), "");
     server.push(&[(now(), "open")]);
-    flush(&server);
+    server.flush();
     delete(&server, r#"{app="test"} |= "secret""#, (now() - HOUR) / SECOND);
     wait_until_delete_processed(&server);
     assert_eq!(server.lines(), ["open"]);
@@ -113,14 +103,11 @@ fn serves_series_for_closed_day_from_day_index() {
     let day = (now() / (24 * HOUR) - 3) * 24 * HOUR;
     for hour in [1, 7, 13, 19] {
         server.push(&[(day + hour * HOUR, "x")]);
-        flush(&server);
+        server.flush();
     }
     let tables = dir.path().join("tables");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !list_files(&tables).iter().any(|(path, _)| path.contains("_skald/days/fake/")) {
-        assert!(Instant::now() < deadline, "{}", server.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let has_index = || list_files(&tables).iter().any(|(path, _)| path.contains("_skald/days/fake/"));
+    poll_until(has_index, || server.log());
     server.terminate();
     for (path, size) in list_files(&tables).iter().filter(|(path, _)| path.ends_with(".parquet")) {
         std::fs::write(path, vec![0; *size as usize]).unwrap();
@@ -152,7 +139,7 @@ fn merges_small_blocks_and_removes_deleted_rows() {
         if i == 4 {
             server.push(&[(t, "secret 0")]);
         }
-        flush(&server);
+        server.flush();
         lines.push(line);
         assert_eq!(server.lines(), lines);
     }
@@ -191,7 +178,7 @@ fn merges_small_blocks_and_removes_deleted_rows() {
         std::thread::sleep(Duration::from_millis(5));
     }
     server.push(&[(t + 6, "secret 6")]);
-    flush(&server);
+    server.flush();
     let later = ["open 1", "open 2", "open 4", "open 5", "secret 6"];
     assert_eq!(server.lines(), later);
     wait_for_table(&server, |t| t["rows"] == 5 && t["blocks_flushed"].as_u64() < Some(2));
@@ -220,18 +207,16 @@ limits_config:
     // Three blocks: one fully expired, one in which one of two streams has expired, and one with no expired
     // entries.
     push("long", t - 100 * HOUR);
-    flush(&server);
+    server.flush();
     push("long", t - 40 * HOUR);
     push("short", t - 40 * HOUR);
-    flush(&server);
+    server.flush();
     push("long", t);
     push("short", t);
-    flush(&server);
+    server.flush();
     let count = |server: &Server, app: &str| {
         let query = url_encode(&format!(r#"sum(count_over_time({{app=~"{app}"}}[200h]))"#));
-        let (status, body) = server.get(&format!("/loki/api/v1/query?query={query}"));
-        assert_eq!(status, 200, "{body}");
-        let response: Value = serde_json::from_str(&body).unwrap();
+        let response = server.get_json(&format!("/loki/api/v1/query?query={query}"));
         response["data"]["result"][0]["value"][1].as_str().unwrap().to_owned()
     };
     assert_eq!(count(&server, ".+"), "3");
@@ -264,18 +249,15 @@ fn creates_columns_for_queried_fields() {
             |i: u64| format!(r#"{{"took":{},"size":{}}}"#, random(2 * i) % 2000, random(2 * i + 1) % 2000);
         let lines: Vec<(i64, String)> = numbers.map(|i| (base_time + i as i64, line(i))).collect();
         server.push(&lines.iter().map(|(time, line)| (*time, line.as_str())).collect::<Vec<_>>());
-        flush(&server);
+        server.flush();
     }
     let query = url_encode(r#"sum(count_over_time({app="test"} | json | took > 5 [1h]))"#);
     assert_eq!(server.get(&format!("/loki/api/v1/query?query={query}")).0, 200);
     server.terminate();
 
     let server = start(dir.path(), "");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while server.get("/api/v1/field-columns") != (200, r#"{"fields":{"took":1.0}}"#.to_owned()) {
-        assert!(Instant::now() < deadline, "{:?}", server.get("/api/v1/field-columns"));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let columns = || server.get("/api/v1/field-columns");
+    poll_until(|| columns() == (200, r#"{"fields":{"took":1.0}}"#.to_owned()), || format!("{:?}", columns()));
     let output = support::run(&["table", "fields", "--data", dir.path().to_str().unwrap()]);
     let output = String::from_utf8(output.stdout).unwrap();
     let took: Vec<&str> = output.lines().nth(1).unwrap().split_whitespace().collect();

@@ -3,15 +3,13 @@
 //! Deleted and expired entries disappear from queries immediately, whether they are in memory or in blocks,
 //! and stay hidden across restarts. Entries pushed after a delete request are not affected by it.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use support::{Server, WAIT_TIMEOUT, list_files, now, run, url_encode};
+use support::{Server, list_files, now, poll_until, run, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -25,9 +23,7 @@ fn delete(server: &Server, query: &str) {
 }
 
 fn list_delete_requests(server: &Server) -> Vec<Value> {
-    let (status, body) = server.get("/loki/api/v1/delete");
-    assert_eq!(status, 200, "{body}");
-    serde_json::from_str(&body).unwrap()
+    serde_json::from_value(server.get_json("/loki/api/v1/delete")).unwrap()
 }
 
 fn push(server: &Server, app: &str, entries: &[(i64, &str)]) {
@@ -36,21 +32,13 @@ fn push(server: &Server, app: &str, entries: &[(i64, &str)]) {
     assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
 }
 
-fn flush(server: &Server) {
-    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
-}
-
 /// Returns the number of entries in `{app="test"}` according to `count_over_time` and to the index stats API.
 fn counts(server: &Server) -> (String, u64) {
     let query = url_encode(r#"sum(count_over_time({app="test"}[5h]))"#);
-    let (status, body) = server.get(&format!("/loki/api/v1/query?query={query}"));
-    assert_eq!(status, 200, "{body}");
-    let response: Value = serde_json::from_str(&body).unwrap();
+    let response = server.get_json(&format!("/loki/api/v1/query?query={query}"));
     let counted = response["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned();
     let selector = url_encode(r#"{app="test"}"#);
-    let (status, body) = server.get(&format!("/loki/api/v1/index/stats?query={selector}&since=5h"));
-    assert_eq!(status, 200, "{body}");
-    let response: Value = serde_json::from_str(&body).unwrap();
+    let response = server.get_json(&format!("/loki/api/v1/index/stats?query={selector}&since=5h"));
     (counted, response["entries"].as_u64().unwrap())
 }
 
@@ -71,11 +59,7 @@ fn apps(server: &Server) -> (Vec<String>, Vec<String>) {
 /// Waits for the next second to start, because delete requests have one-second resolution.
 fn wait_for_next_second() {
     let start = now() / SECOND;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while now() / SECOND == start {
-        assert!(Instant::now() < deadline);
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    poll_until(|| now() / SECOND != start, || "the next second".into());
 }
 
 fn blocks(data: &Path) -> Vec<(String, u64)> {
@@ -85,12 +69,11 @@ fn blocks(data: &Path) -> Vec<(String, u64)> {
 
 #[test]
 fn hides_deleted_entries_but_not_later_pushes() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (dir, server) = Server::start_temp(&[]);
     let t = now() - 60 * SECOND;
     server.push(&[(t, "one"), (t + 1, "secret two")]);
     push(&server, "gone", &[(t, "x"), (t + 1, "y")]);
-    flush(&server);
+    server.flush();
     server.push(&[(t + 2, "three"), (t + 3, "secret four")]);
     assert_eq!(server.lines(), ["one", "secret two", "three", "secret four"]);
 
@@ -120,7 +103,7 @@ fn hides_deleted_entries_but_not_later_pushes() {
     server.push(&[(t + 4, "secret five")]);
     let later = ["one", "three", "secret five"];
     check(&server, &later, "3");
-    flush(&server);
+    server.flush();
     check(&server, &later, "3");
     assert_eq!(blocks(dir.path()).len(), 3, "pushes before and after the request must be in separate blocks");
     server.kill();
@@ -138,8 +121,7 @@ fn hides_deleted_entries_but_not_later_pushes() {
 /// Users must be able to recover from an accidental delete by pushing the entries again.
 #[test]
 fn keeps_identical_entry_pushed_after_delete() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (dir, server) = Server::start_temp(&[]);
     let t = now() - 60 * SECOND;
     server.push(&[(t, "one"), (t + 1, "two")]);
     delete(&server, "{}");
@@ -149,7 +131,7 @@ fn keeps_identical_entry_pushed_after_delete() {
     server.kill();
     let server = Server::start(dir.path(), &[]);
     assert_eq!(server.lines(), ["two"], "WAL replay must distinguish the two copies");
-    flush(&server);
+    server.flush();
     assert_eq!(server.lines(), ["two"]);
     assert_eq!(counts(&server).0, "1");
 }
@@ -163,7 +145,7 @@ fn flush_drops_irrevocably_deleted_entries() {
     server.push(&[(t, "one"), (t + 1, "two")]);
     delete(&server, "{}");
     assert_eq!(server.lines(), [] as [&str; 0]);
-    flush(&server);
+    server.flush();
     assert_eq!(blocks(dir.path()), [], "fully deleted segment must not produce a block");
     // The WAL records these entries as flushed, so replay does not resurrect them.
     server.kill();
@@ -173,7 +155,7 @@ fn flush_drops_irrevocably_deleted_entries() {
     wait_for_next_second();
     server.push(&[(t + 2, "three"), (t + 3, "four")]);
     delete(&server, r#"{app="test"} |= "three""#);
-    flush(&server);
+    server.flush();
     assert_eq!(server.lines(), ["four"]);
     assert_eq!(counts(&server), ("1".to_owned(), 1), "index must not count the deleted entry");
     let (status, body) = server.delete("/loki/api/v1/delete?request_id=nobody");
@@ -182,8 +164,7 @@ fn flush_drops_irrevocably_deleted_entries() {
 
 #[test]
 fn rejects_deletes_when_disabled() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &["--set", "limits_config.deletion_mode=disabled"]);
+    let (_dir, server) = Server::start_temp(&["--set", "limits_config.deletion_mode=disabled"]);
     let forbidden = (403, "deletion is not available for this tenant\n".to_owned());
     assert_eq!(server.get("/loki/api/v1/delete"), forbidden);
     assert_eq!(server.get("/loki/api/v1/cache/generation_numbers"), forbidden);
@@ -199,7 +180,7 @@ fn filter_only_mode_keeps_deleted_entries_stored() {
     let server = Server::start(dir.path(), &filter_only);
     server.push(&[(now(), "one")]);
     delete(&server, "{}");
-    flush(&server);
+    server.flush();
     assert_eq!(server.lines(), [] as [&str; 0]);
     assert_eq!(blocks(dir.path()).len(), 1);
     server.kill();
@@ -225,10 +206,8 @@ fn hides_expired_entries() {
         || (vec!["kept".to_owned(), "test".to_owned()], vec!["kept".to_owned(), "test".to_owned()]);
     let lines = |server: &Server| {
         let selector = url_encode(r#"{app=~".+"}"#);
-        let (status, body) =
-            server.get(&format!("/loki/api/v1/query_range?query={selector}&since=5h&limit=5000"));
-        assert_eq!(status, 200, "{body}");
-        let response: Value = serde_json::from_str(&body).unwrap();
+        let response =
+            server.get_json(&format!("/loki/api/v1/query_range?query={selector}&since=5h&limit=5000"));
         let streams = response["data"]["result"].as_array().unwrap().iter();
         let lines = streams.flat_map(|s| s["values"].as_array().unwrap().iter());
         let mut lines: Vec<_> = lines.map(|v| v[1].as_str().unwrap().to_owned()).collect();
@@ -239,7 +218,7 @@ fn hides_expired_entries() {
         assert_eq!(lines(&server), ["new", "y"]);
         assert_eq!(counts(&server).0, "1");
         assert_eq!(apps(&server), remaining_apps());
-        flush(&server);
+        server.flush();
     }
     assert_eq!(server.terminate().0.code(), Some(0));
 
@@ -267,12 +246,11 @@ fn hides_expired_entries() {
 
 #[test]
 fn size_retention_hides_oldest_blocks() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (dir, server) = Server::start_temp(&[]);
     let t = now() - 60 * SECOND;
     for (i, line) in ["one", "two", "three"].into_iter().enumerate() {
         server.push(&[(t + i as i64, line)]);
-        flush(&server);
+        server.flush();
     }
     server.push(&[(t + 3, "in memory")]);
     server.kill();

@@ -28,10 +28,10 @@ struct Grafana {
 }
 
 impl Grafana {
-    /// Sends a GET request, asserts that it returns 200, and parses the JSON response.
+    /// Sends a GET request to Loki's API, asserts that it returns 200, and parses the JSON response.
     fn get_json(&self, path: &str, params: &[(&str, &str)], headers: &[(&str, &str)]) -> Value {
         let pairs: Vec<String> = params.iter().map(|(n, v)| format!("{n}={}", url_encode(v))).collect();
-        let path = format!("{path}?{}", pairs.join("&"));
+        let path = format!("/loki/api/v1/{path}?{}", pairs.join("&"));
         let (status, body) = self.server.get_with_headers(&path, headers);
         assert_eq!(status, 200, "{path}: {body}");
         serde_json::from_str(&body).unwrap_or_else(|e| panic!("{path}: {e}: {body}"))
@@ -78,8 +78,7 @@ fn push_services(server: &Server, start: i64, lines: i64) {
 
 #[test]
 fn serves_grafana_requests() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &["--set", "limits_config.max_query_series=5"]);
+    let (_dir, server) = Server::start_temp(&["--set", "limits_config.max_query_series=5"]);
     let start = now() / SECOND * SECOND - 600 * SECOND;
     push_services(&server, start, 30);
     let grafana = Grafana { server, start, end: start + 60 * SECOND };
@@ -90,14 +89,14 @@ fn serves_grafana_requests() {
         check_log_context(&grafana);
         check_dashboards(&grafana);
         check_drilldown(&grafana);
-        assert_eq!(grafana.server.post("/flush", "text/plain", "").0, 204);
+        grafana.server.flush();
     }
 }
 
 /// Tests "Save & test", the label browser, size hints, and the format button.
 fn check_data_source(grafana: &Grafana) {
     let health = grafana.get_json(
-        "/loki/api/v1/query",
+        "query",
         &[("query", "vector(1)+vector(1)"), ("direction", "backward"), ("time", "4000000000")],
         &[],
     );
@@ -106,29 +105,19 @@ fn check_data_source(grafana: &Grafana) {
     assert!(health["data"]["stats"]["summary"]["execTime"].is_number());
 
     let data = |response: Value| response["data"].clone();
-    assert_eq!(
-        data(grafana.explore_request("/loki/api/v1/labels", &[], &[])),
-        json!(["pod", "service_name"])
-    );
-    let values = grafana.explore_request(
-        "/loki/api/v1/label/pod/values",
-        &[("query", r#"{service_name="shop"}"#)],
-        &[],
-    );
+    assert_eq!(data(grafana.explore_request("labels", &[], &[])), json!(["pod", "service_name"]));
+    let values = grafana.explore_request("label/pod/values", &[("query", r#"{service_name="shop"}"#)], &[]);
     assert_eq!(data(values), json!(["shop-0"]));
-    let series =
-        grafana.explore_request("/loki/api/v1/series", &[("match[]", r#"{service_name="shop"}"#)], &[]);
+    let series = grafana.explore_request("series", &[("match[]", r#"{service_name="shop"}"#)], &[]);
     assert_eq!(data(series), json!([{"pod": "shop-0", "service_name": "shop"}]));
-    let none =
-        grafana.explore_request("/loki/api/v1/series", &[("match[]", r#"{service_name="none"}"#)], &[]);
+    let none = grafana.explore_request("series", &[("match[]", r#"{service_name="none"}"#)], &[]);
     assert_eq!(data(none), json!([]));
-    let stats =
-        grafana.explore_request("/loki/api/v1/index/stats", &[("query", r#"{service_name=~".+"}"#)], &[]);
+    let stats = grafana.explore_request("index/stats", &[("query", r#"{service_name=~".+"}"#)], &[]);
     assert_eq!((&stats["streams"], &stats["entries"]), (&json!(2), &json!(60)), "{stats}");
     assert!(stats["bytes"].as_u64().unwrap() > 1000 && stats["chunks"] == 2, "{stats}");
-    let format = grafana.get_json("/loki/api/v1/format_query", &[("query", r#"{a="b"}|="x""#)], &[]);
+    let format = grafana.get_json("format_query", &[("query", r#"{a="b"}|="x""#)], &[]);
     assert_eq!(format["data"], r#"{a="b"} |= "x""#);
-    let build = grafana.get_json("/loki/api/v1/status/buildinfo", &[], &[]);
+    let build = grafana.get_json("status/buildinfo", &[], &[]);
     assert!(build["version"].as_str().unwrap().starts_with("3."), "{build}");
 }
 
@@ -138,7 +127,7 @@ fn check_explore(grafana: &Grafana) {
     let categorize = [("X-Loki-Response-Encoding-Flags", "categorize-labels")];
     let range = [("direction", "backward"), ("limit", "1000"), ("step", "1000ms")];
     let params = [&[("query", r#"{service_name="shop"} | json"#)][..], &range].concat();
-    let logs = grafana.explore_request("/loki/api/v1/query_range", &params, &categorize);
+    let logs = grafana.explore_request("query_range", &params, &categorize);
     let data = &logs["data"];
     assert_eq!(data["encodingFlags"], json!(["categorize-labels"]));
     assert_eq!(data["result"][0]["stream"], json!({"pod": "shop-0", "service_name": "shop"}));
@@ -151,15 +140,11 @@ fn check_explore(grafana: &Grafana) {
     assert_eq!(newest[2], categories);
     assert_eq!(data["result"][0]["values"].as_array().unwrap().len(), 30);
 
+    let query =
+        r#"sum by (level, detected_level) (count_over_time({service_name="shop"} | drop __error__[10s]))"#;
     let volume = grafana.explore_request(
-        "/loki/api/v1/query_range",
-        &[
-            (
-                "query",
-                r#"sum by (level, detected_level) (count_over_time({service_name="shop"} | drop __error__[10s]))"#,
-            ),
-            ("step", "10000ms"),
-        ],
+        "query_range",
+        &[("query", query), ("step", "10000ms")],
         &[("X-Query-Tags", "Source=logvolhist")],
     );
     assert_eq!(volume["data"]["resultType"], "matrix");
@@ -170,20 +155,16 @@ fn check_explore(grafana: &Grafana) {
     assert_eq!(series.iter().map(count).collect::<Vec<_>>(), [10.0; 3]);
 
     let sample = grafana.explore_request(
-        "/loki/api/v1/query_range",
+        "query_range",
         &[("query", r#"{service_name="shop"}"#), ("limit", "10"), ("step", "1000ms")],
         &[("X-Query-Tags", "Source=logsample")],
     );
-    let entries: usize = sample["data"]["result"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|s| s["values"].as_array().unwrap().len())
-        .sum();
+    let streams = sample["data"]["result"].as_array().unwrap().iter();
+    let entries: usize = streams.map(|s| s["values"].as_array().unwrap().len()).sum();
     assert_eq!(entries, 10);
     let time = (grafana.start + 30 * SECOND).to_string();
     let query = r#"sum(count_over_time({service_name="mail"}[1m]))"#;
-    let instant = grafana.get_json("/loki/api/v1/query", &[("query", query), ("time", &time)], &[]);
+    let instant = grafana.get_json("query", &[("query", query), ("time", &time)], &[]);
     assert_eq!(instant["data"]["result"][0]["value"][1], "30");
 }
 
@@ -204,8 +185,7 @@ fn check_log_context(grafana: &Grafana) {
             ("start", &start),
             ("end", &end),
         ];
-        let response =
-            grafana.get_json("/loki/api/v1/query_range", &params, &[("X-Query-Tags", "Source=logscontext")]);
+        let response = grafana.get_json("query_range", &params, &[("X-Query-Tags", "Source=logscontext")]);
         let values = response["data"]["result"][0]["values"].as_array().unwrap().clone();
         values
             .iter()
@@ -218,12 +198,12 @@ fn check_log_context(grafana: &Grafana) {
 
 /// Tests template variables and annotations. The latter are plain range queries.
 fn check_dashboards(grafana: &Grafana) {
-    let names = grafana.explore_request("/loki/api/v1/labels", &[], &[]);
+    let names = grafana.explore_request("labels", &[], &[]);
     assert!(names["data"].as_array().unwrap().contains(&json!("pod")), "{names}");
-    let values = grafana.explore_request("/loki/api/v1/label/service_name/values", &[], &[]);
+    let values = grafana.explore_request("label/service_name/values", &[], &[]);
     assert_eq!(values["data"], json!(["mail", "shop"]));
     let params = [("query", r#"{service_name="shop"} |= "order 7""#), ("limit", "100"), ("step", "1000ms")];
-    let annotations = grafana.explore_request("/loki/api/v1/query_range", &params, &[]);
+    let annotations = grafana.explore_request("query_range", &params, &[]);
     let result = annotations["data"]["result"].as_array().unwrap();
     assert_eq!(result.len(), 1, "{annotations}");
     assert_eq!(
@@ -233,31 +213,29 @@ fn check_dashboards(grafana: &Grafana) {
 }
 
 fn check_drilldown(grafana: &Grafana) {
-    let limits = grafana.get_json("/loki/api/v1/drilldown-limits", &[], &[]);
+    let limits = grafana.get_json("drilldown-limits", &[], &[]);
     assert_eq!(limits["limits"]["volume_enabled"], true);
     assert_eq!(limits["limits"]["discover_log_levels"], true);
     assert_eq!(limits["limits"]["max_query_length"], "30d1h");
     assert_eq!(limits["limits"]["retention_period"], "0s");
     assert!(limits["pattern_ingester_enabled"] == true && limits["version"].is_string(), "{limits}");
 
-    let volume = grafana.drilldown_request(
-        "/loki/api/v1/index/volume",
-        &[("query", r#"{service_name=~".+"}"#), ("limit", "5000")],
-    );
+    let volume =
+        grafana.drilldown_request("index/volume", &[("query", r#"{service_name=~".+"}"#), ("limit", "5000")]);
     assert_eq!(volume["data"]["resultType"], "vector");
     let series = volume["data"]["result"].as_array().unwrap();
     let services: Vec<&str> = series.iter().map(|s| s["metric"]["service_name"].as_str().unwrap()).collect();
     assert_eq!(services, ["shop", "mail"], "largest first");
     assert!(sample_value(&series[0]["value"][1]) > sample_value(&series[1]["value"][1]));
 
-    let labels = grafana.drilldown_request("/loki/api/v1/detected_labels", &[("query", "")]);
+    let labels = grafana.drilldown_request("detected_labels", &[("query", "")]);
     let expected = json!([{"label": "pod", "cardinality": 2}, {"label": "service_name", "cardinality": 2}]);
     assert_eq!(labels["detectedLabels"], expected);
 
     let query = |service: &str| {
         format!(r#"{{service_name="{service}"}} | json | logfmt | drop __error__, __error_details__"#)
     };
-    let fields = grafana.drilldown_request("/loki/api/v1/detected_fields", &[("query", &query("shop"))]);
+    let fields = grafana.drilldown_request("detected_fields", &[("query", &query("shop"))]);
     let field = |name: &str| {
         let detected = fields["fields"].as_array().unwrap().iter();
         detected.clone().find(|f| f["label"] == name).unwrap_or_else(|| panic!("no {name}: {fields}")).clone()
@@ -270,28 +248,22 @@ fn check_drilldown(grafana: &Grafana) {
         field("req_ms"),
         json!({"label": "req_ms", "type": "int", "cardinality": 30, "parsers": ["json"], "jsonPath": ["req", "ms"]})
     );
-    let fields = grafana.drilldown_request("/loki/api/v1/detected_fields", &[("query", &query("mail"))]);
-    let kinds: Vec<(&str, &str)> = fields["fields"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|f| (f["label"].as_str().unwrap(), f["type"].as_str().unwrap()))
-        .collect();
+    let fields = grafana.drilldown_request("detected_fields", &[("query", &query("mail"))]);
+    let fields = fields["fields"].as_array().unwrap().iter();
+    let kinds: Vec<_> = fields.map(|f| (f["label"].as_str().unwrap(), f["type"].as_str().unwrap())).collect();
     assert_eq!(kinds, [("detected_level", "string"), ("n", "int"), ("ok", "boolean"), ("took", "duration")]);
-    let values = grafana
-        .drilldown_request("/loki/api/v1/detected_field/detected_level/values", &[("query", &query("shop"))]);
+    let values =
+        grafana.drilldown_request("detected_field/detected_level/values", &[("query", &query("shop"))]);
     assert_eq!(values["values"], json!(["error", "info", "warn"]));
 
     let by_level =
         r#"sum by (detected_level) (count_over_time({service_name="shop"} | detected_level != "" [10s]))"#;
-    let levels =
-        grafana.drilldown_request("/loki/api/v1/query_range", &[("query", by_level), ("step", "10s")]);
+    let levels = grafana.drilldown_request("query_range", &[("query", by_level), ("step", "10s")]);
     assert_eq!(levels["data"]["result"].as_array().unwrap().len(), 3);
     assert!(levels.get("warnings").is_none());
     // The result exceeds the limit of five series, so it is truncated and carries a warning.
     let by_field = r#"sum by (req_ms) (count_over_time({service_name="shop"} | json | logfmt | drop __error__, __error_details__ [1m]))"#;
-    let truncated =
-        grafana.drilldown_request("/loki/api/v1/query_range", &[("query", by_field), ("step", "10s")]);
+    let truncated = grafana.drilldown_request("query_range", &[("query", by_field), ("step", "10s")]);
     assert_eq!(truncated["data"]["result"].as_array().unwrap().len(), 5);
     assert!(
         truncated["warnings"][0].as_str().unwrap().contains("maximum number of series (5)"),

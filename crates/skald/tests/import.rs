@@ -175,10 +175,8 @@ fn resumes_import_after_kills() {
     let limits = format!("reject_old_samples: false, max_entries_limit_per_query: {PAGE_SIZE}");
     let source = Server::start(&create_dir("old/data"), &["--config.file", &write_config(&old, &limits)]);
     let entries = push_test_data(&source, start);
-    let target = Server::start(
-        &create_dir("new/data"),
-        &["--config.file", &write_config(&new, "reject_old_samples: true")],
-    );
+    let config = write_config(&new, "reject_old_samples: true");
+    let target = Server::start(&create_dir("new/data"), &["--config.file", &config]);
 
     let (proxy, address) = ThrottlingProxy::start(&target);
     let end = ((start + 7300 * SECOND) / SECOND).to_string();
@@ -231,10 +229,8 @@ fn reports_entries_rejected_by_target() {
     assert_eq!(output.status.code(), Some(1), "{diagnostics}");
     assert!(diagnostics.contains("1 line"), "{diagnostics}");
     // Without the policy, a second run imports the rejected entry.
-    let target = {
-        target.terminate();
-        Server::start(&new, &[])
-    };
+    target.terminate();
+    let target = Server::start(&new, &[]);
     let output = import_command(&source, target.address(), &new, &["--since", "1h"]).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
     let found = target.get("/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D&since=1h").1;

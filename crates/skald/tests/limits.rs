@@ -1,13 +1,10 @@
 //! Per-tenant limits and multi-tenancy, tested against a server process with a runtime overrides file.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
-use std::time::Instant;
-
 use serde_json::{Value, json};
-use support::{Server, WAIT_TIMEOUT, now, replace_file, url_encode};
+use support::{Server, assert_contains, now, poll_until, replace_file, url_encode};
 
 /// Returns the JSON body of a push to one stream.
 fn push_body(labels: &Value, entries: &[(i64, &str)]) -> String {
@@ -33,12 +30,9 @@ fn instant_query(server: &Server, tenant: &str, query: &str) -> Vec<(String, Str
         server.tenant_request(tenant, &format!("/loki/api/v1/query?query={encoded}"), None);
     assert_eq!(status, 200, "{body}");
     let response: Value = serde_json::from_str(&body).unwrap();
-    let mut out: Vec<_> = response["data"]["result"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|s| (s["metric"].to_string(), s["value"][1].as_str().unwrap().to_owned()))
-        .collect();
+    let series = response["data"]["result"].as_array().unwrap().iter();
+    let mut out: Vec<_> =
+        series.map(|s| (s["metric"].to_string(), s["value"][1].as_str().unwrap().to_owned())).collect();
     out.sort();
     out
 }
@@ -49,10 +43,8 @@ const PUSH_PATH: &str = "/loki/api/v1/push";
 fn detects_and_aggregates_log_levels() {
     let (_dir, server) = start("", "");
     let t = now();
-    let body = push_body(
-        &json!({"app": "x"}),
-        &[(t, "level=warn a"), (t + 1, "ERROR b"), (t + 2, "c"), (t + 3, "WARN d")],
-    );
+    let entries = [(t, "level=warn a"), (t + 1, "ERROR b"), (t + 2, "c"), (t + 3, "WARN d")];
+    let body = push_body(&json!({"app": "x"}), &entries);
     assert_eq!(server.tenant_request("a", PUSH_PATH, Some(&body)).0, 204);
     let query = r#"sum by (detected_level) (count_over_time({app="x"}[5m]))"#;
     let expected = [("error", "1"), ("unknown", "1"), ("warn", "2")]
@@ -83,21 +75,12 @@ fn reloads_tenant_limits_at_runtime() {
         r#"loki_discarded_samples_total{component="distributor",reason="rate_limited",tenant="small"} 1"#;
     assert!(metrics.contains(discarded_metric), "{metrics}");
     let limits = server.tenant_request("small", "/config/tenant/v1/limits", None).1;
-    assert!(
-        limits.contains("ingestion_rate_mb: 0.001\n") && limits.contains("query_timeout: 1m\n"),
-        "{limits}"
-    );
+    assert_contains(&limits, &["ingestion_rate_mb: 0.001\n", "query_timeout: 1m\n"]);
 
     // An invalid file is rejected, and the previous limits stay in effect.
     let file = dir.path().join("overrides.yaml");
     replace_file(&file, "overrides: {small: {ingestion_rate: 1}}");
-    let wait_until = |condition: &dyn Fn() -> bool| {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while !condition() {
-            assert!(Instant::now() < deadline, "{}", server.log());
-            std::thread::yield_now();
-        }
-    };
+    let wait_until = |condition: &dyn Fn() -> bool| poll_until(condition, || server.log());
     wait_until(&|| server.get("/metrics").1.contains("loki_runtime_config_last_reload_successful 0"));
     assert_eq!(push("small").0, 429);
     replace_file(&file, "overrides: {small: {per_stream_rate_limit: 10, per_stream_rate_limit_burst: 10}}");
@@ -136,10 +119,9 @@ fn serves_multi_tenant_queries() {
     let t = now();
     for (tenant, lines) in [("a", 1), ("b", 2)] {
         let lines: Vec<_> = (0..lines).map(|i| (t + i, "line")).collect();
-        assert_eq!(
-            server.tenant_request(tenant, PUSH_PATH, Some(&push_body(&json!({"app": "x"}), &lines))).0,
-            204
-        );
+        let response =
+            server.tenant_request(tenant, PUSH_PATH, Some(&push_body(&json!({"app": "x"}), &lines)));
+        assert_eq!(response.0, 204);
     }
     let count = r#"count_over_time({app="x"}[5m])"#;
     let per_tenant = format!("sum by (__tenant_id__) ({count})");
@@ -166,10 +148,7 @@ fn serves_multi_tenant_queries() {
     let values = server.tenant_request("a|b", "/loki/api/v1/label/__tenant_id__/values", None).1;
     assert!(values.contains(r#"["a","b"]"#), "{values}");
     let series = server.tenant_request("a|b", "/loki/api/v1/series", None).1;
-    assert!(
-        series.contains(r#""__tenant_id__":"a""#) && series.contains(r#""__tenant_id__":"b""#),
-        "{series}"
-    );
+    assert_contains(&series, &[r#""__tenant_id__":"a""#, r#""__tenant_id__":"b""#]);
     // `{app="x"}` and `{app="x",__tenant_id__="b"}`, URL-encoded.
     let (all, only_b) = ("%7Bapp%3D%22x%22%7D", "%7Bapp%3D%22x%22%2C__tenant_id__%3D%22b%22%7D");
     let get_json = |path: &str, query: &str| {
@@ -209,10 +188,9 @@ overrides:
 "#;
     let (_dir, server) = start("", overrides);
     let line = "y".repeat(200);
-    assert_eq!(
-        server.tenant_request("t", PUSH_PATH, Some(&push_body(&json!({"app": "x"}), &[(now(), &line)]))).0,
-        204
-    );
+    let response =
+        server.tenant_request("t", PUSH_PATH, Some(&push_body(&json!({"app": "x"}), &[(now(), &line)])));
+    assert_eq!(response.0, 204);
     let assert_rejected = |query: &str, message: &str| {
         let encoded = url_encode(query);
         let (status, text, _) =
@@ -238,14 +216,11 @@ fn ingests_elasticsearch_bulk_and_line_formats() {
     let (status, body, _) = server.tenant_request("a", "/elasticsearch/_bulk", Some(bulk));
     assert_eq!(status, 200, "{body}");
     assert!(body.contains(r#""errors":false"#) && body.contains(r#""status":201"#), "{body}");
-    assert_eq!(
-        server.tenant_request("a", "/insert/lines?labels=%7Bapp%3D%22l%22%7D", Some("one\ntwo\n")).0,
-        204
-    );
-    assert_eq!(
-        server.tenant_request("a", "/insert/jsonline?label_fields=app", Some("{\"app\":\"j\",\"n\":1}")).0,
-        204
-    );
+    let response = server.tenant_request("a", "/insert/lines?labels=%7Bapp%3D%22l%22%7D", Some("one\ntwo\n"));
+    assert_eq!(response.0, 204);
+    let response =
+        server.tenant_request("a", "/insert/jsonline?label_fields=app", Some("{\"app\":\"j\",\"n\":1}"));
+    assert_eq!(response.0, 204);
     let count =
         |selector: &str| instant_query(&server, "a", &format!("sum(count_over_time({selector}[5m]))"));
     let expected = |n: &str| vec![("{}".to_owned(), n.to_owned())];

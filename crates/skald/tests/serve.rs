@@ -1,5 +1,4 @@
 //! Server lifecycle: ingestion, durability across restarts, and startup errors.
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
@@ -8,7 +7,7 @@ use std::net::TcpListener;
 use skald_rpc::Distributor as _;
 use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
 use skald_runtime::grpc::MessageLimits;
-use support::{Server, expect_failure, list_files, now, run, single_line_push, skald};
+use support::{Server, expect_failure, list_files, now, poll_until, run, single_line_push, skald};
 
 #[test]
 fn entries_survive_restarts() {
@@ -33,7 +32,7 @@ fn entries_survive_restarts() {
     assert_eq!(server.lines(), ["one", "two", "three"]);
 
     // After a flush, the entries are read from the table.
-    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+    server.flush();
     assert_eq!(server.lines(), ["one", "two", "three"]);
     assert_eq!(server.terminate().0.code(), Some(0));
     std::fs::remove_dir_all(data.join("wal")).unwrap();
@@ -46,26 +45,23 @@ fn entries_survive_restarts() {
 /// duplicates are stored.
 #[test]
 fn deduplicates_retried_push_in_log_and_metric_queries() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (_dir, server) = Server::start_temp(&[]);
     let start = now();
     let count = || {
         let query = "/loki/api/v1/query?query=sum(count_over_time(%7Bapp%3D%22test%22%7D%5B1h%5D))";
-        let (status, body) = server.get(query);
-        assert_eq!(status, 200, "{body}");
-        let response: serde_json::Value = serde_json::from_str(&body).unwrap();
+        let response = server.get_json(query);
         response["data"]["result"][0]["value"][1].as_str().map(str::to_owned)
     };
     // The duplicates are first both in memory, then in memory and in a block, then both in blocks.
     for flush in [false, true, true] {
         if flush {
-            assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+            server.flush();
         }
         server.push(&[(start, "one"), (start + 1, "two")]);
         assert_eq!(server.lines(), ["one", "two"]);
         assert_eq!(count().as_deref(), Some("2"));
     }
-    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+    server.flush();
     server.push(&[(start + 2, "three")]);
     assert_eq!(server.lines(), ["one", "two", "three"]);
     assert_eq!(count().as_deref(), Some("3"));
@@ -77,9 +73,7 @@ fn detected_patterns_survive_flush_and_restart() {
     let start = now();
     let patterns = |server: &Server| {
         let path = "/loki/api/v1/patterns?query=%7Bservice_name%3D%22test%22%7D&step=1h";
-        let (status, body) = server.get(path);
-        assert_eq!(status, 200, "{body}");
-        let response: serde_json::Value = serde_json::from_str(&body).unwrap();
+        let response = server.get_json(path);
         let count = |p: &serde_json::Value| -> u64 {
             p["samples"].as_array().unwrap().iter().map(|s| s[1].as_u64().unwrap()).sum()
         };
@@ -93,12 +87,8 @@ fn detected_patterns_survive_flush_and_restart() {
         (start + 1, "request 18 took 7ms"),
         (start + 2, "started"),
     ]);
-    let deadline = std::time::Instant::now() + support::WAIT_TIMEOUT;
-    while patterns(&server) != expected {
-        assert!(std::time::Instant::now() < deadline, "{:?}", patterns(&server));
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
-    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+    poll_until(|| patterns(&server) == expected, || format!("{:?}", patterns(&server)));
+    server.flush();
     assert_eq!(patterns(&server), expected);
     let (status, log) = server.terminate();
     assert_eq!(status.code(), Some(0), "{log}");
@@ -111,10 +101,9 @@ fn detected_patterns_survive_flush_and_restart() {
 
 #[test]
 fn inspects_block() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (dir, server) = Server::start_temp(&[]);
     server.push(&[(now(), "one")]);
-    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+    server.flush();
     let blocks = list_files(&dir.path().join("tables"));
     let (block, _) =
         blocks.iter().find(|(name, _)| name.ends_with(".parquet") && !name.contains("_delta_log")).unwrap();
@@ -186,7 +175,7 @@ fn starts_with_loki_config() {
     std::fs::write(&file, text).unwrap();
     let server = Server::start(&dir.path().join("data"), &["-config.file", file.to_str().unwrap()]);
     server.push(&[(now(), "one")]);
-    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+    server.flush();
     assert!(list_files(&dir.path().join("data")).iter().any(|(path, _)| path.ends_with(".parquet")));
     assert!(!dir.path().join("chunks").exists());
 }
@@ -226,19 +215,14 @@ fn not_ready_while_object_store_is_unreachable() {
     let server = Server::spawn(skald(&arguments).envs(keys));
     server.wait_for_status("/ready", 503);
     let reason = || server.get("/ready").1;
-    let deadline = std::time::Instant::now() + support::WAIT_TIMEOUT;
-    while !reason().contains("waiting for the object store") {
-        assert!(std::time::Instant::now() < deadline, "{}", reason());
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
+    poll_until(|| reason().contains("waiting for the object store"), reason);
     let (status, log) = server.terminate();
     assert_eq!(status.code(), Some(0), "{log}");
 }
 
 #[test]
 fn rejects_second_process_on_same_data_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (dir, server) = Server::start_temp(&[]);
     server.push(&[(now(), "one")]);
     // The running server writes its heartbeat and its patterns in the background.
     let wal_files = || {
@@ -275,12 +259,8 @@ fn explains_invalid_config() {
     let name = file.to_str().unwrap();
     for arguments in [vec!["serve", "--config.file", name], vec!["config", "check", name]] {
         let error = expect_failure(&arguments);
-        assert_eq!(
-            error,
-            format!(
-                "error: {name}: unknown key server.http_listen_prt; did you mean server.http_listen_port?"
-            )
-        );
+        let expected = "unknown key server.http_listen_prt; did you mean server.http_listen_port?";
+        assert_eq!(error, format!("error: {name}: {expected}"));
     }
     let error = expect_failure(&["serve", "--target", "rulers"]);
     assert!(error.contains("rulers"), "{error}");

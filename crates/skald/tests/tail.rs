@@ -1,16 +1,14 @@
 //! Live tailing over WebSocket, tested against a server process.
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::net::TcpStream;
-use std::time::Instant;
 
 use serde_json::Value;
-use support::{Server, WAIT_TIMEOUT, now};
+use support::{Server, WAIT_TIMEOUT, now, poll_until};
 use tokio_tungstenite::tungstenite::client::client;
 use tokio_tungstenite::tungstenite::handshake::HandshakeError;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -18,13 +16,10 @@ use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
 
 const TAIL_PATH: &str = "/loki/api/v1/tail?query=%7Bapp%3D%22test%22%7D";
 /// Rate limits high enough that no test reaches them.
-const UNLIMITED: [&str; 6] = [
-    "--set",
-    "limits_config.ingestion_rate_mb=10000",
-    "--set",
-    "limits_config.ingestion_burst_size_mb=10000",
-    "--set",
-    "limits_config.per_stream_rate_limit=10GB",
+const UNLIMITED: [&str; 3] = [
+    "--set=limits_config.ingestion_rate_mb=10000",
+    "--set=limits_config.ingestion_burst_size_mb=10000",
+    "--set=limits_config.per_stream_rate_limit=10GB",
 ];
 
 struct TailClient(WebSocket<TcpStream>);
@@ -105,17 +100,12 @@ fn metric(server: &Server, name: &str) -> f64 {
 }
 
 fn wait_for_metric(server: &Server, name: &str, predicate: impl Fn(f64) -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !predicate(metric(server, name)) {
-        assert!(Instant::now() < deadline, "{name} is {}", metric(server, name));
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
+    poll_until(|| predicate(metric(server, name)), || format!("{name} is {}", metric(server, name)));
 }
 
 #[test]
 fn sends_history_then_live_entries() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (_dir, server) = Server::start_temp(&[]);
     let start = now();
     server.push(&[(start, "one"), (start + 1, "two"), (start + 2, "three")]);
     let mut tail = TailClient::open(&server, &format!("{TAIL_PATH}&limit=2"));
@@ -152,8 +142,7 @@ fn sends_history_then_live_entries() {
 #[test]
 fn delivers_concurrent_pushes_exactly_once() {
     const LINES: usize = 400;
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &UNLIMITED);
+    let (_dir, server) = Server::start_temp(&UNLIMITED);
     let (start_tx, start_rx) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
         let server = &server;
@@ -164,7 +153,7 @@ fn delivers_concurrent_pushes_exactly_once() {
                     start_tx.send(()).unwrap();
                 }
                 if i == LINES / 2 {
-                    assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+                    server.flush();
                 }
             }
         });
@@ -186,8 +175,7 @@ fn delivers_concurrent_pushes_exactly_once() {
 
 #[test]
 fn reports_dropped_entries_and_releases_permits_on_disconnect() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &UNLIMITED);
+    let (_dir, server) = Server::start_temp(&UNLIMITED);
     let mut slow = TailClient::open(&server, TAIL_PATH);
     let line = "x".repeat(100_000);
     let mut pushed = 0;
@@ -227,8 +215,7 @@ fn reports_dropped_entries_and_releases_permits_on_disconnect() {
 
 #[test]
 fn reports_errors_before_and_after_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &["--set", "querier.tail_max_duration=1s"]);
+    let (_dir, server) = Server::start_temp(&["--set", "querier.tail_max_duration=1s"]);
     let rejection = |path: &str| TailClient::try_open(&server, path).err().unwrap();
     let (status, text) = rejection("/loki/api/v1/tail?query=%7B");
     assert_eq!(status, 400);
@@ -250,7 +237,6 @@ fn reports_errors_before_and_after_upgrade() {
 
 #[test]
 fn requires_tenant_id() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &["--set", "auth_enabled=true"]);
+    let (_dir, server) = Server::start_temp(&["--set", "auth_enabled=true"]);
     assert_eq!(TailClient::try_open(&server, TAIL_PATH).err().unwrap(), (401, "no org id\n".to_owned()));
 }

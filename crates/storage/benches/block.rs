@@ -1,8 +1,6 @@
-//! Throughput of building, scanning and rewriting blocks, in raw line bytes, compared with zstd and memmem
-//! baselines.
+//! Throughput of building, scanning and rewriting blocks, in raw line bytes, against zstd and memmem.
 //!
-//! The generated lines are deterministic and contain many IDs. Set `SKALD_BENCH_LINES` to a file path to use
-//! its lines instead.
+//! The generated lines are deterministic and rich in IDs. `SKALD_BENCH_LINES` names a file to use instead.
 #![expect(clippy::disallowed_methods, reason = "benchmarks may spawn threads and read the system clock")]
 
 use std::hint::black_box;
@@ -275,17 +273,9 @@ struct OpenBlock {
 
 impl OpenBlock {
     fn plan(&self, predicate: &PreparedPredicate) -> ScanPlan {
-        let streams =
-            self.meta.streams().select(&Selector::default(), TimeRange::ALL).expect("valid stream index");
-        let range = TimeRange::ALL;
-        let request = ScanRequest {
-            streams: &streams,
-            range,
-            predicate,
-            conditions: &[],
-            metadata: &MetadataProjection::All,
-            ids: None,
-        };
+        let (range, metadata) = (TimeRange::ALL, &MetadataProjection::All);
+        let streams = &self.meta.streams().select(&Selector::default(), range).expect("valid stream index");
+        let request = ScanRequest { streams, range, predicate, conditions: &[], metadata, ids: None };
         plan_scan(&self.meta, &request).expect("failed to plan scan")
     }
 
@@ -389,10 +379,8 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let prune = |keep: StreamFilter| {
         let (fetched, size) = (FetchedBytes::from_file(file.clone()), file.len() as u64);
         let meta = BlockMeta::parse_for_copy(&fetched, size, u64::MAX).expect("valid block");
-        run_rewrite(
-            &mut *Purge::new(meta, keep, true, &options).expect("filter options are unchanged"),
-            &file,
-        )
+        let mut purge = Purge::new(meta, keep, true, &options).expect("filter options are unchanged");
+        run_rewrite(&mut *purge, &file)
     };
     let mut group = c.benchmark_group("rewrite");
     group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
@@ -404,13 +392,10 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     });
     group.bench_function("delete one stream", |b| {
         b.iter(|| {
-            let keep: StreamFilter =
-                Box::new(
-                    |labels, _, _| {
-                        if labels.get("pod") == Some("pod-0007") { Verdict::Drop } else { Verdict::Keep }
-                    },
-                );
-            prune(keep)
+            prune(Box::new(|labels, _, _| match labels.get("pod") {
+                Some("pod-0007") => Verdict::Drop,
+                _ => Verdict::Keep,
+            }))
         });
     });
     let id = "aaaaaaaabbbbbbbbcccccccc12345678";

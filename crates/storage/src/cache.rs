@@ -112,8 +112,7 @@ where
         found
     }
 
-    /// Returns the value for `key`, running `load` on a miss. Concurrent callers share one load (single
-    /// flight).
+    /// Returns the value for `key`, running `load` on a miss. Concurrent callers share one load.
     ///
     /// # Errors
     /// Returns the load's error to all of those callers. Errors are not cached.

@@ -85,20 +85,15 @@ impl<'a> DayIndexes<'a> {
         }))
     }
 
-    /// Builds and writes the index for a day's blocks. Writes nothing above 100,000 streams or `u32::MAX`
-    /// rows.
+    /// Builds and writes a day's index. Writes nothing above 100,000 streams or `u32::MAX` rows.
     ///
     /// # Errors
     /// Fails if the object store fails or a block is corrupt.
     pub async fn write(&self, name: &DayIndexName, blocks: &[Arc<BlockEntry>]) -> Result<()> {
         let mut streams: BTreeMap<(Labels, StreamId), BuiltStream> = BTreeMap::new();
         for block in blocks.iter().filter(|block| is_indexed(block)) {
-            let footer = self.catalog.read_block_meta(
-                self.tenant,
-                &block.path,
-                block.size(),
-                block.summary.tail_offset,
-            );
+            let from = block.summary.tail_offset;
+            let footer = self.catalog.read_block_meta(self.tenant, &block.path, block.size(), from);
             let unreadable = |e: block::Error| {
                 let (tenant, path) = (self.tenant.clone(), block.path.clone());
                 Error::Unreadable { tenant, path, reason: e.to_string() }
@@ -163,8 +158,7 @@ impl<'a> DayIndexes<'a> {
     }
 }
 
-/// Decodes a little-endian CRC-32 followed by a stream index section. Returns `None` if the object is
-/// corrupt.
+/// Decodes a little-endian CRC-32 followed by a stream index section. Returns `None` if it is corrupt.
 fn decode(mut object: Bytes) -> Option<StreamIndex> {
     let crc = (object.len() > 4).then(|| object.get_u32_le())?;
     (crc32fast::hash(&object) == crc).then(|| StreamIndex::open(object).ok())?

@@ -66,8 +66,7 @@ impl FieldUsageStore {
         Self { store }
     }
 
-    /// Adds the per-field query counts that `frontend` collected since its last call. `now` is in Unix
-    /// seconds.
+    /// Adds per-field query counts that `frontend` collected since its last call. `now` is in Unix seconds.
     ///
     /// # Errors
     /// Fails if the object store fails. The update is atomic, but may or may not have been applied.

@@ -15,8 +15,7 @@
 //! Delta and Parquet readers. A data file is never deleted while a table may still reference it.
 //!
 //! # Non-goals
-//! This crate does not parse LogQL (predicates are `skald-model` types) and does not communicate with other
-//! nodes.
+//! This crate does not parse LogQL (predicates are `skald-model` types) or communicate with other nodes.
 //!
 //! # Example
 //! ```no_run

@@ -88,15 +88,9 @@ impl BlockReader {
     /// Creates a reader without caches, for a low-latency store such as a local directory.
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
         let (store_id, coalescing) = (Sha256::new(), CoalescePolicy::DIRECTORY);
-        Self(Arc::new(Inner {
-            store,
-            coalescing,
-            permits: None,
-            store_id,
-            memory: None,
-            disk: None,
-            inflight: InflightLoads::default(),
-        }))
+        let inflight = InflightLoads::default();
+        let inner = Inner { store, coalescing, permits: None, store_id, memory: None, disk: None, inflight };
+        Self(Arc::new(inner))
     }
 
     /// Creates a caching reader for a bucket. The disk cache is disabled if its directory is unusable.
@@ -109,22 +103,13 @@ impl BlockReader {
         let memory =
             (memory_bytes > 0).then(|| ByteCache::with_max_idle("page", memory_bytes, max_idle, metrics));
         let disk = match disk {
-            Some((directory, max_bytes)) => {
-                DiskCache::open(directory, max_bytes, metrics).await.map(Arc::new)
-            }
+            Some((dir, max_bytes)) => DiskCache::open(dir, max_bytes, metrics).await.map(Arc::new),
             None => None,
         };
         let store_id = Sha256::new_with_prefix(store.to_string()).chain_update([0]);
         let permits = Some(Semaphore::new(max_requests.clamp(1, Semaphore::MAX_PERMITS)));
-        Self(Arc::new(Inner {
-            store,
-            coalescing: CoalescePolicy::BUCKET,
-            permits,
-            store_id,
-            memory,
-            disk,
-            inflight: InflightLoads::default(),
-        }))
+        let (coalescing, inflight) = (CoalescePolicy::BUCKET, InflightLoads::default());
+        Self(Arc::new(Inner { store, coalescing, permits, store_id, memory, disk, inflight }))
     }
 
     /// Returns `true` if the store is a bucket, where requests have high latency.

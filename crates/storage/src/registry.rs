@@ -45,8 +45,7 @@ pub struct Registration {
 const LOST_SEPARATOR: &str = ".lost-";
 
 impl Registration {
-    /// Returns a placeholder registration for this ingester's lost WAL. Queries count it as a missing
-    /// replica.
+    /// Returns a placeholder registration for this ingester's lost WAL. Queries see it as a missing replica.
     #[must_use]
     pub fn for_lost_wal(&self) -> Self {
         Self {
@@ -103,8 +102,7 @@ impl Registry {
         Ok(bytes.map(|bytes| parse(name, &bytes)))
     }
 
-    /// Returns all registrations sorted by name. Costs one list request, plus one read per new or changed
-    /// object.
+    /// Returns all registrations sorted by name. Costs one listing, plus one read per new or changed object.
     ///
     /// # Errors
     /// Fails if the object store fails.

@@ -52,8 +52,7 @@ pub struct RewriteOptions {
     pub writer: String,
 }
 
-/// Returns the file name of output block `index` of a rewrite. `rewrite_id` is random and makes the name
-/// unique.
+/// Returns the file name of output block `index` of a rewrite. The random `rewrite_id` makes it unique.
 pub fn block_name(origin: &BlockOrigin, rewrite_id: u64, index: usize) -> String {
     let BlockOrigin { min_received, level, writer, delete_generation, .. } = origin;
     let name = format!("{min_received}-{writer}-c{level}-{rewrite_id:016x}-{index:04}");
@@ -167,27 +166,14 @@ pub async fn rewrite_into(
     };
     let is_other_table = !std::ptr::eq(catalog, target);
     let origin = if is_other_table { origin.for_other_table() } else { origin };
-    let mut rewrite = Rewrite {
-        catalog,
-        target,
-        tenant,
-        removal,
-        options,
-        date,
-        id,
-        origin,
-        output: RewriteResult::default(),
-    };
-    let outcome = rewrite.run(runs).await;
-    let output = rewrite.output;
-    match outcome {
-        Ok(()) => Ok(output),
-        Err(error) => {
-            // Safe to delete: the names are unique to this rewrite, and no commit was attempted.
-            target.discard(tenant, &output.blocks).await;
-            Err(error)
-        }
+    let output = RewriteResult::default();
+    let mut rewrite = Rewrite { catalog, target, tenant, removal, options, date, id, origin, output };
+    if let Err(error) = rewrite.run(runs).await {
+        // Safe to delete: the names are unique to this rewrite, and no commit was attempted.
+        target.discard(tenant, &rewrite.output.blocks).await;
+        return Err(error);
     }
+    Ok(rewrite.output)
 }
 
 struct Rewrite<'a> {
@@ -245,18 +231,11 @@ impl Rewrite<'_> {
                     merge.supply_bytes(input, fetched);
                 }
                 MergeStep::Output(bytes) => {
-                    if upload.is_none() {
-                        let name = self.next_name();
-                        let path = block_path(self.date, &name);
-                        upload = Some(self.target.start_block_upload(
-                            self.tenant,
-                            &path,
-                            self.options.part_bytes(),
-                        ));
-                    }
-                    if let Some(upload) = &mut upload {
-                        upload.write(bytes).await?;
-                    }
+                    let upload = upload.get_or_insert_with(|| {
+                        let path = block_path(self.date, &self.next_name());
+                        self.target.start_block_upload(self.tenant, &path, self.options.part_bytes())
+                    });
+                    upload.write(bytes).await?;
                 }
                 MergeStep::BlockFinished(block) => {
                     let Some(upload) = upload.take() else { continue };
@@ -341,11 +320,8 @@ impl Rewrite<'_> {
         let (meta, bytes) = self.catalog.read_footer(self.tenant, &block.path, block.size(), parse).await?;
         self.output.bytes_read += bytes;
         if meta.streams().totals().digest != block.summary.digest {
-            return Err(Error::unreadable(
-                self.tenant,
-                &block.path,
-                "the file and the Delta log disagree on the digest",
-            ));
+            let reason = "the file and the Delta log disagree on the digest";
+            return Err(Error::unreadable(self.tenant, &block.path, reason));
         }
         Ok(meta)
     }

@@ -1,7 +1,6 @@
 //! Airflow integration test: installs Airflow with the provider in `clients/airflow` and runs a DAG.
 //!
-//! Task logs must reach Skald while the DAG runs, and Airflow must still show them after the local files are
-//! deleted.
+//! Task logs must reach Skald while the DAG runs, and Airflow must show them without its local files.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -120,24 +120,14 @@ fn config(receivers: &Receivers) -> String {
 /// Pushes lines that trigger all alerts for [`FIRING_SECONDS`].
 fn push_logs(client: &Client) -> Result<()> {
     let now = clock::now();
-    let stream = |namespace: &str, app: &str, entries: Vec<Entry>| Stream {
-        labels: vec![("namespace".into(), namespace.into()), ("app".into(), app.into())],
-        entries,
+    let stream = |namespace: &str, app: &str, entries: Vec<Entry>| {
+        Stream::new(&[("namespace", namespace), ("app", app)], entries)
     };
-    let line = |seconds_ago: i64, text: &str| Entry {
-        timestamp: now - seconds_ago * SECOND,
-        line: text.into(),
-        metadata: vec![],
-    };
-    // The rate has exceeded 1/s for more than five minutes. It drops below that once only 300 lines remain in
-    // the range.
-    let errors = (0..20 * 400).map(|n| Entry {
-        timestamp: now - (300 - FIRING_SECONDS - 15) * SECOND - n * SECOND / 20,
-        line: format!("ERROR task {n}"),
-        metadata: vec![],
-    });
-    let mut errors: Vec<_> = errors.collect();
-    errors.reverse();
+    let line = |seconds_ago: i64, text: &str| Entry::new(now - seconds_ago * SECOND, text);
+    // The rate has exceeded 1/s for more than five minutes. It drops once only 300 lines are in range.
+    let newest = now - (300 - FIRING_SECONDS - 15) * SECOND;
+    let error = |n: i64| Entry::new(newest - n * SECOND / 20, format!("ERROR task {n}"));
+    let errors = (0..20 * 400).rev().map(error).collect();
     let streams = [
         stream("airflow", "worker", errors),
         stream("airflow", "scheduler", vec![line(600 - FIRING_SECONDS, "DAG etl has failed")]),
@@ -190,8 +180,7 @@ fn await_notifications(
     }
 }
 
-/// Checks that Prometheus has one sample of the recorded series per second, including the seconds when the
-/// server was down.
+/// Checks that Prometheus has one sample of the recorded series per second, even while the server was down.
 fn check_series(receivers: &Receivers) -> Result<()> {
     let client = Client::new(format!("http://{}", receivers.prometheus));
     let body = client.get("/api/v1/query", &[("query", "platform:lines:count[5m]")])?.json()?;

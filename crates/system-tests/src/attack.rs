@@ -45,8 +45,7 @@ pub(crate) struct Attack {
     /// `{grpc}` are replaced with free ports, and `{directory}` with the server's directory, which contains
     /// `gossip.key`.
     config: &'static str,
-    /// Runs the attack and fails on an unexpected response. The impact on other clients is measured by
-    /// [`monitor`].
+    /// Runs the attack and fails on an unexpected response. [`monitor`] measures the impact on others.
     run: fn(&Target) -> Result<()>,
 }
 
@@ -79,10 +78,7 @@ pub(crate) struct Args {
 /// Runs the attacks sequentially. Returns `true` if the server withstood all of them.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory = tempfile::Builder::new()
-        .prefix("skald-attack-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-attack-")?;
     let binary = binary.as_path();
     let only = args.only.as_deref().unwrap_or_default();
     let attacks = ATTACKS.iter().copied().flatten().map(|attack| {
@@ -141,11 +137,8 @@ fn run_attack(attack: &Attack, binary: &Path, directory: &Path) -> Result<Vec<St
     setup.wait_ready(&mut server, STARTUP_TIMEOUT).context("after a restart")?;
     findings.extend(bystander.verify_count(&setup.client())?);
     server.kill()?;
-    let log = std::fs::read_to_string(directory.join("server.log")).context("failed to read the log")?;
-    findings.extend(
-        log.lines()
-            .filter(|line| line.contains("panicked"))
-            .map(|line| format!("panic in the server log: {line}")),
-    );
+    let log = setup.log()?;
+    let panics = log.lines().filter(|line| line.contains("panicked"));
+    findings.extend(panics.map(|line| format!("panic in the server log: {line}")));
     Ok(findings)
 }

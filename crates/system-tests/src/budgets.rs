@@ -1,5 +1,4 @@
-//! Small memory budgets for the load and attack tests, so that an overrun happens quickly and is easy to
-//! detect.
+//! Small memory budgets for the load and attack tests, so that an overrun is quick and easy to detect.
 
 /// Each budget's configuration key and size in MiB.
 const BUDGETS: [(&str, u64); 11] = [

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use skald_harness::server::{Client as Server, Setup};
 use skald_harness::{python, response, workspace};
 
@@ -131,13 +131,9 @@ const CLIENTS: [ClientCase; 7] = [
 
 /// Runs every client that can be installed. Returns `true` if all their lines were found.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    let selected: Vec<&ClientCase> = CLIENTS
-        .iter()
-        .filter(|c| args.only.as_ref().is_none_or(|only| c.name.contains(only.as_str())))
-        .collect();
-    if selected.is_empty() {
-        bail!("no client name contains {:?}", args.only.as_deref().unwrap_or_default());
-    }
+    let only = args.only.as_deref().unwrap_or_default();
+    let selected: Vec<&ClientCase> = CLIENTS.iter().filter(|case| case.name.contains(only)).collect();
+    ensure!(!selected.is_empty(), "no client name contains {only:?}");
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut runtimes = HashMap::new();
     for language in [Language::Python, Language::Node] {
@@ -149,10 +145,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             }
         }
     }
-    let directory = tempfile::Builder::new()
-        .prefix("skald-clients-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-clients-")?;
     let setup = Setup::new(&binary, directory.path(), "")?;
     let server = setup.start()?;
     let client = setup.client();
@@ -206,7 +199,7 @@ impl Runtime {
     fn install(language: Language) -> Result<Self> {
         let sources = workspace::root().join("crates/system-tests/clients").join(language.name());
         let target = workspace::target_dir().join("clients").join(language.name());
-        std::fs::create_dir_all(&target).with_context(|| format!("failed to create {}", target.display()))?;
+        workspace::create_dir(&target)?;
         match language {
             Language::Python => Self::install_python(sources, &target),
             Language::Node => Self::install_node(&sources, target),
@@ -228,8 +221,7 @@ impl Runtime {
         Ok(Self { interpreter, scripts })
     }
 
-    /// Installs the npm packages and copies the scripts next to them, because Node resolves packages relative
-    /// to the script.
+    /// Installs the npm packages and copies the scripts next to them, where Node resolves packages.
     fn install_node(sources: &Path, target: PathBuf) -> Result<Self> {
         for program in ["node", "npm"] {
             let version = Command::new(program).arg("--version").output();
@@ -290,9 +282,7 @@ impl ClientCase {
                 }
             }
         }
-        if found.len() != lines {
-            bail!("expected {lines} entries, got {}", found.len());
-        }
+        ensure!(found.len() == lines, "expected {lines} entries, got {}", found.len());
         Ok(())
     }
 }

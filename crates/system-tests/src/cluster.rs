@@ -4,8 +4,7 @@
 //! must count every acknowledged entry exactly once, and pushes and queries must make progress as long as a
 //! quorum is available.
 //!
-//! The seed determines the faults and their targets, but not OS scheduling, so a failing seed may pass on a
-//! rerun.
+//! The seed determines the faults and their targets, but not OS scheduling, so a rerun may pass.
 
 mod archive;
 mod chaos;
@@ -152,14 +151,11 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     // Taken before the members start. Entry timestamps start here, and a delete request covers only
     // timestamps before its arrival.
     let now = clock::now();
-    let directory = tempfile::Builder::new()
-        .prefix("skald-cluster-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-cluster-")?;
     let store = if args.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
     let faults = args.faults.then(|| format!("seed:{seed},error:0.03,lost:0.03,slow:0.03"));
     let archive = Archive::new(&binary, directory.path())?;
-    let settings = SETTINGS.replace("{archive}", &archive.path().display().to_string());
+    let settings = SETTINGS.replace("{archive}", &archive.path.display().to_string());
     let mut members = Members::new(&ClusterSpec {
         binary: &binary,
         directory: directory.path(),
@@ -257,12 +253,12 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
     table::await_convergence(members, archive, shared)?;
     members.stop_all()?;
     table::check("table", members.cli_setup(), shared);
-    table::check("archive", archive.cli_setup(), shared);
+    table::check("archive", &archive.setup, shared);
     if let Some(reason) = python::import_error(&["deltalake"]) {
         println!("cluster-test: skipping the SQL check: {reason} (pip install deltalake)");
         return Ok(());
     }
-    expirer::check_archive(shared, &read_table_rows(archive.path())?);
+    expirer::check_archive(shared, &read_table_rows(&archive.path)?);
     if args.s3 {
         return Ok(());
     }
@@ -282,16 +278,14 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
         rows.iter().map(|r| (r.labels.to_string(), r.entry.timestamp, &r.entry.line)).collect();
     distinct.sort();
     distinct.dedup();
-    let duplication = rows.len() as f64 / distinct.len().max(1) as f64;
+    let (rows, distinct) = (rows.len(), distinct.len() as u64);
+    let duplication = rows as f64 / distinct.max(1) as f64;
     println!(
-        "cluster-test: {} rows in the table for {} entries: {duplication:.3} rows per entry",
-        rows.len(),
-        distinct.len()
+        "cluster-test: {rows} rows in the table for {distinct} entries: {duplication:.3} rows per entry"
     );
-    if (distinct.len() as u64) < entries {
+    if distinct < entries {
         shared.add_finding(format!(
-            "the table has {} distinct entries, but {entries} were acknowledged",
-            distinct.len()
+            "the table has {distinct} distinct entries, but {entries} were acknowledged"
         ));
     }
     Ok(())

@@ -55,8 +55,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     }
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("collector: seed {seed}, {} s, {} lines/s", args.seconds, args.rate);
-    let directory = tempfile::Builder::new().prefix("skald-collector-").tempdir();
-    let directory = directory.context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-collector-")?;
     let limits = format!(
         "limits_config:\n  max_entries_limit_per_query: {QUERY_LIMIT}\n  per_stream_rate_limit: 1GB\n  \
          per_stream_rate_limit_burst: 1GB\n"
@@ -196,18 +195,12 @@ struct FileReport {
 fn verify_file(client: &Client, file: &LogFile, run_start: i64) -> Result<FileReport> {
     let query = format!("{{job=\"chaos\", file=\"{}\"}}", file.name);
     let mut timestamps: Vec<Vec<i64>> = vec![vec![]; file.lines as usize + 1];
-    // Use a wide range: lines without a timestamp get the collector's time of reading, and its clock may be
-    // skewed.
+    // Use a wide range: lines without a timestamp are stamped by the collector's skewed clock.
     let (mut start, end) = (run_start - 3_600_000_000_000, clock::now() + 7_200_000_000_000);
     loop {
         let (from, to, limit) = (start.to_string(), end.to_string(), QUERY_LIMIT.to_string());
-        let parameters = [
-            ("query", query.as_str()),
-            ("start", &from),
-            ("end", &to),
-            ("limit", &limit),
-            ("direction", "forward"),
-        ];
+        let parameters =
+            [("query", &*query), ("start", &from), ("end", &to), ("limit", &limit), ("direction", "forward")];
         let response = client.get("/loki/api/v1/query_range", &parameters)?.json()?;
         let entries = response::entries(&response)?;
         for (_, entry) in &entries {

@@ -1,5 +1,4 @@
-//! Compares the server's responses with responses recorded from Loki, using the runner in
-//! `conformance/server`.
+//! Compares responses with those recorded from Loki, using the runner in `conformance/server`.
 //!
 //! There are three modes:
 //!
@@ -82,17 +81,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 
 fn modes(args: &Args) -> Vec<Mode> {
     let is_explicit = args.memory || args.flush || args.extensions;
-    let mut modes = Vec::new();
-    if args.memory || !is_explicit {
-        modes.push(Mode::Memory);
-    }
-    if args.flush || !is_explicit {
-        modes.push(Mode::Flushed);
-    }
-    if args.extensions || !is_explicit {
-        modes.push(Mode::Extensions);
-    }
-    modes
+    let modes =
+        [(args.memory, Mode::Memory), (args.flush, Mode::Flushed), (args.extensions, Mode::Extensions)];
+    modes.into_iter().filter(|&(selected, _)| selected || !is_explicit).map(|(_, mode)| mode).collect()
 }
 
 fn run_mode(args: &Args, mode: Mode, suite_directory: &Path, binary: &Path) -> Result<Report> {
@@ -133,13 +124,11 @@ fn run_mode(args: &Args, mode: Mode, suite_directory: &Path, binary: &Path) -> R
 fn parse_report(report: &Value) -> Result<Report> {
     let categories = report["categories"].as_object().context("the report has no categories")?;
     let number = |value: &Value| value.as_u64().context("the report has no counts");
-    categories
-        .iter()
-        .map(|(name, count)| {
-            let count = Count { passed: number(&count["passed"])?, failed: number(&count["failed"])? };
-            Ok((name.clone(), count))
-        })
-        .collect()
+    let parse = |(name, count): (&String, &Value)| {
+        let count = Count { passed: number(&count["passed"])?, failed: number(&count["failed"])? };
+        Ok((name.clone(), count))
+    };
+    categories.iter().map(parse).collect()
 }
 
 fn print_table(reports: &[(Mode, Report)]) {

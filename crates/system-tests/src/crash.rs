@@ -2,8 +2,7 @@
 //!
 //! Each acknowledged entry must be returned exactly once, and no entry that was never sent may be returned.
 //!
-//! The seed determines push sizes, encodings and kill points, but not OS scheduling, so a failing seed may
-//! pass on a rerun.
+//! The seed determines push sizes, encodings and kill points, but not OS scheduling, so a rerun may pass.
 
 mod check;
 mod ledger;
@@ -16,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use skald_harness::process::Process;
 use skald_harness::python::{self, Reader};
 use skald_harness::random::Random;
@@ -72,17 +71,13 @@ enum KillPoint {
     Stopping,
 }
 
-/// Runs the test. Returns `true` if every acknowledged entry was found exactly once, and no unsent entry was
-/// found.
+/// Runs the test. Returns `true` if every acknowledged entry was found exactly once, and no unsent one.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let now = clock::now();
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("crash-test: seed {seed}, {} kills, {} pushers", args.kills, args.pushers);
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory = tempfile::Builder::new()
-        .prefix("skald-crash-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-crash-")?;
     let store = if args.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
     let mut setup = Setup::new(&binary, directory.path(), &config(store.as_ref()))?;
     if args.faults {
@@ -122,13 +117,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         (false, false) => &[Reader::DuckdbFiles, Reader::Deltalake],
     };
     let outcome = outcome.and_then(|server| run.finish(server, readers));
-    let passed = match &outcome {
-        Ok(()) => true,
-        Err(error) => {
-            println!("crash-test FAILED with seed {seed}: {error:#}");
-            false
-        }
-    };
+    if let Err(error) = &outcome {
+        println!("crash-test FAILED with seed {seed}: {error:#}");
+    }
+    let passed = outcome.is_ok();
     if args.keep || !passed {
         println!("test artifacts are in {}", directory.keep().display());
     }
@@ -157,9 +149,7 @@ impl Run<'_> {
         let mut server = self.setup.start()?;
         let mut since = vec![0; self.shared.workload.streams()];
         for round in 1..=kills {
-            if Instant::now() > self.deadline {
-                bail!("timed out after {round} kills; see --minutes");
-            }
+            ensure!(Instant::now() <= self.deadline, "timed out after {round} kills; see --minutes");
             let kill_point = match random.within(0..100) {
                 0..40 => KillPoint::Running,
                 40..65 => KillPoint::Flushing,
@@ -172,7 +162,7 @@ impl Run<'_> {
             let startup_seconds = start.elapsed().as_secs_f64();
             // Most rounds check only the entries sent since the previous round.
             let is_full_check = round % ROUNDS_PER_FULL_CHECK == 0;
-            let sent_counts = self.sent_counts();
+            let sent_counts = self.shared.ledger.snapshot().iter().map(Vec::len).collect();
             let count = self.check(if is_full_check { &self.first_entries } else { &since }, &mut random)?;
             let scope = if is_full_check { "all" } else { "new" };
             println!(
@@ -213,11 +203,6 @@ impl Run<'_> {
                 server.kill()
             }
         }
-    }
-
-    /// Returns the number of entries that were sent to each stream.
-    fn sent_counts(&self) -> Vec<usize> {
-        self.shared.ledger.snapshot().iter().map(Vec::len).collect()
     }
 
     /// Reads back and verifies entries while pushes continue. Returns the number of entries read.

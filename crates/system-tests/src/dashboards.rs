@@ -4,12 +4,13 @@
 //! itself is not required.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use skald_harness::process::KillOnDrop;
 use skald_harness::push::{Entry, Stream, encode_json};
 use skald_harness::server::{Client, Setup, free_port};
 use skald_harness::{clock, workspace};
@@ -23,8 +24,7 @@ pub(crate) struct Args {
 }
 
 const DASHBOARD_DIRECTORY: &str = "deploy/grafana/provisioning/dashboards";
-/// Queries of the grafana.com dashboards 13639 (the first two) and 12611, with their variables at the default
-/// values.
+/// Queries of the grafana.com dashboards 13639 (the first two) and 12611, with default variable values.
 const PUBLIC_QUERIES: [&str; 6] = [
     r#"sum(count_over_time({job="airflow/scheduler-0"} |= "" [1m]))"#,
     r#"{job="airflow/scheduler-0"} |= "" | logfmt"#,
@@ -95,8 +95,7 @@ fn panel_queries() -> Result<Vec<PanelQuery>> {
         if path.extension().is_none_or(|extension| extension != "json") {
             continue;
         }
-        let text =
-            std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        let text = workspace::read(&path)?;
         let dashboard: Value =
             serde_json::from_str(&text).with_context(|| format!("{} is not JSON", path.display()))?;
         for panel in dashboard["panels"].as_array().into_iter().flatten() {
@@ -157,27 +156,18 @@ fn push(client: &Client) -> Result<()> {
             ("stream", "stdout"),
         ];
         let age = if namespace == "old" { 30 * 24 * 3600 } else { 60 };
-        let stream = Stream {
-            labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
-            entries: vec![Entry {
-                timestamp: now - age * 1_000_000_000 + index as i64,
-                line: line.to_owned(),
-                metadata: Vec::new(),
-            }],
-        };
-        let body = encode_json(&[stream])?;
+        let entry = Entry::new(now - age * 1_000_000_000 + index as i64, line);
+        let body = encode_json(&[Stream::new(&labels, vec![entry])])?;
         let response = client.push(&body)?;
         let expected = if namespace == "old" { 400 } else { 204 };
-        if response.status != expected {
-            bail!("push returned status {}: {}", response.status, response.text());
-        }
+        ensure!(response.status == expected, "push returned status {}: {}", response.status, response.text());
     }
     client.flush()
 }
 
 /// A running collector that has sent a line. It is killed on drop.
 struct Collector {
-    process: Child,
+    _process: KillOnDrop,
     client: Client,
 }
 
@@ -201,7 +191,8 @@ impl Collector {
         command.arg(format!("-config.file={}", config.display()));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().with_context(|| format!("failed to start {}", binary.display()))?;
-        let collector = Self { process, client: Client::new(format!("http://127.0.0.1:{port}")) };
+        let client = Client::new(format!("http://127.0.0.1:{port}"));
+        let collector = Self { _process: KillOnDrop(process), client };
         let start = Instant::now();
         while collector.client.metric("promtail_sent_entries_total").unwrap_or(0.0) < 1.0 {
             if start.elapsed() > COLLECTOR_TIMEOUT {
@@ -210,13 +201,5 @@ impl Collector {
             sleep(Duration::from_millis(100));
         }
         Ok(collector)
-    }
-}
-
-impl Drop for Collector {
-    fn drop(&mut self) {
-        // These calls fail only if the process has already exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

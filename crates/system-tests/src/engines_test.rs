@@ -22,11 +22,8 @@ pub(crate) struct Args {
 /// Runs the test. Returns `true` if all engines agree.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
+    let script = workspace::root().join("crates/system-tests/python/engines.py");
     let mut command = python::command();
-    command
-        .arg(workspace::root().join("crates/system-tests/python/engines.py"))
-        .arg(binary)
-        .arg(&args.trino)
-        .args(&args.logs);
+    command.arg(script).arg(binary).arg(&args.trino).args(&args.logs);
     Ok(command.status().context("failed to start Python")?.success())
 }

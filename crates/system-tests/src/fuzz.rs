@@ -18,9 +18,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use skald_harness::push::{Entry, Stream, encode_json};
-use skald_harness::random::Random;
 use skald_harness::server::{Client, Setup};
 use skald_harness::usage::{MemorySampler, error_lines, resident_bytes};
 use skald_harness::workspace;
@@ -69,10 +68,7 @@ pub(crate) struct Args {
 /// Sends the requests. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory = tempfile::Builder::new()
-        .prefix("skald-fuzz-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-fuzz-")?;
     let setup = Setup::new(&binary, directory.path(), CONFIG)?;
     let mut server = setup.start()?;
     if let Some(number) = args.number {
@@ -108,28 +104,18 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     }
     match (before, after) {
         (Some(before), Some(after)) => {
-            println!(
-                "fuzz-requests: memory {} MiB after the warm-up, {} MiB at the end",
-                before >> 20,
-                after >> 20
-            );
+            let (first, last) = (before >> 20, after >> 20);
+            println!("fuzz-requests: memory {first} MiB after the warm-up, {last} MiB at the end");
             if after > before + MAX_GROWTH_BYTES {
-                findings.add(
-                    "memory",
-                    &format!(
-                        "grew by {} MiB, more than {} MiB",
-                        (after - before) >> 20,
-                        MAX_GROWTH_BYTES >> 20
-                    ),
-                );
+                let (growth, limit) = ((after - before) >> 20, MAX_GROWTH_BYTES >> 20);
+                findings.add("memory", &format!("grew by {growth} MiB, more than {limit} MiB"));
             }
         }
         _ => println!("fuzz-requests: skipping the memory check: RSS is not available on this platform"),
     }
     check_nothing_stored(&setup.client(), &setup.data_dir(), &findings)?;
     server.stop()?;
-    let log =
-        std::fs::read_to_string(setup.directory.join("server.log")).context("failed to read the log")?;
+    let log = setup.log()?;
     for line in error_lines(&log) {
         findings.add("log", line);
     }
@@ -232,18 +218,16 @@ fn check_nothing_stored(client: &Client, data: &Path, findings: &Findings) -> Re
         }
         flush(client)?;
     }
-    let tables = tables(data)?;
-    if !tables.is_empty() {
-        findings.add("stored", &format!("unexpected tables for tenants {tables:?}"));
+    let tenants = tables(data)?;
+    if !tenants.is_empty() {
+        findings.add("stored", &format!("unexpected tables for tenants {tenants:?}"));
     }
-    let entry = Entry { timestamp: skald_harness::clock::now(), line: "good".into(), metadata: Vec::new() };
-    let body = encode_json(&[Stream { labels: vec![("a".into(), "b".into())], entries: vec![entry] }])?;
+    let entry = Entry::new(skald_harness::clock::now(), "good");
+    let body = encode_json(&[Stream::new(&[("a", "b")], vec![entry])])?;
     let response = client.post_as(TENANT, "/loki/api/v1/push", body.media_type, &body.bytes)?;
-    if response.status != 204 {
-        bail!("valid push was rejected: {} {}", response.status, response.text());
-    }
+    ensure!(response.status == 204, "valid push was rejected: {} {}", response.status, response.text());
     flush(client)?;
-    let found = (series()?, lines()?, tenant_table_count(data)?);
+    let found = (series()?, lines()?, tables(data)?.iter().filter(|name| *name == TENANT).count());
     if found.0 == 0 || found.1 == 0 || found.2 == 0 {
         bail!(
             "positive control failed: valid entry not found (streams, streams with lines, tables: {found:?})"
@@ -254,9 +238,7 @@ fn check_nothing_stored(client: &Client, data: &Path, findings: &Findings) -> Re
 
 fn flush(client: &Client) -> Result<()> {
     let response = client.post_as(TENANT, "/flush", "text/plain", b"")?;
-    if response.status != 204 {
-        bail!("POST /flush: status {}: {}", response.status, response.text());
-    }
+    ensure!(response.status == 204, "POST /flush: status {}: {}", response.status, response.text());
     Ok(())
 }
 
@@ -272,13 +254,4 @@ fn tables(data: &Path) -> Result<Vec<String>> {
         }
     }
     Ok(tables)
-}
-
-fn tenant_table_count(data: &Path) -> Result<usize> {
-    Ok(tables(data)?.iter().filter(|name| *name == TENANT).count())
-}
-
-/// Picks a random item.
-fn pick<'a, T: ?Sized>(random: &mut Random, items: &[&'a T]) -> &'a T {
-    items[random.within(0..items.len() as u64) as usize]
 }

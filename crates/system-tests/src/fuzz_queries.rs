@@ -5,12 +5,13 @@
 //! The worker prints each seed before it runs the query, so that a crash can be attributed to that seed.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use skald_harness::process::KillOnDrop;
 use skald_harness::usage::resident_bytes;
 use skald_logql::random;
 
@@ -76,10 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(findings == 0)
 }
 
-fn on_small_stack(
-    seed: u64,
-    work: fn(u64) -> std::result::Result<(), String>,
-) -> std::result::Result<(), String> {
+fn on_small_stack(seed: u64, work: fn(u64) -> Result<(), String>) -> Result<(), String> {
     let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || work(seed));
     let outcome = thread.map_err(|e| e.to_string())?.join();
     outcome.unwrap_or_else(|_| Err("panicked".to_owned()))
@@ -87,7 +85,7 @@ fn on_small_stack(
 
 /// The worker process and the lines of its stdout.
 struct Worker {
-    child: Child,
+    child: KillOnDrop,
     lines: Receiver<String>,
 }
 
@@ -104,20 +102,11 @@ impl Worker {
         thread::spawn(move || {
             BufReader::new(output).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        Ok(Self { child, lines })
+        Ok(Self { child: KillOnDrop(child), lines })
     }
 }
 
-impl Drop for Worker {
-    fn drop(&mut self) {
-        // These calls fail only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Supervises the worker until `deadline` or the first finding. Returns the seed of its last query, and the
-/// finding.
+/// Supervises the worker until `deadline` or the first finding. Returns the last seed and the finding.
 fn supervise(worker: &Worker, first: u64, deadline: Instant) -> (u64, Option<String>) {
     let mut seed = first;
     loop {
@@ -134,7 +123,7 @@ fn supervise(worker: &Worker, first: u64, deadline: Instant) -> (u64, Option<Str
             }
             Err(RecvTimeoutError::Disconnected) => return (seed, Some("the worker crashed".to_owned())),
         }
-        let resident = resident_bytes(worker.child.id()).unwrap_or_default();
+        let resident = resident_bytes(worker.child.0.id()).unwrap_or_default();
         if resident > MAX_RESIDENT_BYTES {
             return (seed, Some(format!("RSS grew to {} MiB", resident >> 20)));
         }

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use skald_harness::random::Random;
 use skald_harness::server::{Client, Setup};
 use skald_harness::{clock, workspace};
@@ -44,10 +44,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let deadline = Instant::now() + Duration::from_secs(args.seconds);
     let (mut seed, mut findings) = (args.seed, 0);
     while Instant::now() < deadline && findings < 20 {
-        let directory = tempfile::Builder::new()
-            .prefix("skald-stored-")
-            .tempdir()
-            .context("failed to create a temporary directory")?;
+        let directory = crate::temp_dir("skald-stored-")?;
         if let Err(error) = run_round(seed, &binary, directory.path()) {
             findings += 1;
             println!("round {seed}: {error:#}\n  {}", directory.keep().display());
@@ -70,7 +67,7 @@ fn run_round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
         push(&client, VICTIM, n)?;
         push(&client, BYSTANDER, n)?;
         // The first request is always valid, so that the table refers to a delete request list.
-        let query = if n == 0 { r#"{app="x"} |= "9""#.to_owned() } else { random_query(&mut random) };
+        let query = if n == 0 { r#"{app="x"} |= "9""#.to_owned() } else { random::query(random.next()) };
         let parameters = [("query", query.as_str()), ("start", "1700000000")];
         let response = client.post_params_as(VICTIM, "/loki/api/v1/delete", &parameters)?;
         if !matches!(response.status, 204 | 400) {
@@ -101,12 +98,10 @@ fn run_round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
         let query = [("query", r#"sum(count_over_time({app="x"}[1h]))"#)];
         let found = client.get_as(BYSTANDER, "/loki/api/v1/query", &query)?.json()?;
         let found = found["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned();
-        if found != (n + 1).to_string() {
-            bail!("expected {} entries for the bystander, got {found}", n + 1);
-        }
+        ensure!(found == (n + 1).to_string(), "expected {} entries for the bystander, got {found}", n + 1);
     }
     server.stop_within(Duration::from_secs(35))?;
-    let log = std::fs::read_to_string(directory.join("server.log")).context("failed to read the log")?;
+    let log = setup.log()?;
     log.lines()
         .find(|line| line.contains("panicked"))
         .map_or(Ok(()), |line| bail!("panic in the server log: {line}"))
@@ -127,14 +122,9 @@ fn files(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(entries.filter_map(|entry| Some(entry.ok()?.path())).filter(|path| path.is_file()).collect())
 }
 
-fn random_query(random: &mut Random) -> String {
-    random::query(random.next())
-}
-
-/// Corrupts a serialized delete request list: empties or truncates it, flips a bit, or substitutes garbage or
-/// random queries.
+/// Empties or truncates a delete request list, flips a bit, or substitutes garbage or random queries.
 fn corrupt(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
-    let offset = random.within(0..bytes.len().max(1) as u64) as usize;
+    let offset = random.index(bytes.len().max(1));
     match random.within(0..6) {
         0 => Vec::new(),
         1 => bytes[..offset].to_vec(),
@@ -147,7 +137,7 @@ fn corrupt(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
         _ => {
             let Ok(mut list) = serde_json::from_slice::<serde_json::Value>(bytes) else { return Vec::new() };
             for request in list["requests"].as_array_mut().into_iter().flatten() {
-                request["query"] = random_query(random).into();
+                request["query"] = random::query(random.next()).into();
                 if random.percent(20) {
                     request["start"] = (random.next() as i64).into();
                 }
@@ -172,5 +162,5 @@ fn random_limits(random: &mut Random) -> &'static str {
         "{query_timeout: 1ns, max_query_series: 0}",
         "{deletion_mode: disabled}",
     ];
-    LIMITS[random.within(0..LIMITS.len() as u64) as usize]
+    random.pick(LIMITS)
 }

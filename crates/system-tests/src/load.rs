@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use skald_harness::server::{Client, Setup};
 use skald_harness::usage::{MemorySampler, error_lines};
 use skald_harness::{clock, response, workspace};
@@ -79,7 +79,7 @@ impl Shared {
 }
 
 /// The latencies of successful requests, and the number of rejected requests.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Latencies {
     micros: Vec<u64>,
     rejected: u64,
@@ -118,10 +118,7 @@ impl Latencies {
 /// Runs the test. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory = tempfile::Builder::new()
-        .prefix("skald-load-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-load-")?;
     let setup = Setup::new(&binary, directory.path(), &config(args.rate_mb))?;
     let server = setup.start()?;
     let shared = Shared {
@@ -158,8 +155,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         verify(&shared, index, pushed)?;
     }
     server.stop()?;
-    let log =
-        std::fs::read_to_string(setup.directory.join("server.log")).context("failed to read the log")?;
+    let log = setup.log()?;
     for line in error_lines(&log) {
         shared.add_finding(format!("server log: {line}"));
     }
@@ -194,11 +190,7 @@ fn report(args: &Args, pushed: &[AcknowledgedPushes], sampler: &MemorySampler, s
         bytes >> 20,
         bytes as f64 / (1 << 20) as f64 / args.seconds as f64
     );
-    let pushes = Latencies::merge(
-        pushed
-            .iter()
-            .map(|p| Latencies { micros: p.latencies.micros.clone(), rejected: p.latencies.rejected }),
-    );
+    let pushes = Latencies::merge(pushed.iter().map(|p| p.latencies.clone()));
     pushes.print("pushes");
     if entries == 0 {
         shared.add_finding("no push was acknowledged".into());
@@ -245,9 +237,7 @@ fn verify(shared: &Shared, index: usize, pushed: &AcknowledgedPushes) -> Result<
             ("direction", "forward"),
         ];
         let found = shared.client.get("/loki/api/v1/query_range", &parameters)?;
-        if found.status != 200 {
-            bail!("{selector}: status {}: {}", found.status, found.text());
-        }
+        ensure!(found.status == 200, "{selector}: status {}: {}", found.status, found.text());
         let found = found.json()?;
         let mut lines: Vec<_> =
             response::entries(&found)?.into_iter().map(|(_, e)| (e.timestamp, e.line)).collect();

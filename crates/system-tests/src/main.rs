@@ -30,7 +30,9 @@ mod ui_test;
 
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use clap::{Parser, Subcommand};
+use tempfile::TempDir;
 
 /// Skald's system tests.
 #[derive(Parser)]
@@ -83,6 +85,11 @@ enum Command {
     Docs(docs_test::Args),
     /// Run every query of the Grafana dashboards, and check that each panel gets data.
     Dashboards(dashboards::Args),
+}
+
+/// Creates a temporary directory whose name starts with `prefix`.
+fn temp_dir(prefix: &str) -> anyhow::Result<TempDir> {
+    TempDir::with_prefix(prefix).context("failed to create a temporary directory")
 }
 
 fn main() -> ExitCode {

@@ -1,8 +1,7 @@
 //! Compares the ruler with the recorded behavior of Loki's ruler, using the runner in `conformance/ruler`.
 //!
 //! The runner starts the server in several configurations, and mocks Alertmanager and the remote write
-//! receiver. Some cases use a real Alertmanager or Prometheus instead, and are skipped if it is not
-//! installed.
+//! receiver. Some cases use a real Alertmanager or Prometheus instead, and are skipped without it.
 
 use std::path::PathBuf;
 

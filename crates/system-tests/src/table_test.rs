@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use skald_harness::push::{Entry, Stream, encode_json, encode_protobuf};
 use skald_harness::python::{self, Reader};
+use skald_harness::random::mix;
 use skald_harness::server::{Client, Setup};
 use skald_harness::workspace;
 
@@ -30,8 +31,7 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Noon on 2026-01-01 UTC. Most entries are near it and share one date; only the last stream crosses
-/// midnight.
+/// Noon on 2026-01-01 UTC. Most entries share its date; only the last stream crosses midnight.
 const NOON: i64 = 1_767_268_800_000_000_000;
 const SECOND: i64 = 1_000_000_000;
 const ENTRIES_PER_STREAM: i64 = 3_000;
@@ -162,9 +162,7 @@ fn push(client: &Client) -> Result<()> {
         let stream = std::slice::from_ref(stream);
         let body = if index % 2 == 0 { encode_json(stream)? } else { encode_protobuf(stream)? };
         let response = client.push(&body)?;
-        if response.status != 204 {
-            bail!("push: status {}: {}", response.status, response.text());
-        }
+        ensure!(response.status == 204, "push: status {}: {}", response.status, response.text());
         // Write each stream to its own block.
         client.flush()?;
     }
@@ -173,20 +171,13 @@ fn push(client: &Client) -> Result<()> {
 
 fn data_set() -> Vec<Stream> {
     let apps = [("checkout", "a"), ("checkout", "b"), ("gateway", "a"), ("night", "a")];
-    apps.iter()
-        .map(|&(app, pod)| {
-            let labels = [("job", "table-test"), ("app", app), ("pod", pod)];
-            let first = if app == "night" {
-                NOON + 12 * 3600 * SECOND - ENTRIES_PER_STREAM / 2 * SECOND
-            } else {
-                NOON
-            };
-            Stream {
-                labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
-                entries: (0..ENTRIES_PER_STREAM).map(|n| entry(app, first, n)).collect(),
-            }
-        })
-        .collect()
+    let stream = |(app, pod): (&str, &str)| {
+        let midnight = NOON + 12 * 3600 * SECOND;
+        let first = if app == "night" { midnight - ENTRIES_PER_STREAM / 2 * SECOND } else { NOON };
+        let entries = (0..ENTRIES_PER_STREAM).map(|n| entry(app, first, n)).collect();
+        Stream::new(&[("job", "table-test"), ("app", app), ("pod", pod)], entries)
+    };
+    apps.map(stream).into()
 }
 
 fn entry(app: &str, first: i64, n: i64) -> Entry {
@@ -198,10 +189,7 @@ fn entry(app: &str, first: i64, n: i64) -> Entry {
             "{{\"n\":{n},\"result\":\"{result}\",\"app\":\"{app}\",\"text\":\"tab\\tand ünïcode\"}}"
         ),
         metadata: match n % 3 {
-            0 => vec![(
-                "trace_id".to_owned(),
-                format!("{:016x}", skald_harness::random::mix(n.cast_unsigned())),
-            )],
+            0 => vec![("trace_id".to_owned(), format!("{:016x}", mix(n.cast_unsigned())))],
             _ => Vec::new(),
         },
     }
@@ -231,13 +219,8 @@ fn compare(reader: Reader, table: &Path, query: &QueryPair, expected: &[Entry]) 
     let mut rows: Vec<Entry> = rows.into_iter().map(|row| row.entry).collect();
     sort(&mut rows);
     let is_equal = rows == expected;
-    println!(
-        "{} {:13} {} rows: WHERE {}",
-        if is_equal { "ok  " } else { "FAIL" },
-        reader.name(),
-        rows.len(),
-        query.sql
-    );
+    let status = if is_equal { "ok  " } else { "FAIL" };
+    println!("{status} {:13} {} rows: WHERE {}", reader.name(), rows.len(), query.sql);
     if let Some((row, entry)) = rows.iter().zip(expected).find(|(row, entry)| row != entry) {
         println!("     SQL   {row:?}\n     LogQL {entry:?}");
     }

@@ -1,15 +1,15 @@
 //! Live tail test under a steady push rate.
 //!
-//! Each reader must receive every line exactly once and within the latency limit, even while another reader
-//! is stalled.
+//! Each reader must receive every line exactly once and in time, even while another reader is stalled.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
+use skald_harness::process::KillOnDrop;
 use skald_harness::push::{Entry, Stream, encode_protobuf};
 use skald_harness::server::{Client, Setup};
 use skald_harness::usage::{MemorySampler, cpu_seconds};
@@ -41,28 +41,12 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// A `skald tail` process. It is killed on drop.
-struct Reader(Child);
-
-impl Reader {
-    fn start(binary: &Path, base: &str) -> Result<Self> {
-        let mut command = Command::new(binary);
-        command.args(["tail", "--addr", base, "--output", "raw", "--limit", "1", r#"{job="tail"}"#]);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        Ok(Self(command.spawn().context("failed to start a reader")?))
-    }
-
-    fn signal(&self, name: &str) -> Result<()> {
-        workspace::run(Command::new("kill").arg(format!("-{name}")).arg(self.0.id().to_string()))
-    }
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        // These calls fail only if the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a `skald tail` process.
+fn start_reader(binary: &Path, base: &str) -> Result<KillOnDrop> {
+    let mut command = Command::new(binary);
+    command.args(["tail", "--addr", base, "--output", "raw", "--limit", "1", r#"{job="tail"}"#]);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command.spawn().map(KillOnDrop).context("failed to start a reader")
 }
 
 /// The lines that one reader received, in order, as `(line number, latency in microseconds)`.
@@ -71,19 +55,16 @@ type Deliveries = Vec<(u64, u64)>;
 /// Runs the test. Returns `true` if every reader received each line exactly once and in time.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory = tempfile::Builder::new()
-        .prefix("skald-tail-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-tail-")?;
     let limits = "limits_config: {per_stream_rate_limit: 1GB, per_stream_rate_limit_burst: 1GB}\n";
     let setup = Setup::new(&binary, directory.path(), limits)?;
     let server = setup.start()?;
     let client = setup.client();
     let mut readers =
-        (0..args.readers).map(|_| Reader::start(&binary, &setup.base_url())).collect::<Result<Vec<_>>>()?;
-    let stalled = Reader::start(&binary, &setup.base_url())?;
+        (0..args.readers).map(|_| start_reader(&binary, &setup.base_url())).collect::<Result<Vec<_>>>()?;
+    let stalled = start_reader(&binary, &setup.base_url())?;
     await_metric(&client, "loki_ingester_tailers", (args.readers + 1) as f64)?;
-    stalled.signal("STOP")?;
+    workspace::run(Command::new("kill").arg("-STOP").arg(stalled.0.id().to_string()))?;
 
     let sampler = MemorySampler::default();
     let total = args.rate * args.seconds;
@@ -92,10 +73,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let sampler = &sampler;
         let pid = server.id();
         scope.spawn(move || sampler.run(pid));
-        let outputs: Vec<_> = readers.iter_mut().map(|r| r.0.stdout.take()).collect();
+        let outputs = readers.iter_mut().filter_map(|reader| reader.0.stdout.take());
         let threads: Vec<_> = outputs
-            .into_iter()
-            .flatten()
             .map(|output| scope.spawn(move || read_deliveries(BufReader::new(output), total)))
             .collect();
         let pushed = push(&client, args);
@@ -140,9 +119,8 @@ fn check_reader(reader: usize, deliveries: &Deliveries, total: u64) -> bool {
     let mut micros: Vec<u64> = deliveries.iter().map(|(_, micros)| *micros).collect();
     micros.sort_unstable();
     let percentile = |percent: usize| {
-        micros
-            .get((micros.len() * percent / 100).min(micros.len().saturating_sub(1)))
-            .map_or(f64::NAN, |m| *m as f64 / 1e3)
+        let index = (micros.len() * percent / 100).min(micros.len().saturating_sub(1));
+        micros.get(index).map_or(f64::NAN, |m| *m as f64 / 1e3)
     };
     println!(
         "tail: reader {reader}: {} of {total} lines, {} duplicates; latency p50 {:.1} ms, p99 {:.1} ms, \
@@ -164,29 +142,24 @@ fn push(client: &Client, args: &Args) -> Result<()> {
     let start = Instant::now();
     let mut next = 0;
     for tick in 0..args.seconds * PUSHES_PER_SECOND {
-        sleep(
-            (Duration::from_secs(1) * tick as u32 / PUSHES_PER_SECOND as u32).saturating_sub(start.elapsed()),
-        );
+        let due = Duration::from_secs(1) * tick as u32 / PUSHES_PER_SECOND as u32;
+        sleep(due.saturating_sub(start.elapsed()));
         let end = args.rate * (tick + 1) / PUSHES_PER_SECOND;
         let now = clock::now();
-        let stream = |s: u64| Stream {
-            labels: vec![("job".into(), "tail".into()), ("stream".into(), s.to_string())],
-            entries: (next..end)
-                .filter(|n| n % args.streams == s)
-                .map(|n| {
-                    let line = format!(
-                        "{n} {now} level=info msg=\"a line of about a hundred bytes, as most are\" n={n:020}"
-                    );
-                    Entry { timestamp: now + (n - next) as i64, line, metadata: Vec::new() }
-                })
-                .collect(),
+        let entry = |n: u64| {
+            let line = format!(
+                "{n} {now} level=info msg=\"a line of about a hundred bytes, as most are\" n={n:020}"
+            );
+            Entry::new(now + (n - next) as i64, line)
+        };
+        let stream = |s: u64| {
+            let entries = (next..end).filter(|n| n % args.streams == s).map(entry).collect();
+            Stream::new(&[("job", "tail"), ("stream", &s.to_string())], entries)
         };
         let streams: Vec<_> = (0..args.streams).map(stream).filter(|s| !s.entries.is_empty()).collect();
         let body = encode_protobuf(&streams)?;
         let response = client.push(&body)?;
-        if response.status != 204 {
-            bail!("push was rejected: {} {}", response.status, response.text());
-        }
+        ensure!(response.status == 204, "push was rejected: {} {}", response.status, response.text());
         next = end;
     }
     Ok(())
@@ -198,15 +171,13 @@ fn read_deliveries(mut output: impl BufRead, total: u64) -> Deliveries {
     let mut line = String::new();
     while (deliveries.len() as u64) < total {
         line.clear();
-        if output.read_line(&mut line).is_ok_and(|n| n > 0) {
-            let mut parts = line.split(' ');
-            let (number, pushed_at) =
-                (parts.next().map(str::parse::<u64>), parts.next().map(str::parse::<i64>));
-            if let (Some(Ok(number)), Some(Ok(pushed_at))) = (number, pushed_at) {
-                deliveries.push((number, (clock::now() - pushed_at).max(0) as u64 / 1000));
-            }
-        } else {
+        if !output.read_line(&mut line).is_ok_and(|n| n > 0) {
             break;
+        }
+        let mut parts = line.split(' ');
+        let (number, pushed_at) = (parts.next().map(str::parse::<u64>), parts.next().map(str::parse::<i64>));
+        if let (Some(Ok(number)), Some(Ok(pushed_at))) = (number, pushed_at) {
+            deliveries.push((number, (clock::now() - pushed_at).max(0) as u64 / 1000));
         }
     }
     deliveries
@@ -215,9 +186,7 @@ fn read_deliveries(mut output: impl BufRead, total: u64) -> Deliveries {
 fn await_metric(client: &Client, name: &str, threshold: f64) -> Result<()> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while client.metric(name)? < threshold {
-        if Instant::now() > deadline {
-            bail!("{name} did not reach {threshold} within {WAIT_TIMEOUT:?}");
-        }
+        ensure!(Instant::now() <= deadline, "{name} did not reach {threshold} within {WAIT_TIMEOUT:?}");
         sleep(Duration::from_millis(10));
     }
     Ok(())

@@ -1,7 +1,6 @@
 //! Tests the web UI in a real browser, and checks that its built assets match its sources.
 //!
-//! The sources and tests are in `ui`. They are copied to the target directory, where the npm packages are
-//! installed.
+//! The sources and tests are in `ui`. They are copied to the target directory to install npm packages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -76,7 +75,7 @@ fn install() -> Result<()> {
 
 /// Copies a directory recursively, excluding `node_modules`.
 fn copy_sources(from: &Path, to: &Path) -> Result<()> {
-    std::fs::create_dir_all(to).with_context(|| format!("failed to create {}", to.display()))?;
+    workspace::create_dir(to)?;
     for entry in std::fs::read_dir(from).with_context(|| format!("failed to list {}", from.display()))? {
         let entry = entry.context("failed to list a directory")?;
         let (path, copied) = (entry.path(), to.join(entry.file_name()));

@@ -90,11 +90,8 @@ fn measure(skald: &Deployment, directory: &Path, lbench: &Path, corpus: &Path) -
         field("p99_ms")?,
         format_cpu_usage(&before, &cpu_by_component(skald), gigabytes, 1.0)
     );
-    println!(
-        "  stored: {:.1} MB for {:.0} MB of lines",
-        parquet_bytes(directory)? as f64 / 1e6,
-        gigabytes * 1e3
-    );
+    let stored = parquet_bytes(directory)? as f64 / 1e6;
+    println!("  stored: {stored:.1} MB for {:.0} MB of lines", gigabytes * 1e3);
     let resident = |(name, pids): (&str, Vec<u32>)| {
         let max_bytes = pids.into_iter().filter_map(resident_bytes).max().unwrap_or(0);
         format!("{name} {} MB", max_bytes / 1_000_000)
@@ -105,14 +102,9 @@ fn measure(skald: &Deployment, directory: &Path, lbench: &Path, corpus: &Path) -
     let end = meta["end_ns"].as_i64().context("meta.json has no end_ns")?;
     let needle = meta["needle"].as_str().context("meta.json has no needle")?;
     for (name, query) in &queries(needle) {
-        let range = [(end - 86_400_000_000_000).to_string(), end.to_string()];
-        let parameters = [
-            ("query", query.as_str()),
-            ("start", &range[0]),
-            ("end", &range[1]),
-            ("step", "300"),
-            ("limit", "1000"),
-        ];
+        let (from, to) = ((end - 86_400_000_000_000).to_string(), end.to_string());
+        let parameters =
+            [("query", &**query), ("start", &from), ("end", &to), ("step", "300"), ("limit", "1000")];
         let run_query = || client.get("/loki/api/v1/query_range", &parameters)?.json();
         run_query()?;
         let (before, started) = (cpu_by_component(skald), Instant::now());
@@ -128,8 +120,7 @@ fn measure(skald: &Deployment, directory: &Path, lbench: &Path, corpus: &Path) -
     Ok(())
 }
 
-/// Formats the CPU time that each component used between two samples, divided by `divisor` and multiplied by
-/// `scale`.
+/// Formats each component's CPU time between two samples, divided by `divisor` and multiplied by `scale`.
 fn format_cpu_usage(before: &[(&str, f64)], after: &[(&str, f64)], divisor: f64, scale: f64) -> String {
     let usage: Vec<_> =
         before.iter().zip(after).map(|((name, a), (_, b))| (*name, (b - a) / divisor * scale)).collect();

@@ -120,12 +120,8 @@ fn push_body(lines: std::ops::Range<i64>) -> (String, usize) {
         for (position, line) in service_lines.enumerate() {
             let (text, comma) = (generate_line(line, service), if position > 0 { "," } else { "" });
             bytes += text.len();
-            let _ = write!(
-                body,
-                r#"{comma}["{}",{}]"#,
-                START + line * (HOUR / LINES),
-                serde_json::Value::from(text)
-            );
+            let (time, text) = (START + line * (HOUR / LINES), serde_json::Value::from(text));
+            let _ = write!(body, r#"{comma}["{time}",{text}]"#);
         }
         body.push_str("]}");
     }
@@ -140,7 +136,7 @@ fn trace_id(line: i64) -> String {
 /// Generates a JSON line with 25 fields.
 fn generate_line(line: i64, service: &str) -> String {
     let mut random = Random::new(line as u64, 21);
-    let mut pick = |choices: &[&'static str]| choices[random.within(0..choices.len() as u64) as usize];
+    let mut pick = |choices: &[&'static str]| random.pick(choices);
     let (method, route) =
         (pick(&["GET", "GET", "GET", "POST", "PUT"]), pick(&["orders", "items", "users", "carts", "login"]));
     let (region, version) =

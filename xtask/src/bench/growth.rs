@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use skald_harness::random::{Random, mix};
 use skald_harness::server::{Client, Setup};
 use skald_harness::usage::{cpu_seconds, read_bytes};
@@ -59,9 +59,7 @@ fn push_days(client: &Client, days: std::ops::Range<usize>) -> Result<()> {
     for day in days.clone() {
         let response =
             client.post("/loki/api/v1/push", "application/json", push_body(day as u64).as_bytes())?;
-        if response.status != 204 {
-            bail!("push failed with status {}: {}", response.status, response.text());
-        }
+        ensure!(response.status == 204, "push failed with status {}: {}", response.status, response.text());
         if (day + 1) % DAYS_PER_FLUSH == 0 || day + 1 == days.end {
             client.flush()?;
         }
@@ -124,32 +122,18 @@ fn requests(days: i64) -> Vec<Request> {
     let id = format!(r#"{{cluster="c1"}} |= "{:016x}{:016x}""#, id(day, 0, 0), id(!day, 0, 0));
     let logs = |query| [&[("query", query)][..], &log].concat();
     let count = "sum by (app) (count_over_time({cluster=\"c1\"}[1h]))";
-    let all = 0..days;
-    let last = days - 1..days;
+    let absent = r#"{cluster="c1"} |= "0123456789abcdef0123456789abcdef""#;
+    let (app, word) = (r#"{app="app-7"}"#, r#"{cluster="c1"} |= "backend""#);
+    let (all, last) = (0..days, days - 1..days);
     vec![
         request("one id, all days", range, all.clone(), &logs(&id)),
-        request(
-            "absent id, all days",
-            range,
-            all.clone(),
-            &logs(r#"{cluster="c1"} |= "0123456789abcdef0123456789abcdef""#),
-        ),
-        request("newest 1,000 lines of an app, all days", range, all.clone(), &logs(r#"{app="app-7"}"#)),
-        request(
-            "newest 1,000 lines with a word, all days",
-            range,
-            all.clone(),
-            &logs(r#"{cluster="c1"} |= "backend""#),
-        ),
+        request("absent id, all days", range, all.clone(), &logs(absent)),
+        request("newest 1,000 lines of an app, all days", range, all.clone(), &logs(app)),
+        request("newest 1,000 lines with a word, all days", range, all.clone(), &logs(word)),
         request("count by app, last day", range, last.clone(), &[("query", count), ("step", "3600")]),
         request("label names, all days", "/loki/api/v1/labels", all.clone(), &[]),
         request("values of app, all days", "/loki/api/v1/label/app/values", all, &[]),
-        request(
-            "series of an app, last day",
-            "/loki/api/v1/series",
-            last,
-            &[("match[]", r#"{app="app-7"}"#)],
-        ),
+        request("series of an app, last day", "/loki/api/v1/series", last, &[("match[]", app)]),
     ]
 }
 

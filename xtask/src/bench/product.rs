@@ -65,7 +65,7 @@ pub(super) fn directories(options: &Options) -> Result<(PathBuf, PathBuf)> {
 pub(super) fn cache_dir(options: &Options) -> Result<PathBuf> {
     let cache = options.cache.clone().unwrap_or_else(|| std::env::temp_dir().join("skald-bench"));
     let cache = workspace::absolute(&cache)?;
-    std::fs::create_dir_all(&cache).with_context(|| format!("failed to create {}", cache.display()))?;
+    workspace::create_dir(&cache)?;
     Ok(cache)
 }
 
@@ -141,11 +141,8 @@ fn server_command(binary: &Path, config: &Path) -> Result<String> {
         // `bench.py` splits the command with shell quoting rules.
         Ok::<_, anyhow::Error>(format!("'{}'", text.replace('\'', "'\\''")))
     };
-    Ok(format!(
-        "{} serve --listen 127.0.0.1:{{port}} --data {{data}} --config.file {}",
-        quote(binary)?,
-        quote(config)?
-    ))
+    let (binary, config) = (quote(binary)?, quote(config)?);
+    Ok(format!("{binary} serve --listen 127.0.0.1:{{port}} --data {{data}} --config.file {config}"))
 }
 
 fn bench_command(bench_dir: &Path, lbench: &Path, subcommand: &str) -> Command {

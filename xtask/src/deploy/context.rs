@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use skald_harness::workspace;
 
 const DOCKERFILE: &str = "deploy/docker/Dockerfile";
@@ -15,9 +15,7 @@ const DOCKERFILE: &str = "deploy/docker/Dockerfile";
 /// Returns a finding for each missing file. `binary` is the server built from this checkout, with the
 /// collector in the same directory.
 pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
-    let read = |path: PathBuf| {
-        std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
-    };
+    let read = |path: PathBuf| workspace::read(&path);
     let dockerfile = read(workspace::root().join(DOCKERFILE))?;
     let ignore_file = read(workspace::root().join(format!("{DOCKERFILE}.dockerignore")))?;
     let is_in_stage = build_stage_filter(&dockerfile, &ignore_file);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use skald_harness::python;
 
 use super::Report;
-use super::references::{Manifests, Workload};
+use super::references::{Manifests, Workload, elements};
 use super::settings::{Binary, Process};
 
 /// The oldest Kubernetes version that the manifests support. They are also validated against the newest
@@ -26,8 +26,8 @@ pub(super) fn check_rendered(
     text: &str,
 ) -> Result<Vec<Process>> {
     schemas.add(name, text)?;
-    let manifests = Manifests::new(parse(text).with_context(|| name.to_owned())?);
-    println!("deploy-check: {name}: {} objects", manifests.len());
+    let manifests = Manifests { objects: parse(text).with_context(|| name.to_owned())? };
+    println!("deploy-check: {name}: {} objects", manifests.objects.len());
     report.findings.extend(manifests.findings().into_iter().map(|finding| format!("{name}: {finding}")));
     Ok(processes(name, &manifests))
 }
@@ -66,10 +66,8 @@ impl SchemaValidator {
         let mut findings = Vec::new();
         for version in [&["-k", OLDEST_VERSION][..], &[]].into_iter().filter(|_| self.has_tool) {
             let mut command = python::command();
-            command
-                .args(["-m", "kubernetes_validate", "--strict", "--quiet"])
-                .args(version)
-                .args(&self.files);
+            command.args(["-m", "kubernetes_validate", "--strict", "--quiet"]);
+            command.args(version).args(&self.files);
             let output = command.output().with_context(|| format!("failed to start {command:?}"))?;
             let text = [output.stdout, output.stderr].concat();
             let text = String::from_utf8_lossy(&text);
@@ -99,7 +97,7 @@ fn processes(source: &str, manifests: &Manifests) -> Vec<Process> {
                 Some("promtail") => Binary::Collector,
                 _ => continue,
             };
-            let environment = container["env"].as_array().into_iter().flatten().filter_map(|variable| {
+            let environment = elements(&container["env"]).filter_map(|variable| {
                 // Substitute placeholders for values from the Downward API.
                 let value = match variable.pointer("/valueFrom/fieldRef/fieldPath").and_then(Value::as_str) {
                     Some("status.podIP") => "192.0.2.1",
@@ -109,7 +107,7 @@ fn processes(source: &str, manifests: &Manifests) -> Vec<Process> {
                 };
                 Some((variable["name"].as_str()?.to_owned(), value.to_owned()))
             });
-            let arguments = container["args"].as_array().into_iter().flatten();
+            let arguments = elements(&container["args"]);
             found.push(Process {
                 binary,
                 name: format!("{source}: {}", workload.name()),
@@ -122,11 +120,10 @@ fn processes(source: &str, manifests: &Manifests) -> Vec<Process> {
     found
 }
 
-/// Returns the path and content of each file that a container mounts from a ConfigMap or Secret in
-/// `manifests`.
+/// Returns the path and content of each file that a container mounts from a rendered ConfigMap or Secret.
 fn mounted_files(manifests: &Manifests, workload: Workload<'_>, container: &Value) -> Vec<(String, String)> {
     let mut files = Vec::new();
-    for mount in container["volumeMounts"].as_array().into_iter().flatten() {
+    for mount in elements(&container["volumeMounts"]) {
         let volume =
             workload.volumes().find(|volume| volume["name"] == mount["name"]).unwrap_or(&Value::Null);
         let sources = [

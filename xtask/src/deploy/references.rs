@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 /// The objects of one rendering of the chart.
 pub(super) struct Manifests {
-    objects: Vec<Value>,
+    pub(super) objects: Vec<Value>,
 }
 
 /// A Deployment, a StatefulSet or a DaemonSet.
@@ -15,14 +15,6 @@ pub(super) struct Workload<'a> {
 }
 
 impl Manifests {
-    pub(super) fn new(objects: Vec<Value>) -> Self {
-        Self { objects }
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.objects.len()
-    }
-
     pub(super) fn by_kind<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Value> {
         self.objects.iter().filter(move |object| object["kind"] == kind)
     }
@@ -52,9 +44,9 @@ impl Manifests {
             }
         }
         for ingress in self.by_kind("Ingress") {
-            for path in elements_at(ingress, "/spec/rules", "/http/paths") {
-                let service =
-                    path.pointer("/backend/service/name").and_then(Value::as_str).unwrap_or_default();
+            for path in elements(&ingress["spec"]["rules"]).flat_map(|rule| elements(&rule["http"]["paths"]))
+            {
+                let service = path["backend"]["service"]["name"].as_str().unwrap_or_default();
                 if !self.contains("Service", service) {
                     findings.push(format!("{}: missing Service {service}", title(ingress)));
                 }
@@ -87,15 +79,13 @@ impl Manifests {
 
     fn check_service(&self, service: &Value) -> Vec<String> {
         let labels = service["spec"]["selector"].as_object();
-        let selected: Vec<_> = self
-            .workloads()
-            .filter(|workload| labels.is_some_and(|labels| workload.has_labels(labels)))
-            .collect();
+        let is_selected = |workload: &Workload<'_>| labels.is_some_and(|labels| workload.has_labels(labels));
+        let selected: Vec<_> = self.workloads().filter(is_selected).collect();
         let mut findings = Vec::new();
         if selected.is_empty() {
             findings.push(format!("{}: selects no pod", title(service)));
         }
-        for port in service["spec"]["ports"].as_array().into_iter().flatten() {
+        for port in elements(&service["spec"]["ports"]) {
             let target = &port["targetPort"];
             if !target.is_null() && selected.iter().any(|workload| !workload.has_port(target)) {
                 findings.push(format!("{}: a pod has no port {target}", title(service)));
@@ -107,10 +97,8 @@ impl Manifests {
     /// Returns a finding if the Skald containers use different images.
     fn check_images(&self) -> Option<String> {
         let containers = self.workloads().flat_map(Workload::containers);
-        let mut images: Vec<_> = containers
-            .filter(|container| container["name"] == "skald")
-            .map(|container| &container["image"])
-            .collect();
+        let skald = containers.filter(|container| container["name"] == "skald");
+        let mut images: Vec<_> = skald.map(|container| &container["image"]).collect();
         images.dedup();
         (images.len() > 1).then(|| format!("inconsistent Skald images: {images:?}"))
     }
@@ -123,7 +111,7 @@ impl<'a> Workload<'a> {
     }
 
     pub(super) fn containers(self) -> impl Iterator<Item = &'a Value> {
-        self.pod()["containers"].as_array().into_iter().flatten()
+        elements(&self.pod()["containers"])
     }
 
     fn pod(self) -> &'a Value {
@@ -135,12 +123,11 @@ impl<'a> Workload<'a> {
         wanted.iter().all(|(name, value)| labels[name] == *value)
     }
 
-    /// Returns `true` if `selector` matches this workload's pods. Supports `matchLabels` and `In`
-    /// expressions.
+    /// Returns `true` if `selector` matches the pods. Supports `matchLabels` and `In` expressions.
     fn matches(self, selector: Option<&Value>) -> bool {
         let Some(selector) = selector else { return false };
         let labels = selector["matchLabels"].as_object();
-        let mut expressions = selector["matchExpressions"].as_array().into_iter().flatten();
+        let mut expressions = elements(&selector["matchExpressions"]);
         labels.is_none_or(|labels| self.has_labels(labels))
             && expressions.all(|expression| {
                 let name = expression["key"].as_str().unwrap_or_default();
@@ -150,8 +137,7 @@ impl<'a> Workload<'a> {
     }
 
     fn has_port(self, port: &Value) -> bool {
-        let mut ports =
-            self.containers().flat_map(|container| container["ports"].as_array().into_iter().flatten());
+        let mut ports = self.containers().flat_map(|container| elements(&container["ports"]));
         ports.any(|candidate| candidate["name"] == *port || candidate["containerPort"] == *port)
     }
 
@@ -163,9 +149,7 @@ impl<'a> Workload<'a> {
             found.push(("Service", &self.object["spec"]["serviceName"]));
         }
         found.extend(self.volumes().map(|volume| ("ConfigMap", &volume["configMap"]["name"])));
-        for source in
-            self.containers().flat_map(|container| container["envFrom"].as_array().into_iter().flatten())
-        {
+        for source in self.containers().flat_map(|container| elements(&container["envFrom"])) {
             if source["secretRef"]["optional"] != true {
                 found.push(("Secret", &source["secretRef"]["name"]));
             }
@@ -174,7 +158,7 @@ impl<'a> Workload<'a> {
     }
 
     pub(super) fn volumes(self) -> impl Iterator<Item = &'a Value> {
-        self.pod()["volumes"].as_array().into_iter().flatten()
+        elements(&self.pod()["volumes"])
     }
 
     /// Returns `true` if the pod mounts a `hostPath` volume. Such a pod may run as root, which owns the
@@ -189,15 +173,8 @@ impl<'a> Workload<'a> {
         if self.pod()["securityContext"]["runAsNonRoot"] != true && !self.mounts_host_path() {
             findings.push("may run as root".to_owned());
         }
-        let volumes: Vec<&Value> = elements_at(self.object, "/spec/template/spec/volumes", "")
-            .into_iter()
-            .map(|volume| &volume["name"])
-            .chain(
-                elements_at(self.object, "/spec/volumeClaimTemplates", "")
-                    .into_iter()
-                    .map(|claim| &claim["metadata"]["name"]),
-            )
-            .collect();
+        let claims = elements(&self.object["spec"]["volumeClaimTemplates"]).map(|claim| &claim["metadata"]);
+        let volumes: Vec<&Value> = self.volumes().chain(claims).map(|volume| &volume["name"]).collect();
         for container in self.containers() {
             let mut require = |pointer: &str, problem: &str| {
                 if container.pointer(pointer).is_none() {
@@ -210,7 +187,7 @@ impl<'a> Workload<'a> {
             require("/resources/requests/memory", "no memory request");
             require("/resources/limits/memory", "no memory limit");
             require("/securityContext/capabilities/drop", "does not drop capabilities");
-            for mount in elements_at(container, "/volumeMounts", "") {
+            for mount in elements(&container["volumeMounts"]) {
                 if !volumes.contains(&&mount["name"]) {
                     findings
                         .push(format!("container {}: missing volume {}", container["name"], mount["name"]));
@@ -221,14 +198,9 @@ impl<'a> Workload<'a> {
     }
 }
 
-/// Returns the elements of the array at JSON pointer `outer`. If `inner` is not empty, returns the elements
-/// of the array at `inner` within each of them instead.
-fn elements_at<'a>(object: &'a Value, outer: &str, inner: &str) -> Vec<&'a Value> {
-    let outer = object.pointer(outer).and_then(Value::as_array).into_iter().flatten();
-    match inner {
-        "" => outer.collect(),
-        inner => outer.filter_map(|element| element.pointer(inner)?.as_array()).flatten().collect(),
-    }
+/// Iterates over an array. Any other value counts as empty.
+pub(super) fn elements(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
 }
 
 fn title(object: &Value) -> String {
@@ -280,12 +252,12 @@ mod tests {
     fn findings(index: usize, pointer: &str, value: Value) -> Vec<String> {
         let mut objects = valid_objects();
         *objects[index].pointer_mut(pointer).unwrap() = value;
-        Manifests::new(objects).findings()
+        Manifests { objects }.findings()
     }
 
     #[test]
     fn accepts_valid_manifests() {
-        assert_eq!(Manifests::new(valid_objects()).findings(), Vec::<String>::new());
+        assert_eq!(Manifests { objects: valid_objects() }.findings(), Vec::<String>::new());
     }
 
     #[test]

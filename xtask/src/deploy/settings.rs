@@ -1,5 +1,4 @@
-//! Runs the configuration checks of Skald and the collector with the flags, environment and files of each
-//! container.
+//! Verifies each container's configuration with its flags, environment and files.
 
 use std::path::Path;
 use std::process::Command;
@@ -29,8 +28,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Runs the configuration check and returns its error message, if any. `binary` is the path of the
-    /// server.
+    /// Runs the configuration check and returns its error message, if any. `binary` is the server.
     pub(super) fn verify(&self, binary: &Path) -> Result<Option<String>> {
         let directory = tempfile::tempdir().context("failed to create a directory for configurations")?;
         let mut path_map = Vec::new();

@@ -1,5 +1,4 @@
-//! Builds the Debian package: an `ar` archive of the format version, the control files and the data files
-//! (see `deb(5)`).
+//! Builds the Debian package: an `ar` archive of the format version, control and data files (`deb(5)`).
 
 use anyhow::Result;
 use skald_harness::workspace;

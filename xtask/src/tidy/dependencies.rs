@@ -43,12 +43,9 @@ fn check_package(package: &Package) -> Vec<String> {
     let Some((_, allowed)) = ALLOWED_DEPENDENCIES.iter().find(|(listed, _)| *listed == name) else {
         return vec![format!("{}: not listed in xtask/src/tidy/dependencies.rs", package.name)];
     };
-    package
-        .dependencies
-        .iter()
-        .filter(|dependency| !allowed.contains(&short_name(dependency)))
-        .map(|dependency| format!("{} may not depend on {dependency}", package.name))
-        .collect()
+    let disallowed =
+        package.dependencies.iter().filter(|dependency| !allowed.contains(&short_name(dependency)));
+    disallowed.map(|dependency| format!("{} may not depend on {dependency}", package.name)).collect()
 }
 
 fn short_name(name: &str) -> &str {

@@ -18,9 +18,8 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
         }
     }
     for link in links(text) {
-        let in_repository = ["/blob/main/", "/tree/main/"]
-            .iter()
-            .find_map(|branch| link.strip_prefix(REPOSITORY)?.strip_prefix(branch));
+        let below = |branch: &str| link.strip_prefix(REPOSITORY)?.strip_prefix(branch);
+        let in_repository = below("/blob/main/").or_else(|| below("/tree/main/"));
         if in_repository.is_none() && link.contains("://") {
             continue;
         }
@@ -50,14 +49,10 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
 /// Returns the targets of all `[text](target)` links outside fenced code blocks.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let unfenced = text.split("\n```").step_by(2);
-    unfenced
-        .flat_map(|part| part.split("](").skip(1))
-        .filter_map(|rest| rest.split_once(')'))
-        .map(|(link, _)| link)
+    unfenced.flat_map(|part| part.split("](").skip(1)).filter_map(|rest| Some(rest.split_once(')')?.0))
 }
 
-/// Returns the code spans that are paths relative to the repository root, excluding glob patterns and
-/// placeholders.
+/// Returns the code spans that are paths from the repository root, excluding globs and placeholders.
 fn mentioned_paths(text: &str) -> impl Iterator<Item = &str> {
     let code = text.split("\n```").step_by(2).flat_map(|part| part.split('`').skip(1).step_by(2));
     let dirs = ["bench/", "conformance/", "crates/", "deploy/", "docs/", "proto/", "xtask/"];
@@ -72,8 +67,7 @@ fn has_heading(document: &Path, wanted: &str) -> bool {
         .any(|line| anchor(line.trim_start_matches(['#', ' '])) == wanted)
 }
 
-/// Returns a heading's link anchor: lowercase, with hyphens for spaces, and without punctuation other than
-/// `-` and `_`.
+/// Returns a heading's link anchor: lowercase, with hyphens for spaces, and no punctuation but `-` and `_`.
 fn anchor(title: &str) -> String {
     let kept = title.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")

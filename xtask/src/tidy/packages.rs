@@ -46,16 +46,14 @@ fn parse_package(value: &Value) -> Result<Package> {
     })
 }
 
-/// Returns a finding for each package that is missing the project license, the workspace lints or crate
-/// documentation.
+/// Reports each package that is missing the project license, the workspace lints or crate documentation.
 pub(crate) fn check(packages: &[Package]) -> Result<Vec<String>> {
     let mut findings = Vec::new();
     for package in packages {
         if package.license.as_deref() != Some("Apache-2.0") {
             findings.push(format!("{}: Cargo.toml must set `license.workspace = true`", package.name));
         }
-        let manifest = std::fs::read_to_string(&package.manifest)
-            .with_context(|| format!("failed to read {}", package.manifest.display()))?;
+        let manifest = workspace::read(&package.manifest)?;
         if !manifest.contains("[lints]\nworkspace = true\n") {
             findings.push(format!("{}: Cargo.toml must set `[lints] workspace = true`", package.name));
         }

@@ -114,8 +114,7 @@ impl PasswordVerifier {
         let permit = self.queue.acquire(&queue_key, self.max_concurrency).await.map_err(|_| {
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many pending password verifications")
         })?;
-        // The blocking task owns the permit, so it is held until hashing ends even if the request is
-        // cancelled.
+        // The blocking task owns the permit, so it is held until hashing ends, even on cancellation.
         let verified = skald_runtime::blocking(move || {
             let _permit = permit;
             hash.matches(&password)

@@ -36,8 +36,7 @@ const FORMATS: [(Format, &str, &str, &str); 4] = [
 ];
 
 impl Format {
-    /// Selects the format from the `format` parameter, or else the first supported type in `Accept`. Defaults
-    /// to JSON.
+    /// Selects the format from the `format` parameter, else the first supported `Accept` type, else JSON.
     pub(super) fn negotiate(params: &Params, headers: &HeaderMap) -> Result<Self, ApiError> {
         let requested = params.first("format");
         if !requested.is_empty() {

@@ -1,5 +1,4 @@
-//! Cursor-based pagination of log queries. Each entry is returned exactly once, even if many entries share a
-//! timestamp.
+//! Cursor-based pagination of log queries. Returns each entry exactly once, even if many share a timestamp.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,8 +21,7 @@ pub(super) struct Cursor {
     key: Option<u128>,
 }
 
-/// Returns the key that splits entries with equal timestamps. It depends only on the entry, so it is stable
-/// across requests.
+/// Splits entries with equal timestamps. Depends only on the entry, so it is stable across requests.
 fn tie_break_key(entry: &LogEntry) -> u128 {
     entry.identity.0 ^ u128::from(entry.stream.0)
 }
@@ -122,8 +120,7 @@ impl Paginator {
             self.seek(Cursor { timestamp, key: None });
             return entries;
         }
-        // Too many entries share the last timestamp. Keep those with the next tie-break keys, preserving
-        // their order.
+        // Too many entries share the last timestamp. Keep those with the next tie-break keys, in order.
         let remaining = limit.saturating_sub(first_tie).max(1);
         let mut keys: Vec<u128> = entries[first_tie..].iter().map(tie_break_key).collect();
         keys.sort_unstable();

@@ -1,5 +1,4 @@
-//! Incremental body decompression. Memory is reserved before each step, and no step occupies a thread for
-//! long.
+//! Incremental decompression. Memory is reserved before each step, and no step occupies a thread for long.
 
 use std::io::Read;
 
@@ -21,8 +20,7 @@ const STEP_BYTES: usize = 4 << 20;
 /// Minimum size of the output buffer, in bytes.
 const MIN_CAPACITY: usize = 4 << 10;
 
-/// Decompresses `body` to at most `limit` bytes. `reservation` covers `body` on entry and the output on
-/// return.
+/// Decompresses `body` to at most `limit` bytes. `reservation` covers `body` before, and the output after.
 ///
 /// # Errors
 /// `TooLarge` if the output exceeds `limit`, `InvalidArgument` if the body is corrupt, and the errors of
@@ -169,8 +167,7 @@ struct ZstdFrameHeader {
 }
 
 impl ZstdFrameHeader {
-    /// Parses the header of the first frame. An invalid header yields the minimum window; the decoder rejects
-    /// it later.
+    /// Parses the first frame header. An invalid one yields the minimum window; the decoder rejects it later.
     fn parse(body: &[u8]) -> Self {
         const MIN_WINDOW: usize = 1 << 10;
         let content_size = zstd::zstd_safe::get_frame_content_size(body).ok().flatten();

@@ -6,8 +6,8 @@
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
+use std::ops::Range;
 
-use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use super::{PushState, memory_bytes, no_content, no_streams_error};
 use crate::body::budget::BodyReservation;
 use crate::error::{ApiError, HandlerResult, http_status};
 use crate::query::params::Params;
+use crate::status::with_content_type;
 use crate::tenant::request_tenant;
 
 /// Maps documents to entries. Built from the URL parameters.
@@ -81,12 +82,14 @@ pub(crate) async fn bulk(state: State<PushState>, request: Request) -> HandlerRe
     };
     let body = bulk_response(&items, status, error);
     drop(reservation);
-    let mut response = Response::new(Body::from(body));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(elasticsearch_response(body))
+}
+
+fn elasticsearch_response(body: String) -> Response {
+    let mut response = with_content_type(body, "application/json");
     // Elasticsearch clients reject responses without this header.
-    headers.insert("x-elastic-product", HeaderValue::from_static("Elasticsearch"));
-    Ok(response)
+    response.headers_mut().insert("x-elastic-product", HeaderValue::from_static("Elasticsearch"));
+    response
 }
 
 /// Builds the bulk response, with one item per document. All items have the same status. Only the first
@@ -97,13 +100,8 @@ fn bulk_response(items: &BulkItems, status: StatusCode, error: Option<&String>) 
     for (i, (action, index)) in items.iter().enumerate() {
         out.push_str(if i > 0 { "," } else { "" });
         // Writing to a string cannot fail.
-        let _ = write!(
-            out,
-            r#"{{"{}":{{"_index":{},"status":{}"#,
-            action.name(),
-            Value::from(&**index),
-            status.as_u16()
-        );
+        let (action, index) = (action.name(), Value::from(&**index));
+        let _ = write!(out, r#"{{"{action}":{{"_index":{index},"status":{}"#, status.as_u16());
         if let Some(reason) = error {
             let reason = if i < MAX_REASONS { reason } else { "see the first items" };
             let _ = write!(out, r#","error":{{"type":"rejected","reason":{}}}"#, Value::from(reason));
@@ -121,11 +119,7 @@ pub(crate) async fn cluster_info() -> Response {
         "version": { "number": "8.9.0", "build_flavor": "default" },
         "tagline": "You Know, for Search",
     });
-    let mut response = Response::new(Body::from(body.to_string()));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert("x-elastic-product", HeaderValue::from_static("Elasticsearch"));
-    response
+    elasticsearch_response(body.to_string())
 }
 
 /// `POST /insert/jsonline`: one JSON object per line.
@@ -166,9 +160,8 @@ async fn read_and_decode<T: Decoded>(
     let now = state.clock.now();
     let estimate = body.len() + 4096;
     let work = move |budget| decode(body.clone(), &mapping, now, budget);
-    let decoded =
-        super::decode_with_budget(&mut reservation, estimate, DecodeBudget::from_limits(&limits), work)
-            .await?;
+    let budget = DecodeBudget::from_limits(&limits);
+    let decoded = super::decode_with_budget(&mut reservation, estimate, budget, work).await?;
     reservation.resize(decoded.memory_bytes()).await?;
     Ok((tenant, decoded, reservation))
 }
@@ -294,7 +287,7 @@ fn decode_lines(
 }
 
 /// Yields the 1-based line number and byte range of each non-blank line.
-fn non_empty_lines(body: &[u8]) -> impl Iterator<Item = (usize, std::ops::Range<usize>)> {
+fn non_empty_lines(body: &[u8]) -> impl Iterator<Item = (usize, Range<usize>)> {
     let ends = memchr::memchr_iter(b'\n', body).chain(std::iter::once(body.len()));
     let mut start = 0;
     ends.enumerate().filter_map(move |(index, newline)| {
@@ -322,7 +315,7 @@ impl<'a> PushBuilder<'a> {
     fn add_document(
         &mut self,
         body: &[u8],
-        range: std::ops::Range<usize>,
+        range: Range<usize>,
         line_number: usize,
         label: Option<(&str, &str)>,
     ) -> Result<(), DecodeError> {
@@ -370,7 +363,7 @@ impl<'a> PushBuilder<'a> {
         &mut self,
         labels: &Labels,
         timestamp: Timestamp,
-        range: std::ops::Range<usize>,
+        range: Range<usize>,
     ) -> Result<(), BudgetExceeded> {
         self.entry_count += 1;
         let index = match self.by_labels.get(labels) {
@@ -445,8 +438,7 @@ fn find_field<'a>(document: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, Sy
     }
 }
 
-/// Parses an already validated JSON value. A value too long for a timestamp or label is returned as an
-/// unparsed string.
+/// Parses a validated JSON value. One too long for a timestamp or label is returned as a raw string.
 fn parse_value(raw: &[u8]) -> Value {
     const MAX_VALUE_BYTES: usize = 16 << 10;
     let parsed = (raw.len() <= MAX_VALUE_BYTES).then(|| serde_json::from_slice(raw).ok()).flatten();
@@ -494,11 +486,8 @@ mod tests {
     }
 
     fn mapping(fields: &[&str]) -> FieldMapping {
-        FieldMapping {
-            time_field: "@timestamp".into(),
-            label_fields: fields.iter().map(|f| (*f).to_owned()).collect(),
-            labels: Labels::empty(),
-        }
+        let label_fields = fields.iter().map(|f| (*f).to_owned()).collect();
+        FieldMapping { time_field: "@timestamp".into(), label_fields, labels: Labels::empty() }
     }
 
     #[test]

@@ -153,8 +153,7 @@ pub fn decompress_snappy(block: &[u8], limit: usize) -> Result<Bytes, Error> {
         return Err(corrupt());
     }
     let len = snap::raw::decompress_len(block).map_err(|_| corrupt())?;
-    // A Snappy element expands to at most 64 bytes, so a higher ratio means that the declared length is
-    // corrupt.
+    // A Snappy element expands to at most 64 bytes, so a higher ratio means a corrupt declared length.
     if len / 64 > block.len() {
         return Err(corrupt());
     }

@@ -1,5 +1,4 @@
-//! Single-pass decoder for JSON pushes. Lines are unescaped into one buffer, which becomes the body of the
-//! push.
+//! Single-pass decoder for JSON pushes. Lines are unescaped into one buffer, which becomes the push body.
 //!
 //! Two formats are supported:
 //!

@@ -62,8 +62,7 @@ async fn push(state: &PushState, request: Request) -> Result<(), Error> {
     state.distributor.push(&tenant, push).await
 }
 
-/// Converts an error to an OTLP response. Maps 500 to 503, because exporters retry 429 and 503 but treat 500
-/// as permanent.
+/// Maps 500 to 503, because exporters retry 429 and 503 but treat 500 as permanent.
 fn error_response(e: Error) -> Response {
     let mut error = ApiError::from(e);
     if error.status == StatusCode::INTERNAL_SERVER_ERROR {
@@ -208,29 +207,21 @@ type Pairs = Vec<(String, String)>;
 impl PushBuilder<'_> {
     /// Adds the records of a resource and returns their count.
     fn add_resource(&mut self, logs: ResourceLogs) -> Result<usize, DecodeError> {
-        let (mut labels, mut shared_metadata) = (Pairs::new(), Pairs::new());
+        let (mut labels, mut shared) = (Pairs::new(), Pairs::new());
         let resource = logs.resource.unwrap_or_default();
-        self.split_attributes(
-            &resource.attributes,
-            |rules, key| rules.resource_action(key),
-            &mut labels,
-            &mut shared_metadata,
-        )?;
-        add_dropped_count(
-            &mut shared_metadata,
-            "resource_dropped_attributes_count",
-            resource.dropped_attributes_count,
-        );
+        self.split_attributes(&resource.attributes, OtlpRules::resource_action, &mut labels, &mut shared)?;
+        let dropped = resource.dropped_attributes_count;
+        add_dropped_count(&mut shared, "resource_dropped_attributes_count", dropped);
         self.budget.check_label_names(labels.len())?;
-        let resource_metadata_len = shared_metadata.len();
+        let resource_metadata_len = shared.len();
         let mut streams = StreamGroups::default();
         let mut records = 0;
         for scope in logs.scope_logs {
             let mut scope_labels = Pairs::new();
-            self.split_scope(scope.scope.unwrap_or_default(), &mut scope_labels, &mut shared_metadata)?;
+            self.split_scope(scope.scope.unwrap_or_default(), &mut scope_labels, &mut shared)?;
             records += scope.log_records.len();
             for record in &scope.log_records {
-                for (name, value) in &shared_metadata {
+                for (name, value) in &shared {
                     self.metadata.add(name.as_bytes(), value.as_bytes());
                 }
                 self.metadata.reserve_growth(&mut self.budget)?;
@@ -240,7 +231,7 @@ impl PushBuilder<'_> {
                     streams.add(extra_labels, entry);
                 }
             }
-            shared_metadata.truncate(resource_metadata_len);
+            shared.truncate(resource_metadata_len);
         }
         for (extra_labels, entries) in streams.streams {
             let first = self.refs.len() as u32;
@@ -268,11 +259,8 @@ impl PushBuilder<'_> {
             (timestamp, _) => timestamp as Timestamp,
         };
         let (start, old_capacity) = (self.lines.len(), self.lines.capacity());
-        value::write_value(
-            &mut self.lines,
-            record.body.as_ref(),
-            start.saturating_add(self.budget.remaining_bytes / 2),
-        )?;
+        let max_len = start.saturating_add(self.budget.remaining_bytes / 2);
+        value::write_value(&mut self.lines, record.body.as_ref(), max_len)?;
         // During reallocation, the old and the new buffer coexist.
         self.budget.try_reserve((self.lines.capacity() - old_capacity) * 2)?;
         self.add_record_metadata(record, labels)?;
@@ -295,9 +283,7 @@ impl PushBuilder<'_> {
             match rules.record_action(&attribute.key) {
                 OtlpAction::Drop => {}
                 OtlpAction::IndexLabel => {
-                    value::flatten(single, max_bytes, &mut |name, text| {
-                        add_label(labels, name, text, budget)
-                    })?;
+                    value::flatten(single, max_bytes, &mut |k, v| add_label(labels, k, v, budget))?;
                 }
                 OtlpAction::StructuredMetadata => {
                     value::flatten(single, max_bytes, &mut |name, text| {
@@ -342,9 +328,7 @@ impl PushBuilder<'_> {
             match action(self.rules, &attribute.key) {
                 OtlpAction::Drop => {}
                 OtlpAction::IndexLabel => {
-                    value::flatten(single, max_bytes, &mut |name, text| {
-                        add_label(labels, name, text, budget)
-                    })?;
+                    value::flatten(single, max_bytes, &mut |k, v| add_label(labels, k, v, budget))?;
                 }
                 OtlpAction::StructuredMetadata => {
                     value::flatten(single, max_bytes, &mut |name, text| {
@@ -363,17 +347,12 @@ impl PushBuilder<'_> {
         &mut self,
         scope: InstrumentationScope,
         labels: &mut Pairs,
-        shared_metadata: &mut Pairs,
+        shared: &mut Pairs,
     ) -> Result<(), BudgetExceeded> {
-        self.split_attributes(
-            &scope.attributes,
-            |rules, key| rules.scope_action(key),
-            labels,
-            shared_metadata,
-        )?;
-        shared_metadata.push(("scope_name".to_owned(), scope.name));
-        shared_metadata.push(("scope_version".to_owned(), scope.version));
-        add_dropped_count(shared_metadata, "scope_dropped_attributes_count", scope.dropped_attributes_count);
+        self.split_attributes(&scope.attributes, OtlpRules::scope_action, labels, shared)?;
+        shared.push(("scope_name".to_owned(), scope.name));
+        shared.push(("scope_version".to_owned(), scope.version));
+        add_dropped_count(shared, "scope_dropped_attributes_count", scope.dropped_attributes_count);
         Ok(())
     }
 }

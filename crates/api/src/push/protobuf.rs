@@ -18,8 +18,7 @@ use super::encoding::{decompress_snappy, snappy_decompressed_len};
 use super::metadata::MetadataPacker;
 use super::{NO_TIMESTAMP, utf8};
 
-/// Estimates the memory needed to decode a typical message of `message_len` bytes, including the message
-/// itself.
+/// Estimates the memory to decode a typical message of `message_len` bytes, including the message.
 pub(crate) fn estimate_decode_bytes(message_len: usize) -> usize {
     // Offsets of lines, and some metadata.
     message_len + message_len / 4 + message_len / 4 + 4096

@@ -29,14 +29,8 @@ pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
             },
             b => {
                 out.extend_from_slice(&bytes[run_start..pos]);
-                out.extend_from_slice(&[
-                    b'\\',
-                    b'u',
-                    b'0',
-                    b'0',
-                    HEX[usize::from(b >> 4)],
-                    HEX[usize::from(b & 15)],
-                ]);
+                out.extend_from_slice(b"\\u00");
+                out.extend_from_slice(&[HEX[usize::from(b >> 4)], HEX[usize::from(b & 15)]]);
                 pos += 1;
                 run_start = pos;
                 continue;
@@ -70,8 +64,7 @@ const MAY_NEED_ESCAPE: [bool; 256] = {
     table
 };
 
-/// Appends a log line, replacing invalid UTF-8. Stored lines are valid, but a pipeline stage may have changed
-/// the line.
+/// Appends a log line, replacing invalid UTF-8. Stored lines are valid, but pipeline stages can change them.
 pub(crate) fn write_line(out: &mut Vec<u8>, line: &[u8]) {
     let text = match simdutf8::basic::from_utf8(line) {
         Ok(text) => Cow::Borrowed(text),
@@ -139,12 +132,8 @@ pub(crate) fn write_seconds(out: &mut Vec<u8>, t: Timestamp) {
     let (whole, fraction) = (millis.unsigned_abs() / 1000, millis.unsigned_abs() % 1000);
     write_integer(out, whole as i64);
     if fraction > 0 {
-        let digits = [
-            b'.',
-            b'0' + (fraction / 100) as u8,
-            b'0' + (fraction / 10 % 10) as u8,
-            b'0' + (fraction % 10) as u8,
-        ];
+        let digit = |divisor: u64| b'0' + (fraction / divisor % 10) as u8;
+        let digits = [b'.', digit(100), digit(10), digit(1)];
         let zeros = digits.iter().rev().take_while(|d| **d == b'0').count();
         out.extend_from_slice(&digits[..4 - zeros]);
     }

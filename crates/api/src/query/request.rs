@@ -37,18 +37,8 @@ pub fn range_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<
     if interval < 0 {
         return Err(ApiError::bad_request("interval must be >= 0"));
     }
-    Ok(RangeQuery {
-        tenant,
-        query,
-        start,
-        end,
-        step,
-        interval,
-        limit,
-        direction,
-        with_ties: false,
-        tags: String::new(),
-    })
+    let tags = String::new();
+    Ok(RangeQuery { tenant, query, start, end, step, interval, limit, direction, with_ties: false, tags })
 }
 
 /// Parses the parameters of `query`.
@@ -64,11 +54,8 @@ pub fn instant_query(params: &Params, tenant: TenantId, now: Timestamp) -> Resul
 pub fn labels_request(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
     let (start, end) = time_bounds(params, now)?;
     let selectors = Some(params.first("query")).filter(|q| !q.is_empty()).map(str::to_owned);
-    Ok(MetadataRequest {
-        tenant,
-        range: TimeRange::new(start, end),
-        selectors: selectors.into_iter().collect(),
-    })
+    let range = TimeRange::new(start, end);
+    Ok(MetadataRequest { tenant, range, selectors: selectors.into_iter().collect() })
 }
 
 /// Parses the parameters of `series`.

@@ -7,15 +7,14 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::stream;
-use http::{HeaderValue, header};
 use skald_model::{Labels, ResultCells, ResultRows};
 use skald_rpc::frontend::{QueryData, QueryResponse, Series};
 use skald_rpc::memory::QueryReservation;
 
-use super::json;
-use super::stats;
 use super::streams::{EncodingFlags, StreamWriter};
+use super::{json, stats};
 use crate::entries::format;
+use crate::status::with_content_type;
 
 /// Approximate chunk size. Smaller responses are sent as a single chunk.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -102,10 +101,7 @@ pub(super) fn chunked_response(mut chunks: Chunks) -> Response {
 }
 
 fn with_json_type(body: Body) -> Response {
-    let mut response = Response::new(body);
-    let json = HeaderValue::from_static("application/json; charset=UTF-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, json);
-    response
+    with_content_type(body, "application/json; charset=UTF-8")
 }
 
 /// Iterator over the chunks of a JSON response body.

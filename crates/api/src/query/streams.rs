@@ -13,8 +13,7 @@ use super::response::RowWriter;
 const ENCODING_FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
 const CATEGORIZE_LABELS: &str = "categorize-labels";
 
-/// The request's `X-Loki-Response-Encoding-Flags`. Unknown flags have no effect, but are echoed in the
-/// response.
+/// The request's `X-Loki-Response-Encoding-Flags`. Unknown flags are only echoed in the response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EncodingFlags(Vec<String>);
 
@@ -31,8 +30,7 @@ impl EncodingFlags {
         Self(flags)
     }
 
-    /// Returns `true` if the response should report stream labels, structured metadata and parsed labels
-    /// separately.
+    /// Returns `true` to report stream labels, structured metadata and parsed labels separately.
     pub(crate) fn should_categorize(&self) -> bool {
         self.0.iter().any(|f| f == CATEGORIZE_LABELS)
     }
@@ -58,8 +56,7 @@ pub(super) struct StreamGroup {
 /// sorted by labels, and entries keep their order.
 pub(super) fn group_by_labels(entries: &[LogEntry], categorize: bool) -> Vec<StreamGroup> {
     let mut groups: Vec<StreamGroup> = Vec::new();
-    // Most entries share their label allocation with an earlier entry, so try the pointer before hashing the
-    // labels.
+    // Most entries share their label allocation with an earlier entry, so try the pointer before hashing.
     let mut by_allocation: HashMap<*const EntryLabels, usize> = HashMap::new();
     let mut by_labels: HashMap<Labels, usize> = HashMap::new();
     for (i, entry) in entries.iter().enumerate() {
@@ -85,11 +82,10 @@ pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
     let mut pairs: Vec<_> =
         labels.stream.iter().chain(labels.structured_metadata.iter()).chain(labels.parsed.iter()).collect();
     pairs.sort_by(|a, b| a.0.cmp(b.0));
-    let mut packed = Vec::with_capacity(
-        labels.stream.packed().len()
-            + labels.structured_metadata.packed().len()
-            + labels.parsed.packed().len(),
-    );
+    let len = labels.stream.packed().len()
+        + labels.structured_metadata.packed().len()
+        + labels.parsed.packed().len();
+    let mut packed = Vec::with_capacity(len);
     for (i, (name, value)) in pairs.iter().enumerate() {
         if pairs.get(i + 1).is_none_or(|next| next.0 != *name) {
             pack_pair(&mut packed, name, value);

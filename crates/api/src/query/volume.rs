@@ -1,5 +1,4 @@
-//! Index statistics and volume endpoints: `index/stats`, `index/volume`, `index/volume_range` and
-//! `index/shards`.
+//! Index endpoints: `index/stats`, `index/volume`, `index/volume_range` and `index/shards`.
 
 use axum::extract::{Request, State};
 use serde_json::json;

@@ -39,30 +39,14 @@ fn check(header: Option<&str>, legacy: bool, batch: TailBatch, expected: &str) {
 
 #[test]
 fn frames_match_loki_format() {
-    check(
-        None,
-        false,
-        batch(1, &[]),
-        r#"{"streams":[{"stream":{"app":"a","trace":"1"},"values":[["0","a \"line\""]]}]}"#,
-    );
-    check(
-        Some("categorize-labels"),
-        false,
-        batch(1, &[7, 8]),
-        r#"{"streams":[{"stream":{"app":"a"},"values":[["0","a \"line\"",{"structuredMetadata":{"trace":"1"}}]]}],"dropped_entries":[{"timestamp":"7","labels":{"app":"a"}},{"timestamp":"8","labels":{"app":"a"}}],"encodingFlags":["categorize-labels"]}"#,
-    );
-    check(
-        None,
-        true,
-        batch(1, &[0]),
-        r#"{"streams":[{"labels":"{app=\"a\", trace=\"1\"}","entries":[{"ts":"1970-01-01T00:00:00Z","line":"a \"line\""}]}],"dropped_entries":[{"timestamp":"1970-01-01T00:00:00Z","labels":"{app=\"a\"}"}]}"#,
-    );
-    check(
-        None,
-        false,
-        batch(0, &[7]),
-        r#"{"streams":[],"dropped_entries":[{"timestamp":"7","labels":{"app":"a"}}]}"#,
-    );
+    let expected = r#"{"streams":[{"stream":{"app":"a","trace":"1"},"values":[["0","a \"line\""]]}]}"#;
+    check(None, false, batch(1, &[]), expected);
+    let expected = r#"{"streams":[{"stream":{"app":"a"},"values":[["0","a \"line\"",{"structuredMetadata":{"trace":"1"}}]]}],"dropped_entries":[{"timestamp":"7","labels":{"app":"a"}},{"timestamp":"8","labels":{"app":"a"}}],"encodingFlags":["categorize-labels"]}"#;
+    check(Some("categorize-labels"), false, batch(1, &[7, 8]), expected);
+    let expected = r#"{"streams":[{"labels":"{app=\"a\", trace=\"1\"}","entries":[{"ts":"1970-01-01T00:00:00Z","line":"a \"line\""}]}],"dropped_entries":[{"timestamp":"1970-01-01T00:00:00Z","labels":"{app=\"a\"}"}]}"#;
+    check(None, true, batch(1, &[0]), expected);
+    let expected = r#"{"streams":[],"dropped_entries":[{"timestamp":"7","labels":{"app":"a"}}]}"#;
+    check(None, false, batch(0, &[7]), expected);
 }
 
 #[test]

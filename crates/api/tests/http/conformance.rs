@@ -56,8 +56,7 @@ fn decode_base64(text: &str) -> Vec<u8> {
     base64::Engine::decode(&base64::prelude::BASE64_STANDARD, text).unwrap()
 }
 
-/// Converts a push to the streams that a query would return, including the labels and metadata that Loki
-/// adds.
+/// Converts a push to the streams that a query would return, with the labels and metadata that Loki adds.
 fn to_query_streams(push: &Push) -> Result<Vec<Value>, String> {
     let mut streams: BTreeMap<Labels, Vec<(i64, String)>> = BTreeMap::new();
     for s in &push.streams {

@@ -7,8 +7,7 @@ use skald_rpc::frontend::QueryData;
 
 use crate::services::{MockServices, TestResponse, get, test_router};
 
-/// Sends a request to a frontend that returns `count` entries, 1 ns apart. Returns the response and the
-/// recorded calls.
+/// Sends a request to a frontend that returns `count` entries, 1 ns apart. Returns the response and calls.
 async fn fetch_entries(count: i64, parameters: &str) -> (TestResponse, Vec<String>) {
     let services = Arc::new(MockServices::default());
     let labels = Arc::new(EntryLabels {

@@ -89,34 +89,26 @@ async fn rejects_invalid_pushes() {
     let json = ("content-type", JSON);
     let proto = ("content-type", PROTOBUF);
     let oversized = format!(r#"{{"streams":[{{"values":[["1","{}"]]}}]}}"#, "x".repeat(8192));
+    let no_streams = "error at least one valid stream is required for ingestion";
+    let br = ("content-encoding", "br");
     let bomb = gzip(&vec![b' '; 256 << 10]);
     let truncated = protobuf_message()[..8].to_vec();
     let cases: Vec<InvalidCase<'_>> = vec![
         (vec![], VALID_JSON.into(), 400, "mime: no media type"),
         (vec![("content-type", "garbage/;;")], VALID_JSON.into(), 400, "mime: expected token after slash"),
         (vec![("content-type", "text/plain")], VALID_JSON.into(), 400, "snappy: corrupt input"),
-        (
-            vec![json, ("content-encoding", "br")],
-            VALID_JSON.into(),
-            400,
-            "Content-Encoding \"br\" not supported",
-        ),
+        (vec![json, br], VALID_JSON.into(), 400, "Content-Encoding \"br\" not supported"),
         (vec![json, ("content-encoding", "gzip")], VALID_JSON.into(), 400, "gzip: invalid header"),
         (vec![json, ("content-encoding", "deflate")], b"x\x9c".to_vec(), 400, "EOF"),
         (vec![proto], vec![], 400, "snappy: corrupt input"),
         (vec![proto], protobuf_message(), 400, "snappy: corrupt input"),
         (vec![proto], snappy(&truncated), 400, "unexpected EOF"),
         (vec![proto], snappy(&[0xff, 0x07]), 400, "proto: illegal wireType 7"),
-        (vec![proto], vec![0], 422, "error at least one valid stream is required for ingestion"),
+        (vec![proto], vec![0], 422, no_streams),
         (vec![json], vec![], 400, "EOF"),
         (vec![json], b"not json".to_vec(), 400, "malformed JSON at byte 0: expected a value"),
-        (
-            vec![json],
-            br#"{"streams":[]}"#.to_vec(),
-            422,
-            "error at least one valid stream is required for ingestion",
-        ),
-        (vec![json], b"null".to_vec(), 422, "error at least one valid stream is required for ingestion"),
+        (vec![json], br#"{"streams":[]}"#.to_vec(), 422, no_streams),
+        (vec![json], b"null".to_vec(), 422, no_streams),
         (
             vec![json],
             br#"{"streams":[{"values":[[1,"x"]]}]}"#.to_vec(),

@@ -11,8 +11,7 @@ use skald_rpc::tasks::StreamStats;
 
 use crate::services::{MockServices, get, send, test_router, test_router_with};
 
-/// Asserts that a request results in `expected`: either the single frontend call, or the error status and
-/// message.
+/// Asserts that a request results in `expected`: the single frontend call, or the error status and message.
 async fn check(uri: &str, expected: &str) {
     let services = Arc::new(MockServices::default());
     let response = get(&test_router(&services), uri).await;

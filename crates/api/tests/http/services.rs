@@ -146,10 +146,8 @@ impl QueryFrontend for MockServices {
     }
 
     async fn label_values(&self, r: MetadataRequest, name: &str) -> Result<Vec<String>> {
-        self.record_call(
-            describe_metadata_call(&format!("values of {name}"), &r),
-            self.names.lock().unwrap().clone(),
-        )
+        let call = describe_metadata_call(&format!("values of {name}"), &r);
+        self.record_call(call, self.names.lock().unwrap().clone())
     }
 
     async fn series(&self, r: MetadataRequest) -> Result<Vec<StreamStats>> {
@@ -161,11 +159,8 @@ impl QueryFrontend for MockServices {
             "patterns tenant={} query={} start={} end={} step={}",
             q.tenant, q.query, q.start, q.end, q.step
         );
-        let series = PatternSeries {
-            pattern: "took <_>".to_owned(),
-            level: "info".to_owned(),
-            samples: vec![(10, 1), (20, 3)],
-        };
+        let samples = vec![(10, 1), (20, 3)];
+        let series = PatternSeries { pattern: "took <_>".to_owned(), level: "info".to_owned(), samples };
         self.record_call(call, vec![series])
     }
 
@@ -173,10 +168,8 @@ impl QueryFrontend for MockServices {
         Err(unexpected_call())
     }
     async fn index_stats(&self, r: MetadataRequest) -> Result<IndexStats> {
-        self.record_call(
-            describe_metadata_call("stats", &r),
-            IndexStats { streams: 1, chunks: 2, bytes: 3, entries: 4 },
-        )
+        let call = describe_metadata_call("stats", &r);
+        self.record_call(call, IndexStats { streams: 1, chunks: 2, bytes: 3, entries: 4 })
     }
 
     async fn volume(&self, q: VolumeQuery) -> Result<QueryResponse> {
@@ -202,17 +195,13 @@ impl QueryFrontend for MockServices {
             kind: "int".into(),
             cardinality: 7,
         };
-        self.record_call(
-            describe_fields_call("fields", &q),
-            names.into_iter().enumerate().map(field).collect(),
-        )
+        let call = describe_fields_call("fields", &q);
+        self.record_call(call, names.into_iter().enumerate().map(field).collect())
     }
 
     async fn detected_field_values(&self, q: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
-        self.record_call(
-            describe_fields_call(&format!("values of {name}"), &q),
-            self.names.lock().unwrap().clone(),
-        )
+        let call = describe_fields_call(&format!("values of {name}"), &q);
+        self.record_call(call, self.names.lock().unwrap().clone())
     }
 
     async fn field_columns(&self, r: MetadataRequest) -> Result<FieldColumnStats> {

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result};
-use serde::Deserialize;
 use skald_model::time::{Direction, SECOND, TimeRange};
 use skald_model::{Labels, Selector, Timestamp};
 use skald_push::{Batch, PushOutcome};
@@ -16,7 +15,7 @@ use super::verify;
 use crate::http::{Client, RetryMode};
 use crate::pagination::{Pager, TimestampOverflow};
 use crate::query::fetch_next_page;
-use crate::response::{self, Entry, LabelMap, QueryResponse, QueryResult};
+use crate::response::{self, Entry, LabelMap, QueryResponse, QueryResult, SeriesResponse};
 
 /// Entry limit of the first page request. It is lowered if the source reports a smaller maximum.
 const INITIAL_PAGE_LINES: u64 = 10_000;
@@ -61,15 +60,8 @@ impl CopyReport {
     }
 }
 
-#[derive(Deserialize)]
-struct SeriesResponse {
-    #[serde(default)]
-    data: Vec<LabelMap>,
-}
-
 impl Copier {
-    /// Finds the timestamp of the oldest (`Forward`) or newest (`Backward`) entry before `end`, if there is
-    /// one.
+    /// Finds the timestamp of the oldest (`Forward`) or newest (`Backward`) entry before `end`, if any.
     pub(super) async fn first_timestamp(
         &self,
         end: Timestamp,
@@ -87,10 +79,9 @@ impl Copier {
                 let entries = self.fetch_page(&mut pager, &selector).await?.unwrap_or_default();
                 timestamps.extend(entries.first().map(|entry| entry.timestamp));
             }
-            let first = if direction == Direction::Forward {
-                timestamps.iter().min()
-            } else {
-                timestamps.iter().max()
+            let first = match direction {
+                Direction::Forward => timestamps.iter().min(),
+                Direction::Backward => timestamps.iter().max(),
             };
             if first.is_some() {
                 return Ok(first.copied());
@@ -155,8 +146,7 @@ impl Copier {
         report: &mut CopyReport,
         progress: &Progress,
     ) -> Result<()> {
-        // Always read forward, even if the newest slices go first, to preserve the order of entries with
-        // equal timestamps.
+        // Always read forward, even if the newest slices go first, to preserve the order of ties.
         let mut dedup = Deduplicator::default();
         let mut remaining = slice;
         while remaining.start < remaining.end {
@@ -173,7 +163,7 @@ impl Copier {
                     }
                     Ok(None) => return Ok(()),
                     Err(error) => match error.downcast_ref::<TimestampOverflow>() {
-                        Some(overflow) => break overflow.timestamp(),
+                        Some(overflow) => break overflow.timestamp,
                         None => return Err(error),
                     },
                 }

@@ -35,7 +35,7 @@ pub(super) struct Progress {
     state: Mutex<Counts>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Counts {
     lines: u64,
     bytes: u64,
@@ -43,22 +43,14 @@ struct Counts {
     missing: u64,
     warnings: usize,
     streams: HashSet<Arc<LabelMap>>,
-    reported_at: Instant,
+    /// When progress was last printed, relative to the start.
+    reported_at: Duration,
 }
 
 impl Progress {
     pub(super) fn new(reporter: Reporter, total_nanos: i64, resumed_nanos: i64) -> Self {
-        let now = Instant::now();
-        let state = Counts {
-            lines: 0,
-            bytes: 0,
-            done_nanos: resumed_nanos,
-            missing: 0,
-            warnings: 0,
-            streams: HashSet::new(),
-            reported_at: now,
-        };
-        Self { reporter, started: now, total_nanos, resumed_nanos, state: Mutex::new(state) }
+        let state = Counts { done_nanos: resumed_nanos, ..Counts::default() };
+        Self { reporter, started: Instant::now(), total_nanos, resumed_nanos, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, Counts> {
@@ -72,8 +64,8 @@ impl Progress {
         state.bytes += bytes;
         let fraction = state.done_nanos as f64 / self.total_nanos.max(1) as f64;
         self.reporter.draw_progress(Some(fraction), || self.progress_line(&state));
-        if !self.reporter.is_terminal() && state.reported_at.elapsed() >= REPORT_INTERVAL {
-            state.reported_at = Instant::now();
+        if !self.reporter.is_terminal() && self.started.elapsed() >= state.reported_at + REPORT_INTERVAL {
+            state.reported_at = self.started.elapsed();
             self.reporter.info(&format!("{:.0}% {}", fraction * 100.0, self.progress_line(&state)));
         }
     }

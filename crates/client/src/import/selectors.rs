@@ -67,12 +67,8 @@ pub(super) fn split_by_weight<'a>(
     let (mut group, mut regex) = (Vec::new(), String::new());
     for (value, value_streams) in by_value {
         if exceeds_weight(&value_streams) {
-            groups.extend(split_by_weight(
-                value_streams,
-                with_matcher(MatchOp::Equal, value),
-                weight,
-                max_weight,
-            ));
+            let matchers = with_matcher(MatchOp::Equal, value);
+            groups.extend(split_by_weight(value_streams, matchers, weight, max_weight));
             continue;
         }
         let combined = [&group[..], &value_streams].concat();
@@ -117,10 +113,7 @@ pub(super) fn matcher(name: &str, op: MatchOp, value: &str) -> Matcher {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn stream(pairs: &[(&str, &str)]) -> Arc<LabelMap> {
-        Arc::new(pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect())
-    }
+    use crate::response::tests::stream;
 
     /// Asserts that each stream matches its own group and no other.
     fn assert_disjoint(groups: &[Group<'_>], streams: &[Arc<LabelMap>]) {

@@ -14,8 +14,10 @@ const MIN_SLICES: i64 = 48;
 #[derive(Debug)]
 pub(super) struct SliceQueue {
     pending: Mutex<VecDeque<TimeRange>>,
-    total_nanos: i64,
-    done_nanos: i64,
+    /// Length of the entire range.
+    pub(super) total_nanos: i64,
+    /// Total length of the slices that previous runs completed.
+    pub(super) done_nanos: i64,
 }
 
 impl SliceQueue {
@@ -34,16 +36,6 @@ impl SliceQueue {
 
     pub(super) fn pop(&self) -> Option<TimeRange> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
-    }
-
-    /// Returns the length of the entire range.
-    pub(super) fn total_nanos(&self) -> i64 {
-        self.total_nanos
-    }
-
-    /// Returns the total length of the slices that previous runs completed.
-    pub(super) fn done_nanos(&self) -> i64 {
-        self.done_nanos
     }
 }
 
@@ -86,7 +78,7 @@ mod tests {
     fn yields_newest_first_and_skips_completed() {
         let range = TimeRange::new(0, 3 * SECOND);
         let slices = SliceQueue::new(range, false, |slice| slice.start == SECOND);
-        assert_eq!(slices.done_nanos(), SECOND);
+        assert_eq!(slices.done_nanos, SECOND);
         assert_eq!(drain(&slices), [(2, 3), (0, 1)]);
     }
 }

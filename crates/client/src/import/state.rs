@@ -19,8 +19,9 @@ use super::copy::CopyReport;
 /// An open state file and the slices that previous runs completed.
 #[derive(Debug)]
 pub(super) struct StateFile {
-    path: PathBuf,
-    range: TimeRange,
+    pub(super) path: PathBuf,
+    /// The time range that the first run resolved.
+    pub(super) range: TimeRange,
     done: HashSet<(i64, i64)>,
     file: Mutex<File>,
 }
@@ -87,15 +88,6 @@ impl StateFile {
         Ok(Self { range: TimeRange::new(header.start, header.end), path, done, file: Mutex::new(file) })
     }
 
-    /// Returns the time range that the first run resolved.
-    pub(super) fn range(&self) -> TimeRange {
-        self.range
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Returns the number of slices that previous runs completed.
     pub(super) fn done_count(&self) -> usize {
         self.done.len()
@@ -140,7 +132,7 @@ mod tests {
         std::fs::OpenOptions::new().append(true).open(&path).unwrap().write_all(b"{\"start\":5,").unwrap();
 
         let resumed = open(&path, "a", TimeRange::new(0, 100)).await.unwrap();
-        assert_eq!(resumed.range(), TimeRange::new(0, 9), "the stored range should take precedence");
+        assert_eq!(resumed.range, TimeRange::new(0, 9), "the stored range should take precedence");
         assert!(resumed.is_done(first) && !resumed.is_done(second));
         resumed.mark_done(second, &CopyReport::default()).unwrap();
         assert_eq!(open(&path, "a", first).await.unwrap().done_count(), 2);

@@ -32,8 +32,7 @@ pub(super) async fn count_missing(
 ) -> Result<u64> {
     let mut missing = 0;
     for count_query in plan_queries(copied) {
-        // LogQL ranges are `(start, end]` and slices are `[start, end)`, so evaluate 1 ns before the slice
-        // ends.
+        // LogQL ranges are `(start, end]` and slices are `[start, end)`, so evaluate at `end - 1`.
         let seconds = (slice.end - slice.start) / SECOND;
         let query = format!(
             "sum by ({}) (count_over_time({}[{seconds}s]))",
@@ -68,8 +67,7 @@ fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
     }
     let mut queries = Vec::new();
     for (names, streams) in by_names {
-        // Structured metadata can share a name with a label, so the selector must exclude streams without
-        // that label.
+        // Structured metadata can share a name with a label, so exclude streams without that label.
         let absent = all_names.iter().filter(|name| !names.contains(name) && **name != ADDED_LABEL);
         let present = names.iter().map(|name| matcher(name, MatchOp::NotEqual, ""));
         let matchers: Vec<Matcher> =
@@ -87,10 +85,7 @@ fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn stream(pairs: &[(&str, &str)]) -> Arc<LabelMap> {
-        Arc::new(pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect())
-    }
+    use crate::response::tests::stream;
 
     #[test]
     fn groups_streams_by_label_names() {

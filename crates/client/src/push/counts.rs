@@ -43,10 +43,8 @@ impl PushCounts {
         self.requests += 1;
         self.in_rejected_requests += entries;
         self.rejected += parse_ignored_count(message).unwrap_or_default();
-        self.warn(
-            reporter,
-            &format!("server rejected entries in a batch of {entries} ({status}): {message}"),
-        );
+        let warning = format!("server rejected entries in a batch of {entries} ({status}): {message}");
+        self.warn(reporter, &warning);
     }
 
     pub(super) fn record_invalid_line(&mut self, reporter: &Reporter, reason: &str) {
@@ -81,22 +79,15 @@ impl PushCounts {
 
 impl fmt::Display for PushCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "pushed {} entries in {} requests",
-            format_count(self.acknowledged),
-            format_count(self.requests)
-        )?;
+        let (entries, requests) = (format_count(self.acknowledged), format_count(self.requests));
+        write!(f, "pushed {entries} entries in {requests} requests")?;
         if self.in_rejected_requests > 0 {
             let amount = match self.rejected {
                 0 => "some or all".to_owned(),
                 rejected => format!("at least {}", format_count(rejected)),
             };
-            write!(
-                f,
-                "; {amount} of {} other entries were rejected",
-                format_count(self.in_rejected_requests)
-            )?;
+            let entries = format_count(self.in_rejected_requests);
+            write!(f, "; {amount} of {entries} other entries were rejected")?;
         }
         if self.failed > 0 {
             write!(f, "; {} entries were not acknowledged", format_count(self.failed))?;

@@ -57,8 +57,7 @@ impl Input {
             let context = || format!("failed to open {}", path.display());
             let file = File::open(path).with_context(context)?;
             let metadata = file.metadata().with_context(context)?;
-            total_bytes =
-                total_bytes.filter(|_| metadata.is_file()).map(|total_bytes| total_bytes + metadata.len());
+            total_bytes = total_bytes.filter(|_| metadata.is_file()).map(|total| total + metadata.len());
             inputs.push((path.display().to_string(), Box::new(file)));
         }
         let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
@@ -142,7 +141,7 @@ fn read_line(input: &mut impl BufRead) -> io::Result<ReadLine> {
         return Ok(None);
     }
     if bytes.len() > MAX_LINE_BYTES && !bytes.ends_with(b"\n") {
-        length += skip_line(input)?;
+        length += input.skip_until(b'\n')? as u64;
         return Ok(Some((length, Err(format!("longer than {MAX_LINE_BYTES} bytes")))));
     }
     if bytes.ends_with(b"\n") {
@@ -158,34 +157,13 @@ fn read_line(input: &mut impl BufRead) -> io::Result<ReadLine> {
     Ok(Some((length, Ok(text))))
 }
 
-fn skip_line(input: &mut impl BufRead) -> io::Result<u64> {
-    let mut skipped = 0;
-    loop {
-        let buffer = input.fill_buf()?;
-        let end = buffer.iter().position(|byte| *byte == b'\n');
-        let length = end.map_or(buffer.len(), |index| index + 1);
-        if length == 0 {
-            return Ok(skipped);
-        }
-        input.consume(length);
-        skipped += length as u64;
-        if end.is_some() {
-            return Ok(skipped);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn lines(input: &[u8]) -> Vec<Result<String, String>> {
         let mut input = BufReader::with_capacity(16, input);
-        let mut lines = Vec::new();
-        while let Some((_, line)) = read_line(&mut input).unwrap() {
-            lines.push(line);
-        }
-        lines
+        std::iter::from_fn(|| read_line(&mut input).unwrap()).map(|(_, line)| line).collect()
     }
 
     #[test]

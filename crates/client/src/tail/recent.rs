@@ -76,26 +76,12 @@ impl RecentEntries {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::response::LabelMap;
-
-    fn entries(entries: &[(i64, &str)]) -> Vec<Entry> {
-        entries
-            .iter()
-            .map(|(timestamp, line)| Entry {
-                timestamp: *timestamp,
-                line: (*line).into(),
-                labels: Arc::new(LabelMap::new()),
-                metadata: LabelMap::new(),
-                parsed: LabelMap::new(),
-            })
-            .collect()
-    }
+    use crate::response::tests::entry;
 
     fn new_lines(recent: &mut RecentEntries, input: &[(i64, &str)]) -> Vec<String> {
-        recent.deduplicate(entries(input)).into_iter().map(|entry| entry.line).collect()
+        let entries = input.iter().map(|&(timestamp, line)| entry(timestamp, line)).collect();
+        recent.deduplicate(entries).into_iter().map(|entry| entry.line).collect()
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! WebSocket client for the tail endpoint, with keepalive pings.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +26,8 @@ use crate::http::Client;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A retryable failure: the connection closed or could not be established.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
 pub(super) struct Disconnect {
     reason: String,
     /// The delay from the server's `Retry-After` header.
@@ -39,12 +39,6 @@ pub(super) struct Disconnect {
 impl Disconnect {
     pub(super) fn new(reason: String) -> Self {
         Self { reason, retry_after: None, is_graceful: false }
-    }
-}
-
-impl fmt::Display for Disconnect {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)
     }
 }
 
@@ -66,15 +60,13 @@ impl Socket {
     ) -> Result<Result<Self, Disconnect>> {
         let mut url = client.url(path);
         url.query_pairs_mut().extend_pairs(parameters);
+        let origin = url.origin().ascii_serialization();
         let disconnect = |reason: String| Ok(Err(Disconnect::new(reason)));
         let transport = match timeout(CONNECT_TIMEOUT, connect(client, &url)).await {
             Ok(Ok(transport)) => transport,
-            Ok(Err(error)) => return disconnect(format!("failed to connect to {}: {error:#}", origin(&url))),
+            Ok(Err(error)) => return disconnect(format!("failed to connect to {origin}: {error:#}")),
             Err(_) => {
-                return disconnect(format!(
-                    "failed to connect to {} within {CONNECT_TIMEOUT:?}",
-                    origin(&url)
-                ));
+                return disconnect(format!("failed to connect to {origin} within {CONNECT_TIMEOUT:?}"));
             }
         };
         let scheme = if url.scheme() == "https" { "wss" } else { "ws" };
@@ -93,18 +85,13 @@ impl Socket {
                 if !is_retryable_status(status) {
                     anyhow::bail!(reason);
                 }
-                Ok(Err(Disconnect {
-                    retry_after: retry_after(response.headers()),
-                    ..Disconnect::new(reason)
-                }))
+                let retry_after = retry_after(response.headers());
+                Ok(Err(Disconnect { retry_after, ..Disconnect::new(reason) }))
             }
-            Ok(Err(error)) => {
-                disconnect(format!("WebSocket handshake with {} failed: {error}", origin(&url)))
+            Ok(Err(error)) => disconnect(format!("WebSocket handshake with {origin} failed: {error}")),
+            Err(_) => {
+                disconnect(format!("WebSocket handshake with {origin} timed out after {CONNECT_TIMEOUT:?}"))
             }
-            Err(_) => disconnect(format!(
-                "WebSocket handshake with {} timed out after {CONNECT_TIMEOUT:?}",
-                origin(&url)
-            )),
         }
     }
 
@@ -141,10 +128,8 @@ fn close_frame_to_disconnect(frame: Option<CloseFrame>) -> Disconnect {
     match frame {
         Some(CloseFrame { code: CloseCode::Normal | CloseCode::Away, reason }) => {
             let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-            Disconnect {
-                is_graceful: true,
-                ..Disconnect::new(format!("server closed the connection{suffix}"))
-            }
+            let reason = format!("server closed the connection{suffix}");
+            Disconnect { is_graceful: true, ..Disconnect::new(reason) }
         }
         Some(CloseFrame { code, reason }) => {
             Disconnect::new(format!("server closed the connection with code {code}: {reason}"))
@@ -165,8 +150,4 @@ async fn connect(client: &Client, url: &Url) -> Result<Box<dyn Transport>> {
     let name = ServerName::try_from(unbracketed.to_owned()).context("invalid TLS server name")?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(client.tls().clone()));
     Ok(Box::new(connector.connect(name, tcp).await?))
-}
-
-fn origin(url: &Url) -> String {
-    url.origin().ascii_serialization()
 }

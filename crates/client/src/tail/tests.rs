@@ -73,16 +73,11 @@ async fn query_range(State(state): State<ServerState>, uri: Uri) -> String {
     json!({"data": {"resultType": "streams", "result": result}}).to_string()
 }
 
-async fn serve() -> (String, mpsc::UnboundedReceiver<(&'static str, i64)>) {
-    let (sender, requests) = mpsc::unbounded_channel();
-    let router = Router::new()
-        .route("/loki/api/v1/tail", get(tail))
-        .route("/loki/api/v1/query_range", get(query_range))
-        .with_state(ServerState { requests: sender, connections: Arc::new(AtomicUsize::new(0)) });
+async fn serve(router: Router) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move { axum::serve(listener, router).await });
-    (address, requests)
+    address
 }
 
 fn client(address: String) -> Client {
@@ -110,7 +105,12 @@ fn tailer(address: String) -> Tailer {
 
 #[tokio::test]
 async fn reconnects_without_loss_or_duplicates() {
-    let (address, mut requests) = serve().await;
+    let (sender, mut requests) = mpsc::unbounded_channel();
+    let router = Router::new()
+        .route("/loki/api/v1/tail", get(tail))
+        .route("/loki/api/v1/query_range", get(query_range))
+        .with_state(ServerState { requests: sender, connections: Arc::default() });
+    let address = serve(router).await;
     let mut emitted = Vec::new();
     let result = tailer(address)
         .run(|entries: &[Entry]| {
@@ -126,10 +126,7 @@ async fn reconnects_without_loss_or_duplicates() {
     assert!(crate::session::is_broken_pipe(&result.unwrap_err()));
     assert_eq!(emitted, ["a", "b", "c", "d", "e"]);
     let second = |s: i64| (BASE_SECONDS + s) * SECOND;
-    let mut calls = Vec::new();
-    while let Ok(call) = requests.try_recv() {
-        calls.push(call);
-    }
+    let calls: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
     let expected = [
         ("tail", second(0)),
         // The backfill starts 10 s before the newest entry, to pick up late arrivals.
@@ -144,11 +141,7 @@ async fn reconnects_without_loss_or_duplicates() {
 #[tokio::test]
 async fn fails_on_permanent_rejection() {
     let reject = get(|| async { (StatusCode::BAD_REQUEST, "parse error at line 1\n") });
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(
-        async move { axum::serve(listener, Router::new().route("/loki/api/v1/tail", reject)).await },
-    );
+    let address = serve(Router::new().route("/loki/api/v1/tail", reject)).await;
     let error = tailer(address).run(|_: &[Entry]| Ok(())).await.unwrap_err();
     assert_eq!(
         error.to_string(),

@@ -35,8 +35,7 @@ with_http! {
 pub(crate) struct BackoffConfig {
     pub(crate) min_period: Period,
     pub(crate) max_period: Period,
-    /// The maximum number of attempts per batch. The default, 0, retries indefinitely while backpressure
-    /// pauses reading.
+    /// The maximum attempts per batch. The default, 0, retries forever while backpressure pauses reading.
     pub(crate) max_retries: u32,
 }
 

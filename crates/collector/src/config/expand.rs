@@ -94,8 +94,7 @@ fn map_first_char(text: &str, map: impl Fn(char) -> String) -> String {
     chars.next().map(|c| map(c) + chars.as_str()).unwrap_or_default()
 }
 
-/// Returns the characters selected by `OFFSET` or `OFFSET:LENGTH`, or the entire string if `OFFSET` is not a
-/// number.
+/// Returns the characters selected by `OFFSET` or `OFFSET:LENGTH`, or all if `OFFSET` is not a number.
 fn substring(text: &str, range: &str) -> String {
     let (from, length) = range.split_once(':').unwrap_or((range, ""));
     let Ok(from) = from.trim().parse::<i64>() else { return text.to_owned() };

@@ -116,8 +116,7 @@ impl ScrapeConfig {
         !has_pull_source && (self.loki_push_api.is_some() || self.syslog.is_some() || self.gelf.is_some())
     }
 
-    /// Returns the configured sources and service discoveries that are not supported, each with a suggested
-    /// alternative.
+    /// Returns the configured but unsupported sources and service discoveries, each with an alternative.
     pub(crate) fn unsupported(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         const USE_OTEL: &str =
             "the OpenTelemetry Collector, which sends to Skald over OTLP, has a receiver for it";

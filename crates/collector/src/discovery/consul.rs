@@ -90,8 +90,7 @@ impl ConsulDiscoverer {
         Ok(Self { config: config.clone(), http, server, authorization })
     }
 
-    /// Refreshes the targets periodically until the future is dropped. A failed refresh keeps the previous
-    /// targets.
+    /// Refreshes the targets until the future is dropped. A failed refresh keeps the previous targets.
     pub(super) async fn run(self, sink: GroupSink) {
         loop {
             match self.refresh().await {

@@ -14,8 +14,7 @@ use crate::relabel::TargetLabels;
 pub(super) struct DnsDiscoverer(pub(super) DnsDiscovery);
 
 impl DnsDiscoverer {
-    /// Refreshes the targets until the future is dropped. A name that fails to resolve keeps its previous
-    /// targets.
+    /// Refreshes the targets until the future is dropped. A name that fails to resolve keeps its targets.
     pub(super) async fn run(self, sink: GroupSink) {
         let mut groups_per_name: Vec<Vec<Arc<TargetGroup>>> = vec![vec![]; self.0.names.len()];
         loop {

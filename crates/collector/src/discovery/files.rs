@@ -42,10 +42,8 @@ impl FileDiscoverer {
     /// Polls the files until the future is dropped.
     pub(super) async fn run(mut self, sink: GroupSink) {
         let intervals = self.configs.iter().map(|config| config.refresh_interval.0);
-        let interval = intervals
-            .min()
-            .unwrap_or(MAX_REFRESH_INTERVAL)
-            .clamp(Duration::from_millis(100), MAX_REFRESH_INTERVAL);
+        let interval = intervals.min().unwrap_or(MAX_REFRESH_INTERVAL);
+        let interval = interval.clamp(Duration::from_millis(100), MAX_REFRESH_INTERVAL);
         loop {
             let refreshed = blocking(move || {
                 let changed = self.refresh();
@@ -127,14 +125,7 @@ mod tests {
             (discoverer.refresh(), discoverer.groups().len())
         };
         let one_group = r#"[{"targets": ["x"], "labels": {"__path__": "/a"}}]"#;
-        assert_eq!(
-            [
-                write_and_refresh(one_group),
-                write_and_refresh(one_group),
-                write_and_refresh("[{"),
-                write_and_refresh("[]")
-            ],
-            [(true, 1), (false, 1), (true, 1), (true, 0)]
-        );
+        let results = [one_group, one_group, "[{", "[]"].map(&mut write_and_refresh);
+        assert_eq!(results, [(true, 1), (false, 1), (true, 1), (true, 0)]);
     }
 }

@@ -142,10 +142,8 @@ impl KubernetesDiscoverer {
         if names.is_empty() || matches!(resource, "nodes" | "namespaces") {
             return vec![Watch::new(self.client.clone(), &selection)];
         }
-        names
-            .iter()
-            .map(|name| Watch::new(self.client.clone(), &selection.clone().in_namespace(name)))
-            .collect()
+        let selections = names.iter().map(|name| selection.clone().in_namespace(name));
+        selections.map(|selection| Watch::new(self.client.clone(), &selection)).collect()
     }
 }
 

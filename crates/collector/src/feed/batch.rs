@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use prometheus::IntCounterVec;
 use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
 use skald_model::labels::write_go_quoted;
@@ -12,8 +13,7 @@ use super::Push;
 use crate::metrics::ClientMetrics;
 use crate::pipeline::{Entry, NameInterner, TENANT_LABEL};
 
-/// The stream cache is cleared when a batch is sealed if it exceeds this size and less than an eighth of it
-/// was used.
+/// Sealing a batch clears the stream cache if it exceeds this size and less than an eighth of it was used.
 const MIN_CACHED_STREAMS: usize = 1_000;
 
 /// Maximum buffer capacity that a stream retains between batches.
@@ -98,8 +98,7 @@ impl Batch {
         }
     }
 
-    /// Starts the `max_wait` timer unless it is running. Dropped lines start it too, because they must be
-    /// acknowledged.
+    /// Starts the `max_wait` timer unless it is running. Dropped lines start it too, to get acknowledged.
     pub(super) fn start_timer(&mut self, now: Timestamp) {
         self.opened_at.get_or_insert(now);
     }
@@ -122,30 +121,14 @@ impl Batch {
         let max_line = self.config.max_line_bytes;
         if max_line > 0 && line.len() > max_line {
             if !self.config.truncate_lines {
-                self.increment_counters(
-                    &self.metrics.dropped_entries,
-                    &self.metrics.dropped_bytes,
-                    "line_too_long",
-                    line.len(),
-                );
-                return;
+                return self.count_dropped("line_too_long", line.len());
             }
-            self.increment_counters(
-                &self.metrics.mutated_entries,
-                &self.metrics.mutated_bytes,
-                "line_too_long",
-                line.len() - max_line,
-            );
+            let ClientMetrics { mutated_entries, mutated_bytes, .. } = &self.metrics;
+            self.count(mutated_entries, mutated_bytes, "line_too_long", line.len() - max_line);
             line = &line[..max_line];
         }
         let Some(index) = self.stream_index(entry) else {
-            self.increment_counters(
-                &self.metrics.dropped_entries,
-                &self.metrics.dropped_bytes,
-                "stream_limited",
-                line.len(),
-            );
-            return;
+            return self.count_dropped("stream_limited", line.len());
         };
         let stream = &mut self.streams[index];
         if stream.entry_count == 0 {
@@ -174,13 +157,11 @@ impl Batch {
         self.has_generated_timestamps |= entry.has_generated_timestamp;
     }
 
-    fn increment_counters(
-        &self,
-        entries: &prometheus::IntCounterVec,
-        bytes: &prometheus::IntCounterVec,
-        reason: &str,
-        size: usize,
-    ) {
+    fn count_dropped(&self, reason: &str, size: usize) {
+        self.count(&self.metrics.dropped_entries, &self.metrics.dropped_bytes, reason, size);
+    }
+
+    fn count(&self, entries: &IntCounterVec, bytes: &IntCounterVec, reason: &str, size: usize) {
         for client in &self.config.clients {
             let labels = [client.host.as_str(), reason, client.tenant.as_str()];
             entries.with_label_values(&labels).inc();
@@ -208,12 +189,10 @@ impl Batch {
     }
 
     fn find_or_create_stream(&mut self, entry: &Entry<'_>) -> Option<usize> {
-        let mut labels: Vec<(String, String)> = entry
-            .labels()
-            .map(|(name, value)| {
-                (self.names.resolve(name).to_string(), String::from_utf8_lossy(value).into_owned())
-            })
-            .collect();
+        let to_owned = |(name, value)| {
+            (self.names.resolve(name).to_string(), String::from_utf8_lossy(value).into_owned())
+        };
+        let mut labels: Vec<_> = entry.labels().map(to_owned).collect();
         labels.sort();
         if let Some(index) = self.by_labels.get(&labels) {
             return Some(*index);
@@ -221,23 +200,16 @@ impl Batch {
         if self.config.max_streams > 0 && self.by_labels.len() >= self.config.max_streams {
             return None;
         }
-        let client_labels = self
-            .config
-            .clients
-            .iter()
-            .map(|client| format_for_client(client, &labels, self.config.keep_internal_labels));
-        self.streams.push(Stream {
-            client_labels: client_labels.collect(),
-            entries: EncodedEntries::default(),
-            entry_count: 0,
-            bytes: 0,
-        });
+        let BatchConfig { clients, keep_internal_labels, .. } = &*self.config;
+        let client_labels =
+            clients.iter().map(|client| format_for_client(client, &labels, *keep_internal_labels)).collect();
+        let entries = EncodedEntries::default();
+        self.streams.push(Stream { client_labels, entries, entry_count: 0, bytes: 0 });
         self.by_labels.insert(labels, self.streams.len() - 1);
         Some(self.streams.len() - 1)
     }
 
-    /// Seals and resets the batch. Returns the pushes of each client, and whether any entry has a generated
-    /// timestamp.
+    /// Seals and resets the batch. Returns each client's pushes, and whether any timestamp was generated.
     pub(super) fn seal(&mut self) -> (Vec<Vec<Push>>, bool) {
         let clients = 0..self.config.clients.len();
         let pushes = clients.map(|client| self.encode_pushes(client)).collect();

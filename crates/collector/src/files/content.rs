@@ -47,8 +47,7 @@ impl Compression {
     }
 }
 
-/// Opens a file with `O_NOATIME` where permitted, because updating the access time costs as much as reading a
-/// line.
+/// Opens a file with `O_NOATIME` where permitted: updating the access time costs as much as reading a line.
 pub(crate) fn open_noatime(path: &Path) -> io::Result<File> {
     #[cfg(target_os = "linux")]
     {
@@ -85,8 +84,7 @@ impl DecompressingReader {
         Ok(Self { decoder: compression.decoder(file)?, position: 0, buffer: vec![] })
     }
 
-    /// Returns at least `min_len` bytes from `position`, or fewer at EOF. `position` must not decrease
-    /// between calls.
+    /// Returns at least `min_len` bytes from `position`, or fewer at EOF. `position` must never decrease.
     pub(crate) fn fill(&mut self, position: u64, min_len: usize) -> io::Result<&[u8]> {
         while self.position + (self.buffer.len() as u64) < position {
             self.position += self.buffer.len() as u64;
@@ -139,13 +137,8 @@ mod tests {
             flate2::write::GzEncoder::new(File::create(&path).unwrap(), flate2::Compression::fast());
         encoder.write_all(&data).unwrap();
         encoder.finish().unwrap();
-        let mut content = Content::Compressed(
-            DecompressingReader::open(
-                File::open(&path).unwrap(),
-                Compression::from_extension(&path).unwrap(),
-            )
-            .unwrap(),
-        );
+        let (file, compression) = (File::open(&path).unwrap(), Compression::from_extension(&path).unwrap());
+        let mut content = Content::Compressed(DecompressingReader::open(file, compression).unwrap());
         let mut buffer = [0; 1000];
         for position in [0, 10, 900, 500_000, 500_500] {
             assert_eq!(content.read(position as u64, &mut buffer).unwrap(), 1000);

@@ -1,5 +1,4 @@
-//! Reader for jobs with `decompression` enabled. Each compressed file is read once, and its position is a
-//! line count.
+//! Reader for jobs with `decompression` enabled. Each file is read once, and its position is a line count.
 
 use std::fs::File;
 use std::io;
@@ -64,36 +63,30 @@ impl Decompressor {
     }
 
     /// Reads the next chunk. Returns the number of lines read.
-    pub(crate) fn read(&mut self, context: &mut ReadContext<'_>, now: Timestamp) -> io::Result<u64> {
-        if self.is_done || now < self.not_before || context.feed.is_full() {
+    pub(crate) fn read(&mut self, ctx: &mut ReadContext<'_>, now: Timestamp) -> io::Result<u64> {
+        if self.is_done || now < self.not_before || ctx.feed.is_full() {
             return Ok(0);
         }
         if self.file.is_none() {
-            self.file = Some(self.open(context)?);
+            self.file = Some(self.open(ctx)?);
         }
         let Some(file) = &mut self.file else { return Ok(0) };
-        let (lines, is_eof) = file.read(&self.labels, context, now).inspect_err(|_| self.is_done = true)?;
+        let (lines, is_eof) = file.read(&self.labels, ctx, now).inspect_err(|_| self.is_done = true)?;
         self.is_done = is_eof;
         Ok(lines)
     }
 
-    fn open(&self, context: &mut ReadContext<'_>) -> io::Result<CompressedFile> {
+    fn open(&self, ctx: &mut ReadContext<'_>) -> io::Result<CompressedFile> {
         let file = File::open(&self.path)?;
         let id = FileId::from_metadata(&file.metadata()?);
-        let lines_to_skip = context.positions.resume(&self.name, self.target).position;
+        let lines_to_skip = ctx.positions.resume(&self.name, self.target).position;
         let key = RecordKey { path: self.name.clone(), target: self.target, id };
-        let tracked = context.positions.track(key, lines_to_skip, FileDetails::default());
-        *context.last_feed_id += 1;
-        let feed_id = *context.last_feed_id;
-        context.feed.register_file(feed_id, tracked.checkpoint.clone());
-        Ok(CompressedFile {
-            reader: DecompressingReader::open(file, self.compression)?,
-            feed_id,
-            tracked,
-            offset: 0,
-            line_number: 0,
-            lines_to_skip,
-        })
+        let tracked = ctx.positions.track(key, lines_to_skip, FileDetails::default());
+        *ctx.last_feed_id += 1;
+        let feed_id = *ctx.last_feed_id;
+        ctx.feed.register_file(feed_id, tracked.checkpoint.clone());
+        let reader = DecompressingReader::open(file, self.compression)?;
+        Ok(CompressedFile { reader, feed_id, tracked, offset: 0, line_number: 0, lines_to_skip })
     }
 
     /// Hands the position over to `positions`, so that it outlives this reader.
@@ -107,12 +100,11 @@ impl Decompressor {
 }
 
 impl CompressedFile {
-    /// Pushes the next chunk of lines into the feed. Returns the number of lines, and whether the file has
-    /// ended.
+    /// Pushes the next chunk of lines into the feed. Returns their count, and whether the file has ended.
     fn read(
         &mut self,
         labels: &Arc<LabelSet>,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> io::Result<(u64, bool)> {
         let mut min_len = super::BUFFER_BYTES;
@@ -125,7 +117,7 @@ impl CompressedFile {
         };
         let is_eof = bytes.len() < min_len;
         let (mut from, mut lines) = (0, 0);
-        let mut writer = context.feed.line_writer(bytes, labels, now);
+        let mut writer = ctx.feed.line_writer(bytes, labels, now);
         while from < bytes.len() {
             let newline = memchr(b'\n', &bytes[from..]).map(|len| from + len);
             let to = match newline {

@@ -1,5 +1,4 @@
-//! Cache of directory listings, validated by mtime, so that glob matching does not list unchanged directories
-//! again.
+//! Cache of directory listings, validated by mtime, so that glob matching skips unchanged directories.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -38,8 +37,7 @@ impl DirCache {
         self.dangling_links.clear();
     }
 
-    /// Records a dangling symlink. It must be polled, because its directory does not change when the target
-    /// appears.
+    /// Records a dangling symlink to poll, because its directory does not change when the target appears.
     pub(super) fn add_dangling_link(&mut self, link: PathBuf) {
         self.dangling_links.push(link);
     }
@@ -51,10 +49,8 @@ impl DirCache {
 
     /// Returns the directories visited in this round.
     pub(crate) fn visited_dirs(&self) -> impl Iterator<Item = &Path> {
-        self.listings
-            .iter()
-            .filter(|(_, listing)| listing.round == self.round)
-            .map(|(path, _)| path.as_path())
+        let visited = self.listings.iter().filter(|(_, listing)| listing.round == self.round);
+        visited.map(|(path, _)| path.as_path())
     }
 
     /// Returns `true` if the directory has definitely not changed since it was listed.

@@ -210,10 +210,8 @@ mod tests {
         assert_eq!(watcher.take_events(), FileEvents::default());
         for name in ["b", "c"] {
             fs::write(dir.path().join(name), "").unwrap();
-            assert_eq!(
-                watcher.take_events(),
-                FileEvents { paths: vec![dir.path().join(name)], ..FileEvents::default() }
-            );
+            let expected = FileEvents { paths: vec![dir.path().join(name)], ..FileEvents::default() };
+            assert_eq!(watcher.take_events(), expected);
         }
         assert!(watcher.watch_file(&key));
         fs::rename(&key.0, dir.path().join("d")).unwrap();

@@ -25,7 +25,6 @@ enum Segment {
 }
 
 impl GlobPattern {
-    /// Parses a pattern.
     pub(crate) fn new(pattern: &str) -> Result<Self, String> {
         let parse = |alternative: &String| {
             alternative.split('/').filter(|segment| !segment.is_empty()).map(parse_segment).collect()
@@ -40,29 +39,16 @@ impl GlobPattern {
 
     /// Returns the matching files at or below `prefix`, without listing its ancestors.
     pub(crate) fn find_files_under(&self, prefix: &Path, dir_cache: &mut DirCache) -> Vec<PathBuf> {
-        let is_name =
-            |component: &Component<'_>| !matches!(component, Component::RootDir | Component::CurDir);
-        let prefix_names: Vec<&OsStr> =
-            prefix.components().filter(is_name).map(Component::as_os_str).collect();
-        self.find_along(prefix.is_absolute(), &prefix_names, dir_cache)
+        let is_name = |part: &Component<'_>| !matches!(part, Component::RootDir | Component::CurDir);
+        let names: Vec<&OsStr> = prefix.components().filter(is_name).map(Component::as_os_str).collect();
+        self.find_along(prefix.is_absolute(), &names, dir_cache)
     }
 
-    fn find_along(
-        &self,
-        is_absolute: bool,
-        prefix_names: &[&OsStr],
-        dir_cache: &mut DirCache,
-    ) -> Vec<PathBuf> {
+    fn find_along(&self, is_absolute: bool, prefix: &[&OsStr], dir_cache: &mut DirCache) -> Vec<PathBuf> {
+        let root = Path::new(if is_absolute { "/" } else { "" });
         let mut found = vec![];
         for segments in &self.0 {
-            walk(
-                Path::new(if is_absolute { "/" } else { "" }),
-                segments,
-                0,
-                prefix_names,
-                dir_cache,
-                &mut found,
-            );
+            walk(root, segments, 0, prefix, dir_cache, &mut found);
         }
         found.sort();
         found.dedup();
@@ -77,8 +63,12 @@ fn parse_segment(pattern: &str) -> Result<Segment, String> {
     if !pattern.contains(['*', '?', '[', '\\']) {
         return Ok(Segment::Literal(pattern.into()));
     }
+    compile_glob(pattern).map(Segment::Wildcard)
+}
+
+fn compile_glob(pattern: &str) -> Result<GlobMatcher, String> {
     let glob = GlobBuilder::new(pattern).literal_separator(true).build().map_err(|e| e.to_string())?;
-    Ok(Segment::Wildcard(glob.compile_matcher()))
+    Ok(glob.compile_matcher())
 }
 
 /// Expands braces, including nested ones: `a{b,c}` becomes `ab` and `ac`.
@@ -103,8 +93,7 @@ fn expand_braces(pattern: &str) -> Vec<String> {
     vec![pattern.into()]
 }
 
-/// Collects the files below `dir` that match `segments`. Follows only the path `prefix_names` until that is
-/// exhausted.
+/// Collects the files below `dir` that match `segments`. Follows only `prefix_names` while any remain.
 fn walk(
     dir: &Path,
     segments: &[Segment],
@@ -181,12 +170,7 @@ pub(crate) struct ExcludePattern(Vec<GlobMatcher>);
 
 impl ExcludePattern {
     pub(crate) fn new(pattern: &str) -> Result<Self, String> {
-        let glob = |pattern: &String| GlobBuilder::new(pattern).literal_separator(true).build();
-        let globs: Result<_, globset::Error> = expand_braces(pattern)
-            .iter()
-            .map(|pattern| glob(pattern).map(|glob| glob.compile_matcher()))
-            .collect();
-        globs.map(Self).map_err(|e| e.to_string())
+        expand_braces(pattern).iter().map(|glob| compile_glob(glob)).collect::<Result<_, _>>().map(Self)
     }
 
     pub(crate) fn matches(&self, path: &Path) -> bool {

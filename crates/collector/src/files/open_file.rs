@@ -1,5 +1,4 @@
-//! Reads complete lines from one open file, and tracks the state needed to resume after a rotation or
-//! restart.
+//! Reads complete lines from one open file, and tracks the state for resuming after a rotation or restart.
 
 use std::fs::Metadata;
 use std::io;
@@ -105,29 +104,22 @@ impl OpenFile {
         key: RecordKey,
         content: Content,
         start: StartState,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> Self {
         let StartState { position, restored_read_times, fingerprint, predecessor } = start;
-        // Fingerprint the file now: `copytruncate` copies are identified by it, and truncation would destroy
-        // it.
+        // Fingerprint now: `copytruncate` copies are identified by it, and truncation would destroy it.
         let (first_bytes, last_bytes) = read_first_and_last_bytes(&content, position).unwrap_or_default();
         let has_entire_prefix = first_bytes.len() as u64 == position;
-        let details = FileDetails {
-            fingerprint: if fingerprint.bytes > first_bytes.len() {
-                fingerprint
-            } else {
-                Fingerprint::from_bytes(&first_bytes)
-            },
-            is_rotated: false,
-            read_times: restored_read_times.clone(),
-            predecessor,
-        };
+        let is_saved_longer = fingerprint.bytes > first_bytes.len();
+        let fingerprint = if is_saved_longer { fingerprint } else { Fingerprint::from_bytes(&first_bytes) };
+        let read_times = restored_read_times.clone();
+        let details = FileDetails { fingerprint, is_rotated: false, read_times, predecessor };
         let id = key.id;
-        let tracked = context.positions.track(key, position, details);
-        *context.last_feed_id += 1;
-        let feed_id = *context.last_feed_id;
-        context.feed.register_file(feed_id, tracked.checkpoint.clone());
+        let tracked = ctx.positions.track(key, position, details);
+        *ctx.last_feed_id += 1;
+        let feed_id = *ctx.last_feed_id;
+        ctx.feed.register_file(feed_id, tracked.checkpoint.clone());
         Self {
             feed_id,
             content,
@@ -193,8 +185,7 @@ impl OpenFile {
         dir_cache.start_round();
         let rotated = list_rotated(path, dir_cache);
         let same_file = rotated.iter().find(|file| file.id == id);
-        let same_content =
-            || rotated.iter().rfind(|file| fingerprint.bytes > 0 && file.matches_fingerprint(fingerprint));
+        let same_content = || rotated.iter().rfind(|file| file.has_content(fingerprint));
         let found = same_file.or_else(same_content).ok_or(io::ErrorKind::NotFound)?;
         self.content = found.open()?;
         Ok(())
@@ -204,11 +195,8 @@ impl OpenFile {
     pub(super) fn identity(&self) -> Option<FileIdentity> {
         let Content::Plain(file) = &self.content else { return None };
         let modified = mtime(&file.metadata().ok()?);
-        Some(FileIdentity {
-            id: self.tracked.id,
-            fingerprint: Fingerprint::read(file, MAX_FINGERPRINT_BYTES).ok()?,
-            modified,
-        })
+        let fingerprint = Fingerprint::read(file, MAX_FINGERPRINT_BYTES).ok()?;
+        Some(FileIdentity { id: self.tracked.id, fingerprint, modified })
     }
 
     /// Continues reading in the copy that `copytruncate` made before truncating the file.
@@ -262,8 +250,7 @@ impl OpenFile {
         self.size_samples.first().map(|(_, since)| *since)
     }
 
-    /// Returns `true` if the bytes before the position still match those that this run or the previous one
-    /// read.
+    /// Returns `true` if the bytes before the position still match what this run or the previous one read.
     pub(super) fn is_content_unchanged(&self) -> bool {
         let Content::Plain(file) = &self.content else { return true };
         if self.position == 0 {
@@ -299,45 +286,42 @@ impl OpenFile {
     pub(super) fn read(
         &mut self,
         labels: &Arc<LabelSet>,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> io::Result<u64> {
         loop {
-            let read = self.content.read(self.position, context.buffer)?;
+            let read = self.content.read(self.position, ctx.buffer)?;
             if read > 0 && !self.is_content_unchanged() {
                 // If the file is still at its path, the next poll finds its copy.
                 return Err(io::Error::other("file was truncated and rewritten"));
             }
-            let newline = context.encoding.map_or_else(
-                || memrchr(b'\n', &context.buffer[..read]).map(|offset| offset + 1),
-                |encoding| encoding.last_line_end(&context.buffer[..read]),
+            let newline = ctx.encoding.map_or_else(
+                || memrchr(b'\n', &ctx.buffer[..read]).map(|offset| offset + 1),
+                |encoding| encoding.last_line_end(&ctx.buffer[..read]),
             );
             let end = match newline {
                 Some(end) => end,
-                None if read < context.buffer.len() => {
+                None if read < ctx.buffer.len() => {
                     self.partial_line_len = Some(read);
-                    context.shrink_buffer();
+                    ctx.shrink_buffer();
                     return Ok(0);
                 }
                 None if read < MAX_LINE_BYTES => {
-                    context.buffer.resize(read * 2, 0);
+                    ctx.buffer.resize(read * 2, 0);
                     continue;
                 }
                 None => {
-                    tracing::warn!(
-                        path = &*self.tracked.path,
-                        bytes = read,
-                        "line is too long, splitting it"
-                    );
+                    let path = &*self.tracked.path;
+                    tracing::warn!(path, bytes = read, "line is too long, splitting it");
                     read
                 }
             };
             let chunk_end = self.position + end as u64;
-            let lines = self.push_lines(end, labels, context, now);
-            if read < context.buffer.len() && self.position == chunk_end {
+            let lines = self.push_lines(end, labels, ctx, now);
+            if read < ctx.buffer.len() && self.position == chunk_end {
                 self.partial_line_len = Some(read - end);
             }
-            context.shrink_buffer();
+            ctx.shrink_buffer();
             return Ok(lines);
         }
     }
@@ -346,26 +330,23 @@ impl OpenFile {
     pub(super) fn flush_partial_line(
         &mut self,
         labels: &Arc<LabelSet>,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) {
-        if context.feed.is_full() {
-            return;
-        }
-        if let Ok(read) = self.content.read(self.position, context.buffer)
+        if !ctx.feed.is_full()
+            && let Ok(read) = self.content.read(self.position, ctx.buffer)
             && Some(read) == self.partial_line_len
         {
-            self.push_lines(read, labels, context, now);
+            self.push_lines(read, labels, ctx, now);
         }
     }
 
-    /// Pushes the lines in the first `end` bytes of the buffer into the feed. Returns the number of lines
-    /// pushed.
+    /// Pushes the lines in the first `end` bytes of the buffer into the feed, and returns their count.
     fn push_lines(
         &mut self,
         end: usize,
         labels: &Arc<LabelSet>,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> u64 {
         let range = self.read_time(end as u64, now);
@@ -375,11 +356,11 @@ impl OpenFile {
             let start = first + from as u64;
             (range.time.saturating_add((start - range.start) as i64), Origin { file, start })
         };
-        let bytes = &context.buffer[..end];
+        let bytes = &ctx.buffer[..end];
         let mut lines = 0;
-        match context.encoding {
+        match ctx.encoding {
             None => {
-                let mut writer = context.feed.line_writer(bytes, labels, now);
+                let mut writer = ctx.feed.line_writer(bytes, labels, now);
                 let mut from = 0;
                 let last = (bytes.last() != Some(&b'\n')).then_some(end);
                 for to in memchr_iter(b'\n', bytes).chain(last) {
@@ -399,7 +380,7 @@ impl OpenFile {
                     let (timestamp, origin) = line_info(from);
                     lines += 1;
                     self.position = first + next as u64;
-                    let mut writer = context.feed.line_writer(text.as_bytes(), labels, now);
+                    let mut writer = ctx.feed.line_writer(text.as_bytes(), labels, now);
                     if !writer.push(0, text.len(), timestamp, origin, self.position) {
                         break;
                     }
@@ -408,7 +389,7 @@ impl OpenFile {
         }
         (self.last_line_at, self.partial_line_len) = (now, None);
         let consumed = (self.position - first) as usize;
-        self.record_consumed(&context.buffer[..consumed]);
+        self.record_consumed(&ctx.buffer[..consumed]);
         // The feed may have stopped early. Trim the range, because the remaining lines get a later read time.
         self.tracked.update(|details| {
             if let Some(last) = details.read_times.last_mut().filter(|last| last.start == range.start) {
@@ -418,8 +399,7 @@ impl OpenFile {
         lines
     }
 
-    /// Returns the read time for the range at the current position, reusing the previous run's if there is
-    /// one.
+    /// Returns the read time for the range at the current position, reusing the previous run's if any.
     fn read_time(&mut self, bytes: u64, now: Timestamp) -> ReadTime {
         let position = self.position;
         self.restored_read_times.retain(|range| range.end > position);
@@ -430,12 +410,9 @@ impl OpenFile {
         let range = ReadTime { start: position, end: (position + bytes).min(next), time: now };
         let acknowledged = self.checkpoint.position();
         self.tracked.update(|FileDetails { read_times: ranges, .. }| {
-            match ranges.last_mut() {
-                Some(last) if last.time == now && last.end == position => {
-                    last.end = range.end;
-                    return *last;
-                }
-                _ => {}
+            if let Some(last) = ranges.last_mut().filter(|last| last.time == now && last.end == position) {
+                last.end = range.end;
+                return *last;
             }
             if ranges.len() >= 64 {
                 ranges.retain(|range| range.end > acknowledged);

@@ -38,11 +38,9 @@ pub(crate) struct Positions {
     /// written after this time to a path without a position has never been read.
     pub(crate) unread_since: SystemTime,
     started: Instant,
-    /// Whether the positions file is unchanged since the previous run wrote it, so that the sidecar is
-    /// authoritative.
+    /// Whether the positions file is as the previous run wrote it, so that the sidecar is authoritative.
     is_own_file: bool,
-    /// Read-locked while a tailer updates its files and write-locked to save, so that a partial update is
-    /// never saved.
+    /// Read-locked while a tailer updates its files and write-locked to save, so no partial update is saved.
     update_lock: RwLock<()>,
     /// Paths whose sidecar records are out of date.
     changed: DirtyPaths,
@@ -84,14 +82,12 @@ struct State {
     written_at: Option<Instant>,
     /// Whether a position may have changed since `written_at`.
     is_dirty: bool,
-    /// Whether a cursor has changed since `written_at`. Cursors are not in the sidecar, so they bypass
-    /// throttling.
+    /// Whether a cursor changed since `written_at`. Cursors are not in the sidecar, so they skip throttling.
     has_new_cursor: bool,
     sidecar: Sidecar,
 }
 
-/// Write state of the sidecar file. Changed records are appended until the file has doubled; then it is
-/// rewritten.
+/// Write state of the sidecar. Changed records are appended until it has doubled; then it is rewritten.
 #[derive(Default)]
 struct Sidecar {
     /// Whether the file contains obsolete records or may end with a partial line.
@@ -122,11 +118,9 @@ struct PositionsFile {
 /// A sidecar line that commits the records before it. Records after the last marker are ignored.
 #[derive(Default, Serialize, Deserialize)]
 struct CommitMarker {
-    /// Hashes of the positions file before and after this save. The process may crash between writing the two
-    /// files.
+    /// Hashes of the positions file before and after this save, in case of a crash between the two writes.
     positions: [u64; 2],
-    /// [`Positions::unread_since`], stored during [`STARTUP_PERIOD`] only. Afterwards the sidecar's mtime is
-    /// used.
+    /// [`Positions::unread_since`], stored during [`STARTUP_PERIOD`] only. Later the sidecar's mtime is used.
     #[serde(rename = "since")]
     unread_since: Option<SystemTime>,
     /// Tombstones for earlier records.
@@ -178,14 +172,8 @@ impl Positions {
         let unread_since = marker.unread_since.or_else(sidecar_mtime).unwrap_or_else(system_now);
         let hash = text.map(|text| xxh3_64(text.as_bytes()));
         let sidecar = Sidecar { needs_rewrite: true, ..Sidecar::default() };
-        let state = State {
-            entries,
-            records,
-            written_hash: hash.unwrap_or(0),
-            is_dirty: true,
-            sidecar,
-            ..State::default()
-        };
+        let written_hash = hash.unwrap_or(0);
+        let state = State { entries, records, written_hash, is_dirty: true, sidecar, ..State::default() };
         let positions = Self {
             path: (!is_read_only).then_some(path),
             unread_since,
@@ -197,8 +185,7 @@ impl Positions {
             state: Mutex::new(state),
         };
         if is_new {
-            // Persist `unread_since` now, so that the next run finds rotated files even if this one exits
-            // immediately.
+            // Persist `unread_since` now, so the next run finds rotated files even if this one exits at once.
             positions.save();
         }
         Ok(Arc::new(positions))
@@ -228,8 +215,7 @@ impl Positions {
         let position: Option<u64> = state.entries.get(path).and_then(|text| text.parse().ok());
         let stored = state.records.remove(path).unwrap_or_default();
         state.sidecar.needs_rewrite |= !stored.is_empty();
-        // A target whose labels changed has a new hash. It resumes from the records of the target that it
-        // replaces.
+        // A target whose labels changed has a new hash. It resumes from the records of the one it replaces.
         let previous_target =
             stored.iter().find(|record| record.is_from_this_run).map(|record| record.target);
         let owner =
@@ -308,8 +294,7 @@ impl Positions {
         (state.is_dirty, state.sidecar.needs_rewrite) = (true, true);
     }
 
-    /// Saves changes to the sidecar and, unless throttled, to the positions file. Returns `false` if a write
-    /// fails.
+    /// Saves changes to the sidecar and, unless throttled, the positions file. Returns `false` on failure.
     pub(crate) fn save(&self) -> bool {
         self.write(State::is_save_due)
     }
@@ -385,8 +370,7 @@ impl TrackedEntry {
         Self { file: Arc::downgrade(file), target, id, position, is_rotated: file.details().is_rotated }
     }
 
-    /// Updates the entry and returns the file's current record as a JSON line, or `None` if the file was
-    /// dropped.
+    /// Updates the entry and returns the file's record as a JSON line, or `None` if the file was dropped.
     fn refresh(&mut self) -> Option<String> {
         let record = self.file.upgrade()?.to_record();
         (self.position, self.is_rotated) = (record.position, record.is_rotated);

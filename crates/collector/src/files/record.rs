@@ -28,8 +28,7 @@ impl FileId {
     }
 }
 
-/// A hash of the first bytes of a file. It detects inode reuse, and identifies a file that was copied or
-/// compressed.
+/// A hash of a file's first bytes. It detects inode reuse, and identifies a copied or compressed file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fingerprint {
     /// Number of bytes hashed.
@@ -127,8 +126,7 @@ pub(crate) struct FileDetails {
     pub(crate) fingerprint: Fingerprint,
     pub(crate) is_rotated: bool,
     pub(crate) read_times: Vec<ReadTime>,
-    /// The newest file that had already been rotated when reading of this file started. All newer ones must
-    /// be read.
+    /// The newest file that was already rotated when reading of this one began. All newer ones must be read.
     pub(crate) predecessor: Option<FileIdentity>,
 }
 

@@ -55,11 +55,8 @@ pub(crate) fn list_rotated(path: &Path, dir_cache: &mut DirCache) -> Vec<Rotated
             continue;
         }
         let Some(metadata) = fs::metadata(&path).ok().filter(fs::Metadata::is_file) else { continue };
-        let modified = mtime(&metadata);
-        found.push((
-            sort_key(suffix),
-            RotatedFile { path, id: FileId::from_metadata(&metadata), compression, modified },
-        ));
+        let (id, modified) = (FileId::from_metadata(&metadata), mtime(&metadata));
+        found.push((sort_key(suffix), RotatedFile { path, id, compression, modified }));
     }
     found.sort_by(|a, b| a.0.cmp(&b.0));
     found.into_iter().map(|(_, rotated)| rotated).collect()
@@ -70,8 +67,7 @@ pub(crate) fn mtime(metadata: &fs::Metadata) -> SystemTime {
     metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH).max(SystemTime::UNIX_EPOCH)
 }
 
-/// Like [`list_rotated`], but omits copies of `current` from a `copytruncate` rotation that has not truncated
-/// it yet.
+/// Like [`list_rotated`], but omits copies of `current` that `copytruncate` has made but not yet truncated.
 pub(crate) fn list_rotated_before(path: &Path, current: &File, dir_cache: &mut DirCache) -> Vec<RotatedFile> {
     let mut rotated = list_rotated(path, dir_cache);
     while rotated.pop_if(|file| file.is_copy_of(current)).is_some() {}
@@ -105,8 +101,7 @@ fn sort_key(suffix: &str) -> (Reverse<u32>, String) {
 pub(crate) fn first_index_after(rotated: &[RotatedFile], last: Option<FileIdentity>) -> usize {
     let Some(last) = last else { return 0 };
     let same_file = |file: &RotatedFile| file.id == last.id && file.matches_fingerprint(last.fingerprint);
-    let same_content =
-        |file: &RotatedFile| last.fingerprint.bytes > 0 && file.matches_fingerprint(last.fingerprint);
+    let same_content = |file: &RotatedFile| file.has_content(last.fingerprint);
     let index = rotated.iter().rposition(same_file).or_else(|| rotated.iter().rposition(same_content));
     // Fall back to the mtime if `last` has been deleted.
     let is_newer = |file: &RotatedFile| file.modified > last.modified;
@@ -128,11 +123,8 @@ impl RotatedFile {
         let mut buffer = vec![0; MAX_FINGERPRINT_BYTES];
         // An unreadable file is identified by its inode and mtime only.
         let len = self.open().and_then(|mut content| content.read(0, &mut buffer)).unwrap_or(0);
-        FileIdentity {
-            id: self.id,
-            fingerprint: Fingerprint::from_bytes(&buffer[..len]),
-            modified: self.modified,
-        }
+        let fingerprint = Fingerprint::from_bytes(&buffer[..len]);
+        FileIdentity { id: self.id, fingerprint, modified: self.modified }
     }
 
     /// Returns `true` if this is a copy of `current`, which `copytruncate` has not truncated yet. Compares
@@ -164,17 +156,15 @@ impl RotatedFile {
     /// Returns `true` if the file's decompressed content starts with the fingerprinted bytes.
     pub(crate) fn matches_fingerprint(&self, fingerprint: Fingerprint) -> bool {
         let Ok(file) = File::open(&self.path) else { return false };
-        match self.compression {
-            None => fingerprint.matches(&file),
-            Some(compression) => {
-                let Ok(mut reader) = DecompressingReader::open(file, compression) else { return false };
-                reader.fill(0, fingerprint.bytes).is_ok_and(|bytes| {
-                    bytes
-                        .get(..fingerprint.bytes)
-                        .is_some_and(|prefix| Fingerprint::from_bytes(prefix) == fingerprint)
-                })
-            }
-        }
+        let Some(compression) = self.compression else { return fingerprint.matches(&file) };
+        let Ok(mut reader) = DecompressingReader::open(file, compression) else { return false };
+        let Ok(bytes) = reader.fill(0, fingerprint.bytes) else { return false };
+        bytes.get(..fingerprint.bytes).is_some_and(|prefix| Fingerprint::from_bytes(prefix) == fingerprint)
+    }
+
+    /// Like [`Self::matches_fingerprint`], but an empty fingerprint matches nothing.
+    pub(crate) fn has_content(&self, fingerprint: Fingerprint) -> bool {
+        fingerprint.bytes > 0 && self.matches_fingerprint(fingerprint)
     }
 }
 
@@ -190,10 +180,8 @@ mod tests {
             let found = list_rotated(&dir.path().join(names[0]), &mut DirCache::default());
             found.iter().map(|file| file.path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
         };
-        assert_eq!(
-            order(&["a.log", "a.log.1", "a.log.10.gz", "a.log.2", "b.log.3"]),
-            ["a.log.10.gz", "a.log.2", "a.log.1"]
-        );
+        let numbered = ["a.log", "a.log.1", "a.log.10.gz", "a.log.2", "b.log.3"];
+        assert_eq!(order(&numbered), ["a.log.10.gz", "a.log.2", "a.log.1"]);
         let kubelet = ["0.log", "0.log.20240102-000000", "0.log.20240101-000000.gz", "0.logs"];
         assert_eq!(order(&kubelet), ["0.log.20240101-000000.gz", "0.log.20240102-000000"]);
     }

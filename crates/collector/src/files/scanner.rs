@@ -70,8 +70,7 @@ impl Scanner {
         now >= self.next_full_scan
     }
 
-    /// Returns the files that may have appeared since the last scan, and watches the directories that it
-    /// visits.
+    /// Returns the files that may have appeared since the last scan, and watches the visited directories.
     pub(super) fn scan(&mut self, watcher: &mut FileWatcher, now: Timestamp) -> Vec<FileMatch> {
         let dirty_paths = std::mem::take(&mut self.dirty_paths);
         let new_targets = std::mem::take(&mut self.new_targets);

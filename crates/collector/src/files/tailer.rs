@@ -112,23 +112,19 @@ impl Tailer {
         (file.checkpoint.position(), file.metadata().map_or(0, |metadata| metadata.len()))
     }
 
-    /// Checks the path for growth, rotation and deletion, and opens any new files. [`Tailer::read`] does the
-    /// reading.
-    pub(crate) fn poll(&mut self, context: &mut ReadContext<'_>, now: Timestamp) -> TailerStatus {
-        self.reopen_files(context.dir_cache);
-        let metadata = self.open_file_metadata(now).map_or_else(
-            || {
-                self.next_path_check = now + PATH_CHECK_INTERVAL;
-                fs::metadata(&self.path)
-            },
-            Ok,
-        );
-        match metadata {
+    /// Checks the path for growth, rotation and deletion, and opens new files for [`Tailer::read`].
+    pub(crate) fn poll(&mut self, ctx: &mut ReadContext<'_>, now: Timestamp) -> TailerStatus {
+        self.reopen_files(ctx.dir_cache);
+        let metadata = self.open_file_metadata(now);
+        if metadata.is_none() {
+            self.next_path_check = now + PATH_CHECK_INTERVAL;
+        }
+        match metadata.map_or_else(|| fs::metadata(&self.path), Ok) {
             Ok(metadata) => {
                 self.missing_since = None;
-                let positions = context.positions;
+                let positions = ctx.positions;
                 let _guard = positions.begin_update();
-                if let Err(error) = self.detect_rotation(&metadata, context, now) {
+                if let Err(error) = self.detect_rotation(&metadata, ctx, now) {
                     tracing::warn!(path = &*self.name, %error, "failed to open file");
                 }
             }
@@ -140,12 +136,11 @@ impl Tailer {
             }
             Err(error) => tracing::warn!(path = &*self.name, %error, "failed to stat file"),
         }
-        self.close_drained_files(context, now);
+        self.close_drained_files(ctx, now);
         TailerStatus::Active
     }
 
-    /// Returns the metadata of the open file, or `None` if the path must be checked because it may refer to
-    /// another file.
+    /// Returns the open file's metadata, or `None` if the path may refer to another file and must be checked.
     fn open_file_metadata(&self, now: Timestamp) -> Option<fs::Metadata> {
         let [file] = &self.files[..] else { return None };
         if now >= self.next_path_check || self.missing_since.is_some() || self.draining_since.is_some() {
@@ -157,56 +152,52 @@ impl Tailer {
     fn detect_rotation(
         &mut self,
         metadata: &fs::Metadata,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> io::Result<()> {
         let id = FileId::from_metadata(metadata);
         if self.is_new {
-            self.resume(context, now)?;
+            self.resume(ctx, now)?;
             self.is_new = false;
             return Ok(());
         }
-        let Some(last) = self.files.last_mut() else { return self.resume(context, now) };
+        let Some(last) = self.files.last_mut() else { return self.resume(ctx, now) };
         if last.id != id {
-            return self.follow_rename(id, context, now);
+            return self.follow_rename(id, ctx, now);
         }
         let is_truncated = last.update_metadata(metadata, now)
             && (metadata.len() < last.position || !last.is_content_unchanged());
         if is_truncated {
             tracing::info!(path = &*self.name, "file was truncated, reading from the start");
-            return self.follow_copies(true, context, now);
+            return self.follow_copies(true, ctx, now);
         }
-        // Truncation cannot be detected before the first line has been read, so the file may have been copied
-        // and truncated unnoticed, repeatedly during an outage. Check for copies up to the first poll after a
-        // read.
+        // Truncation is undetectable before the first line is read, so the file may have been copied and
+        // truncated unnoticed, repeatedly in an outage. Check for copies up to the first poll after a read.
         if !last.all_copies_found && metadata.len() > 0 {
-            return self.follow_copies(false, context, now);
+            return self.follow_copies(false, ctx, now);
         }
         Ok(())
     }
 
-    /// Handles rotation by rename: opens any files that were rotated since the last poll, then the new file
-    /// at the path.
-    fn follow_rename(&mut self, id: FileId, context: &mut ReadContext<'_>, now: Timestamp) -> io::Result<()> {
+    /// Handles rotation by rename: opens any files rotated since the last poll, then the new current file.
+    fn follow_rename(&mut self, id: FileId, ctx: &mut ReadContext<'_>, now: Timestamp) -> io::Result<()> {
         let Some(last) = self.files.last() else { return Ok(()) };
         let open_ids: Vec<FileId> = self.files.iter().map(|file| file.id).collect();
         let fingerprint = last.tracked.fingerprint();
         let mut predecessor = last.identity();
-        let rotated = list_rotated(&self.path, context.dir_cache);
+        let rotated = list_rotated(&self.path, ctx.dir_cache);
         let by_id = rotated.iter().rposition(|file| open_ids.contains(&file.id));
         // The old file may already have been compressed, which changes its inode.
-        let by_content = || {
-            rotated.iter().rposition(|file| fingerprint.bytes > 0 && file.matches_fingerprint(fingerprint))
-        };
+        let by_content = || rotated.iter().rposition(|file| file.has_content(fingerprint));
         if let Some(index) = by_id.or_else(by_content) {
             for missed in
                 rotated[index + 1..].iter().filter(|file| !open_ids.contains(&file.id) && file.id != id)
             {
-                self.open_rotated(missed, StartState::default(), context, now);
+                self.open_rotated(missed, StartState::default(), ctx, now);
                 predecessor = Some(missed.identity());
             }
         }
-        self.open_current(StartState { predecessor, ..StartState::default() }, context, now)
+        self.open_current(StartState { predecessor, ..StartState::default() }, ctx, now)
     }
 
     /// Handles `copytruncate` rotation: opens the copies made since the file's predecessor.
@@ -216,17 +207,17 @@ impl Tailer {
     fn follow_copies(
         &mut self,
         is_truncated: bool,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> io::Result<()> {
         let current_file = File::open(&self.path)?;
         let Some(last) = self.files.pop() else { return Ok(()) };
         let (mut predecessor, fingerprint) = (last.tracked.predecessor(), last.tracked.fingerprint());
-        let mut rotated = list_rotated_before(&self.path, &current_file, context.dir_cache);
+        let mut rotated = list_rotated_before(&self.path, &current_file, ctx.dir_cache);
         if is_truncated && first_index_after(&rotated, predecessor) == rotated.len() {
             // The cached directory listing may predate the copy.
-            context.dir_cache.start_round();
-            rotated = list_rotated_before(&self.path, &current_file, context.dir_cache);
+            ctx.dir_cache.start_round();
+            rotated = list_rotated_before(&self.path, &current_file, ctx.dir_cache);
         }
         let open_ids: Vec<FileId> = self.files.iter().map(|file| file.id).collect();
         let mut last = Some(last);
@@ -235,17 +226,16 @@ impl Tailer {
             if open_ids.contains(&copy.id) {
                 continue;
             }
-            let is_continuation =
-                is_truncated && fingerprint.bytes > 0 && copy.matches_fingerprint(fingerprint);
+            let is_continuation = is_truncated && copy.has_content(fingerprint);
             match last.take_if(|_| is_continuation) {
-                Some(mut file) => match file.switch_to_copy(copy, context.positions, now) {
+                Some(mut file) => match file.switch_to_copy(copy, ctx.positions, now) {
                     Ok(()) => self.files.push(file),
                     Err(error) => {
                         tracing::error!(path = %copy.path.display(), %error, "failed to open copy of truncated file");
-                        context.feed.unregister_file(file.feed_id);
+                        ctx.feed.unregister_file(file.feed_id);
                     }
                 },
-                None => self.open_rotated(copy, StartState::default(), context, now),
+                None => self.open_rotated(copy, StartState::default(), ctx, now),
             }
         }
         match last {
@@ -255,31 +245,31 @@ impl Tailer {
                 self.files.push(last);
                 return Ok(());
             }
-            Some(last) => context.feed.unregister_file(last.feed_id),
+            Some(last) => ctx.feed.unregister_file(last.feed_id),
             None => {}
         }
-        self.open_current(StartState { predecessor, ..StartState::default() }, context, now)
+        self.open_current(StartState { predecessor, ..StartState::default() }, ctx, now)
     }
 
     /// Opens the path and any unfinished rotated files at their checkpointed positions.
-    fn resume(&mut self, context: &mut ReadContext<'_>, now: Timestamp) -> io::Result<()> {
+    fn resume(&mut self, ctx: &mut ReadContext<'_>, now: Timestamp) -> io::Result<()> {
         let current_file = File::open(&self.path)?;
         let metadata = current_file.metadata()?;
         let id = FileId::from_metadata(&metadata);
-        let rotated = list_rotated_before(&self.path, &current_file, context.dir_cache);
+        let rotated = list_rotated_before(&self.path, &current_file, ctx.dir_cache);
         let newest = rotated.last().map(RotatedFile::identity);
-        let ResumeState { position, records, has_position } =
-            context.positions.resume(&self.name, self.target);
+        let ResumeState { position, records, has_position } = ctx.positions.resume(&self.name, self.target);
         if !has_position {
             // The path may have been created and rotated before any position was saved for it.
-            let is_new = |file: &&RotatedFile| file.modified > context.positions.unread_since;
-            let missed: Vec<&RotatedFile> = rotated.iter().filter(is_new).collect();
-            missed.into_iter().for_each(|file| self.open_rotated(file, StartState::default(), context, now));
+            let is_new = |file: &&RotatedFile| file.modified > ctx.positions.unread_since;
+            for file in rotated.iter().filter(is_new) {
+                self.open_rotated(file, StartState::default(), ctx, now);
+            }
         }
         if records.is_empty() {
             let position = if position > metadata.len() { 0 } else { position };
             let start = StartState { position, predecessor: newest, ..StartState::default() };
-            return self.open_current(start, context, now);
+            return self.open_current(start, ctx, now);
         }
         let mut current_start = None;
         // Rotated files from this index on were created and rotated while the path was not being tailed.
@@ -296,9 +286,7 @@ impl Tailer {
                 |file: &RotatedFile| file.id == record.id && file.matches_fingerprint(record.fingerprint);
             // A compressed or copied file has a new inode. Match it by fingerprint, preferring files newer
             // than its predecessor.
-            let same_content = |file: &RotatedFile| {
-                record.fingerprint.bytes > 0 && file.matches_fingerprint(record.fingerprint)
-            };
+            let same_content = |file: &RotatedFile| file.has_content(record.fingerprint);
             let first = if record.is_rotated { 0 } else { first_index_after(&rotated, record.predecessor) };
             let find_content_from =
                 |first: usize| rotated[first..].iter().position(same_content).map(|index| first + index);
@@ -317,22 +305,21 @@ impl Tailer {
             let (position, restored_read_times, fingerprint) =
                 (record.position, record.read_times, record.fingerprint);
             let start = StartState { position, restored_read_times, fingerprint, predecessor: None };
-            self.open_rotated(&rotated[index], start, context, now);
+            self.open_rotated(&rotated[index], start, ctx, now);
         }
         if let Some(start) = current_start {
-            return self.open_current(start, context, now);
+            return self.open_current(start, ctx, now);
         }
-        let first_missed = first_missed.unwrap_or(rotated.len());
-        rotated[first_missed..]
-            .iter()
-            .for_each(|file| self.open_rotated(file, StartState::default(), context, now));
-        self.open_current(StartState { predecessor: newest, ..StartState::default() }, context, now)
+        for file in &rotated[first_missed.unwrap_or(rotated.len())..] {
+            self.open_rotated(file, StartState::default(), ctx, now);
+        }
+        self.open_current(StartState { predecessor: newest, ..StartState::default() }, ctx, now)
     }
 
     fn open_current(
         &mut self,
         start: StartState,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> io::Result<()> {
         let file = open_noatime(&self.path)?;
@@ -340,7 +327,7 @@ impl Tailer {
         if !metadata.is_file() {
             return Ok(());
         }
-        self.add_file(Content::Plain(file), FileId::from_metadata(&metadata), start, context, now);
+        self.add_file(Content::Plain(file), FileId::from_metadata(&metadata), start, ctx, now);
         if let Some(file) = self.files.last_mut() {
             file.update_metadata(&metadata, now);
         }
@@ -352,12 +339,12 @@ impl Tailer {
         &mut self,
         rotated: &RotatedFile,
         start: StartState,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) {
         match rotated.open() {
             Ok(content) => {
-                self.add_file(content, rotated.id, start, context, now);
+                self.add_file(content, rotated.id, start, ctx, now);
                 if let Some(file) = self.files.last() {
                     file.tracked.update(|details| details.is_rotated = true);
                 }
@@ -373,7 +360,7 @@ impl Tailer {
         content: Content,
         id: FileId,
         start: StartState,
-        context: &mut ReadContext<'_>,
+        ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) {
         if let Some(previous) = self.files.last_mut()
@@ -389,16 +376,15 @@ impl Tailer {
                 files = MAX_FILES_PER_PATH,
                 "too many unfinished rotated files, dropping the oldest"
             );
-            context.feed.unregister_file(oldest.feed_id);
+            ctx.feed.unregister_file(oldest.feed_id);
         }
         let key = RecordKey { path: self.name.clone(), target: self.target, id };
-        let file = OpenFile::new(key, content, start, context, now);
-        self.files.push(file);
+        self.files.push(OpenFile::new(key, content, start, ctx, now));
         self.has_more = true;
     }
 
     /// Closes rotated files that are drained and have been idle for [`ROTATE_WAIT`].
-    fn close_drained_files(&mut self, context: &mut ReadContext<'_>, now: Timestamp) {
+    fn close_drained_files(&mut self, ctx: &mut ReadContext<'_>, now: Timestamp) {
         while self.files.len() > 1 {
             let file = &mut self.files[0];
             if now - file.last_line_at < ROTATE_WAIT || !file.is_drained() {
@@ -406,34 +392,33 @@ impl Tailer {
             }
             if file.partial_line_len.is_some_and(|len| len > 0) && !file.has_failed {
                 // The writer will never terminate this line.
-                return file.flush_partial_line(&self.labels, context, now);
+                return file.flush_partial_line(&self.labels, ctx, now);
             }
-            context.feed.unregister_file(file.feed_id);
+            ctx.feed.unregister_file(file.feed_id);
             self.files.remove(0);
         }
     }
 
     /// Reads one chunk from the oldest file that has new lines. Returns the number of lines read.
-    pub(crate) fn read(&mut self, context: &mut ReadContext<'_>, now: Timestamp) -> u64 {
+    pub(crate) fn read(&mut self, ctx: &mut ReadContext<'_>, now: Timestamp) -> u64 {
         if self.has_successor {
             return 0;
         }
         let mut lines = 0;
         for file in &mut self.files {
-            let read = file.read(&self.labels, context, now);
+            let read = file.read(&self.labels, ctx, now);
             file.has_failed = read.is_err();
             // One unreadable file must not block the others.
             lines += read.unwrap_or_else(|error| {
                 tracing::warn!(path = &*self.name, %error, "failed to read file");
                 0
             });
-            if lines > 0 || context.feed.is_full() {
+            if lines > 0 || ctx.feed.is_full() {
                 break;
             }
         }
         if lines > 0 {
-            // Existing lines in a newly opened file do not show that it is still being written, so use its
-            // mtime.
+            // Existing lines in a newly opened file do not show that it is still written, so use its mtime.
             let is_first = self.last_line_at == 0;
             let mtime = self.files.last().filter(|_| is_first).map(OpenFile::mtime);
             self.last_line_at = mtime.map_or(now, |mtime| mtime.min(now).max(1));

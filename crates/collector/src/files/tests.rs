@@ -34,16 +34,9 @@ impl Collector {
         let path = ("__path__".to_owned(), dir.join("*.log").display().to_string());
         let group = TargetGroup { targets: vec![], labels: [path].into() };
         registry.sync(&[Arc::new(group)], &Relabeling::default(), "", &IntGauge::new("a", "a").unwrap());
-        let scrape = ScrapeConfig::default();
-        let source = FileSource::new(
-            &scrape,
-            &config,
-            registry,
-            positions.clone(),
-            metrics.files.clone(),
-            Arc::default(),
-        )
-        .unwrap();
+        let (scrape, files) = (ScrapeConfig::default(), metrics.files.clone());
+        let source =
+            FileSource::new(&scrape, &config, registry, positions.clone(), files, Arc::default()).unwrap();
         let batch_config =
             BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1000, ..BatchConfig::default() };
         let names = NameInterner::default();
@@ -103,9 +96,7 @@ fn append(path: &Path, text: &str) {
 
 #[test]
 fn waits_for_end_of_partial_line() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = dir.path().join("a.log");
-    append(&log, "one\nha");
+    let (dir, log) = setup("one\nha");
     let mut collector = Collector::start(dir.path(), 0);
     assert_eq!(collector.lines(), ["one"]);
     append(&log, "lf\n\n");
@@ -147,9 +138,7 @@ fn follows_multiple_rotations_between_polls() {
 
 #[test]
 fn resumes_in_rotated_and_compressed_files_after_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = dir.path().join("a.log");
-    append(&log, "1\n2\n");
+    let (dir, log) = setup("1\n2\n");
     let mut collector = Collector::start(dir.path(), 0);
     assert_eq!(collector.lines(), ["1", "2"]);
     append(&log, "3\n");
@@ -166,8 +155,7 @@ fn resumes_in_rotated_and_compressed_files_after_restart() {
 
 #[test]
 fn resends_unacknowledged_lines_with_same_timestamps() {
-    let dir = tempfile::tempdir().unwrap();
-    append(&dir.path().join("a.log"), "1\n2\n3\n");
+    let (dir, _) = setup("1\n2\n3\n");
     let mut collector = Collector::start(dir.path(), 1000 * SECOND);
     let first = collector.read(SECOND);
     assert!(first[0].has_generated_timestamps);
@@ -179,9 +167,7 @@ fn resends_unacknowledged_lines_with_same_timestamps() {
 
 #[test]
 fn reads_truncated_and_recreated_files_from_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = dir.path().join("a.log");
-    append(&log, "first\nsecond\n");
+    let (dir, log) = setup("first\nsecond\n");
     let mut collector = Collector::start(dir.path(), 0);
     assert_eq!(collector.lines(), ["first", "second"]);
     fs::write(&log, "").unwrap();
@@ -196,16 +182,12 @@ fn reads_truncated_and_recreated_files_from_start() {
 
 #[test]
 fn follows_copytruncate_rotation() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = dir.path().join("a.log");
+    let (dir, log, mut collector) = setup_with_one_line();
     let mut copies = 0;
     let mut rotate = || {
         copies += 1;
         copy_truncate(&log, copies);
     };
-    append(&log, "1\n");
-    let mut collector = Collector::start(dir.path(), 0);
-    assert_eq!(collector.lines(), ["1"]);
     append(&log, "2\n");
     rotate();
     append(&log, "3\n");
@@ -228,12 +210,17 @@ fn follows_copytruncate_rotation() {
     assert_eq!(collector.lines(), ["8"]);
 }
 
-/// Returns a temporary directory, the path of `a.log` in it, and a collector that has read that file's only
-/// line, `1`.
-fn setup_with_one_line() -> (tempfile::TempDir, PathBuf, Collector) {
+/// Returns a temporary directory and the path of `a.log` in it, which contains `text`.
+fn setup(text: &str) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
-    append(&log, "1\n");
+    append(&log, text);
+    (dir, log)
+}
+
+/// Like [`setup`], but also returns a collector that has read the file's only line, `1`.
+fn setup_with_one_line() -> (tempfile::TempDir, PathBuf, Collector) {
+    let (dir, log) = setup("1\n");
     let mut collector = Collector::start(dir.path(), 0);
     assert_eq!(collector.lines(), ["1"]);
     (dir, log, collector)
@@ -291,9 +278,7 @@ fn detects_copytruncate_before_first_read() {
 
 #[test]
 fn preserves_timestamps_across_copytruncate() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = dir.path().join("a.log");
-    append(&log, "1\n2\n");
+    let (dir, log) = setup("1\n2\n");
     let mut collector = Collector::start(dir.path(), 1000 * SECOND);
     let first = entries(&collector.read(SECOND));
     collector.positions.save();
@@ -359,9 +344,7 @@ fn compress(path: &Path, destination: &Path) {
 #[test]
 fn reads_last_line_of_idle_file_after_rotation() {
     for is_copytruncate in [false, true] {
-        let dir = tempfile::tempdir().unwrap();
-        let log = dir.path().join("a.log");
-        append(&log, "1\n");
+        let (dir, log) = setup("1\n");
         let mut collector = Collector::start(dir.path(), 0);
         assert_eq!(collector.lines_within(30 * SECOND), ["1"]);
         append(&log, "2\n");
@@ -409,9 +392,8 @@ fn recreated_path_does_not_reread_rotated_files() {
 
 #[test]
 fn recovers_from_crash_between_sidecar_and_positions_writes() {
-    let dir = tempfile::tempdir().unwrap();
-    let (log, positions) = (dir.path().join("a.log"), dir.path().join("positions.yaml"));
-    append(&log, "1, which is longer than what follows\n");
+    let (dir, log) = setup("1, which is longer than what follows\n");
+    let positions = dir.path().join("positions.yaml");
     let mut collector = Collector::start(dir.path(), 0);
     assert_eq!(collector.lines(), ["1, which is longer than what follows"]);
     collector.positions.save();
@@ -427,10 +409,9 @@ fn recovers_from_crash_between_sidecar_and_positions_writes() {
 
 #[test]
 fn recovers_from_crash_before_first_positions_write() {
-    let dir = tempfile::tempdir().unwrap();
-    let (log, obstacle) = (dir.path().join("a.log"), dir.path().join("positions.yaml-new"));
+    let (dir, log) = setup("1\n");
+    let obstacle = dir.path().join("positions.yaml-new");
     fs::create_dir(&obstacle).unwrap();
-    append(&log, "1\n");
     let mut collector = Collector::start(dir.path(), 0);
     collector.read(SECOND);
     fs::rename(&log, dir.path().join("a.log.1")).unwrap();
@@ -464,14 +445,12 @@ fn short_run_does_not_hide_earlier_rotations() {
 
 #[test]
 fn resumes_from_promtail_positions() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = dir.path().join("a.log");
-    append(&log, "skip\nread\n");
-    fs::write(dir.path().join("positions.yaml"), format!("positions:\n  {}: \"5\"\n", log.display()))
-        .unwrap();
+    let (dir, log) = setup("skip\nread\n");
+    let positions = dir.path().join("positions.yaml");
+    fs::write(&positions, format!("positions:\n  {}: \"5\"\n", log.display())).unwrap();
     let mut collector = Collector::start(dir.path(), 0);
     assert_eq!(collector.lines(), ["read"]);
     collector.positions.save();
-    let saved = fs::read_to_string(dir.path().join("positions.yaml")).unwrap();
+    let saved = fs::read_to_string(positions).unwrap();
     assert!(saved.contains(": \"10\""), "{saved}");
 }

@@ -61,8 +61,7 @@ struct SpooledPush {
 }
 
 impl DeliverySpool {
-    /// Opens the spool in `dir` and recovers the deliveries of earlier runs. The directory is created on the
-    /// first write.
+    /// Opens the spool in `dir` and recovers the deliveries of earlier runs. The first write creates `dir`.
     pub(crate) fn open(
         dir: &Path,
         max_bytes: u64,
@@ -82,15 +81,9 @@ impl DeliverySpool {
             }
         }
         files.sort_unstable();
-        Ok(Self {
-            dir: dir.to_owned(),
-            max_bytes,
-            clients,
-            files_at_risk,
-            next_sequence: files.last().map_or(1, |(last, _)| last + 1),
-            files: files.into(),
-            has_logged_full: false,
-        })
+        let next_sequence = files.last().map_or(1, |(last, _)| last + 1);
+        let (dir, files) = (dir.to_owned(), files.into());
+        Ok(Self { dir, max_bytes, clients, files_at_risk, next_sequence, files, has_logged_full: false })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -105,11 +98,8 @@ impl DeliverySpool {
         let bytes: u64 = self.files.iter().map(|(_, bytes)| bytes).sum();
         let has_capacity = bytes < self.max_bytes;
         if !has_capacity && !self.has_logged_full {
-            tracing::error!(
-                dir = %self.dir.display(),
-                max_size = self.max_bytes,
-                "spool is full, unsent lines of deleted files may be lost"
-            );
+            let (dir, max_size) = (self.dir.display(), self.max_bytes);
+            tracing::error!(%dir, max_size, "spool is full, unsent lines of deleted files may be lost");
         }
         self.has_logged_full = !has_capacity;
         has_capacity
@@ -142,12 +132,8 @@ impl DeliverySpool {
             match decoded {
                 Ok(delivery) => return Some(self.restore_delivery(delivery)),
                 Err(error) => {
-                    tracing::error!(
-                        %error,
-                        sequence,
-                        dir = %self.dir.display(),
-                        "failed to read spooled delivery, dropping it"
-                    );
+                    let dir = self.dir.display();
+                    tracing::error!(%error, sequence, %dir, "failed to read spooled delivery, dropping it");
                     self.remove_oldest().await;
                 }
             }

@@ -31,8 +31,7 @@ pub(crate) struct LeaderElector {
 }
 
 impl LeaderElector {
-    /// Waits until this collector is the leader. Returns the watermark of the previous leaders, if any.
-    /// Cancel safe.
+    /// Waits until this collector is the leader. Returns the previous leaders' watermark. Cancel safe.
     pub(crate) async fn acquire(&self) -> Option<Timestamp> {
         // To tolerate clock skew, expiry is measured locally, from when this process last observed a change.
         let mut observed: Option<(Lease, Instant)> = None;
@@ -48,10 +47,8 @@ impl LeaderElector {
                         _ => Instant::now(),
                     };
                     if can_acquire(&lease, &self.identity, observed_at.elapsed()) {
-                        let watermark = lease
-                            .annotations()
-                            .get(WATERMARK_ANNOTATION)
-                            .and_then(|value| value.parse().ok());
+                        let watermark = lease.annotations().get(WATERMARK_ANNOTATION);
+                        let watermark = watermark.and_then(|value| value.parse().ok());
                         match self.update_lease(lease.clone(), watermark).await {
                             Ok(()) => return watermark,
                             Err(error) => self.log_error(&error),
@@ -103,8 +100,7 @@ impl LeaderElector {
         with_timeout(self.leases.create(&PostParams::default(), &lease)).await.map(drop)
     }
 
-    /// Updates the lease with this collector as its holder. Fails with a conflict if it was modified
-    /// concurrently.
+    /// Updates the lease with this collector as its holder. A concurrent modification causes a conflict.
     async fn update_lease(&self, mut lease: Lease, watermark: Option<Timestamp>) -> Result<(), Error> {
         set_holder(&mut lease, &self.identity, watermark);
         with_timeout(self.leases.replace(&self.lease_name, &PostParams::default(), &lease)).await.map(drop)
@@ -152,12 +148,7 @@ mod tests {
         assert!(!can_acquire(&lease, "b", LEASE_DURATION));
         assert!(can_acquire(&lease, "b", LEASE_DURATION + Duration::from_secs(1)));
         set_holder(&mut lease, "b", None);
-        assert_eq!(
-            (
-                lease.spec.as_ref().unwrap().lease_transitions,
-                lease.annotations()[WATERMARK_ANNOTATION].as_str()
-            ),
-            (Some(1), "5")
-        );
+        assert_eq!(lease.spec.as_ref().unwrap().lease_transitions, Some(1));
+        assert_eq!(lease.annotations()[WATERMARK_ANNOTATION], "5");
     }
 }

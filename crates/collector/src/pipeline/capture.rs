@@ -38,10 +38,7 @@ impl RegexConfig {
 
 /// Returns a stage's input: the extracted value `source` if one is configured, otherwise the line.
 fn input_span(entry: &mut Entry<'_>, source: Option<NameId>) -> Option<Span> {
-    match source {
-        Some(source) => entry.value_span(source),
-        None => Some(entry.line_span()),
-    }
+    source.map_or(Some(entry.line_span()), |source| entry.value_span(source))
 }
 
 /// The `regex` stage: stores named capture groups in the extracted map.
@@ -129,8 +126,7 @@ impl ReplaceStage {
         Ok(Self { regex, source, groups, template })
     }
 
-    /// Returns `text` with all capture groups replaced, or `None` if the regex does not match or the template
-    /// fails.
+    /// Returns `text` with all capture groups replaced, or `None` if nothing matches or the template fails.
     fn replace(&self, entry: &Entry<'_>, text: &[u8], named: &mut Vec<(NameId, Vec<u8>)>) -> Option<Vec<u8>> {
         let mut out = vec![];
         let mut written = 0;
@@ -218,9 +214,7 @@ impl Stage for LogfmtStage {
         let mut offset = 0;
         while let Some(pair) = next_pair(entry.bytes(input), &mut offset) {
             let key = &entry.bytes(input)[pair.key.0..pair.key.1];
-            let Some((_, name)) = self.mapping.iter().find(|(mapped_key, _)| **mapped_key == *key) else {
-                continue;
-            };
+            let Some((_, name)) = self.mapping.iter().find(|(mapped, _)| **mapped == *key) else { continue };
             let value = input.slice(pair.value.0, pair.value.1);
             let value = if pair.is_escaped {
                 let quoted = format!("\"{}\"", String::from_utf8_lossy(entry.bytes(value)));
@@ -251,8 +245,7 @@ struct LogfmtPair {
     is_escaped: bool,
 }
 
-/// Parses the pair at `offset` and advances past it. Like Go's logfmt decoder, stops at the first malformed
-/// pair.
+/// Parses the pair at `offset` and advances past it. Like Go's decoder, stops at the first malformed pair.
 fn next_pair(text: &[u8], offset: &mut usize) -> Option<LogfmtPair> {
     let scan_while = |from: usize, predicate: fn(u8) -> bool| {
         from + text[from..].iter().take_while(|b| predicate(**b)).count()

@@ -4,8 +4,7 @@ use memchr::memchr;
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
-use skald_model::Timestamp;
-use skald_model::rfc3339;
+use skald_model::{Timestamp, rfc3339};
 
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner, Value};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
@@ -67,19 +66,15 @@ impl CriStage {
     }
 
     /// Appends a fragment to the buffered partial line. Returns `true` if the line is complete.
-    fn join(&mut self, entry: &mut Entry<'_>, is_partial: bool, context: &mut Context<'_>) -> bool {
+    fn join(&mut self, entry: &mut Entry<'_>, is_partial: bool, ctx: &mut Context<'_>) -> bool {
         entry.write_label_key(&mut self.label_key);
         let max_bytes = self.max_bytes.unwrap_or(usize::MAX).min(MAX_JOINED_BYTES);
-        let deadline = context.now.saturating_add(PARTIAL_LINE_TIMEOUT_NANOS);
+        let deadline = ctx.now.saturating_add(PARTIAL_LINE_TIMEOUT_NANOS);
         if !is_partial {
-            let Some(PartialLine { entry: mut buffered, .. }) =
-                self.partial_lines.remove(self.label_key.as_slice())
-            else {
-                return true;
-            };
-            buffered.line.extend_from_slice(entry.line());
-            buffered.line.truncate(max_bytes);
-            let line = entry.alloc(&buffered.line);
+            let Some(mut buffered) = self.partial_lines.remove(&self.label_key[..]) else { return true };
+            buffered.entry.line.extend_from_slice(entry.line());
+            buffered.entry.line.truncate(max_bytes);
+            let line = entry.alloc(&buffered.entry.line);
             entry.set_line(line);
             return true;
         }
@@ -91,12 +86,10 @@ impl CriStage {
             }
             None => {
                 if self.partial_lines.len() >= self.max_partial_lines {
-                    context.flushed.extend(self.partial_lines.drain().map(|(_, buffered)| buffered.entry));
+                    ctx.flushed.extend(self.partial_lines.drain().map(|(_, buffered)| buffered.entry));
                 }
-                self.partial_lines.insert(
-                    self.label_key.as_slice().into(),
-                    PartialLine { entry: entry.to_buffered(), deadline },
-                );
+                let partial = PartialLine { entry: entry.to_buffered(), deadline };
+                self.partial_lines.insert(self.label_key.as_slice().into(), partial);
             }
         }
         false
@@ -116,7 +109,7 @@ fn field_ends(line: &[u8]) -> Option<[usize; 3]> {
 }
 
 impl Stage for CriStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let line = entry.line_span();
         let bytes = entry.line();
         let Some([time, stream, flags]) = field_ends(bytes) else {
@@ -138,7 +131,7 @@ impl Stage for CriStage {
         if !is_partial && self.partial_lines.is_empty() {
             return Flow::Next;
         }
-        if self.join(entry, is_partial, context) { Flow::Next } else { Flow::Stop }
+        if self.join(entry, is_partial, ctx) { Flow::Next } else { Flow::Stop }
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
@@ -150,13 +143,10 @@ impl Stage for CriStage {
     }
 
     fn flush(&mut self, now: Option<Timestamp>) -> Vec<BufferedEntry> {
-        // Do not flush on shutdown. The fragments are reread from the file after a restart, with the rest of
-        // the line.
+        // Do not flush on shutdown: a restart rereads the fragments from the file, with the rest of the line.
         let Some(now) = now else { return vec![] };
-        self.partial_lines
-            .extract_if(|_, partial| partial.deadline <= now)
-            .map(|(_, partial)| partial.entry)
-            .collect()
+        let expired = self.partial_lines.extract_if(|_, partial| partial.deadline <= now);
+        expired.map(|(_, partial)| partial.entry).collect()
     }
 
     fn next_flush_deadline(&self) -> Option<Timestamp> {

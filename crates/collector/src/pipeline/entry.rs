@@ -72,8 +72,7 @@ impl LabelSet {
     }
 }
 
-/// The source location of a line. A file's position must not advance past the line until it is sent or
-/// dropped.
+/// The source location of a line. A file's position must not pass the line until it is sent or dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Origin {
     /// The ID of the file within its job, or 0 for other sources.
@@ -159,17 +158,8 @@ pub(crate) struct Entry<'s> {
 impl<'s> Entry<'s> {
     /// Creates an entry for the lines in `source`. Call [`Entry::start_line`] for each line.
     pub(crate) fn new(source: &'s [u8], target: Arc<LabelSet>, buffers: Buffers) -> Self {
-        let (line, base) = (Span::default(), target.clone());
-        Self {
-            source,
-            target,
-            base,
-            line,
-            buffers,
-            timestamp: 0,
-            has_generated_timestamp: true,
-            origin: Origin::default(),
-        }
+        let (line, base, origin) = (Span::default(), target.clone(), Origin::default());
+        Self { source, target, base, line, buffers, timestamp: 0, has_generated_timestamp: true, origin }
     }
 
     /// Returns the buffers for reuse.
@@ -305,19 +295,16 @@ impl<'s> Entry<'s> {
 
     /// Returns the labels in arbitrary order.
     pub(crate) fn labels(&self) -> impl Iterator<Item = (NameId, &[u8])> {
-        let is_changed = |name: NameId| {
-            self.buffers
-                .labels
-                .get(name.0 as usize)
-                .is_some_and(|slot| slot.generation == self.buffers.generation)
+        let Buffers { labels, generation, .. } = &self.buffers;
+        let is_changed = move |name: NameId| {
+            labels.get(name.0 as usize).is_some_and(|slot| slot.generation == *generation)
         };
         let base = self.base.pairs.iter().filter(move |(name, _)| !is_changed(*name));
         base.map(|(name, value)| (*name, &**value))
             .chain(self.buffers.changed_labels.iter().filter_map(|name| Some((*name, self.label(*name)?))))
     }
 
-    /// Replaces `out` with a map key for the entry's labels: the ID of the base label set, followed by the
-    /// changes.
+    /// Replaces `out` with a map key for the labels: the ID of the base label set, followed by the changes.
     pub(crate) fn write_label_key(&self, out: &mut Vec<u8>) {
         out.clear();
         out.extend_from_slice(&self.base.id.to_le_bytes());
@@ -468,10 +455,8 @@ mod tests {
     }
 
     fn sorted_labels(names: &NameInterner, entry: &Entry<'_>) -> Vec<String> {
-        let mut all: Vec<_> = entry
-            .labels()
-            .map(|(n, v)| format!("{}={}", names.resolve(n), String::from_utf8_lossy(v)))
-            .collect();
+        let pair = |(name, value)| format!("{}={}", names.resolve(name), String::from_utf8_lossy(value));
+        let mut all: Vec<_> = entry.labels().map(pair).collect();
         all.sort();
         all
     }
@@ -491,10 +476,8 @@ mod tests {
         assert_eq!(entry.value(zone), Some(ValueRef::Text(b"z")));
 
         entry.start_line(4, 7, 6, Origin::default());
-        assert_eq!(
-            (entry.line(), sorted_labels(&names, &entry)),
-            (&b"two"[..], vec!["job=app".into(), "zone=z".into()])
-        );
+        assert_eq!(entry.line(), b"two");
+        assert_eq!(sorted_labels(&names, &entry), ["job=app", "zone=z"]);
         assert_eq!(entry.value(job), Some(ValueRef::Text(b"app")));
     }
 

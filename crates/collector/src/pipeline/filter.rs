@@ -42,7 +42,7 @@ pub(super) struct DropStage {
     joined: Vec<u8>,
 }
 
-fn drop_reason(configured: Option<WeakString>, default: &str) -> String {
+fn non_empty_or(configured: Option<WeakString>, default: &str) -> String {
     configured.map(|text| text.0).filter(|text| !text.is_empty()).unwrap_or_else(|| default.into())
 }
 
@@ -70,21 +70,15 @@ impl DropStage {
         }
         let regex = config.expression.map(|text| Regex::new(&text.0, Mode::Search)).transpose();
         let older_than = config.older_than.map(|text| units::parse_go_duration(&text.0)).transpose();
-        let longer_than = config.longer_than.map(|text| Size::parse(&text.0)).transpose();
+        let longer_than = config.longer_than.map(|text| Size::parse(&text.0).map(|size| size.0)).transpose();
         Ok(Self {
-            reason: drop_reason(config.drop_counter_reason, "drop_stage"),
+            reason: non_empty_or(config.drop_counter_reason, "drop_stage"),
             sources: sources.iter().map(|name| names.intern(name)).collect(),
-            separator: config
-                .separator
-                .map(|text| text.0)
-                .filter(|text| !text.is_empty())
-                .unwrap_or_else(|| ";".into()),
+            separator: non_empty_or(config.separator, ";"),
             regex: regex.map_err(|e| format!("drop stage regex compilation error: {e}"))?,
             value: config.value.map(|text| text.0),
             older_than: older_than.map_err(|e| format!("drop stage: invalid `older_than`: {e}"))?,
-            longer_than: longer_than
-                .map_err(|e| format!("drop stage: invalid `longer_than`: {e}"))?
-                .map(|size| size.0),
+            longer_than: longer_than.map_err(|e| format!("drop stage: invalid `longer_than`: {e}"))?,
             joined: vec![],
         })
     }
@@ -120,11 +114,11 @@ impl DropStage {
 }
 
 impl Stage for DropStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        if !self.should_drop(entry, context.now) {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
+        if !self.should_drop(entry, ctx.now) {
             return Flow::Next;
         }
-        context.metrics.record_dropped(&self.reason);
+        ctx.metrics.record_dropped(&self.reason);
         Flow::Stop
     }
 
@@ -218,7 +212,7 @@ impl LimitStage {
 }
 
 impl Stage for LimitStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         const REASON: &str = "ratelimit_drop_stage";
         if let Some((label, name)) = &self.label {
             let Some(value) = entry.label(*name) else { return Flow::Next };
@@ -229,21 +223,21 @@ impl Stage for LimitStage {
                 let fresh = RateLimiter { tokens: self.limiter.burst, ..self.limiter };
                 self.limiters_by_value.insert(value.into(), fresh);
             }
-            if self.limiters_by_value.get_mut(value).is_some_and(|limiter| limiter.try_acquire(context.now)) {
+            if self.limiters_by_value.get_mut(value).is_some_and(|limiter| limiter.try_acquire(ctx.now)) {
                 return Flow::Next;
             }
-            context.metrics.record_dropped(REASON);
-            context.metrics.record_dropped_by_label(label, &String::from_utf8_lossy(value));
+            ctx.metrics.record_dropped(REASON);
+            ctx.metrics.record_dropped_by_label(label, &String::from_utf8_lossy(value));
             return Flow::Stop;
         }
         if !self.drop_excess {
-            context.throttled_until = context.throttled_until.max(self.limiter.reserve(context.now));
+            ctx.throttled_until = ctx.throttled_until.max(self.limiter.reserve(ctx.now));
             return Flow::Next;
         }
-        if self.limiter.try_acquire(context.now) {
+        if self.limiter.try_acquire(ctx.now) {
             return Flow::Next;
         }
-        context.metrics.record_dropped(REASON);
+        ctx.metrics.record_dropped(REASON);
         Flow::Stop
     }
 }
@@ -268,16 +262,16 @@ impl SamplingStage {
         if !(0.0..=1.0).contains(&rate) {
             return Err("sampling stage failed to parse rate: it must be between 0.0 and 1.0".into());
         }
-        Ok(Self { rate, reason: drop_reason(config.drop_counter_reason, "sampling_stage") })
+        Ok(Self { rate, reason: non_empty_or(config.drop_counter_reason, "sampling_stage") })
     }
 }
 
 impl Stage for SamplingStage {
-    fn run(&mut self, _: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, _: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         if (skald_runtime::random() as f64 / u64::MAX as f64) < self.rate {
             return Flow::Next;
         }
-        context.metrics.record_dropped(&self.reason);
+        ctx.metrics.record_dropped(&self.reason);
         Flow::Stop
     }
 }
@@ -314,20 +308,17 @@ impl MatchStage {
         }
         let drop_reason_label = match config.action.as_str() {
             "" | "keep" => None,
-            "drop" => Some(drop_reason(config.drop_counter_reason.clone(), "match_stage")),
+            "drop" => Some(non_empty_or(config.drop_counter_reason.clone(), "match_stage")),
             _ => return Err("match stage action should be 'keep' or 'drop'".into()),
         };
         let has_stages = config.stages.as_ref().is_some_and(|stages| !stages.is_empty());
-        match (&drop_reason_label, has_stages) {
-            (Some(_), true) => {
-                return Err("match stage configured to drop entries cannot contains stages".into());
-            }
-            (None, false) => {
-                return Err(
-                    "match stage requires at least one additional stage to be defined in '- stages'".into()
-                );
-            }
-            _ => {}
+        if drop_reason_label.is_some() && has_stages {
+            return Err("match stage configured to drop entries cannot contains stages".into());
+        }
+        if drop_reason_label.is_none() && !has_stages {
+            return Err(
+                "match stage requires at least one additional stage to be defined in '- stages'".into()
+            );
         }
         let invalid = |e: String| format!("invalid selector syntax for match stage: {e}");
         let end = find_selector_end(&config.selector).ok_or_else(|| invalid(config.selector.clone()))?;
@@ -348,12 +339,12 @@ impl MatchStage {
 }
 
 impl Stage for MatchStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         match (self.matches(entry), &self.drop_reason_label) {
             (true, None) => Flow::Next,
             (false, _) => Flow::Skip(self.nested_stages),
             (true, Some(reason)) => {
-                context.metrics.record_dropped(reason);
+                ctx.metrics.record_dropped(reason);
                 Flow::Stop
             }
         }

@@ -172,8 +172,7 @@ pub(super) mod tests {
             ("node_count", vec![0xc1, 1]),
             ("record_size", number(24)),
         ]);
-        // The search tree has one node. Bit 0 points to the record, after the 16-byte separator. Bit 1 has no
-        // data.
+        // The search tree has one node. Bit 0 points to the record after the 16-byte separator; 1 is empty.
         let tree = [0, 0, 17, 0, 0, 1];
         [&tree[..], &[0; 16], &record, b"\xab\xcd\xefMaxMind.com", &metadata].concat()
     }

@@ -18,9 +18,9 @@ pub(super) struct InspectedStage {
 }
 
 impl Stage for InspectedStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let before = snapshot(entry, &self.names);
-        let flow = self.stage.run(entry, context);
+        let flow = self.stage.run(entry, ctx);
         let after = if flow == Flow::Stop { None } else { Some(snapshot(entry, &self.names)) };
         print_diff(&self.name, &before, after.as_ref());
         flow

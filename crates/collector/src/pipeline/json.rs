@@ -3,7 +3,7 @@
 //! Simple paths (`a.b."odd-key"`) are extracted in one streaming pass that skips all other values. Other
 //! expressions are evaluated on a parsed tree.
 
-use std::fmt;
+use std::{fmt, io};
 
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
@@ -67,23 +67,16 @@ impl JsonStage {
         if config.source.as_deref() == Some("") {
             return Err("empty source".into());
         }
-        Ok(Self {
-            source: config.source.map(|name| names.intern(&name)),
-            drop_malformed: config.drop_malformed,
-            paths,
-            expressions,
-            extracted: vec![],
-        })
+        let source = config.source.map(|name| names.intern(&name));
+        Ok(Self { source, drop_malformed: config.drop_malformed, paths, expressions, extracted: vec![] })
     }
 
     /// Fills `self.extracted`. Returns `false` if `text` is neither a JSON object nor null.
     fn extract(&mut self, text: &[u8]) -> bool {
         self.extracted.clear();
         let mut reader = serde_json::Deserializer::from_slice(text);
-        let parsed = ObjectVisitor(&self.paths, &mut self.extracted)
-            .deserialize(&mut reader)
-            .and_then(|()| reader.end());
-        if parsed.is_err() {
+        let visitor = ObjectVisitor(&self.paths, &mut self.extracted);
+        if visitor.deserialize(&mut reader).and_then(|()| reader.end()).is_err() {
             return false;
         }
         if self.expressions.is_empty() {
@@ -102,18 +95,15 @@ impl JsonStage {
 impl Stage for JsonStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         let text = match self.source {
-            None => Some(entry.line()),
+            None => entry.line(),
             Some(source) => match entry.value(source) {
-                Some(ValueRef::Text(text) | ValueRef::Json(text)) => Some(text),
+                Some(ValueRef::Text(text) | ValueRef::Json(text)) => text,
                 // A missing or non-string source does not count as malformed.
                 Some(ValueRef::Null | ValueRef::Bool(_) | ValueRef::Number(_)) | None => return Flow::Next,
             },
         };
-        let is_json = text.is_some_and(|text| {
-            self.extract(text)
-                || std::str::from_utf8(text).is_err()
-                    && self.extract(String::from_utf8_lossy(text).as_bytes())
-        });
+        let is_json = self.extract(text)
+            || str::from_utf8(text).is_err() && self.extract(String::from_utf8_lossy(text).as_bytes());
         if !is_json {
             return if self.drop_malformed { Flow::Stop } else { Flow::Next };
         }
@@ -165,15 +155,11 @@ fn parse_simple_path(text: &str) -> Option<Vec<String>> {
 
 impl PathTrie {
     fn insert(&mut self, path: &[String], name: NameId) {
-        let Some((key, rest)) = path.split_first() else {
-            self.names.push(name);
-            return;
-        };
-        let index =
-            self.children.iter().position(|(child_key, _)| **child_key == **key).unwrap_or_else(|| {
-                self.children.push((key.as_str().into(), PathTrie::default()));
-                self.children.len() - 1
-            });
+        let Some((key, rest)) = path.split_first() else { return self.names.push(name) };
+        let index = self.children.iter().position(|(child, _)| **child == **key).unwrap_or_else(|| {
+            self.children.push((key.as_str().into(), PathTrie::default()));
+            self.children.len() - 1
+        });
         self.children[index].1.insert(rest, name);
     }
 
@@ -338,11 +324,7 @@ pub(super) fn to_go_json(value: &impl serde::Serialize) -> String {
 struct GoFormatter;
 
 impl serde_json::ser::Formatter for GoFormatter {
-    fn write_string_fragment<W: ?Sized + std::io::Write>(
-        &mut self,
-        w: &mut W,
-        text: &str,
-    ) -> std::io::Result<()> {
+    fn write_string_fragment<W: ?Sized + io::Write>(&mut self, w: &mut W, text: &str) -> io::Result<()> {
         let mut rest = text;
         while let Some(offset) = rest.find(['<', '>', '&', '\u{2028}', '\u{2029}']) {
             w.write_all(&rest.as_bytes()[..offset])?;
@@ -352,7 +334,7 @@ impl serde_json::ser::Formatter for GoFormatter {
         }
         w.write_all(rest.as_bytes())
     }
-    fn write_f64<W: ?Sized + std::io::Write>(&mut self, w: &mut W, number: f64) -> std::io::Result<()> {
+    fn write_f64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: f64) -> io::Result<()> {
         write!(w, "{number}")
     }
 }

@@ -283,7 +283,7 @@ impl PackStage {
 }
 
 impl Stage for PackStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let to_json =
             |entry: &Entry<'_>, span: Span| json::to_go_json(&String::from_utf8_lossy(entry.bytes(span)));
         let mut out = "{".to_owned();
@@ -304,7 +304,7 @@ impl Stage for PackStage {
         let line = entry.alloc(out.as_bytes());
         entry.set_line(line);
         if self.ingest_timestamp {
-            entry.timestamp = context.now;
+            entry.timestamp = ctx.now;
             entry.has_generated_timestamp = true;
         }
         Flow::Next
@@ -362,8 +362,7 @@ struct EventLogMessageConfig {
     drop_invalid_labels: bool,
 }
 
-/// Extraction stops once the job has interned this many names. This bounds memory, because names are never
-/// evicted.
+/// Extraction stops once the job has interned this many names, because names are never evicted.
 const MAX_INTERNED_NAMES: usize = 10_000;
 
 impl EventLogMessageStage {

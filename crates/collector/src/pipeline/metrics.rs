@@ -90,10 +90,8 @@ fn compile_rule(
     let invalid_action = || format!("action {action_name:?} is not valid for metric {name}");
     let (kind, action) = match definition.kind.to_lowercase().as_str() {
         "counter" => {
-            let action = action
-                .filter(|action| matches!(action, Action::Inc | Action::Add))
-                .ok_or_else(invalid_action)?;
-            (CustomKind::Counter, action)
+            let action = action.filter(|action| matches!(action, Action::Inc | Action::Add));
+            (CustomKind::Counter, action.ok_or_else(invalid_action)?)
         }
         "gauge" => (CustomKind::Gauge, action.ok_or_else(invalid_action)?),
         "histogram" => {
@@ -115,29 +113,17 @@ fn compile_rule(
     if count_entry_bytes && (!match_all || action != Action::Add) {
         return Err(format!("metric {name}: `count_entry_bytes` requires `match_all` and action `add`"));
     }
-    let max_idle_nanos =
+    let max_idle =
         definition.max_idle_duration.map_or(Ok(300_000_000_000), |text| units::parse_go_duration(&text));
-    let max_idle_nanos =
-        max_idle_nanos.map_err(|e| format!("metric {name}: invalid max_idle_duration: {e}"))?;
+    let max_idle = max_idle.map_err(|e| format!("metric {name}: invalid max_idle_duration: {e}"))?;
     let prefix = if definition.prefix.is_empty() { "promtail_custom_" } else { &definition.prefix };
     let source = definition.source.filter(|source| !source.is_empty()).unwrap_or_else(|| name.to_owned());
-    Ok(MetricRule {
-        metric: custom.get_or_register(
-            format!("{prefix}{name}"),
-            definition.description,
-            kind,
-            max_idle_nanos,
-        ),
-        source: names.intern(&source),
-        value: config.value,
-        action,
-        match_all,
-        count_entry_bytes,
-    })
+    let metric = custom.get_or_register(format!("{prefix}{name}"), definition.description, kind, max_idle);
+    let source = names.intern(&source);
+    Ok(MetricRule { metric, source, value: config.value, action, match_all, count_entry_bytes })
 }
 
-/// Converts a value to a number. Strings are parsed as numbers or as durations in seconds. Booleans become 1
-/// or 0.
+/// Converts a value to a number. Strings may be numbers or durations (in seconds). Booleans become 1 or 0.
 fn to_number(value: ValueRef<'_>) -> Option<f64> {
     match value {
         ValueRef::Number(n) => Some(n),
@@ -174,12 +160,12 @@ impl MetricRule {
 }
 
 impl Stage for MetricsStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let mut labels = None;
         for rule in &self.rules {
             let Some(amount) = rule.amount(entry) else { continue };
             let labels = labels.get_or_insert_with(|| format_labels(entry, &self.names));
-            rule.metric.update(labels, context.now, |value| match rule.action {
+            rule.metric.update(labels, ctx.now, |value| match rule.action {
                 Action::Inc | Action::Add => *value += amount,
                 Action::Dec | Action::Sub => *value -= amount,
                 Action::Set | Action::Observe => *value = amount,

@@ -32,8 +32,7 @@ pub(super) struct MultilineStage {
 
 /// The current block of one label set.
 struct Block {
-    /// The last line that matched `firstline`. All blocks until the next match inherit its timestamp and
-    /// labels.
+    /// The last line that matched `firstline`. Blocks until the next match inherit its timestamp and labels.
     first: BufferedEntry,
     /// The merged lines that have not been flushed yet.
     pending: Option<BufferedEntry>,
@@ -63,7 +62,7 @@ impl MultilineStage {
 }
 
 impl Stage for MultilineStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         entry.write_label_key(&mut self.label_key);
         let is_first = self.first_line.is_match(entry.line());
         let block = match self.blocks.get_mut(self.label_key.as_slice()) {
@@ -75,7 +74,7 @@ impl Stage for MultilineStage {
             }
             Some(block) => {
                 if is_first {
-                    context.flushed.extend(block.pending.take());
+                    ctx.flushed.extend(block.pending.take());
                     block.first = entry.to_buffered().without_metadata();
                 }
                 block
@@ -95,10 +94,10 @@ impl Stage for MultilineStage {
                 block.line_count = 1;
             }
         }
-        block.last_line_at = context.now;
+        block.last_line_at = ctx.now;
         let bytes = block.pending.as_ref().map_or(0, |pending| pending.line.len());
         if block.line_count >= self.max_lines || bytes >= MAX_BLOCK_BYTES {
-            context.flushed.extend(block.pending.take());
+            ctx.flushed.extend(block.pending.take());
         }
         Flow::Stop
     }

@@ -12,7 +12,7 @@ use crate::metrics::LineMetrics;
 /// A pipeline stage, which transforms, buffers or drops entries.
 pub(crate) trait Stage: Send {
     /// Processes one entry in place.
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow;
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow;
 
     /// Calls the visitor with each key that the stage reads from the extracted map. Returns `false` if the
     /// stage may read arbitrary keys.

@@ -113,11 +113,8 @@ impl Record for TemplateData<'_> {
 
     fn fields(&self) -> BTreeMap<String, GoValue<'_>> {
         let names = self.entry.value_names().map(|name| self.template.names.resolve(name).to_string());
-        names
-            .chain(["Entry".to_owned()])
-            .chain(self.value.map(|_| "Value".to_owned()))
-            .filter_map(|name| Some((name.clone(), self.field(&name)?)))
-            .collect()
+        let names = names.chain(["Entry".to_owned()]).chain(self.value.map(|_| "Value".to_owned()));
+        names.filter_map(|name| Some((name.clone(), self.field(&name)?))).collect()
     }
 
     fn type_name(&self) -> &'static str {

@@ -94,10 +94,8 @@ fn timestamp_fudges_on_failure() {
     let stages = "
         - regex: {expression: '^t=(?P<t>\\S+)'}
         - timestamp: {source: t, format: Unix}";
-    assert_eq!(
-        run(stages, &["x", "t=5", "x", "t=bad"]),
-        ["x", "t=5 @5000000000", "x @5000000001", "t=bad @5000000002"]
-    );
+    let expected = ["x", "t=5 @5000000000", "x @5000000001", "t=bad @5000000002"];
+    assert_eq!(run(stages, &["x", "t=5", "x", "t=bad"]), expected);
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! The `timestamp` stage: timestamp parsing, and Promtail's `fudge` fallback for lines without a valid
-//! timestamp.
+//! The `timestamp` stage: parses timestamps, with Promtail's `fudge` fallback for lines without a valid one.
 
 use chrono_tz::Tz;
 use rustc_hash::FxHashMap;
@@ -168,8 +167,8 @@ pub(super) struct TimestampStage {
 }
 
 impl Stage for TimestampStage {
-    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        let parse = |text: &[u8]| self.formats.iter().find_map(|format| format.parse(text, context.now));
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
+        let parse = |text: &[u8]| self.formats.iter().find_map(|format| format.parse(text, ctx.now));
         let time = match entry.value(self.source) {
             Some(ValueRef::Text(text) | ValueRef::Json(text)) => parse(text),
             Some(ValueRef::Number(number)) => parse(super::entry::format_number(number).as_bytes()),

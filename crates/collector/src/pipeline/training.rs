@@ -26,8 +26,7 @@ impl Stage for ProgressStage {
     }
 }
 
-/// Matches the line prefixes that launchers use to identify a job's processes. Each alternative captures only
-/// the rank.
+/// Matches the line prefixes by which launchers identify processes. Each alternative captures only the rank.
 const RANK_PREFIX_PATTERN: &str = concat!(
     // torchrun: [default0]: text, and PyTorch itself: [rank0]: text
     r"^(?:\[[A-Za-z_]+([0-9]+)\]:",

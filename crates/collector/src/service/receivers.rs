@@ -58,14 +58,9 @@ impl Receivers<'_> {
             self.spawn("containers", move |stop| docker.run(stop));
         }
         if let Some(config) = scrape.kubernetes_events {
-            let events = EventSource::new(
-                self.job_name,
-                config,
-                self.process,
-                self.relabeling.clone(),
-                self.outbox.clone(),
-                positions.clone(),
-            );
+            let (rules, outbox) = (self.relabeling.clone(), self.outbox.clone());
+            let events =
+                EventSource::new(self.job_name, config, self.process, rules, outbox, positions.clone());
             let events = events.map_err(|e| self.job_error(&format!("kubernetes_events: {e}")))?;
             self.spawn("events", move |stop| events.run(stop));
         }

@@ -215,11 +215,8 @@ async fn routes_events_and_terminations_to_pod_streams() {
         skald_gotext::Time::from_nanos(i128::from(skald_runtime::Clock::now(&skald_runtime::SystemClock)));
     let now = skald_gotext::layout::format(&now, "2006-01-02T15:04:05Z");
     let terminated = json!({"terminated": {"containerID": "c", "reason": "OOMKilled", "exitCode": 137, "finishedAt": now}});
-    api.apply(
-        "/api/v1",
-        "pods",
-        pod(1, &json!({"containerStatuses": [{"name": "main", "lastState": terminated}]})),
-    );
+    let status = json!({"containerStatuses": [{"name": "main", "lastState": terminated}]});
+    api.apply("/api/v1", "pods", pod(1, &status));
     let involved_object = json!({"kind": "Pod", "namespace": "n", "name": "p1", "uid": "u1"});
     let event = json!({"metadata": {"namespace": "n", "name": "e"}, "involvedObject": involved_object, "reason": "BackOff",
         "type": "Warning", "message": "again", "lastTimestamp": now});

@@ -1,5 +1,4 @@
-//! Docker source (`docker_sd_configs`): discovers containers and streams their logs from the Docker Engine
-//! API.
+//! Docker source (`docker_sd_configs`): discovers containers and streams their logs from the Engine API.
 
 mod containers;
 mod decoder;
@@ -185,8 +184,7 @@ impl DockerSource {
                 self.outbox.send(batch).await;
             }
             if is_eof {
-                // The container may be listed again or restart. Store the final cursor, so that tailing
-                // resumes here.
+                // The container may be listed again or restart. Store the final cursor to resume from.
                 while checkpoint.position() < last_timestamp {
                     tokio::time::sleep(ACK_POLL_INTERVAL).await;
                 }
@@ -198,8 +196,7 @@ impl DockerSource {
         }
     }
 
-    /// Returns the labels for a container's `stdout` or `stderr`, or `None` if relabeling drops it or leaves
-    /// no labels.
+    /// Returns the labels for a container's `stdout` or `stderr`, or `None` if relabeling leaves none.
     fn stream_labels(&self, discovered: &TargetLabels, stream: &str) -> Option<Vec<(String, String)>> {
         let mut labels = discovered.clone();
         labels.insert("__meta_docker_container_log_stream".into(), stream.to_owned());

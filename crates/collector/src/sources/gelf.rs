@@ -132,10 +132,8 @@ impl Reassembler {
             let oldest = self.0.iter().min_by_key(|(_, message)| message.first_seen).map(|(id, _)| *id);
             oldest.and_then(|id| self.0.remove(&id));
         }
-        let message = self
-            .0
-            .entry(*id)
-            .or_insert_with(|| PartialMessage { chunks: vec![None; count], first_seen: now });
+        let empty = || PartialMessage { chunks: vec![None; count], first_seen: now };
+        let message = self.0.entry(*id).or_insert_with(empty);
         *message.chunks.get_mut(index)? = Some(payload.to_vec());
         if message.chunks.iter().any(Option::is_none) {
             return None;
@@ -191,10 +189,8 @@ mod tests {
             assert_eq!(reassembler.push(&[&CHUNK_MAGIC[..], &id, &[0, 2], b"x"].concat(), now), None);
         }
         assert_eq!(reassembler.0.len(), MAX_PARTIAL_MESSAGES);
-        assert_eq!(
-            reassembler.push(&[&CHUNK_MAGIC[..], &[9; 8], &[0, 2]].concat(), now + REASSEMBLY_TIMEOUT),
-            None
-        );
+        let chunk = [&CHUNK_MAGIC[..], &[9; 8], &[0, 2]].concat();
+        assert_eq!(reassembler.push(&chunk, now + REASSEMBLY_TIMEOUT), None);
         assert_eq!(reassembler.0.len(), 1);
     }
 }

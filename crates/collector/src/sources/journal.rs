@@ -256,8 +256,7 @@ impl JournalSource {
         realtime < self.min_realtime || !self.start_cursor.is_before(seqnum_id, seqnum, realtime)
     }
 
-    /// Converts an entry to a batch. Returns `None` if it fails the `matches` filter, or has no message or no
-    /// labels.
+    /// Converts an entry to a batch. Returns `None` if it fails `matches`, or lacks a message or labels.
     fn build_batch(
         &mut self,
         seqnum_id: &Id128,
@@ -342,11 +341,8 @@ fn format_cursor(seqnum_id: &Id128, entry: &EntryHeader) -> String {
         })
     };
     let EntryHeader { seqnum, realtime, monotonic, boot_id, xor_hash, .. } = entry;
-    format!(
-        "s={};i={seqnum:x};b={};m={monotonic:x};t={realtime:x};x={xor_hash:x}",
-        hex(seqnum_id),
-        hex(boot_id)
-    )
+    let (seqnum_id, boot_id) = (hex(seqnum_id), hex(boot_id));
+    format!("s={seqnum_id};i={seqnum:x};b={boot_id};m={monotonic:x};t={realtime:x};x={xor_hash:x}")
 }
 
 impl Cursor {
@@ -357,8 +353,7 @@ impl Cursor {
         Some(Self { seqnum_id: seqnum_id.to_be_bytes(), seqnum: parse_hex("i")?, realtime: parse_hex("t")? })
     }
 
-    /// Returns `true` if the cursor precedes the given entry. Sequence numbers are comparable only within one
-    /// `seqnum_id`.
+    /// Returns `true` if the cursor precedes the entry. Sequence numbers compare only within a `seqnum_id`.
     fn is_before(&self, seqnum_id: Id128, seqnum: u64, realtime: u64) -> bool {
         if seqnum_id == self.seqnum_id { seqnum > self.seqnum } else { realtime > self.realtime }
     }

@@ -72,15 +72,8 @@ impl EventSource {
         let relabeling =
             if rules.is_empty() { Relabeling::compile(&default_relabel_configs())? } else { rules };
         let cursor_key = format!("cursor-{job}-container-ends");
-        Ok(Self {
-            client,
-            config,
-            node: process.host_name.clone(),
-            relabeling,
-            outbox,
-            positions,
-            cursor_key,
-        })
+        let node = process.host_name.clone();
+        Ok(Self { client, config, node, relabeling, outbox, positions, cursor_key })
     }
 
     /// Emits container exits and events until `stop` is cancelled.
@@ -131,8 +124,7 @@ impl EventSource {
         }
     }
 
-    /// Emits the pod's container exits that are not yet in `seen_exits`, which maps pod UIDs to container
-    /// IDs.
+    /// Emits the pod's container exits that are not yet in `seen_exits` (container IDs by pod UID).
     async fn emit_new_exits(
         &self,
         pod: &Pod,
@@ -200,11 +192,8 @@ impl EventSource {
             };
             events.sort_by_cached_key(lines::event_timestamp);
             for event in &events {
-                let Some(timestamp) =
-                    lines::event_timestamp(event).filter(|timestamp| *timestamp >= emitter.since)
-                else {
-                    continue;
-                };
+                let timestamp = lines::event_timestamp(event).filter(|time| *time >= emitter.since);
+                let Some(timestamp) = timestamp else { continue };
                 let labels = self.event_labels(event, &mut pod_cache).await;
                 emitter.emit(&self.outbox, labels, timestamp, lines::format_event(event)).await;
             }
@@ -218,19 +207,17 @@ impl EventSource {
         pod_cache: &mut HashMap<String, TargetLabels>,
     ) -> Vec<(String, String)> {
         let object = &event.involved_object;
-        let mut labels = match object.kind.as_str() {
-            "Pod" => {
-                if !pod_cache.contains_key(&object.uid) {
-                    if pod_cache.len() >= MAX_CACHED_PODS {
-                        pod_cache.clear();
-                    }
-                    let labels = self.fetch_pod_labels(&object.namespace, &object.name, &object.uid).await;
-                    pod_cache.insert(object.uid.clone(), labels);
+        let mut labels = TargetLabels::new();
+        if object.kind == "Pod" {
+            if !pod_cache.contains_key(&object.uid) {
+                if pod_cache.len() >= MAX_CACHED_PODS {
+                    pod_cache.clear();
                 }
-                pod_cache.get(&object.uid).cloned().unwrap_or_default()
+                let labels = self.fetch_pod_labels(&object.namespace, &object.name, &object.uid).await;
+                pod_cache.insert(object.uid.clone(), labels);
             }
-            _ => TargetLabels::new(),
-        };
+            labels = pod_cache[&object.uid].clone();
+        }
         labels.extend(lines::event_labels(event));
         self.relabel(labels)
     }
@@ -240,14 +227,9 @@ impl EventSource {
         let pods = Selection::new("v1", "pods").in_namespace(namespace);
         let response = pods.get::<Pod>(self.client.clone(), name).await;
         let response = response.inspect_err(|error| tracing::warn!(%error, "failed to get pod for event"));
-        let pod = response.ok().flatten().filter(|pod| pod.metadata.uid == uid).unwrap_or_else(|| Pod {
-            metadata: Metadata {
-                namespace: namespace.to_owned(),
-                name: name.to_owned(),
-                uid: uid.to_owned(),
-                ..Metadata::default()
-            },
-            ..Pod::default()
+        let pod = response.ok().flatten().filter(|pod| pod.metadata.uid == uid).unwrap_or_else(|| {
+            let (namespace, name, uid) = (namespace.to_owned(), name.to_owned(), uid.to_owned());
+            Pod { metadata: Metadata { namespace, name, uid, ..Metadata::default() }, ..Pod::default() }
         });
         pod_labels(&pod, "")
     }
@@ -308,11 +290,8 @@ impl Emitter {
             return;
         }
         self.max_timestamp = self.max_timestamp.max(timestamp.unsigned_abs());
-        let ack = AckPosition {
-            checkpoint: self.checkpoint.clone(),
-            source_id: self.source_id,
-            position: self.max_timestamp,
-        };
+        let (checkpoint, source_id) = (self.checkpoint.clone(), self.source_id);
+        let ack = AckPosition { checkpoint, source_id, position: self.max_timestamp };
         let line = IncomingLine { timestamp: Some(timestamp), text: line.into_bytes(), metadata: vec![] };
         outbox.send(LineBatch { labels, lines: vec![line], ack: Some(ack) }).await;
     }

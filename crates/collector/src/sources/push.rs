@@ -52,11 +52,8 @@ impl PushServer {
         if !self.config.use_incoming_timestamp {
             lines.iter_mut().for_each(|line| line.timestamp = None);
         }
-        Some(LineBatch {
-            labels: labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect(),
-            lines,
-            ack: None,
-        })
+        let labels = labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect();
+        Some(LineBatch { labels, lines, ack: None })
     }
 }
 

@@ -100,11 +100,8 @@ impl SpooledBatch {
         let to_entry = |line: IncomingLine| {
             let time = line.timestamp.unwrap_or(now);
             let (seconds, nanos) = (time.div_euclid(1_000_000_000), time.rem_euclid(1_000_000_000) as i32);
-            PushEntry {
-                time: Some(PushTimestamp { seconds, nanos }),
-                line: line.text,
-                metadata: line.metadata.into_iter().map(PushLabel::from).collect(),
-            }
+            let metadata = line.metadata.into_iter().map(PushLabel::from).collect();
+            PushEntry { time: Some(PushTimestamp { seconds, nanos }), line: line.text, metadata }
         };
         Self {
             labels: batch.labels.into_iter().map(PushLabel::from).collect(),
@@ -163,11 +160,8 @@ pub(super) fn decode_json(body: &[u8]) -> Result<Vec<LineBatch>, String> {
         let timestamp = time
             .parse()
             .map_err(|_| format!("invalid timestamp: expected Unix nanoseconds, got {time:?}"))?;
-        Ok(IncomingLine {
-            timestamp: Some(timestamp),
-            text: text.into_bytes(),
-            metadata: metadata.into_iter().collect(),
-        })
+        let metadata = metadata.into_iter().collect();
+        Ok(IncomingLine { timestamp: Some(timestamp), text: text.into_bytes(), metadata })
     };
     let to_batch = |stream: JsonStream| {
         let lines = stream.values.into_iter().map(to_line).collect::<Result<_, String>>()?;

@@ -56,8 +56,7 @@ struct WriterState {
 pub(crate) struct SpoolReader {
     spool: Arc<Spool>,
     positions: Arc<Positions>,
-    /// The positions file key of the cursor. The value is `segment_id:offset`, up to which all lines are
-    /// acknowledged.
+    /// The positions file key of the cursor: the `segment_id:offset` up to which all lines are acknowledged.
     cursor_key: String,
     /// Open segments, oldest first. The last one is being read.
     segments: VecDeque<SegmentReader>,
@@ -175,8 +174,7 @@ fn create_segment(dir: &Path, segment_id: u32) -> io::Result<File> {
 }
 
 impl SpoolReader {
-    /// Opens the next segment, resuming at the saved cursor if it points there. Returns `false` if there is
-    /// none.
+    /// Opens the next segment, at the saved cursor if it points there. Returns `false` if there is none.
     fn open_next(&mut self, feed: &mut Feed) -> io::Result<bool> {
         let active_segment_id = self.spool.state.lock().segment_id;
         while self.next_segment_id <= active_segment_id {
@@ -198,8 +196,7 @@ impl SpoolReader {
         Ok(false)
     }
 
-    /// Deletes fully acknowledged segments, and sets the cursor to the checkpoint of the oldest remaining
-    /// one.
+    /// Deletes fully acknowledged segments, and sets the cursor to the oldest remaining one's checkpoint.
     fn remove_acknowledged(&mut self, feed: &mut Feed) {
         let active_segment_id = self.spool.state.lock().segment_id;
         while let Some(segment) = self.segments.front() {
@@ -216,8 +213,7 @@ impl SpoolReader {
         }
     }
 
-    /// Pushes the next batch into `feed`, or moves to the next segment. Returns `false` if there is nothing
-    /// to read.
+    /// Pushes the next batch into `feed`, or moves to the next segment. Returns `false` if nothing is left.
     fn read_next(&mut self, feed: &mut Feed, now: Timestamp) -> io::Result<bool> {
         let Some(segment) = self.segments.back_mut() else { return self.open_next(feed) };
         let (start, end, batch) = match segment.next_batch()? {
@@ -232,12 +228,8 @@ impl SpoolReader {
         for (index, IncomingLine { timestamp, text, metadata }) in batch.lines.iter().enumerate() {
             // Only the last line advances the position past the batch.
             let next_position = if index + 1 == batch.lines.len() { end } else { start };
-            feed.line_writer(text, &labels, now).push_with_metadata(
-                *timestamp,
-                metadata,
-                origin,
-                next_position,
-            );
+            let mut writer = feed.line_writer(text, &labels, now);
+            writer.push_with_metadata(*timestamp, metadata, origin, next_position);
         }
         Ok(true)
     }
@@ -294,10 +286,8 @@ impl Source for SpoolReader {
 
     fn finish(&mut self) {
         if let Some(segment) = self.segments.front() {
-            self.positions.set_cursor(
-                &self.cursor_key,
-                &format!("{}:{}", segment.segment_id, segment.checkpoint.position()),
-            );
+            let cursor = format!("{}:{}", segment.segment_id, segment.checkpoint.position());
+            self.positions.set_cursor(&self.cursor_key, &cursor);
         }
     }
 }
@@ -320,11 +310,8 @@ mod tests {
             Spool::open(&dir.join("spool"), "j", max_bytes, positions.clone(), Arc::default()).unwrap();
         let (names, metrics) = (NameInterner::default(), Metrics::new().unwrap());
         let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
-        let config = BatchConfig {
-            clients: vec![ClientLabels::default()],
-            max_bytes: 1 << 20,
-            ..BatchConfig::default()
-        };
+        let clients = vec![ClientLabels::default()];
+        let config = BatchConfig { clients, max_bytes: 1 << 20, ..BatchConfig::default() };
         (spool, reader, Feed::new(pipeline, names, Arc::new(config), None, metrics), positions)
     }
 

@@ -166,14 +166,9 @@ mod tests {
     fn parses_rfc5424_with_structured_data() {
         let text = r#"<165>1 2024-01-01T00:00:00.003Z web01 nginx 812 ID47 [a@1 x="1" y="q \"z\""][b] first"#;
         let message = parse_rfc5424(text).unwrap();
-        assert_eq!(
-            (message.severity, message.facility, message.timestamp),
-            ("notice", "local4", rfc3339::parse(b"2024-01-01T00:00:00.003Z"))
-        );
-        assert_eq!(
-            (message.hostname.as_str(), message.proc_id.as_str(), message.text.as_str()),
-            ("web01", "812", "first")
-        );
+        assert_eq!((message.severity, message.facility), ("notice", "local4"));
+        assert_eq!(message.timestamp, rfc3339::parse(b"2024-01-01T00:00:00.003Z"));
+        assert_eq!([&message.hostname, &message.proc_id, &message.text], ["web01", "812", "first"]);
         assert_eq!(message.structured_data[1], ("a@1".into(), "y".into(), "q \"z\"".into()));
         assert_eq!(parse_rfc5424("<191>1 - - - - - - third").unwrap().text, "third");
         for garbage in ["", "<", "<1>", "<999>1 - - - - - - x", "<13>1 - - - - - [a x=", "hello"] {
@@ -186,10 +181,7 @@ mod tests {
         let now = rfc3339::parse(b"2024-01-02T00:00:00Z").unwrap();
         let message = parse_rfc3164("<34>Dec 31 22:14:15 db su[42]: 'su root' failed", now).unwrap();
         assert_eq!(message.timestamp, rfc3339::parse(b"2023-12-31T22:14:15Z"));
-        assert_eq!(
-            (message.hostname.as_str(), message.app_name.as_str(), message.proc_id.as_str()),
-            ("db", "su", "42")
-        );
+        assert_eq!([&message.hostname, &message.app_name, &message.proc_id], ["db", "su", "42"]);
         assert_eq!(message.text, "'su root' failed");
         assert_eq!(parse_rfc3164("<13>no header at all", now).unwrap().text, "no header at all");
     }

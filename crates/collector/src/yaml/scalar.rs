@@ -30,10 +30,8 @@ impl Scalar {
             return Scalar::String;
         }
         let number = text.replace('_', "");
-        parse_int(&number)
-            .map(Scalar::Int)
-            .or_else(|| parse_float(&number).map(Scalar::Float))
-            .unwrap_or(Scalar::String)
+        let int = parse_int(&number).map(Scalar::Int);
+        int.or_else(|| parse_float(&number).map(Scalar::Float)).unwrap_or(Scalar::String)
     }
 }
 

@@ -73,12 +73,8 @@ impl SimulatedTable {
         let first = entries.iter().map(|e| e.0).min().unwrap() * SECOND + day;
         let last = entries.iter().map(|e| e.0).max().unwrap() * SECOND + day;
         let pushes = has_push_list.then_some(PushListLocation { offset: 0, length: 0, crc: 0 });
-        let origin = BlockOrigin {
-            min_received: START + now - 300,
-            max_received: START + now,
-            pushes,
-            ..BlockOrigin::default()
-        };
+        let (min_received, max_received) = (START + now - 300, START + now);
+        let origin = BlockOrigin { min_received, max_received, pushes, ..BlockOrigin::default() };
         self.add(contents, origin, (first, last));
     }
 
@@ -111,29 +107,21 @@ impl SimulatedTable {
                 "merged a block whose push list is still needed"
             );
             for (slice, (bytes, rewrites)) in self.contents.remove(&block.path).unwrap() {
-                let totals = slices
-                    .entry(slice / (job.slice_nanos / self.settings.slice_nanos))
-                    .or_default()
-                    .entry(slice)
-                    .or_default();
+                let coalesced = slice / (job.slice_nanos / self.settings.slice_nanos);
+                let totals = slices.entry(coalesced).or_default().entry(slice).or_default();
                 *totals = (totals.0 + bytes, totals.1.max(rewrites + 1));
                 self.rewritten_bytes += bytes;
             }
         }
-        let min = job.inputs().map(|b| b.origin.min_received).min().unwrap();
-        let max = job.inputs().map(|b| b.origin.max_received).max().unwrap();
+        let min_received = job.inputs().map(|b| b.origin.min_received).min().unwrap();
+        let max_received = job.inputs().map(|b| b.origin.max_received).max().unwrap();
         let input_paths: Vec<String> = job.inputs().map(|b| b.path.clone()).collect();
         self.blocks.retain(|b| !input_paths.contains(&b.path));
         let run = self.last_block_id + 1;
         for (slice, contents) in slices {
             let start = i64::from(DATE) * DAY + slice * job.slice_nanos;
-            let origin = BlockOrigin {
-                level: job.level,
-                min_received: min,
-                max_received: max,
-                run,
-                ..BlockOrigin::default()
-            };
+            let origin =
+                BlockOrigin { level: job.level, min_received, max_received, run, ..Default::default() };
             self.add(contents, origin, (start, start + job.slice_nanos - 1));
         }
     }
@@ -259,11 +247,8 @@ fn skips_final_blocks() {
     let mut table = SimulatedTable::new(settings());
     table.flush(600, &[(0, 1000)], false);
     table.compact(48 * HOUR);
-    assert_eq!(
-        (table.rewritten_bytes, table.blocks.len()),
-        (1000, 1),
-        "one rewrite must add the count index"
-    );
+    let totals = (table.rewritten_bytes, table.blocks.len());
+    assert_eq!(totals, (1000, 1), "one rewrite must add the count index");
     table.flush(48 * HOUR, &[(10, 1000)], false);
     table.compact(50 * HOUR);
     assert_eq!(table.blocks.len(), 1);

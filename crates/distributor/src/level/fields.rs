@@ -123,8 +123,7 @@ fn json_scalar(rest: &[u8]) -> &[u8] {
     &rest[..rest.iter().take_while(|b| !terminators.contains(b)).count()]
 }
 
-/// Returns the object nesting depth at the end of a JSON prefix, or `None` if that position is inside an
-/// array.
+/// Returns the object nesting depth at the end of a JSON prefix, or `None` if that is inside an array.
 fn json_depth(prefix: &[u8]) -> Option<usize> {
     // Fast path: braces inside strings are usually balanced. Otherwise, the slow path skips over each string.
     let (objects, arrays) = bracket_balance(prefix);

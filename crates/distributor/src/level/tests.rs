@@ -6,11 +6,8 @@ use super::*;
 
 #[track_caller]
 fn assert_level(line: &str, expected: &str) {
-    assert_eq!(
-        LevelDetector::new(&Limits::default()).detect_in_line(line.as_bytes()).as_str(),
-        expected,
-        "{line}"
-    );
+    let level = LevelDetector::new(&Limits::default()).detect_in_line(line.as_bytes());
+    assert_eq!(level.as_str(), expected, "{line}");
 }
 
 #[test]

@@ -100,8 +100,7 @@ impl Quorum {
         let replica_sets = std::mem::take(&mut self.replicas);
         let (write_through_enabled, quorum) = (self.write_through_enabled, self.view.write_quorum());
         let destinations = replica_sets.into_iter().map(|replicas| {
-            // With fewer replicas than a quorum there are no other ingesters to try, so write through
-            // immediately.
+            // With fewer replicas than a quorum there are no others to try, so write through immediately.
             let below_quorum = write_through_enabled && replicas.len() < quorum;
             let destination =
                 move |(n, ingester)| Destination { ingester, write_through: below_quorum && n == 0 };
@@ -156,9 +155,8 @@ impl Quorum {
     /// ingesters that stored all entries. It is rejected if a quorum requires ingesters that rejected some
     /// entries.
     pub(super) fn outcome(&self) -> Option<Result<()>> {
-        let all_have_quorum = |states: &[DeliveryState]| {
-            self.stream_deliveries.iter().all(|delivery_ids| self.has_quorum(delivery_ids, states))
-        };
+        let all_have_quorum =
+            |states: &[DeliveryState]| self.stream_deliveries.iter().all(|ids| self.has_quorum(ids, states));
         if all_have_quorum(&[DeliveryState::Stored]) {
             return Some(Ok(()));
         }
@@ -186,11 +184,11 @@ impl Quorum {
         }
         let viable = [DeliveryState::Stored, DeliveryState::Rejected, DeliveryState::Pending];
         let mut assignments = Vec::new();
-        for (stream, delivery_ids) in self.stream_deliveries.iter().enumerate() {
-            if self.has_quorum(delivery_ids, &viable) {
+        for (stream, ids) in self.stream_deliveries.iter().enumerate() {
+            if self.has_quorum(ids, &viable) {
                 continue;
             }
-            let mut covered_domains: HashSet<&str> = self.failure_domains(delivery_ids, &viable).collect();
+            let mut covered_domains: HashSet<&str> = self.failure_domains(ids, &viable).collect();
             let mut chosen = Vec::new();
             while covered_domains.len() < self.view.write_quorum() {
                 let Some(next) = self.next_candidate(stream, &covered_domains, &chosen) else { break };
@@ -198,7 +196,7 @@ impl Quorum {
                 chosen.push(Destination { ingester: next, write_through: false });
             }
             // Slow replicas still count here: write-through would add load to a cluster that is already busy.
-            covered_domains.extend(self.failure_domains(delivery_ids, &[DeliveryState::Slow]));
+            covered_domains.extend(self.failure_domains(ids, &[DeliveryState::Slow]));
             if self.write_through_enabled && covered_domains.len() < self.view.write_quorum() {
                 match (self.write_through_candidate(stream), chosen.first_mut()) {
                     (Some(ingester), _) => chosen.push(Destination { ingester, write_through: true }),
@@ -229,12 +227,7 @@ impl Quorum {
                 && !self.deliveries_for(stream).any(|d| is_active(&d))
         };
         let candidates = self.view.replica_candidates(self.streams[stream]);
-        let eligible = candidates.into_iter().filter(is_eligible);
-        eligible
-            .map(|i| (attempts(&i), i))
-            .filter(|(attempts, _)| *attempts < MAX_ATTEMPTS)
-            .min_by_key(|(attempts, _)| *attempts)
-            .map(|(_, i)| i)
+        candidates.into_iter().filter(|i| is_eligible(i) && attempts(i) < MAX_ATTEMPTS).min_by_key(attempts)
     }
 
     /// Returns an ingester that has stored `stream` and has write-through attempts left. Prefers one that
@@ -242,12 +235,10 @@ impl Quorum {
     fn write_through_candidate(&self, stream: usize) -> Option<usize> {
         let attempts =
             |i: usize| self.deliveries_for(stream).filter(|d| d.write_through && d.ingester == i).count();
-        let find_in_state = |state| {
-            self.deliveries_for(stream)
-                .find(|d| d.state == state && attempts(d.ingester) < MAX_ATTEMPTS)
-                .map(|d| d.ingester)
+        let find = |state| {
+            self.deliveries_for(stream).find(|d| d.state == state && attempts(d.ingester) < MAX_ATTEMPTS)
         };
-        find_in_state(DeliveryState::Stored).or_else(|| find_in_state(DeliveryState::Rejected))
+        find(DeliveryState::Stored).or_else(|| find(DeliveryState::Rejected)).map(|d| d.ingester)
     }
 
     /// Returns the deliveries that include `stream`.
@@ -261,23 +252,23 @@ impl Quorum {
         &mut self,
         assignments: impl Iterator<Item = (usize, C)>,
     ) -> Vec<Delivery> {
-        let mut by_destination: BTreeMap<Destination, Vec<bool>> = BTreeMap::new();
+        let mut masks: BTreeMap<Destination, Vec<bool>> = BTreeMap::new();
         for (stream, destinations) in assignments {
             for destination in destinations {
-                by_destination.entry(destination).or_insert_with(|| vec![false; self.streams.len()])
-                    [stream] = true;
+                let mask = masks.entry(destination).or_insert_with(|| vec![false; self.streams.len()]);
+                mask[stream] = true;
             }
         }
-        let mut out = Vec::with_capacity(by_destination.len());
-        for (Destination { ingester, write_through }, stream_mask) in by_destination {
+        let mut out = Vec::with_capacity(masks.len());
+        for (Destination { ingester, write_through }, stream_mask) in masks {
             let id = self.deliveries.len();
             let is_retry =
                 self.deliveries.iter().any(|d| d.ingester == ingester && d.state == DeliveryState::Failed);
             self.deliveries.push(DeliveryRecord { ingester, write_through, state: DeliveryState::Pending });
-            for (delivery_ids, _) in
+            for (ids, _) in
                 self.stream_deliveries.iter_mut().zip(&stream_mask).filter(|(_, included)| **included)
             {
-                delivery_ids.push(id);
+                ids.push(id);
             }
             out.push(Delivery { id, ingester, stream_mask, is_retry, write_through });
         }
@@ -285,21 +276,20 @@ impl Quorum {
     }
 
     /// Returns `true` if the deliveries in one of `states` form a write quorum or include a write-through.
-    fn has_quorum(&self, delivery_ids: &[usize], states: &[DeliveryState]) -> bool {
+    fn has_quorum(&self, ids: &[usize], states: &[DeliveryState]) -> bool {
         let is_write_through =
             |id: &usize| self.deliveries[*id].write_through && states.contains(&self.deliveries[*id].state);
-        delivery_ids.iter().any(is_write_through)
-            || self.failure_domains(delivery_ids, states).collect::<HashSet<_>>().len()
-                >= self.view.write_quorum()
+        ids.iter().any(is_write_through)
+            || self.failure_domains(ids, states).collect::<HashSet<_>>().len() >= self.view.write_quorum()
     }
 
     /// Returns the failure domains of the deliveries in one of `states`.
     fn failure_domains<'a>(
         &'a self,
-        delivery_ids: &'a [usize],
+        ids: &'a [usize],
         states: &'a [DeliveryState],
     ) -> impl Iterator<Item = &'a str> {
-        let deliveries = delivery_ids.iter().map(|id| self.deliveries[*id]);
+        let deliveries = ids.iter().map(|id| self.deliveries[*id]);
         deliveries.filter(|d| states.contains(&d.state)).map(|d| self.failure_domain(d.ingester))
     }
 

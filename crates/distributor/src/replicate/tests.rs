@@ -111,13 +111,9 @@ fn batch(streams: usize) -> Batch {
         let labels = Labels::from_pairs([("app", line.as_str())]);
         let id = StreamId::new(&tenant, labels.as_ref());
         out.streams.push(BatchStream { id, labels, entries: i as u32..i as u32 + 1 });
-        out.entries.refs.push(EntryRef {
-            timestamp: i as i64,
-            line_start: body.len() as u32,
-            line_len: line.len() as u32,
-            metadata_start: 0,
-            metadata_len: 0,
-        });
+        let (timestamp, line_start, line_len) = (i as i64, body.len() as u32, line.len() as u32);
+        let entry = EntryRef { timestamp, line_start, line_len, metadata_start: 0, metadata_len: 0 };
+        out.entries.refs.push(entry);
         body.extend_from_slice(line.as_bytes());
     }
     out.entries.body = body.into();
@@ -185,11 +181,8 @@ impl Cluster {
 }
 
 fn replicator(config: &Config) -> Replicator {
-    Replicator::new(
-        config,
-        Arc::new(WorkPool::new(1)),
-        crate::metrics::Metrics::new(&prometheus::Registry::new()).unwrap().replication,
-    )
+    let metrics = crate::metrics::Metrics::new(&prometheus::Registry::new()).unwrap();
+    Replicator::new(config, Arc::new(WorkPool::new(1)), metrics.replication)
 }
 
 fn replicator_with_budget(max_background_bytes: usize) -> Replicator {
@@ -221,11 +214,8 @@ async fn requires_quorum_and_names_failed_ingester() {
     let e = cluster.push(4).await.unwrap_err();
     assert_eq!(e.kind, Kind::Unavailable);
     assert!(e.message.starts_with("ingester-"), "{e}");
-    assert!(
-        cluster.push_counts()[1..].iter().all(|n| (3..=6).contains(n)),
-        "expected retries, got {:?}",
-        cluster.push_counts()
-    );
+    let counts = cluster.push_counts();
+    assert!(counts[1..].iter().all(|n| (3..=6).contains(n)), "expected retries, got {counts:?}");
 }
 
 /// Query frontends may not have discovered a joining ingester yet, so they would miss its entries.
@@ -412,8 +402,7 @@ async fn confines_streams_to_tenant_shard() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// For any mix of ingester behaviors, `Ok` means that each entry is in two failure domains or in the
-    /// table.
+    /// For any mix of ingester behaviors, `Ok` means each entry is in two failure domains or in the table.
     #[test]
     fn acknowledged_push_is_durable(
         behaviors in prop::collection::vec(

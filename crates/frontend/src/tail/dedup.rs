@@ -17,8 +17,7 @@ pub(super) struct SentEntries {
 impl SentEntries {
     /// Records an entry. Returns `false` if it is a duplicate.
     pub(super) fn insert(&mut self, entry: &LogEntry) -> bool {
-        // The identity is already a hash. Mix in the stream ID to distinguish equal entries of different
-        // streams.
+        // The identity is already a hash. The stream ID distinguishes equal entries of different streams.
         let key = entry.identity.0 ^ (u128::from(entry.stream.0) << 32);
         if self.previous.contains(&key) || !self.current.insert(key) {
             return false;

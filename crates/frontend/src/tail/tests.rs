@@ -126,10 +126,8 @@ fn view(ingesters: &[&Arc<FakeIngester>]) -> View {
 }
 
 fn tail_frontend(topology: &Arc<Topology>, max_duration: Duration) -> Frontend {
-    frontend_without_blocks(
-        &Config { tail_max_duration: max_duration, ..Config::default() },
-        topology.clone(),
-    )
+    let config = Config { tail_max_duration: max_duration, ..Config::default() };
+    frontend_without_blocks(&config, topology.clone())
 }
 
 const HOUR: Duration = Duration::from_secs(3600);

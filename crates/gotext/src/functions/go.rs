@@ -115,10 +115,8 @@ fn slice<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a>
         let Value::Int(i) = value else {
             return Err(format!("cannot index slice/array with type {}", value.type_name()));
         };
-        *bound = usize::try_from(*i)
-            .ok()
-            .filter(|i| *i <= len)
-            .ok_or_else(|| format!("index out of range: {i}"))?;
+        let index = usize::try_from(*i).ok().filter(|i| *i <= len);
+        *bound = index.ok_or_else(|| format!("index out of range: {i}"))?;
     }
     let [from, to] = bounds;
     if from > to {

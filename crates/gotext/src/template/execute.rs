@@ -1,6 +1,6 @@
 //! Tree-walking interpreter for parsed templates.
 
-use std::fmt::{self, Write as _};
+use std::fmt::{self, Display, Write as _};
 
 use smallvec::SmallVec;
 
@@ -195,11 +195,8 @@ impl<'a, 'm> Execution<'a, 'm> {
             None => Value::Nil,
         };
         let Some(body) = self.template.definitions.get(name) else {
-            return Err(self.error(
-                position,
-                &TemplateCall(name),
-                format!("template {} not defined", quote(name)),
-            ));
+            let message = format!("template {} not defined", quote(name));
+            return Err(self.error(position, &TemplateCall(name), message));
         };
         self.meter.check_depth().map_err(|e| self.error(position, &name, e))?;
         let (caller_frame_start, scope) = (self.frame_start, self.variables.len());
@@ -285,10 +282,8 @@ impl<'a, 'm> Execution<'a, 'm> {
         };
         let Some((method_name, path)) = names.split_last() else { return Ok(None) };
         let value = self.eval_fields(value, path, operand)?;
-        Ok(matches!(value, Value::Time(_))
-            .then(|| time_method(method_name))
-            .flatten()
-            .map(|method| (method, value)))
+        let Value::Time(_) = value else { return Ok(None) };
+        Ok(time_method(method_name).map(|method| (method, value)))
     }
 
     /// Evaluates a command's arguments and calls `function`. `receiver` is set for a method. `piped` is the
@@ -320,7 +315,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         for operand in operands {
             let value = self.eval_operand(operand, dot)?;
             let value = self.materialize_record(value)?;
-            let literal = operand.term.is_literal().then_some(operand as &dyn fmt::Display);
+            let literal = operand.term.is_literal().then_some(operand as &dyn Display);
             if let Err(message) = function.check_argument(values.len(), &value, literal) {
                 return Err(self.error(operand.position, operand, message));
             }
@@ -390,7 +385,7 @@ impl<'a, 'm> Execution<'a, 'm> {
                 self.meter.leave();
                 Ok(value)
             }
-            Term::Function(function) => self.call_bare_function(function, operand),
+            Term::Function(function) => self.call_bare(function, &[], operand),
         }
     }
 
@@ -399,29 +394,17 @@ impl<'a, 'm> Execution<'a, 'm> {
         Ok(index.map_or(Value::Nil, |index| self.variables[index].1.clone()))
     }
 
-    /// Calls a function that is used as an operand, and therefore has no arguments.
-    fn call_bare_function(
+    /// Calls a function or method that is used as an operand. Its only argument is the receiver, if any.
+    fn call_bare(
         &mut self,
         function: &'static Function,
+        receiver: &[Value<'a>],
         operand: &'a Operand,
     ) -> FunctionResult<'a> {
         if let Err(expected) = function.check_arity(0) {
             return Err(self.arity_error(function, operand.position, operand, &expected, 0));
         }
-        self.call(function, &[]).map_err(|e| self.call_error(function, operand.position, operand, &e))
-    }
-
-    /// Calls a method without arguments.
-    fn call_bare_method(
-        &mut self,
-        method: &'static Function,
-        receiver: Value<'a>,
-        operand: &'a Operand,
-    ) -> FunctionResult<'a> {
-        if let Err(expected) = method.check_arity(0) {
-            return Err(self.arity_error(method, operand.position, operand, &expected, 0));
-        }
-        self.call(method, &[receiver]).map_err(|e| self.call_error(method, operand.position, operand, &e))
+        self.call(function, receiver).map_err(|e| self.call_error(function, operand.position, operand, &e))
     }
 
     fn eval_fields(
@@ -435,7 +418,7 @@ impl<'a, 'm> Execution<'a, 'm> {
                 Value::Record(record) => record.field(name),
                 Value::Map(map) => Some(map.get(name).cloned().unwrap_or(Value::Nil)),
                 Value::Time(_) => match time_method(name) {
-                    Some(method) => Some(self.call_bare_method(method, value.clone(), operand)?),
+                    Some(method) => Some(self.call_bare(method, std::slice::from_ref(&value), operand)?),
                     None => None,
                 },
                 Value::Nil
@@ -446,41 +429,28 @@ impl<'a, 'm> Execution<'a, 'm> {
                 | Value::Named(_)
                 | Value::List(_) => None,
             };
-            value = match field {
-                Some(field) => field,
-                None => return Err(self.field_error(&value, name, operand)),
-            };
+            value = field.ok_or_else(|| self.field_error(&value, name, operand))?;
         }
         Ok(value)
     }
 }
 
-/// Error constructors with Go's messages. They are not inlined, to keep the recursive functions' stack frames
-/// small.
+/// Error constructors with Go's messages. Not inlined, to keep the recursive functions' stack frames small.
 impl Execution<'_, '_> {
     /// Formats an execution error with its line, column and node.
     #[cold]
     #[inline(never)]
-    fn error(&self, position: usize, node: &dyn fmt::Display, message: impl fmt::Display) -> String {
+    fn error(&self, position: usize, node: &dyn Display, message: impl Display) -> String {
         let before = &self.template.source[..position.min(self.template.source.len())];
         let line = 1 + before.matches('\n').count();
         let column = before.len() - before.rfind('\n').map_or(0, |p| p + 1);
-        let name = &self.template.name;
-        format!(
-            "template: {name}:{line}:{column}: executing \"{name}\" at <{}>: {message}",
-            Excerpt::format(node)
-        )
+        let (name, excerpt) = (&self.template.name, Excerpt::format(node));
+        format!("template: {name}:{line}:{column}: executing \"{name}\" at <{excerpt}>: {message}")
     }
 
     #[cold]
     #[inline(never)]
-    fn call_error(
-        &self,
-        function: &Function,
-        position: usize,
-        node: &dyn fmt::Display,
-        error: &str,
-    ) -> String {
+    fn call_error(&self, function: &Function, position: usize, node: &dyn Display, error: &str) -> String {
         self.error(position, node, format_args!("error calling {}: {error}", function.name))
     }
 
@@ -490,16 +460,12 @@ impl Execution<'_, '_> {
         &self,
         function: &Function,
         position: usize,
-        node: &dyn fmt::Display,
+        node: &dyn Display,
         expected: &str,
         count: usize,
     ) -> String {
-        let name = function.name;
-        self.error(
-            position,
-            node,
-            format_args!("wrong number of args for {name}: want {expected} got {count}"),
-        )
+        let message = format!("wrong number of args for {}: want {expected} got {count}", function.name);
+        self.error(position, node, message)
     }
 
     #[cold]
@@ -509,35 +475,21 @@ impl Execution<'_, '_> {
             Term::Field(names) | Term::Chain(_, names) | Term::Variable(_, names) => names.last(),
             _ => None,
         };
+        let error = |message: &dyn Display| self.error(operand.position, operand, message);
         match name {
-            Some(name) => self.error(
-                operand.position,
-                operand,
-                format_args!("{name} is not a method but has arguments"),
-            ),
-            None => self.error(
-                operand.position,
-                operand,
-                format_args!("can't give argument to non-function {operand}"),
-            ),
+            Some(name) => error(&format_args!("{name} is not a method but has arguments")),
+            None => error(&format_args!("can't give argument to non-function {operand}")),
         }
     }
 
     #[cold]
     #[inline(never)]
     fn field_error(&self, value: &Value<'_>, name: &str, operand: &Operand) -> String {
-        match value {
-            Value::Nil => self.error(
-                operand.position,
-                operand,
-                format_args!("nil pointer evaluating interface {{}}.{name}"),
-            ),
-            other => self.error(
-                operand.position,
-                operand,
-                format_args!("can't evaluate field {name} in type {}", other.type_name()),
-            ),
-        }
+        let message = match value {
+            Value::Nil => format!("nil pointer evaluating interface {{}}.{name}"),
+            other => format!("can't evaluate field {name} in type {}", other.type_name()),
+        };
+        self.error(operand.position, operand, message)
     }
 
     #[cold]
@@ -557,20 +509,19 @@ impl Execution<'_, '_> {
 /// Displays a `{{template}}` action in error messages.
 struct TemplateCall<'n>(&'n str);
 
-impl fmt::Display for TemplateCall<'_> {
+impl Display for TemplateCall<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{{{template {}}}}}", quote(self.0))
     }
 }
 
-/// A node's source text, truncated to [`Self::MAX_LEN`] bytes. Formatting stops at the limit, however large
-/// the node is.
+/// A node's source text. Formatting stops at [`Self::MAX_LEN`] bytes, however large the node is.
 struct Excerpt(String);
 
 impl Excerpt {
     const MAX_LEN: usize = 1024;
 
-    fn format(node: &dyn fmt::Display) -> String {
+    fn format(node: &dyn Display) -> String {
         let mut excerpt = Self(String::new());
         match write!(excerpt, "{node}") {
             Ok(()) => excerpt.0,

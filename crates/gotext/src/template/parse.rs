@@ -9,15 +9,11 @@ use crate::number::Number;
 use crate::strings::{quote, to_bytes, unquote};
 
 /// Parses a template into its root nodes and named definitions. Error messages match Go's.
-pub(super) fn parse(
-    name: &str,
-    text: &str,
-    functions: Functions,
-) -> Result<(Vec<Node>, Definitions), String> {
+pub(super) fn parse(name: &str, text: &str, funcs: Functions) -> Result<(Vec<Node>, Definitions), String> {
     let mut parser = Parser {
         name,
         text,
-        functions,
+        functions: funcs,
         offset: 0,
         trim_next: false,
         variables: vec!["$".into()],
@@ -170,6 +166,12 @@ impl<'t> Parser<'t> {
     /// Returns the next word without consuming it.
     fn peek_word(&self) -> &'t str {
         leading_word(self.rest())
+    }
+
+    fn eat_word(&mut self) -> &'t str {
+        let word = self.peek_word();
+        self.offset += word.len();
+        word
     }
 
     /// Parses an action after `{{`. Returns the terminator if the action ends the current node list.
@@ -351,9 +353,7 @@ impl<'t> Parser<'t> {
                 break;
             }
             self.offset += 1;
-            let word = self.peek_word();
-            self.offset += word.len();
-            names.push(format!("${word}"));
+            names.push(format!("${}", self.eat_word()));
             self.skip_space();
             if let Some(after) = self.rest().strip_prefix(":=") {
                 self.offset = self.text.len() - after.len();
@@ -422,13 +422,8 @@ impl<'t> Parser<'t> {
                             return Err(self.error("missing value for command"));
                         }
                     }
-                    None => {
-                        return Err(self.error(if top_level {
-                            "unclosed action"
-                        } else {
-                            "unclosed left paren"
-                        }));
-                    }
+                    None if top_level => return Err(self.error("unclosed action")),
+                    None => return Err(self.error("unclosed left paren")),
                     _ => return Err(self.unexpected("operand")),
                 }
             } else if top_level && self.rest().starts_with(')') {
@@ -479,9 +474,7 @@ impl<'t> Parser<'t> {
                 break;
             }
             self.offset += 1;
-            let word = self.peek_word();
-            self.offset += word.len();
-            names.push(word.to_owned());
+            names.push(self.eat_word().to_owned());
         }
         names
     }
@@ -528,9 +521,7 @@ impl<'t> Parser<'t> {
 
     fn parse_variable(&mut self) -> Result<Term, String> {
         self.offset += 1;
-        let word = self.peek_word();
-        self.offset += word.len();
-        let name = format!("${word}");
+        let name = format!("${}", self.eat_word());
         if !self.variables.contains(&name) {
             return Err(self.error(format!("undefined variable {}", quote(&name))));
         }
@@ -577,12 +568,8 @@ impl<'t> Parser<'t> {
         if rest.is_empty() {
             return self.error("unclosed action");
         }
-        let mut len =
-            rest.find(|c: char| is_space(c) || c == '}').filter(|l| *l > 0).unwrap_or(1.min(rest.len()));
-        while !rest.is_char_boundary(len) {
-            len += 1;
-        }
-        self.error(format!("unexpected {} in {context}", quote(&rest[..len])))
+        let len = rest.find(|c: char| is_space(c) || c == '}').filter(|len| *len > 0).unwrap_or(1);
+        self.error(format!("unexpected {} in {context}", quote(&rest[..rest.ceil_char_boundary(len)])))
     }
 
     /// Parses a string literal. Returns its value and its source text.
@@ -596,17 +583,9 @@ impl<'t> Parser<'t> {
             is_end
         });
         let end = end.filter(|e| !rest[1 + e..].starts_with('\n') || raw);
-        let Some(end) = end else {
-            return Err(self.error(if raw {
-                "unterminated raw quoted string"
-            } else {
-                "unterminated quoted string"
-            }));
-        };
-        let literal = &rest[..end + 2];
-        let Some(text) = unquote(literal) else {
-            return Err(self.error("invalid syntax"));
-        };
+        let unterminated = if raw { "unterminated raw quoted string" } else { "unterminated quoted string" };
+        let literal = &rest[..end.ok_or_else(|| self.error(unterminated))? + 2];
+        let text = unquote(literal).ok_or_else(|| self.error("invalid syntax"))?;
         self.offset += literal.len();
         Ok((text, literal.to_owned()))
     }
@@ -614,16 +593,13 @@ impl<'t> Parser<'t> {
     fn parse_number(&mut self) -> Result<Term, String> {
         let rest = self.rest();
         let mut previous = ' ';
-        let len = rest
-            .find(|c: char| {
-                let sign =
-                    matches!(c, '+' | '-') && (previous == ' ' || matches!(previous, 'e' | 'E' | 'p' | 'P'));
-                previous = c;
-                !(c.is_alphanumeric() || matches!(c, '.' | '_') || sign)
-            })
-            .unwrap_or(rest.len());
-        let text = &rest[..len];
-        self.offset += len;
+        let len = rest.find(|c: char| {
+            let sign = matches!(c, '+' | '-') && matches!(previous, ' ' | 'e' | 'E' | 'p' | 'P');
+            previous = c;
+            !(c.is_alphanumeric() || matches!(c, '.' | '_') || sign)
+        });
+        let text = &rest[..len.unwrap_or(rest.len())];
+        self.offset += text.len();
         match Number::parse(text) {
             Some(number) => Ok(Term::Number(number, text.to_owned())),
             None => Err(self.error(format!("bad number syntax: {}", quote(text)))),

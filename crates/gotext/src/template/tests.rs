@@ -184,10 +184,8 @@ fn error_messages_match_go() {
 #[test]
 fn reports_referenced_fields() {
     let fields = |text: &str| Template::parse("line", text, ALL).unwrap().fields().map(<[String]>::to_vec);
-    assert_eq!(
-        fields("{{.a}}{{ if eq .b \"x\" }}{{ $.c }}{{ end }}{{ (len .d) }}").unwrap(),
-        ["a", "b", "c", "d"]
-    );
+    let names = fields("{{.a}}{{ if eq .b \"x\" }}{{ $.c }}{{ end }}{{ (len .d) }}").unwrap();
+    assert_eq!(names, ["a", "b", "c", "d"]);
     assert_eq!(fields("{{ index . \"a\" }}"), None);
 }
 
@@ -227,10 +225,8 @@ fn meter_distinguishes_budget_errors() {
     };
     assert_eq!(exceeded("{{ div 1 0 }}"), None);
     assert_eq!(exceeded("{{ range 999999 }}{{ end }}"), Some(BudgetExceeded::Steps(BUDGET.steps)));
-    assert_eq!(
-        exceeded("{{ printf \"%99999999d\" (repeat 9999999 \"x\") }}"),
-        Some(BudgetExceeded::Bytes(BUDGET.bytes))
-    );
+    let huge_width = "{{ printf \"%99999999d\" (repeat 9999999 \"x\") }}";
+    assert_eq!(exceeded(huge_width), Some(BudgetExceeded::Bytes(BUDGET.bytes)));
     let recursion = "{{ define \"a\" }}{{ template \"a\" }}{{ end }}{{ template \"a\" }}";
     assert_eq!(exceeded(recursion), Some(BudgetExceeded::Depth(Budget::MAX_DEPTH)));
 }

@@ -20,8 +20,7 @@ pub struct SmallDisk(PathBuf);
 impl SmallDisk {
     /// Creates `directory` and mounts a tmpfs on it.
     pub fn mount(directory: &Path) -> Result<Self> {
-        std::fs::create_dir_all(directory)
-            .with_context(|| format!("failed to create {}", directory.display()))?;
+        workspace::create_dir(directory)?;
         let mut command = Command::new("mount");
         command.args(["-t", "tmpfs", "-o", SIZE_OPTION, "tmpfs"]).arg(directory);
         workspace::run(&mut command).context("failed to mount tmpfs (requires root)")?;

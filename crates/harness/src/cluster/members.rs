@@ -23,8 +23,7 @@ pub struct Member {
     setup: Setup,
     process: Option<Process>,
     paused: bool,
-    /// The member's tmpfs, if any. Declared after `process`, so that the process is killed before the
-    /// unmount.
+    /// The member's tmpfs, if any. Declared after `process`, so that the unmount follows the kill.
     pub disk: Option<SmallDisk>,
 }
 
@@ -124,12 +123,8 @@ impl Members {
         };
         let mut members = Vec::new();
         for (index, (name, target)) in names.iter().enumerate() {
-            let addresses = Addresses {
-                host: host(index),
-                grpc: free_port()?,
-                gossip: gossip[index],
-                join: seeds.join(", "),
-            };
+            let (grpc, join) = (free_port()?, seeds.join(", "));
+            let addresses = Addresses { host: host(index), grpc, gossip: gossip[index], join };
             let config = member_config(name, target, spec.replication_factor, &addresses, &storage);
             let config = config + &spec.settings.replace("{name}", name);
             let mut setup = Setup::new(spec.binary, &spec.directory.join(name), &config)?;
@@ -169,13 +164,8 @@ impl Members {
 
     /// Starts all members except the transient ingesters, and waits until they are ready.
     pub fn start_all(&mut self) -> Result<()> {
-        for member in self.permanent_members() {
-            member.spawn()?;
-        }
-        for member in self.permanent_members() {
-            member.wait_ready()?;
-        }
-        Ok(())
+        self.permanent_members().try_for_each(Member::spawn)?;
+        self.permanent_members().try_for_each(Member::wait_ready)
     }
 
     fn permanent_members(&mut self) -> impl Iterator<Item = &mut Member> {
@@ -184,11 +174,9 @@ impl Members {
     }
 
     fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
-        self.endpoints
-            .iter_mut()
-            .chain(&mut self.ingesters)
-            .chain(&mut self.queriers)
-            .chain(&mut self.compactors)
+        [&mut self.endpoints, &mut self.ingesters, &mut self.queriers, &mut self.compactors]
+            .into_iter()
+            .flatten()
     }
 
     /// Returns the PIDs of the running processes, by role.
@@ -210,18 +198,13 @@ impl Members {
 
     /// Resumes paused members, restarts stopped permanent members, and waits until those are ready.
     pub fn heal(&mut self) -> Result<()> {
-        for member in self.iter_mut() {
-            member.resume()?;
-        }
+        self.iter_mut().try_for_each(Member::resume)?;
         for member in self.permanent_members() {
             if !member.is_running()? {
                 member.spawn()?;
             }
         }
-        for member in self.permanent_members() {
-            member.wait_ready()?;
-        }
-        Ok(())
+        self.permanent_members().try_for_each(Member::wait_ready)
     }
 
     /// Flushes through the first endpoint. Retries for up to 90 s, because object store faults or a recently
@@ -239,24 +222,14 @@ impl Members {
 
     /// Stops all members, the ingesters last.
     pub fn stop_all(&mut self) -> Result<()> {
-        for member in self
-            .endpoints
-            .iter_mut()
-            .chain(&mut self.queriers)
-            .chain(&mut self.compactors)
-            .chain(&mut self.ingesters)
-        {
-            member.stop()?;
-        }
-        Ok(())
+        let stateless = self.endpoints.iter_mut().chain(&mut self.queriers).chain(&mut self.compactors);
+        stateless.chain(&mut self.ingesters).try_for_each(Member::stop)
     }
 
     /// Stops all members except the compactors, the ingesters last.
     pub fn stop_all_but_compactors(&mut self) -> Result<()> {
-        for member in self.endpoints.iter_mut().chain(&mut self.queriers).chain(&mut self.ingesters) {
-            member.stop()?;
-        }
-        Ok(())
+        let stateless = self.endpoints.iter_mut().chain(&mut self.queriers);
+        stateless.chain(&mut self.ingesters).try_for_each(Member::stop)
     }
 
     /// Returns a setup for CLI commands that access the tables without a server.

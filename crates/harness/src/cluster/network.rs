@@ -9,8 +9,7 @@ use crate::workspace;
 
 /// The bridge and the members' namespaces, removed on drop.
 pub struct Network {
-    /// Prefix of all namespace and device names. Kept short, because device names are limited to 15
-    /// characters.
+    /// Prefix of all namespace and device names. Device names are limited to 15 characters.
     prefix: String,
     members: usize,
 }
@@ -22,7 +21,7 @@ impl Network {
         let bridge = network.bridge();
         ip(&["link", "add", &bridge, "type", "bridge"])
             .context("failed to create network bridge (requires root and the `ip` command)")?;
-        ip(&["address", "add", &format!("{}/24", network.gateway()), "dev", &bridge])?;
+        ip(&["address", "add", &format!("{}.1/24", subnet()), "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
         for member in 0..members {
             let (name, device) = (network.namespace(member), network.device(member));
@@ -63,10 +62,6 @@ impl Network {
             ip(&["-n", &self.namespace(from), "route", action, "blackhole", &to])?;
         }
         Ok(())
-    }
-
-    fn gateway(&self) -> String {
-        format!("{}.1", subnet())
     }
 
     fn bridge(&self) -> String {

@@ -38,9 +38,8 @@ impl Series {
     /// Returns `true` if any bucket overlaps the ticks `start..end`.
     pub(super) fn overlaps(&self, start: i64, end: i64) -> bool {
         self.layers.iter().zip(&LAYERS).any(|(buckets, layer)| {
-            buckets
-                .iter()
-                .any(|(tick, _)| i64::from(*tick) < end && start < i64::from(*tick) + i64::from(layer.width))
+            let mut ticks = buckets.iter().map(|(tick, _)| i64::from(*tick));
+            ticks.any(|tick| tick < end && start < tick + i64::from(layer.width))
         })
     }
 

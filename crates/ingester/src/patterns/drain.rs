@@ -11,8 +11,7 @@ use super::tokenizer::{Token, TokenKind, shape_hash};
 
 /// Percentage of a line's non-separator tokens that must match a template.
 const MIN_SIMILARITY_PERCENT: usize = 65;
-/// Maximum number of first words with their own group, per token count. All other lines share an overflow
-/// group.
+/// Maximum number of first words with their own group, per token count. Other lines share an overflow group.
 const MAX_FIRST_WORDS: usize = 24;
 /// The shape cache is cleared when it reaches this many entries per template.
 const CACHED_SHAPES_PER_TEMPLATE: usize = 8;
@@ -223,8 +222,7 @@ impl Template {
         (self.text.clone(), self.tokens.iter().map(token).collect())
     }
 
-    /// Counts the words and variables that match the line at the same position. The token counts must be
-    /// equal.
+    /// Counts the words and variables that match the line at the same position. Token counts must be equal.
     fn count_matching(&self, line: &[u8], tokens: &[Token]) -> usize {
         let is_match = |((token_text, kind), token): &((&[u8], TokenKind), &Token)| match (kind, token.kind) {
             (TokenKind::Separator, _) | (_, TokenKind::Separator) => false,

@@ -53,10 +53,8 @@ mod tests {
                 assert!(indexes.iter().all(|p| *p < size));
                 sampled += indexes.len() as u64;
             }
-            assert!(
-                (sampled * 10).abs_diff(size * 1000) <= 10,
-                "sampled {sampled} lines from 1000 batches of {size}"
-            );
+            let error = (sampled * 10).abs_diff(size * 1000);
+            assert!(error <= 10, "sampled {sampled} lines from 1000 batches of {size}");
         }
     }
 }

@@ -359,12 +359,8 @@ async fn weights_next_batch_when_queue_overflows() {
     let lines: Vec<_> = (0..100).map(|i| (START + i, "took 1 s", "")).collect();
     let make_batch = |lsn| {
         let reservation = memory.try_reserve(MAX_QUEUED_BYTES / 2).unwrap();
-        Arc::new(BufferedBatch::new(
-            batch(&tenant("t"), &[("a", &lines)]),
-            lsn,
-            PushStamp::default(),
-            reservation,
-        ))
+        let batch = batch(&tenant("t"), &[("a", &lines)]);
+        Arc::new(BufferedBatch::new(batch, lsn, PushStamp::default(), reservation))
     };
     for lsn in 1..=4 {
         patterns.enqueue(&tenant("t"), &make_batch(lsn));

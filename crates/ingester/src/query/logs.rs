@@ -49,7 +49,8 @@ pub(crate) fn query_logs(
         let next = merge.next(|i, row| prefilter.may_match(sources.list[i].segment, row));
         let Some((i, row)) = next else { break };
         let source = &sources.list[i];
-        let batches = segments[source.segment].batches();
+        let segment = &segments[source.segment];
+        let batches = segment.batches();
         let (line, metadata) = (batches.line(row), batches.metadata(row));
         budget.charge(&mut stats, line, metadata)?;
         if !query.predicate.matches(line) {
@@ -57,14 +58,7 @@ pub(crate) fn query_logs(
         }
         let stream = source.stream;
         if let Some(rules) = &source.rules
-            && !removals::is_retained(
-                &mut delete_filter,
-                rules,
-                &segments[source.segment],
-                stream,
-                row,
-                Lsn::MAX,
-            )
+            && !removals::is_retained(&mut delete_filter, rules, segment, stream, row, Lsn::MAX)
         {
             continue;
         }

@@ -65,10 +65,9 @@ fn aggregate(
     reserve: &mut dyn FnMut(usize) -> Result<()>,
 ) -> Result<Vec<u8>> {
     let MetricScan { segments, steps, memory_source, budget } = scan;
-    let sources =
-        Sources::select(segments, &leaf.selector, leaf.time_range(steps), delete_filter.rules(), |id| {
-            !memory_source.skip.contains(&id)
-        });
+    let range = leaf.time_range(steps);
+    let is_included = |id| !memory_source.skip.contains(&id);
+    let sources = Sources::select(segments, &leaf.selector, range, delete_filter.rules(), is_included);
     let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
     if sources.list.is_empty() {
         return Ok(Vec::new());
@@ -89,21 +88,15 @@ fn aggregate(
         };
         while let Some((i, row)) = merge.next(&mut accept) {
             let source = &stream_sources[i];
-            let batches = segments[source.segment].batches();
+            let segment = &segments[source.segment];
+            let batches = segment.batches();
             let (line, metadata) = (batches.line(row), batches.metadata(row));
             budget.charge(stats, line, metadata)?;
             if !leaf.predicate.matches(line) {
                 continue;
             }
             if let Some(rules) = &source.rules
-                && !removals::is_retained(
-                    &mut delete_filter,
-                    rules,
-                    &segments[source.segment],
-                    source.stream,
-                    row,
-                    read_lsn,
-                )
+                && !removals::is_retained(&mut delete_filter, rules, segment, source.stream, row, read_lsn)
             {
                 continue;
             }

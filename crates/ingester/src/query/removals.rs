@@ -25,11 +25,8 @@ pub(crate) fn stream_verdict(
     segment: &Segment,
     stream: &StreamRows,
 ) -> Verdict<RowRules> {
-    let (Some((min, max)), Some((min_received, max_received))) =
-        (stream.time_bounds(), segment.received_range())
-    else {
-        return Verdict::Keep;
-    };
+    let Some((min, max)) = stream.time_bounds() else { return Verdict::Keep };
+    let Some((min_received, max_received)) = segment.received_range() else { return Verdict::Keep };
     let source = EntrySource::Memory { min_received, max_received };
     rules.stream_verdict(&source, stream.labels.as_ref(), min, max)
 }
@@ -37,7 +34,7 @@ pub(crate) fn stream_verdict(
 /// Returns `true` if `row` survives `rules`, which come from [`stream_verdict`]. Duplicates logged after
 /// `read_lsn` do not affect the row's receive time.
 pub(crate) fn is_retained(
-    delete_filter: &mut DeleteFilter,
+    filter: &mut DeleteFilter,
     rules: &RowRules,
     segment: &Segment,
     stream: &StreamRows,
@@ -51,18 +48,18 @@ pub(crate) fn is_retained(
         line: batches.line(row),
         metadata: batches.metadata(row),
     };
-    delete_filter.keeps(rules, &stream.labels, entry)
+    filter.keeps(rules, &stream.labels, entry)
 }
 
 /// Returns the stream's rows in `range` that are neither deleted nor expired; see [`is_retained`].
 pub(crate) fn retained_rows<'a>(
-    delete_filter: &mut DeleteFilter,
+    filter: &mut DeleteFilter,
     segment: &Segment,
     stream: &'a StreamRows,
     range: &TimeRange,
     read_lsn: Lsn,
 ) -> Cow<'a, [Row]> {
-    let rules = match stream_verdict(delete_filter.rules(), segment, stream) {
+    let rules = match stream_verdict(filter.rules(), segment, stream) {
         Verdict::Keep => return Cow::Borrowed(&stream.rows[stream.row_range(range)]),
         Verdict::Drop => return Cow::Borrowed(&[]),
         Verdict::Check(rules) => rules,
@@ -71,7 +68,5 @@ pub(crate) fn retained_rows<'a>(
         return Cow::Borrowed(&stream.rows[stream.row_range(&range.intersect(&retained_range))]);
     }
     let rows = stream.rows[stream.row_range(range)].iter();
-    Cow::Owned(
-        rows.filter(|r| is_retained(delete_filter, &rules, segment, stream, r, read_lsn)).copied().collect(),
-    )
+    Cow::Owned(rows.filter(|r| is_retained(filter, &rules, segment, stream, r, read_lsn)).copied().collect())
 }

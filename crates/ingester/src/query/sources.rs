@@ -90,8 +90,7 @@ fn stream_key<'a>(source: &Source<'a>) -> (StreamId, &'a [u8]) {
     (source.stream.id, source.stream.labels.packed())
 }
 
-/// Deduplicates entries across segments. Input is sorted, so only the current timestamp's identities are
-/// tracked.
+/// Deduplicates entries across segments. Input is sorted, so it tracks only the current timestamp.
 #[derive(Default)]
 pub(super) struct Deduplicator {
     timestamp: Timestamp,

@@ -244,20 +244,13 @@ fn enforces_query_memory_limit() {
         let config = QueryMemoryConfig { budget: 1 << 20, max_query_bytes, ..QueryMemoryConfig::default() };
         let mut reservation = QueryMemory::new(&config).new_reservation();
         let task = task(r#"{app="a"}"#, Direction::Forward, limit);
-        query_logs(
-            &segments,
-            &log_query(&task.query).unwrap(),
-            &task,
-            &mut reservation,
-            &Cancellation::default(),
-        )
+        let query = log_query(&task.query).unwrap();
+        query_logs(&segments, &query, &task, &mut reservation, &Cancellation::default())
     };
     assert_eq!(run(1 << 20, 9).unwrap().entries.len(), 9);
     let error = run(1 << 20, 20).unwrap_err();
-    assert!(
-        error.kind == Kind::InvalidArgument && error.message.contains("querier.max_query_memory"),
-        "{error}"
-    );
+    assert_eq!(error.kind, Kind::InvalidArgument, "{error}");
+    assert!(error.message.contains("querier.max_query_memory"), "{error}");
 }
 
 #[test]

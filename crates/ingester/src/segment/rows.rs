@@ -139,8 +139,7 @@ fn hash(row: &Row, batches: &Batches) -> u128 {
     EntryHash::new(row.timestamp, batches.line(row), batches.metadata(row)).0
 }
 
-/// Merges out-of-order rows, given in arrival order, into `rows`. On equal timestamps, existing rows come
-/// first.
+/// Merges out-of-order rows, given in arrival order, into `rows`. On equal timestamps, old rows come first.
 fn merge_late(rows: &mut Vec<Row>, mut late: Vec<Row>, batches: &Batches, added: &mut InsertedRows) {
     late.sort_by_key(|r| r.timestamp);
     let late = deduplicate(rows, &late, batches, added);

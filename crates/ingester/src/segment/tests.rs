@@ -112,10 +112,9 @@ fn partitions_by_day_in_label_order() {
     push(&mut s, 1, &[("b", &[(-1, "x", ""), (0, "y", ""), (DAY, "z", "")]), ("a", &[(DAY - 1, "w", "")])]);
     let days: Vec<_> = s.rows_by_day().into_iter().collect();
     let rows = |stream, rows| DayRows { stream, rows };
-    assert_eq!(
-        days,
-        [(-1, vec![rows(0, 0..1)]), (0, vec![rows(1, 0..1), rows(0, 1..2)]), (1, vec![rows(0, 2..3)])]
-    );
+    let expected =
+        [(-1, vec![rows(0, 0..1)]), (0, vec![rows(1, 0..1), rows(0, 1..2)]), (1, vec![rows(0, 2..3)])];
+    assert_eq!(days, expected);
     push(&mut s, 2, &[("b", &[(i64::MAX, "end", ""), (i64::MIN, "start", "")])]);
     assert_eq!(s.rows_by_day().values().flatten().map(|d| d.rows.len()).sum::<usize>(), 6);
 }

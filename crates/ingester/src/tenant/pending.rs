@@ -108,10 +108,7 @@ impl PendingPushes {
 
     /// Returns the indexes of the streams with unflushed pushes.
     pub(crate) fn stream_indexes(&self) -> impl Iterator<Item = u32> + '_ {
-        (0u32..)
-            .zip(&self.streams)
-            .filter(|(_, s)| !s.batches.is_empty())
-            .map(|(stream_index, _)| stream_index)
+        (0u32..).zip(&self.streams).filter(|(_, s)| !s.batches.is_empty()).map(|(index, _)| index)
     }
 }
 
@@ -227,10 +224,7 @@ mod tests {
         pending.mark_flushed(&local, &push_list(&remote, &all));
         let remaining = pending.select(|_| true);
         assert_eq!(remaining.len(), 1);
-        assert_eq!(
-            (&*remaining[0].batches, remaining[0].is_complete),
-            (&[0][..], false),
-            "first push of stream b"
-        );
+        let first = &remaining[0];
+        assert_eq!((&*first.batches, first.is_complete), (&[0][..], false), "first push of stream b");
     }
 }

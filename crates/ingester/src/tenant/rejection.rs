@@ -90,8 +90,7 @@ impl RejectedEntries {
         }
     }
 
-    /// Returns a batch of the accepted entries that shares the buffers of `batch`, or `None` if all were
-    /// rejected.
+    /// Returns the accepted entries, sharing the buffers of `batch`, or `None` if all were rejected.
     pub(crate) fn accepted_batch(&self, batch: &Batch) -> Option<Batch> {
         let mut accepted = Batch { streams: Vec::new(), entries: batch.entries.clone() };
         accepted.entries.refs.clear();
@@ -101,11 +100,8 @@ impl RejectedEntries {
             accepted.entries.refs.extend(indexes.map(|i| batch.entries.refs[i as usize]));
             let end = accepted.entries.refs.len() as u32;
             if start < end {
-                accepted.streams.push(BatchStream {
-                    id: stream.id,
-                    labels: stream.labels.clone(),
-                    entries: start..end,
-                });
+                let labels = stream.labels.clone();
+                accepted.streams.push(BatchStream { id: stream.id, labels, entries: start..end });
             }
         }
         (!accepted.streams.is_empty()).then_some(accepted)
@@ -264,11 +260,8 @@ mod tests {
     #[test]
     fn rejects_out_of_order_without_unordered_writes() {
         let limits = Limits { unordered_writes: false, ..Limits::default() };
-        let (accepted, error) = check(
-            &mut ActiveStreams::default(),
-            &limits,
-            &[("x", &[(5, "", ""), (5, "b", ""), (4, "", "")])],
-        );
+        let entries = [(5, "", ""), (5, "b", ""), (4, "", "")];
+        let (accepted, error) = check(&mut ActiveStreams::default(), &limits, &[("x", &entries)]);
         assert_eq!(accepted, [5, 5]);
         assert!(error.unwrap().message.contains("'entry out of order'"));
     }
@@ -280,11 +273,8 @@ mod tests {
         let (accepted, error) = check(&mut active, &limits, &[("x", &[(1, "", "")]), ("y", &[(2, "", "")])]);
         let error = error.unwrap();
         assert_eq!((accepted, error.kind), (vec![1], Kind::LimitExceeded));
-        assert!(
-            error.message.starts_with(
-                "maximum active stream limit exceeded when trying to create stream {app=\"y\"},"
-            )
-        );
+        let prefix = "maximum active stream limit exceeded when trying to create stream {app=\"y\"},";
+        assert!(error.message.starts_with(prefix));
         assert!(error.message.ends_with("user: 'fake'"));
         active.evict_idle(1);
         assert!(check(&mut active, &limits, &[("y", &[(2, "", "")])]).1.is_none(), "eviction frees capacity");

@@ -62,7 +62,7 @@ impl SealReason {
 }
 
 /// A tenant's sealed segments, oldest first, and its last observed table state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SealedSegments {
     queue: VecDeque<SealedSegment>,
     /// Whether other ingesters replicate the same streams, so that blocks need push lists.
@@ -132,16 +132,8 @@ pub(crate) struct ReleasedSegments {
 }
 
 impl SealedSegments {
-    /// Creates an empty queue.
     pub(super) fn new(is_replicated: bool) -> Self {
-        Self {
-            queue: VecDeque::new(),
-            is_replicated,
-            push_lists: PushListCache::default(),
-            flushed_lsn: None,
-            committing_lsn: None,
-            versions: None,
-        }
+        Self { is_replicated, ..Self::default() }
     }
 
     pub(super) fn push(&mut self, sealed: SealedSegment) {
@@ -290,8 +282,7 @@ impl SealedSegments {
         self.release(TableWatermark { version, flushed_lsn: None })
     }
 
-    /// Dequeues the fully flushed segments at the front, and hides the flushed streams of the others from
-    /// queries.
+    /// Dequeues the fully flushed segments at the front, and hides the flushed streams of the others.
     fn release(&mut self, table: TableWatermark) -> ReleasedSegments {
         let previous = self.flushed_lsn;
         self.flushed_lsn = previous.max(table.flushed_lsn);
@@ -371,8 +362,7 @@ impl SealedSegment {
         self.segment = Arc::new(unflushed);
     }
 
-    /// Returns the attempt number for the block's file name. It increases, and so changes the name, every
-    /// `abandon_after`.
+    /// Returns the attempt number for the block's file name, which thus changes every `abandon_after`.
     fn attempt(&mut self, now: Timestamp, abandon_after: Duration) -> u32 {
         let first_attempt_at = *self.first_attempt_at.get_or_insert(now);
         let elapsed = now.saturating_sub(first_attempt_at).max(0) as u128;

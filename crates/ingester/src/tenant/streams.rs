@@ -1,5 +1,4 @@
-//! Active stream tracking. Enforces the out-of-order window, the active stream limit and the per-stream rate
-//! limit.
+//! Active streams: enforces the out-of-order window, the active stream limit and the per-stream rate limit.
 
 use rustc_hash::FxHashMap;
 use skald_model::time::SECOND;
@@ -30,8 +29,7 @@ pub(crate) struct PushContext<'a> {
     /// Maximum number of rejected entries to list in an error; 0 means unlimited.
     pub(crate) max_listed: usize,
     pub(crate) now: Timestamp,
-    /// Whether the entries are imported from another store. They bypass all checks and do not activate
-    /// streams.
+    /// Whether entries are imported from another store. They bypass all checks and do not activate streams.
     pub(crate) imported: bool,
 }
 
@@ -63,11 +61,8 @@ impl ActiveStreams {
                 }
                 std::collections::hash_map::Entry::Vacant(vacant) => {
                     checked.new_streams += 1;
-                    vacant.insert(ActiveStream {
-                        newest: Timestamp::MIN,
-                        last_push_at: context.now,
-                        used_tokens: 0.0,
-                    })
+                    let last_push_at = context.now;
+                    vacant.insert(ActiveStream { newest: Timestamp::MIN, last_push_at, used_tokens: 0.0 })
                 }
             };
             if let Some(error) = active.check(batch, stream, context, &mut checked.rejected) {
@@ -83,11 +78,8 @@ impl ActiveStreams {
         for stream in &batch.streams {
             let newest = batch.stream_entries(stream).iter().map(|e| e.timestamp).max();
             let Some(newest) = newest else { continue };
-            let active = self.streams.entry(stream.id).or_insert(ActiveStream {
-                newest,
-                last_push_at: now,
-                used_tokens: 0.0,
-            });
+            let initial = ActiveStream { newest, last_push_at: now, used_tokens: 0.0 };
+            let active = self.streams.entry(stream.id).or_insert(initial);
             active.newest = active.newest.max(newest);
             active.last_push_at = now;
         }

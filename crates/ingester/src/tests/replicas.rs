@@ -102,10 +102,8 @@ impl Cluster {
 
     /// Flushes `members` concurrently, retrying until all succeed, while advancing the clock.
     async fn flush(&self, members: &[usize]) {
-        let flushes = members
-            .iter()
-            .filter_map(|m| self.nodes[*m].as_ref())
-            .map(|node| async move { while node.ingester.flush(None).await.is_err() {} });
+        let nodes = members.iter().filter_map(|m| self.nodes[*m].as_ref());
+        let flushes = nodes.map(|node| async move { while node.ingester.flush(None).await.is_err() {} });
         let advance_clock = async {
             loop {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -118,8 +116,7 @@ impl Cluster {
         }
     }
 
-    /// Counts the copies of each entry in the table and in the memory of all live members, at one table
-    /// version.
+    /// Counts each entry's copies in the table and in the memory of all live members, at one table version.
     async fn visible_counts(&self) -> BTreeMap<Entry, usize> {
         'retry: loop {
             let version = self.table.version(&tenant("t"));
@@ -228,7 +225,7 @@ async fn replica_retains_entries_until_flushed() {
     }
     let written: BTreeSet<_> = cluster.stored().into_iter().collect();
     assert!(
-        !written.is_empty() && written.len() < STREAMS.len(),
+        (1..STREAMS.len()).contains(&written.len()),
         "should flush only its primary streams: {written:?}"
     );
     cluster.crash(1).await;
@@ -258,13 +255,8 @@ async fn write_through_commits_before_acknowledging() {
         let entry = [(START + n, line.as_str(), "")];
         let streams: Vec<_> = STREAMS.iter().map(|name| (*name, &entry[..])).collect();
         let batch = Arc::new(batch(&id, &streams));
-        let stamp = PushStamp {
-            origin: 9,
-            sequence: n as u64,
-            second: START / SECOND,
-            partial: false,
-            imported: false,
-        };
+        let second = START / SECOND;
+        let stamp = PushStamp { origin: 9, sequence: n as u64, second, partial: false, imported: false };
         // The clock is frozen, so no takeover occurs.
         tokio::spawn(async move {
             ingester.push(IngesterPush { tenant: id, stamp, batch, write_through: true }).await

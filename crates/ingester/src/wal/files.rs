@@ -317,10 +317,8 @@ mod tests {
         files.remove_unpinned(&test_metrics()).unwrap();
         files.mark_flushed(&tenant("b"), watermark(10));
         files.persist_watermarks(false).unwrap();
-        assert_eq!(
-            watermarks::read(dir.path()).flushed,
-            [(tenant("b"), watermark(10))].into_iter().collect()
-        );
+        let flushed = watermarks::read(dir.path()).flushed;
+        assert_eq!(flushed, [(tenant("b"), watermark(10))].into_iter().collect());
     }
 
     #[test]

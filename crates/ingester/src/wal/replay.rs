@@ -63,13 +63,24 @@ struct OpenFile {
 type Corruption = String;
 
 impl Replay {
+    fn empty(files: &Arc<SegmentFiles>, action: CorruptAction, metrics: &WalMetrics) -> Self {
+        Self {
+            files: files.clone(),
+            metrics: metrics.clone(),
+            action,
+            headers: Vec::new(),
+            pending_files: VecDeque::new(),
+            current: None,
+            last_lsn: 0,
+        }
+    }
+
     pub(super) fn new(
         files: &Arc<SegmentFiles>,
         action: CorruptAction,
         metrics: &WalMetrics,
     ) -> Result<Self> {
-        let mut pending_files = VecDeque::new();
-        let mut headers = Vec::new();
+        let mut replay = Self::empty(files, action, metrics);
         for sequence in list(files.dir())? {
             let path = files.path(sequence);
             let io_error = |e| Error::io("opening", &path, e);
@@ -79,38 +90,21 @@ impl Replay {
             file.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(io_error)?;
             let header = FileHeader::decode(&header).ok();
             files.add(sequence, len, header.as_ref().map_or(0, |h| h.first_lsn));
-            headers.push(header);
-            pending_files.push_back((sequence, len));
+            replay.headers.push(header);
+            replay.pending_files.push_back((sequence, len));
         }
-        Ok(Self {
-            files: files.clone(),
-            metrics: metrics.clone(),
-            action,
-            headers,
-            pending_files,
-            current: None,
-            last_lsn: 0,
-        })
+        Ok(replay)
     }
 
-    /// Rereads the files with sequence numbers below `end`. Skips corruption, which the first pass already
-    /// handled.
+    /// Rereads the files with sequence numbers below `end`. Skips corruption, which the first pass handled.
     pub(super) fn restart(files: &Arc<SegmentFiles>, end: u64, metrics: &WalMetrics) -> Result<Self> {
-        let mut pending_files = VecDeque::new();
+        let mut replay = Self::empty(files, CorruptAction::Skip, metrics);
         for sequence in list(files.dir())?.into_iter().filter(|s| *s < end) {
             let path = files.path(sequence);
             let len = std::fs::metadata(&path).map_err(|e| Error::io("opening", &path, e))?.len();
-            pending_files.push_back((sequence, len));
+            replay.pending_files.push_back((sequence, len));
         }
-        Ok(Self {
-            files: files.clone(),
-            metrics: metrics.clone(),
-            action: CorruptAction::Skip,
-            headers: Vec::new(),
-            pending_files,
-            current: None,
-            last_lsn: 0,
-        })
+        Ok(replay)
     }
 
     pub(super) fn headers(&self) -> &[Option<FileHeader>] {
@@ -129,8 +123,7 @@ impl Replay {
     /// Returns the next record, or `None` at the end. Performs blocking I/O.
     ///
     /// # Errors
-    /// Returns [`Error::Io`] if a file operation fails, and [`Error::Corrupt`] on corruption that is not
-    /// skipped.
+    /// Returns [`Error::Io`] if a file operation fails, and [`Error::Corrupt`] on unskipped corruption.
     pub fn read_next(&mut self) -> Result<Option<Record>> {
         loop {
             let Some(mut file) = self.current.take() else {
@@ -150,9 +143,10 @@ impl Replay {
             }
             match file.read_record(self.last_lsn) {
                 Ok(Ok(record)) => {
+                    self.files.pin(file.sequence, &record.tenant, record.lsn);
                     self.current = Some(file);
                     self.last_lsn = record.lsn;
-                    return Ok(Some(self.pin_record(record)));
+                    return Ok(Some(record));
                 }
                 Ok(Err(reason)) => {
                     self.handle_invalid_record(&mut file, &reason)?;
@@ -161,12 +155,6 @@ impl Replay {
                 Err(e) => return Err(Error::io("reading", &self.files.path(file.sequence), e)),
             }
         }
-    }
-
-    fn pin_record(&self, record: FileRecord) -> Record {
-        let FileRecord { file, lsn, tenant, stamp, batch } = record;
-        self.files.pin(file, &tenant, lsn);
-        Record { lsn, tenant, stamp, batch }
     }
 
     /// Opens the next file and reads its header. Returns `false` at the end of the WAL.
@@ -180,15 +168,9 @@ impl Replay {
         reader.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(io_error)?;
         let decoded = FileHeader::decode(&header);
         let version = decoded.as_ref().map_or(VERSION, |h| h.version);
-        let mut file = OpenFile {
-            sequence,
-            version,
-            reader,
-            offset: header.len() as u64,
-            len,
-            is_last,
-            truncation_reported: false,
-        };
+        let offset = header.len() as u64;
+        let mut file =
+            OpenFile { sequence, version, reader, offset, len, is_last, truncation_reported: false };
         if let Err(reason) = decoded {
             if is_last && len <= FILE_HEADER_LEN as u64 && self.files.recovered_synced_len(sequence) == 0 {
                 // Older builds could crash while creating a file, before writing any record. Remove it now:
@@ -240,9 +222,8 @@ impl Replay {
         }
         let remaining = self.read_remaining(file)?;
         // Start at offset 1: the current record may be invalid despite correct checksums.
-        let skipped = RecordScanner { bytes: &remaining, offset: 1 }
-            .next()
-            .map_or(remaining.len(), |(offset, _)| offset) as u64;
+        let next = RecordScanner { bytes: &remaining, offset: 1 }.next();
+        let skipped = next.map_or(remaining.len(), |(offset, _)| offset) as u64;
         tracing::error!(path = %path.display(), offset = file.offset, bytes = skipped, reason,
             "skipped corrupt WAL data, its records are lost");
         file.offset += skipped;
@@ -262,18 +243,10 @@ impl Replay {
     }
 }
 
-struct FileRecord {
-    file: u64,
-    lsn: Lsn,
-    tenant: TenantId,
-    stamp: PushStamp,
-    batch: Bytes,
-}
-
 impl OpenFile {
     /// Reads the record at the current offset and advances past it. Leaves the offset unchanged if the record
     /// is invalid.
-    fn read_record(&mut self, last_lsn: Lsn) -> std::io::Result<std::result::Result<FileRecord, Corruption>> {
+    fn read_record(&mut self, last_lsn: Lsn) -> std::io::Result<std::result::Result<Record, Corruption>> {
         let remaining = self.len - self.offset;
         if remaining < RECORD_HEADER_LEN as u64 {
             return Ok(Err(format!("truncated record header: only {remaining} bytes remain")));
@@ -299,12 +272,11 @@ impl OpenFile {
             return Ok(Err(format!("invalid tenant or stamp in record {}", header.lsn)));
         };
         self.offset += RECORD_HEADER_LEN as u64 + payload_len;
-        Ok(Ok(FileRecord { file: self.sequence, lsn: header.lsn, tenant, stamp, batch }))
+        Ok(Ok(Record { lsn: header.lsn, tenant, stamp, batch }))
     }
 }
 
-/// Counts the records in `dir` above their tenant's flush watermark. Read-only, so the ingester may be
-/// running.
+/// Counts records in `dir` above their tenant's flush watermark. Read-only, so the ingester may be running.
 ///
 /// # Errors
 /// Fails if the directory cannot be listed.
@@ -316,9 +288,8 @@ pub fn count_unflushed(dir: &std::path::Path) -> Result<usize> {
         let bytes = Bytes::from(std::fs::read(files.path(sequence)).unwrap_or_default());
         let is_unflushed = |(offset, header): &(usize, RecordHeader)| {
             let payload = decode_payload(&bytes.slice(offset + RECORD_HEADER_LEN..), VERSION);
-            payload
-                .and_then(|(tenant, ..)| files.recovered_watermark(&tenant))
-                .is_none_or(|watermark| watermark.lsn < header.lsn)
+            let watermark = payload.and_then(|(tenant, ..)| files.recovered_watermark(&tenant));
+            watermark.is_none_or(|watermark| watermark.lsn < header.lsn)
         };
         count += RecordScanner { bytes: &bytes, offset: 0 }.filter(is_unflushed).count();
     }
@@ -341,11 +312,8 @@ impl Iterator for RecordScanner<'_> {
             let Some(header) = RecordHeader::decode(&self.bytes[found..]) else { continue };
             let payload_start = found + RECORD_HEADER_LEN;
             let payload_end = payload_start + header.payload_len as usize;
-            let is_valid = self
-                .bytes
-                .get(payload_start..payload_end)
-                .is_some_and(|payload| crc32fast::hash(payload) == header.payload_crc);
-            if is_valid {
+            let payload = self.bytes.get(payload_start..payload_end);
+            if payload.is_some_and(|payload| crc32fast::hash(payload) == header.payload_crc) {
                 self.offset = payload_end;
                 return Some((found, header));
             }

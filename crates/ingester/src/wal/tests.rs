@@ -107,11 +107,8 @@ fn truncates_torn_tail_at_any_offset() {
         assert_eq!(read(&config).unwrap(), ["one", "two", "three"][..complete], "truncated to {len}");
         write(&config, &["four"]);
         let lines = read(&config).unwrap();
-        assert_eq!(
-            (lines.len(), lines.last().unwrap().as_str()),
-            (complete + 1, "four"),
-            "truncated to {len}"
-        );
+        assert_eq!(lines.len(), complete + 1, "truncated to {len}");
+        assert_eq!(lines.last().unwrap(), "four", "truncated to {len}");
     }
 }
 
@@ -160,10 +157,8 @@ fn detects_truncation_below_synced_length() {
     let offsets = record_offsets(&bytes);
     for (len, surviving) in [(0, 0), (10, 0), (offsets[1], 1), (offsets[1] + 5, 1), (offsets[2] - 1, 1)] {
         std::fs::write(&path, &bytes[..len]).unwrap();
-        assert!(
-            matches!(read(&config(dir.path())).unwrap_err(), Error::Corrupt { .. }),
-            "truncated to {len}"
-        );
+        let error = read(&config(dir.path())).unwrap_err();
+        assert!(matches!(error, Error::Corrupt { .. }), "truncated to {len}");
         let skip = WalConfig { corrupt_action: CorruptAction::Skip, ..config(dir.path()) };
         let (_wal, mut replay) = Wal::open(&skip, &metrics()).unwrap();
         let lines = std::iter::from_fn(|| replay.read_next().unwrap());
@@ -244,17 +239,13 @@ fn group_commit_preserves_order() {
     let (wal, _) = Wal::open(&config, &metrics).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     runtime.block_on(async {
-        let acks: Vec<_> = {
-            let mut acks = Vec::new();
-            for i in 0..500 {
-                let record =
-                    EncodedRecord::new(&tenant("t"), &PushStamp::default(), &sample("t", &format!("{i:03}")))
-                        .unwrap();
-                let reservation = wal.reserve(&record).await;
-                acks.push(wal.append(&tenant("t"), record, reservation).unwrap().1);
-            }
-            acks
-        };
+        let mut acks = Vec::new();
+        for i in 0..500 {
+            let batch = sample("t", &format!("{i:03}"));
+            let record = EncodedRecord::new(&tenant("t"), &PushStamp::default(), &batch).unwrap();
+            let reservation = wal.reserve(&record).await;
+            acks.push(wal.append(&tenant("t"), record, reservation).unwrap().1);
+        }
         for ack in acks {
             ack.wait().await.unwrap();
         }
@@ -314,11 +305,8 @@ fn open_faulty(config: &WalConfig) -> (Wal, Arc<AtomicBool>, Arc<AtomicBool>) {
     let (fail_writes, fail_syncs) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let (w, s) = (fail_writes.clone(), fail_syncs.clone());
     let file_factory: FileFactory = Box::new(move |path| {
-        Ok(Box::new(FaultyFile {
-            file: std::fs::File::create_new(path)?,
-            fail_writes: w.clone(),
-            fail_syncs: s.clone(),
-        }))
+        let file = std::fs::File::create_new(path)?;
+        Ok(Box::new(FaultyFile { file, fail_writes: w.clone(), fail_syncs: s.clone() }))
     });
     let (wal, _) = Wal::open_with(config, &metrics(), file_factory).unwrap();
     (wal, fail_writes, fail_syncs)

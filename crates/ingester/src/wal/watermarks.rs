@@ -10,8 +10,7 @@
 //! mistaken for a torn tail.
 //!
 //! The table is the source of truth. If it is older than a watermark's version, it has lost commits, and
-//! their records are replayed. If the file is missing or corrupt, the only effect is that extra records are
-//! replayed.
+//! their records are replayed. If the file is missing or corrupt, replay merely includes extra records.
 
 use std::path::{Path, PathBuf};
 

@@ -39,7 +39,7 @@ pub(super) struct WriteQueue {
     wake: Condvar,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct QueueState {
     requests: Vec<WriteRequest>,
     next_lsn: Lsn,
@@ -50,14 +50,7 @@ struct QueueState {
 
 impl WriteQueue {
     pub(super) fn new(next_lsn: Lsn) -> Self {
-        let queue = QueueState {
-            requests: Vec::new(),
-            next_lsn,
-            closing: false,
-            rotation_requested: false,
-            failure: None,
-        };
-        Self { state: Mutex::new(queue), wake: Condvar::new() }
+        Self { state: Mutex::new(QueueState { next_lsn, ..QueueState::default() }), wake: Condvar::new() }
     }
 
     pub(super) fn push(&self, request: impl FnOnce(Lsn) -> WriteRequest) -> Result<Lsn> {
@@ -105,8 +98,7 @@ impl WriteQueue {
         std::mem::take(&mut self.state.lock().requests)
     }
 
-    /// Blocks until there are records or a rotation request. Returns `false` once the queue is closed and
-    /// empty.
+    /// Blocks until there are records or a rotation request. Returns `false` once closed and empty.
     fn wait(&self) -> bool {
         let mut queue = self.state.lock();
         while queue.requests.is_empty() && !queue.closing && !queue.rotation_requested {
@@ -288,18 +280,11 @@ impl Writer {
     }
 
     fn write(&mut self, requests: &[WriteRequest]) -> Result<()> {
-        let headers: Vec<_> = requests
-            .iter()
-            .map(|request| {
-                RecordHeader {
-                    payload_len: request.record.payload_len() as u32,
-                    lsn: request.lsn,
-                    synced: self.synced,
-                    payload_crc: request.record.crc,
-                }
-                .encode()
-            })
-            .collect();
+        let encode_header = |WriteRequest { lsn, record, .. }: &WriteRequest| {
+            let payload_len = record.payload_len() as u32;
+            RecordHeader { payload_len, lsn: *lsn, synced: self.synced, payload_crc: record.crc }.encode()
+        };
+        let headers: Vec<_> = requests.iter().map(encode_header).collect();
         let mut slices = Vec::with_capacity(requests.len() * 4);
         for (request, header) in requests.iter().zip(&headers) {
             let r = &request.record;
@@ -358,33 +343,25 @@ impl Writer {
 
 /// Creates a segment file atomically: writes and syncs the header under a temporary name, then renames the
 /// file. A crash thus never leaves a segment file without a header.
-fn create_file(
-    file_factory: &FileFactory,
-    files: &SegmentFiles,
-    header: FileHeader,
-) -> Result<Box<dyn WalFile>> {
+fn create_file(factory: &FileFactory, files: &SegmentFiles, header: FileHeader) -> Result<Box<dyn WalFile>> {
     let path = files.path(header.sequence);
     let temp_path = path.with_extension("new");
     // Remove any leftover from a crash.
     let _ = std::fs::remove_file(&temp_path);
-    let created = file_factory(&temp_path).and_then(|mut file| {
+    let created = factory(&temp_path).and_then(|mut file| {
         file.write(&mut [IoSlice::new(&header.encode())])?;
         file.sync()?;
         std::fs::rename(&temp_path, &path)?;
         Ok(file)
     });
-    match created {
-        Ok(file) => {
-            sync_dir(files.dir())?;
-            files.add(header.sequence, FILE_HEADER_LEN as u64, header.first_lsn);
-            Ok(file)
-        }
-        Err(e) => {
-            // The next attempt uses the same name.
-            let _ = std::fs::remove_file(&temp_path);
-            Err(Error::io("creating", &path, e))
-        }
-    }
+    let file = created.map_err(|e| {
+        // The next attempt uses the same name.
+        let _ = std::fs::remove_file(&temp_path);
+        Error::io("creating", &path, e)
+    })?;
+    sync_dir(files.dir())?;
+    files.add(header.sequence, FILE_HEADER_LEN as u64, header.first_lsn);
+    Ok(file)
 }
 
 fn is_disk_full(e: &Error) -> bool {

@@ -141,8 +141,7 @@ pub(super) fn max_ignoring_nan(current: f64, value: f64) -> f64 {
 
 /// Estimated memory per bucket, including spare `Vec` capacity.
 const BUCKET_BYTES: usize = size_of::<(i64, Accumulator)>() * 3 / 2;
-/// Estimated memory per series, excluding the label bytes. It covers the entries in both `labels` and
-/// `index`.
+/// Estimated memory per series, excluding label bytes. Covers the entries in both `labels` and `index`.
 pub(crate) const SERIES_OVERHEAD_BYTES: usize = 160;
 
 /// The non-empty buckets of one series, sorted by bucket index.
@@ -152,8 +151,7 @@ pub(crate) struct Buckets(pub(crate) Vec<(i64, Accumulator)>);
 impl Buckets {
     /// Adds a sample and returns the estimated change in memory usage, in bytes.
     pub(crate) fn add(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: i64, value: f64) -> isize {
-        // Entries arrive mostly in timestamp order, so the target is usually the last bucket or a new one
-        // after it.
+        // Entries arrive mostly in timestamp order, so the target is usually the last bucket or a new one.
         let position = match self.0.last_mut() {
             Some((last, accumulator)) if *last == bucket => {
                 return accumulator.add_and_measure(timestamp, value);

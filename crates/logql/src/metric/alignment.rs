@@ -24,8 +24,7 @@ pub struct StepAlignment {
 }
 
 impl StepAlignment {
-    /// Converts a block bucket index to a query bucket index. Returns `false` if it is outside the query's
-    /// range.
+    /// Converts a block's bucket index to the query's. Returns `false` if it is outside the query's range.
     pub(super) fn remap_bucket(&self, bucket: &mut i64) -> bool {
         *bucket += self.bucket_offset;
         self.query_buckets.0 <= *bucket && *bucket <= self.query_buckets.1

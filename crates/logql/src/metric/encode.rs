@@ -82,11 +82,7 @@ fn put_accumulator(out: &mut Vec<u8>, accumulator: &Accumulator) {
     let mut put_f64 = |v: f64| out.extend_from_slice(&v.to_bits().to_le_bytes());
     match accumulator {
         Accumulator::Sum(v) | Accumulator::Min(v) | Accumulator::Max(v) => put_f64(*v),
-        Accumulator::Moments(n, mean, m2) => {
-            put_f64(*n);
-            put_f64(*mean);
-            put_f64(*m2);
-        }
+        Accumulator::Moments(n, mean, m2) => [*n, *mean, *m2].into_iter().for_each(put_f64),
         Accumulator::First(t, v) | Accumulator::Last(t, v) => {
             out.extend_from_slice(&t.to_le_bytes());
             out.extend_from_slice(&v.to_bits().to_le_bytes());
@@ -116,9 +112,7 @@ struct Reader<'b>(&'b [u8]);
 
 impl<'b> Reader<'b> {
     fn take(&mut self, len: usize) -> Option<&'b [u8]> {
-        let (head, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(head)
+        self.0.split_off(..len)
     }
     fn u8(&mut self) -> Option<u8> {
         self.take(1).map(|b| b[0])
@@ -164,8 +158,7 @@ fn decode(bytes: &[u8]) -> Option<PartialAggregate> {
         for _ in 0..reader.count(2)? {
             let bucket = reader.varint()?;
             let bucket = (bucket >> 1) as i64 ^ -((bucket & 1) as i64);
-            let accumulator = read_accumulator(&mut reader, partial.kind)?;
-            buckets.push((bucket, accumulator));
+            buckets.push((bucket, read_accumulator(&mut reader, partial.kind)?));
         }
         // Inserts and merges rely on strictly ascending bucket indexes.
         if !buckets.is_sorted_by(|a, b| a.0 < b.0) {
@@ -186,10 +179,8 @@ fn read_accumulator(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Ac
         AccumulatorKind::Last => Accumulator::Last(reader.u64()? as i64, reader.f64()?),
         AccumulatorKind::Values => Accumulator::Values(read_distribution(reader)?),
         AccumulatorKind::Samples => {
-            let n = reader.count(16)?;
-            Accumulator::Samples(
-                (0..n).map(|_| Some((reader.u64()? as i64, reader.f64()?))).collect::<Option<_>>()?,
-            )
+            let samples = (0..reader.count(16)?).map(|_| Some((reader.u64()? as i64, reader.f64()?)));
+            Accumulator::Samples(samples.collect::<Option<_>>()?)
         }
     })
 }

@@ -1,11 +1,11 @@
 //! Final phase of a metric query: evaluates the plan over the merged partial aggregates.
 //!
 //! Evaluation is vectorized over steps. Every node produces dense series with one optional value per step, so
-//! labels are compared once per series instead of once per step. An instant query is the special case of one
-//! step.
+//! labels are compared once per series instead of once per step. An instant query has one step.
 
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::cmp::Ordering;
 
 use rustc_hash::FxHashMap;
 use skald_model::labels::pack_pair;
@@ -70,8 +70,7 @@ enum NodeValue {
     Series(Vec<DenseSeries>),
 }
 
-/// Maximum label bytes that `label_replace` may produce per query. Nested calls can grow a label
-/// exponentially.
+/// Maximum bytes that `label_replace` may produce per query. Nested calls grow labels exponentially.
 const MAX_REPLACED_BYTES: usize = 16 << 20;
 /// A binary operation may produce four times the number of its input series, plus this many.
 const JOIN_SERIES_SLACK: usize = 1000;
@@ -116,16 +115,12 @@ impl MetricQuery {
         }
         let replaced_bytes = Cell::new(0);
         let evaluator = Evaluator { query: self, partials, steps, cancellation, replaced_bytes };
-        let result = evaluator.eval(&self.root)?;
-        let rows = match result {
+        let mut rows = match evaluator.eval(&self.root)? {
             NodeValue::Scalar(v) if steps.is_instant() => return Ok(QueryValue::Scalar(steps.at(0), v)),
-            NodeValue::Scalar(v) => {
-                vec![DenseSeries { labels: Labels::empty(), values: vec![Some(v); steps.count()] }]
-            }
+            NodeValue::Scalar(v) => evaluator.constant(v),
             NodeValue::Series(rows) => rows,
         };
-        let rows: Vec<DenseSeries> =
-            rows.into_iter().filter(|r| r.values.iter().any(Option::is_some)).collect();
+        rows.retain(|r| r.values.iter().any(Option::is_some));
         if limits.max_series > 0 && rows.len() > limits.max_series {
             return Err(Error::invalid(format!(
                 "maximum number of series ({}) reached for a single query; consider reducing query cardinality by \
@@ -179,10 +174,7 @@ impl Evaluator<'_> {
                 None => vec![],
             }),
             Node::Literal(v) => NodeValue::Scalar(*v),
-            Node::VectorLiteral(v) => NodeValue::Series(vec![DenseSeries {
-                labels: Labels::empty(),
-                values: vec![Some(*v); self.steps.count()],
-            }]),
+            Node::VectorLiteral(v) => NodeValue::Series(self.constant(*v)),
             Node::Vector { function, parameter, grouping, inner } => {
                 NodeValue::Series(aggregate(function, *parameter, grouping, self.eval_series(inner)?))
             }
@@ -209,12 +201,14 @@ impl Evaluator<'_> {
         })
     }
 
+    fn constant(&self, value: f64) -> Vec<DenseSeries> {
+        vec![DenseSeries { labels: Labels::empty(), values: vec![Some(value); self.steps.count()] }]
+    }
+
     fn eval_series(&self, node: &Node) -> Result<Vec<DenseSeries>, Error> {
         Ok(match self.eval(node)? {
             NodeValue::Series(rows) => rows,
-            NodeValue::Scalar(v) => {
-                vec![DenseSeries { labels: Labels::empty(), values: vec![Some(v); self.steps.count()] }]
-            }
+            NodeValue::Scalar(v) => self.constant(v),
         })
     }
 
@@ -235,8 +229,7 @@ impl Evaluator<'_> {
                 while to < buckets.len() && buckets[to].0 <= last {
                     to += 1;
                 }
-                // The work per series can be quadratic (windows × buckets), so check for cancellation per
-                // window.
+                // Work per series can be quadratic (windows × buckets), so check cancellation per window.
                 let accumulator =
                     merge_buckets(&buckets[from..to]).filter(|_| !self.cancellation.is_cancelled())?;
                 let (start, end) = windows.bounds(step);
@@ -295,9 +288,7 @@ fn merge_buckets(buckets: &[(i64, Accumulator)]) -> Option<Cow<'_, Accumulator>>
     let ((_, first), others) = buckets.split_first()?;
     if let Accumulator::Sum(first) = first {
         // Fast path: most queries are sums, and a window may span many buckets.
-        let sums = others
-            .iter()
-            .map(|(_, accumulator)| if let Accumulator::Sum(sum) = accumulator { *sum } else { 0.0 });
+        let sums = others.iter().map(|(_, acc)| if let Accumulator::Sum(sum) = acc { *sum } else { 0.0 });
         return Some(Cow::Owned(Accumulator::Sum(sums.fold(*first, |total, sum| total + sum))));
     }
     let mut merged = Cow::Borrowed(first);
@@ -308,12 +299,8 @@ fn merge_buckets(buckets: &[(i64, Accumulator)]) -> Option<Cow<'_, Accumulator>>
 /// Returns the grouping key of a series.
 fn group_labels(labels: &Labels, grouping: &Grouping) -> Labels {
     let is_listed = |name: &str| grouping.labels.iter().any(|l| l == name);
-    pack(
-        labels
-            .iter()
-            .filter(|(name, value)| is_listed(name) != grouping.without && !value.is_empty())
-            .collect(),
-    )
+    let kept = labels.iter().filter(|(name, v)| is_listed(name) != grouping.without && !v.is_empty());
+    pack(kept.collect())
 }
 
 /// Groups series by `key`. Returns each key with its row indexes, in order of first occurrence.
@@ -367,18 +354,20 @@ fn aggregate(
     }
 }
 
+/// Orders NaN last in both directions.
+fn compare_values(a: f64, b: f64, descending: bool) -> Ordering {
+    match a.partial_cmp(&b) {
+        Some(order) if descending => order.reverse(),
+        Some(order) => order,
+        None => a.is_nan().cmp(&b.is_nan()),
+    }
+}
+
 /// Sorts the series of an instant query by value. Range queries are left unsorted.
 fn sort_by_value(descending: bool, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     if rows.first().is_some_and(|r| r.values.len() == 1) {
-        rows.sort_by(|a, b| {
-            let (a, b) = (a.values[0].unwrap_or(f64::NAN), b.values[0].unwrap_or(f64::NAN));
-            // NaN sorts last in both directions.
-            match a.partial_cmp(&b) {
-                Some(order) if descending => order.reverse(),
-                Some(order) => order,
-                None => a.is_nan().cmp(&b.is_nan()),
-            }
-        });
+        let value = |row: &DenseSeries| row.values[0].unwrap_or(f64::NAN);
+        rows.sort_by(|a, b| compare_values(value(a), value(b), descending));
     }
     rows
 }
@@ -387,15 +376,9 @@ fn sort_by_value(descending: bool, mut rows: Vec<DenseSeries>) -> Vec<DenseSerie
 fn top_k(descending: bool, k: usize, grouping: &Grouping, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     let steps = rows.first().map_or(0, |r| r.values.len());
     let mut order: Vec<usize> = vec![];
-    // NaN sorts last in both directions. Ties are broken by series order.
-    let by_value = |(a, i): &(f64, usize), (b, j): &(f64, usize)| {
-        let by_value = match a.partial_cmp(b) {
-            Some(order) if descending => order.reverse(),
-            Some(order) => order,
-            None => a.is_nan().cmp(&b.is_nan()),
-        };
-        by_value.then(i.cmp(j))
-    };
+    // Ties are broken by series order.
+    let by_value =
+        |&(a, i): &(f64, usize), &(b, j): &(f64, usize)| compare_values(a, b, descending).then(i.cmp(&j));
     let mut present: Vec<(f64, usize)> = vec![];
     for (_, members) in group_by(&rows, |l| group_labels(l, grouping)) {
         for step in 0..steps {
@@ -419,8 +402,7 @@ fn top_k(descending: bool, k: usize, grouping: &Grouping, mut rows: Vec<DenseSer
     rows
 }
 
-/// Applies `op` to two samples. A comparison without `bool` returns the left value if it holds and `None`
-/// otherwise.
+/// Applies `op` to two samples. A comparison without `bool` returns `left` if it holds, else `None`.
 fn apply_to_samples(op: BinaryOp, returns_bool: bool, left: f64, right: f64) -> Option<f64> {
     let value = apply_binary_op(op, left, right);
     if op.is_comparison() && !returns_bool { (value == 1.0).then_some(left) } else { Some(value) }
@@ -433,15 +415,13 @@ fn vector_scalar_op(
     scalar: f64,
     scalar_is_left: bool,
 ) -> Vec<DenseSeries> {
-    for row in &mut rows {
-        for slot in &mut row.values {
-            *slot = slot.and_then(|v| {
-                let (a, b) = if scalar_is_left { (scalar, v) } else { (v, scalar) };
-                let result = apply_to_samples(op, returns_bool, a, b)?;
-                // A filtering comparison keeps the vector's value, even if the vector is the right operand.
-                Some(if op.is_comparison() && !returns_bool { v } else { result })
-            });
-        }
+    for slot in rows.iter_mut().flat_map(|row| &mut row.values) {
+        *slot = slot.and_then(|v| {
+            let (a, b) = if scalar_is_left { (scalar, v) } else { (v, scalar) };
+            let result = apply_to_samples(op, returns_bool, a, b)?;
+            // A filtering comparison keeps the vector's value, even if the vector is the right operand.
+            Some(if op.is_comparison() && !returns_bool { v } else { result })
+        });
     }
     rows
 }
@@ -475,7 +455,7 @@ fn set_operation(
         out
     };
     let filter_steps =
-        |rows: &mut Vec<DenseSeries>, other: &FxHashMap<Labels, Vec<bool>>, keep_if_present: bool| {
+        |rows: &mut [DenseSeries], other: &FxHashMap<Labels, Vec<bool>>, keep_if_present: bool| {
             for row in rows {
                 let seen = other.get(&signature(&row.labels, matching));
                 for (step, value) in row.values.iter_mut().enumerate() {
@@ -550,8 +530,8 @@ fn vector_vector_op(
     for (key, members) in group_by(&many, |l| signature(l, matching)) {
         let Some(candidates) = one_groups.get(&key) else { continue };
         for step in 0..steps {
-            let Some((one_index, b)) = candidates.iter().find_map(|i| one[*i].values[step].map(|v| (*i, v)))
-            else {
+            let partner = candidates.iter().find_map(|i| one[*i].values[step].map(|v| (*i, v)));
+            let Some((one_index, b)) = partner else {
                 continue;
             };
             let mut matched = 0;

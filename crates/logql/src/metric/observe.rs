@@ -50,14 +50,12 @@ pub struct RangeObserver {
     /// The `by` labels with their interned IDs. `None` groups by all labels except those in `without`.
     by: Option<Vec<(String, NameId)>>,
     without: Vec<NameId>,
-    /// Maps a key to its series index. The key encodes the values of the `by` labels or, without `by`, all
-    /// labels.
+    /// Series indexes, keyed by the values of the `by` labels or, without `by`, all labels.
     series_cache: FxHashMap<Box<[u8]>, u32>,
     key: Vec<u8>,
     /// Series of the current stream, for aggregations that do not read lines.
     stream_cache: StreamSeriesCache,
-    /// Scratch space: row count and sample sum per metadata set in the current bucket. All zero between
-    /// buckets.
+    /// Scratch: row count and sample sum per metadata set in the current bucket. Zero between buckets.
     set_sums: Vec<(u32, u64)>,
     sample_cache: SampleCache,
 }
@@ -73,8 +71,7 @@ impl RangeLeaf {
     /// Creates an observer for one task.
     ///
     /// # Errors
-    /// Fails if a stage is invalid. Loki reports that only if a stream matches, so call this after the first
-    /// match.
+    /// Fails if a stage is invalid. Loki reports that only if a stream matches, so call this after a match.
     pub fn observer(self: &Arc<Self>, steps: Steps) -> Result<RangeObserver, Error> {
         if let Some(e) = &self.deferred_error {
             return Err(e.clone().into());
@@ -125,14 +122,9 @@ impl RangeLeaf {
 
 impl CompiledUnwrap {
     fn new(unwrap: &Unwrap, intern: &mut dyn FnMut(&str) -> NameId) -> Result<Self, Error> {
-        let filters = unwrap
-            .filters
-            .iter()
-            .map(|f| {
-                Filter::compile(f, &mut |name| intern(name))
-                    .map_err(|e| Error::invalid(format!("parse error : {e}")))
-            })
-            .collect::<Result<_, _>>()?;
+        let filters = unwrap.filters.iter().map(|f| Filter::compile(f, &mut |name| intern(name)));
+        let filters =
+            filters.collect::<Result<_, _>>().map_err(|e| Error::invalid(format!("parse error : {e}")))?;
         Ok(Self { label: intern(&unwrap.label), conversion: unwrap.conversion, filters })
     }
 
@@ -146,27 +138,18 @@ impl CompiledUnwrap {
         }
     }
 
-    /// Returns the sample value of the current entry, or `None` if the label is missing or a filter drops the
-    /// entry.
+    /// Returns the current entry's sample value, or `None` if the label is missing or a filter drops it.
     fn value(&self, state: &mut EntryState) -> Option<f64> {
         let text = state.get(self.label).filter(|t| !t.is_empty())?;
-        let value = match self.convert(text) {
-            Ok(v) => v,
-            Err(reason) => {
-                state.set_error(SAMPLE_ERROR, Some(&reason));
-                0.0
-            }
-        };
+        let value = self.convert(text).unwrap_or_else(|reason| {
+            state.set_error(SAMPLE_ERROR, Some(&reason));
+            0.0
+        });
         self.filters.iter().all(|f| f.matches(state)).then_some(value)
     }
 }
 
 impl RangeObserver {
-    /// Returns the range aggregation being computed.
-    pub fn leaf(&self) -> &RangeLeaf {
-        &self.leaf
-    }
-
     /// Sets the per-entry resource limits and the cancellation flag of the pipeline; see [`PipelineTask`].
     pub fn set_bounds(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
         self.task.set_bounds(bounds, cancellation);
@@ -196,8 +179,7 @@ impl RangeObserver {
         Ok(())
     }
 
-    /// Runs the pipeline and returns the entry's series index and sample value, or `None` if the entry is
-    /// dropped.
+    /// Runs the pipeline and returns the entry's series index and sample value, or `None` if it is dropped.
     fn extract_sample(
         &mut self,
         timestamp: Timestamp,
@@ -240,11 +222,8 @@ impl RangeObserver {
         if let Some(fields) = &rows.fields {
             return self.observe_fields(rows, fields, row_range, stream);
         }
-        debug_assert!(
-            self.leaf.is_line_independent()
-                && self.accumulator == AccumulatorKind::Sum
-                && rows.times.is_sorted()
-        );
+        debug_assert!(self.leaf.is_line_independent() && self.accumulator == AccumulatorKind::Sum);
+        debug_assert!(rows.times.is_sorted());
         let sets = rows.sets.get(row_range.clone()).unwrap_or_default();
         match sets.split_first() {
             Some((first, others)) if others.iter().any(|set| set != first) => {
@@ -274,9 +253,7 @@ impl RangeObserver {
         let SeriesLookup::Series(series) = self.series_for_metadata(stream, metadata)? else { return Ok(()) };
         while let Some((timestamp, mut sum)) = sums.next() {
             let bucket = self.bucket(timestamp);
-            while let Some((_, next_sum)) =
-                sums.next_if(|(timestamp, _)| self.current_span.contains(*timestamp))
-            {
+            while let Some((_, next_sum)) = sums.next_if(|(t, _)| self.current_span.contains(*t)) {
                 sum += next_sum;
             }
             if let Some(bucket) = bucket {
@@ -297,9 +274,8 @@ impl RangeObserver {
         if row_range.is_empty() {
             return Ok(());
         }
-        let SeriesLookup::Series(series) =
-            self.series_for_metadata(stream, rows.metadata[usize::from(set)].as_ref())?
-        else {
+        let metadata = rows.metadata[usize::from(set)].as_ref();
+        let SeriesLookup::Series(series) = self.series_for_metadata(stream, metadata)? else {
             return Ok(());
         };
         let needs_lengths = self.leaf.needs_line_length();
@@ -431,8 +407,7 @@ impl RangeObserver {
         result
     }
 
-    /// Splits `row_range` into runs of rows in the same bucket, and calls `visit` with each bucket index and
-    /// run.
+    /// Splits `row_range` into runs of rows in one bucket, and calls `visit` with each bucket index and run.
     fn for_each_bucket(
         &mut self,
         rows: &RowColumns<'_>,
@@ -539,11 +514,11 @@ impl RangeObserver {
             )));
         }
         let labels = match &self.by {
-            Some(by) => pack(
-                by.iter()
-                    .filter_map(|(name, id)| Some((name.as_str(), grouping_value(state, name, *id)?)))
-                    .collect(),
-            ),
+            Some(by) => {
+                let pairs =
+                    by.iter().filter_map(|(name, id)| Some((&**name, grouping_value(state, name, *id)?)));
+                pack(pairs.collect())
+            }
             None => {
                 let is_excluded = |name: &str| self.without.iter().any(|id| state.names.name(*id) == name);
                 pack(state.pairs().filter(|(name, _)| !is_excluded(name)).collect())
@@ -630,12 +605,8 @@ const ANY_VALUE: u16 = u16::MAX;
 impl SampleKey {
     /// Returns the index into [`SampleCache::dense`] for the common keys, and `None` for all others.
     fn dense_index(self) -> Option<usize> {
-        match self.value {
-            0 | ANY_VALUE if self.metadata == 0 => {
-                Some(usize::from(self.fields) * 2 + usize::from(self.value != 0))
-            }
-            _ => None,
-        }
+        let is_common = self.metadata == 0 && matches!(self.value, 0 | ANY_VALUE);
+        is_common.then(|| usize::from(self.fields) * 2 + usize::from(self.value != 0))
     }
 }
 
@@ -659,16 +630,14 @@ struct SampleCache {
     dense: Vec<CachedSample>,
     /// Results for all other keys.
     sparse: FxHashMap<SampleKey, CachedSample>,
-    /// The unwrapped values of the sample column, by value ID. `None` if the value is missing or fails to
-    /// convert.
+    /// The unwrapped values of the sample column, by value ID. `None` if missing or not convertible.
     values: Vec<Option<f64>>,
     /// Buffer for the line that is generated from a row's fields and fed to the pipeline.
     synthetic_line: Vec<u8>,
 }
 
 impl SampleCache {
-    /// Clears cached results if the dictionaries have changed (a new `epoch`), or if the stream differs in a
-    /// referenced label.
+    /// Clears cached results if the dictionaries (`epoch`) or a referenced stream label have changed.
     fn invalidate_if_stale(&mut self, stream: &Labels, required: &MetadataProjection, epoch: u64) {
         if self.epoch != epoch {
             self.values.clear();
@@ -704,15 +673,14 @@ impl SampleCache {
     }
 
     fn insert(&mut self, key: SampleKey, sample: CachedSample) {
-        match key.dense_index() {
-            Some(index) => {
-                if self.dense.len() <= index {
-                    self.dense.resize(index + 1, CachedSample::Miss);
-                }
-                self.dense[index] = sample;
-            }
-            None => drop(self.sparse.insert(key, sample)),
+        let Some(index) = key.dense_index() else {
+            self.sparse.insert(key, sample);
+            return;
+        };
+        if self.dense.len() <= index {
+            self.dense.resize(index + 1, CachedSample::Miss);
         }
+        self.dense[index] = sample;
     }
 }
 

@@ -95,15 +95,9 @@ impl MetricQuery {
         Ok(Self { root, leaves: leaves.into_iter().map(Arc::new).collect() })
     }
 
-    /// Returns the range aggregations, in the order in which [`MetricQuery::evaluate`] expects their partial
-    /// aggregates.
+    /// Returns the range aggregations, in the order in which [`Self::evaluate`] expects their partials.
     pub fn leaves(&self) -> &[Arc<RangeLeaf>] {
         &self.leaves
-    }
-
-    /// Returns `true` if the query is a scalar literal after constant folding.
-    pub fn is_scalar(&self) -> bool {
-        matches!(self.root, Node::Literal(_))
     }
 }
 
@@ -111,11 +105,6 @@ impl RangeLeaf {
     /// Returns the time range to scan for `steps`.
     pub fn time_range(&self, steps: Steps) -> TimeRange {
         Windows::new(steps, self.interval, self.offset).time_range()
-    }
-
-    /// Returns the length of the range in nanoseconds.
-    pub fn interval(&self) -> i64 {
-        self.interval
     }
 
     /// Returns `true` if the aggregation sums line lengths.
@@ -161,13 +150,11 @@ impl RangeLeaf {
         PartialAggregate::new(self.function.accumulator)
     }
 
-    /// Returns the result labels of `absent_over_time`: those whose only matcher in the selector is an
-    /// equality.
+    /// Returns the labels of `absent_over_time`: those whose only matcher in the selector is an equality.
     pub(crate) fn absent_labels(&self) -> skald_model::Labels {
         let matchers = &self.selector.matchers;
-        let equalities = matchers
-            .iter()
-            .filter(|m| m.op == MatchOp::Equal && matchers.iter().filter(|o| o.name == m.name).count() == 1);
+        let is_unique = |name: &str| matchers.iter().filter(|m| &*m.name == name).count() == 1;
+        let equalities = matchers.iter().filter(|m| m.op == MatchOp::Equal && is_unique(&m.name));
         skald_model::Labels::from_pairs(equalities.map(|m| (&*m.name, &*m.value)))
     }
 }
@@ -235,10 +222,7 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
         (Some(own), _) => Some(own.clone()),
         (None, outer) => outer.map(|(_, g)| g.clone()),
     };
-    let mut names: Vec<&str> = vec![];
-    if let Some(g) = &grouping {
-        names.extend(g.labels.iter().map(String::as_str));
-    }
+    let mut names: Vec<&str> = grouping.iter().flat_map(|g| &g.labels).map(String::as_str).collect();
     let unwrapped = range.unwrap.as_ref().map(unwrap_labels).unwrap_or_default();
     names.extend(unwrapped.iter().map(String::as_str));
     let required: RequiredLabels = match &grouping {
@@ -252,14 +236,8 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
     let metadata =
         log.pipeline.as_ref().map_or_else(|| metadata_projection(&required), |p| p.required_metadata());
     // Some accumulators, such as first and last, depend on the order of entries with equal timestamps.
-    let is_order_independent = matches!(
-        function.accumulator,
-        AccumulatorKind::Sum
-            | AccumulatorKind::Min
-            | AccumulatorKind::Max
-            | AccumulatorKind::Moments
-            | AccumulatorKind::Values
-    );
+    use AccumulatorKind::{Max, Min, Moments, Sum, Values};
+    let is_order_independent = matches!(function.accumulator, Sum | Min | Max | Moments | Values);
     let pipeline =
         log.pipeline.as_ref().filter(|_| reads_line && is_order_independent && log.predicate.is_trivial());
     let sample = || range.unwrap.as_ref().filter(|unwrap| is_label_only_unwrapped(range, unwrap, &grouping));

@@ -208,8 +208,7 @@ proptest! {
         window in prop::sample::select(vec!["7s", "10s", "25s", "30s"]),
         step in prop::sample::select(vec![3i64, 10, 20]),
     ) {
-        // Entries with equal timestamps have no defined order across tasks, and `rate_counter` is
-        // order-dependent.
+        // Entries with equal timestamps are unordered across tasks, and `rate_counter` is order-dependent.
         let mut entries = entries;
         entries.sort_by_key(|e| e.0);
         entries.dedup_by_key(|e| e.0);

@@ -18,8 +18,7 @@ use skald_model::regex::RegexBudget;
 /// The labels that a pipeline's consumer reads; `None` means all.
 pub(crate) type RequiredLabels = Option<Vec<String>>;
 
-/// Maximum parsers per pipeline. Each holds a copy of the filters after it, so memory grows with parsers ×
-/// filters.
+/// Maximum parsers per pipeline. Each copies the filters after it, so memory grows with parsers × filters.
 const MAX_PARSERS: usize = 64;
 /// Maximum filters pushed down into one parser.
 const MAX_PUSHDOWN_FILTERS: usize = 256;
@@ -38,14 +37,12 @@ struct Compiler {
 }
 
 impl Pipeline {
-    /// Compiles `stages`. An invalid stage yields the error that Loki reports lazily, at the stage's first
-    /// entry.
+    /// Compiles `stages`. An invalid stage yields the error that Loki reports lazily, at its first entry.
     pub(crate) fn compile(stages: &[Stage], required: &RequiredLabels) -> Result<Arc<Self>, ParseError> {
         Self::compile_with(stages, &[], required)
     }
 
-    /// Like [`Pipeline::compile`], but interns `names` first, so that the caller can look up these labels by
-    /// ID.
+    /// Like [`Pipeline::compile`], but interns `names` first, so that the caller can look them up by ID.
     pub(crate) fn compile_with(
         stages: &[Stage],
         names: &[&str],
@@ -210,8 +207,7 @@ impl Compiler {
         let mut required: Option<Vec<NameId>> =
             required.as_ref().map(|names| names.iter().map(|n| self.intern(n)).collect());
         let mut filters: Vec<(NameId, Filter)> = vec![];
-        // The subset of `filters` that can become prefilters: no label-changing stage separates them from the
-        // parser.
+        // The `filters` that can become prefilters: no label-changing stage separates them from the parser.
         let mut adjacent: Vec<Filter> = vec![];
         for op in ops.iter_mut().rev() {
             if !matches!(op, Op::Line(_) | Op::Filter(_) | Op::Parse(_)) {

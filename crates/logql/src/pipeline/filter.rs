@@ -91,8 +91,7 @@ impl Filter {
         }
     }
 
-    /// Returns `true` if an entry that already has an error passes the filter regardless of the label's
-    /// value.
+    /// Returns `true` if an entry with an error passes the filter regardless of the label's value.
     pub(crate) fn passes_on_error(&self) -> bool {
         matches!(self, Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..))
     }
@@ -133,8 +132,7 @@ impl Filter {
                 a.collect_labels(out);
                 b.collect_labels(out);
             }
-            // No parser extracts this label, so requiring it forces parsers to scan the whole line for
-            // errors.
+            // No parser extracts this label, so requiring it makes parsers scan the whole line for errors.
             Filter::Error(id, _) => out.push(*id),
             other => out.extend(other.single_label()),
         }

@@ -112,8 +112,7 @@ pub(crate) fn scan_value(data: &[u8], pos: usize) -> Result<(&[u8], Kind, usize)
     }
 }
 
-/// Calls `visit` with the unescaped key, raw value and kind of each member of the object at the start of
-/// `data`.
+/// Calls `visit` with the unescaped key, raw value and kind of each member of the object starting `data`.
 pub(crate) fn for_each_pair<'d, E: From<ScanError>>(
     data: &'d [u8],
     visit: &mut impl FnMut(&[u8], &'d [u8], Kind) -> Result<Visit, E>,

@@ -52,8 +52,7 @@ struct ObjectKeys {
 }
 
 impl KeyCache {
-    /// Returns the ID and resolution of the key `raw` at `position` in `object`. Calls `resolve` on a cache
-    /// miss.
+    /// Returns the ID and resolution of the key `raw` at `position` in `object`. Calls `resolve` on a miss.
     pub(super) fn get_or_resolve(
         &mut self,
         object: u32,

@@ -92,8 +92,7 @@ impl NameInterner {
         self.names.len() >= MAX_NAMES || self.bytes >= MAX_NAME_BYTES
     }
 
-    /// Returns `true` if the names exceed twice the soft limit, which means that the current entry alone
-    /// exceeds it.
+    /// Returns `true` if the names exceed twice the soft limit, so the current entry alone exceeds it.
     pub(crate) fn is_over_hard_limit(&self) -> bool {
         self.bytes > 2 * MAX_NAME_BYTES
     }
@@ -497,8 +496,7 @@ impl EntryState {
         self.append_changes(key);
     }
 
-    /// Appends an encoding of the changes to the stream's labels, which identifies a label set within its
-    /// stream.
+    /// Appends an encoding of the changes to the stream's labels, which identifies a label set in its stream.
     fn append_changes(&self, key: &mut Vec<u8>) {
         for id in &self.touched {
             let slot = self.slots[*id as usize];

@@ -131,8 +131,7 @@ fn trim_optional(hir: &Hir) -> Hir {
     }
 }
 
-/// Returns the literals that the regex matches, if it is equivalent to an alternation of at most
-/// [`MAX_LITERALS`].
+/// Returns the literals that the regex matches, if it equals an alternation of at most [`MAX_LITERALS`].
 fn exact_literals(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     let out = match hir.kind() {
         HirKind::Empty => vec![vec![]],

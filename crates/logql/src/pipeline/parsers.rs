@@ -61,8 +61,7 @@ pub(crate) struct ParserCache {
 const MAX_DEPTH: usize = 64;
 
 impl Parser {
-    /// Parses `line` and writes the extracted labels to `state`. `new_line` is an empty buffer for the output
-    /// of `unpack`.
+    /// Parses `line` into labels in `state`. `new_line` is an empty buffer for the output of `unpack`.
     pub(crate) fn run(
         &self,
         line: &[u8],
@@ -170,10 +169,7 @@ fn parse_json_object(
         let value_start = skip_whitespace(data, colon + 1).ok_or(MALFORMED_JSON)?;
         pos = match (data[value_start], key.name) {
             (b'{', Some(name)) if key.needs_children && depth < MAX_DEPTH => {
-                let child = match key.object {
-                    Some(child) => child,
-                    None => cache.keys.child_object(object, key_id),
-                };
+                let child = key.object.unwrap_or_else(|| cache.keys.child_object(object, key_id));
                 let touched_count = sink.touched_count();
                 match parse_json_object(data, value_start + 1, sink, cache, child, Some(name), depth + 1) {
                     // Loki finds an object's end before parsing it, so an unterminated object yields no labels.
@@ -221,8 +217,7 @@ fn set_json_value(
     sink.set(id, decode_json_string(value, scratch))
 }
 
-/// Unescapes a JSON string and replaces U+FFFD with spaces. Returns an empty string on an invalid escape
-/// sequence.
+/// Unescapes a JSON string and replaces U+FFFD with spaces. An invalid escape yields an empty string.
 fn decode_json_string<'v>(value: &'v [u8], scratch: &'v mut Vec<u8>) -> &'v [u8] {
     let replacement = "\u{fffd}";
     let escaped = memchr::memchr(b'\\', value).is_some();
@@ -266,13 +261,10 @@ fn parse_json_paths(
                 };
                 extractor.state.set(Category::Parsed, id, text);
             }
-            Ok(None) => {
-                if extractor.state.get(*name).is_none() {
-                    extractor.state.set(Category::Parsed, *name, b"");
+            missing => {
+                if let Err(e) = missing {
+                    extractor.state.set_error(JSON_ERROR, Some(e));
                 }
-            }
-            Err(e) => {
-                extractor.state.set_error(JSON_ERROR, Some(e));
                 if extractor.state.get(*name).is_none() {
                     extractor.state.set(Category::Parsed, *name, b"");
                 }

@@ -1,5 +1,4 @@
-//! Parses the extraction expressions of `json` and `logfmt` stages: paths such as `a.b[0]["c"]`, and bare
-//! keys.
+//! Parses the expressions of `json` and `logfmt` stages: paths such as `a.b[0]["c"]`, and bare keys.
 
 use std::borrow::Cow;
 

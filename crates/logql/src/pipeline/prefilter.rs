@@ -51,8 +51,7 @@ impl Prefilter {
         })
     }
 
-    /// Returns `true` if the line certainly fails the filter, provided that only the parser can set the
-    /// label.
+    /// Returns `true` if the line certainly fails the filter, provided only the parser can set the label.
     pub(crate) fn rejects(&self, line: &[u8]) -> bool {
         match self.syntax {
             Syntax::Json => self.rejects_json(line),

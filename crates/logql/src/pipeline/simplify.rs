@@ -34,8 +34,7 @@ enum Node {
 impl SimplifiedRegex {
     /// Returns Loki's simplification of `expression`, or `None` if Loki evaluates it as a regex.
     pub(crate) fn parse(expression: &str) -> Option<Self> {
-        // Only literals, `.`, `*`, `+`, `|` and groups are simplified, and Go and Rust parse these
-        // identically.
+        // Only literals, `.`, `*`, `+`, `|` and groups are simplified, which Go and Rust parse identically.
         if expression.contains("(?") || expression.contains('\\') {
             return None;
         }

@@ -2,8 +2,7 @@ use super::*;
 use crate::ast::Expr;
 use crate::plan::LogQuery;
 
-/// Runs a line through a query and formats the resulting line and labels. Returns `None` if the line is
-/// dropped.
+/// Runs a line through a query and formats the resulting line and labels. `None` means it was dropped.
 fn run(query: &str, line: &str, metadata: &[(&str, &str)]) -> Option<String> {
     let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("expected a log query") };
     let query = LogQuery::compile(&log);

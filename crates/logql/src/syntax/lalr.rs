@@ -116,8 +116,7 @@ impl Tables {
         self.gotos[state as usize].get(&lhs).copied().unwrap_or(0)
     }
 
-    /// Returns the expected tokens for a syntax error in `state`. Like goyacc, returns none if there are more
-    /// than four.
+    /// Returns the expected tokens for a syntax error in `state`. Like goyacc, none if more than four.
     pub(crate) fn expected(&self, state: u16) -> Vec<Symbol> {
         if self.defaults[state as usize].is_some() {
             return vec![];

@@ -323,8 +323,7 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// Tries to extend `number` to a duration. Returns the suffix length in bytes and the duration in
-    /// nanoseconds.
+    /// Tries to extend `number` to a duration. Returns the suffix's byte length and the nanoseconds.
     fn peek_duration(&self, number: &str) -> Option<(usize, i64)> {
         let rest = self.rest();
         let is_suffix_char = |c: char| {
@@ -372,8 +371,7 @@ impl<'a> Lexer<'a> {
         Ok(self.lexeme("RANGE", 0, column, Value::Duration(nanos)))
     }
 
-    /// Classifies a word as a function, keyword or identifier. Function names are reserved only in call
-    /// position.
+    /// Classifies a word as a function, keyword or identifier. Function names are reserved only in calls.
     fn classify_word(&self, text: &str) -> Token {
         let lower = text.to_lowercase();
         if let Some(token) = self.grammar.function(&lower) {

@@ -8,8 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub enum RateStrategy {
     /// Each distributor allows the full rate.
     Local,
-    /// Each distributor allows the rate divided by the number of live distributors. The burst size is not
-    /// divided.
+    /// The rate, but not the burst size, is divided by the number of live distributors.
     #[default]
     Global,
 }

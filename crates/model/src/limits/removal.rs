@@ -23,8 +23,7 @@ pub enum DeletionMode {
     Disabled,
     /// Queries filter out matching entries, but the entries remain in storage.
     FilterOnly,
-    /// Queries filter out matching entries, and rewrites remove them once the request can no longer be
-    /// cancelled.
+    /// Queries filter out matching entries. Rewrites remove them once the request cannot be cancelled.
     #[default]
     FilterAndDelete,
 }

@@ -62,8 +62,7 @@ impl RegexBudget {
     /// Compiles `pattern` and charges it to the budget.
     ///
     /// # Errors
-    /// Fails with Go's error message if the pattern is invalid, or with "expression too large" if it exceeds
-    /// the budget.
+    /// Fails with Go's message if the pattern is invalid, or "expression too large" if it is over budget.
     pub fn compile(&mut self, pattern: &str, mode: Mode) -> Result<Regex, String> {
         let translated = translate::translate(pattern)?;
         let text = match mode {

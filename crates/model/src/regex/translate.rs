@@ -224,8 +224,7 @@ impl<'a> Translator<'a> {
                 }
                 ':' | ')' if !negative || saw_flag => {
                     let flags = &group[2..at];
-                    // The `regex` crates reject an empty `(?)` and repeated flags. Both are no-ops, so drop
-                    // them.
+                    // Drop an empty `(?)` and repeated flags: no-ops that the `regex` crates reject.
                     let mut unique = String::new();
                     for f in flags.chars() {
                         if !unique.contains(f) {
@@ -362,8 +361,7 @@ const POSIX_CLASSES: [&str; 14] = [
     "upper", "word", "xdigit",
 ];
 
-/// Returns the length of a leading `[:name:]`. If there is no `:]` within 32 characters, the bracket is a
-/// literal.
+/// Returns the length of a leading `[:name:]`. Without `:]` within 32 characters, `[` is a literal.
 fn posix_class_len(text: &str) -> Option<usize> {
     let head = text.strip_prefix("[:")?;
     let scan_limit = head.char_indices().nth(32).map_or(head.len(), |(i, _)| i);
@@ -382,8 +380,7 @@ fn write_literal(out: &mut String, c: char) {
     }
 }
 
-/// Parses `{min}`, `{min,}` or `{min,max}` into `(min, max, length in bytes)`. Returns `None` if the brace is
-/// a literal.
+/// Parses `{min}`, `{min,}` or `{min,max}` into `(min, max, length in bytes)`, or `None` for a literal brace.
 fn parse_repeat(text: &str) -> Option<(u32, Option<u32>, usize)> {
     // Valid counts are short. Bounding the scan avoids quadratic time on patterns with many braces.
     let scan_limit = text.char_indices().nth(32).map_or(text.len(), |(i, _)| i);
@@ -415,8 +412,7 @@ fn perl_class(c: char) -> Option<(bool, &'static str)> {
     })
 }
 
-/// Translates `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`. Returns the translation and the number of input bytes
-/// consumed.
+/// Translates `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`. Also returns the number of bytes consumed.
 fn unicode_class(text: &str) -> Result<(String, usize), String> {
     let mut negative = text.starts_with("\\P");
     let Some(c) = text[2..].chars().next() else { return Err(error(CLASS_RANGE, text)) };

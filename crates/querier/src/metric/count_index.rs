@@ -38,8 +38,7 @@ impl Aggregation {
         inputs.iter_mut().zip(usable).for_each(|(input, is_usable)| input.uses_count_index = is_usable);
     }
 
-    /// Returns `true` if the block's count index includes every label and metadata name that the aggregation
-    /// uses.
+    /// Returns `true` if the block's count index has every label and metadata name that the aggregation uses.
     async fn count_index_covers_labels(&self, querier: &Querier, block: &BlockRef) -> bool {
         let index = match querier.blocks.count_index(&self.tenant, block).await {
             Ok(index) => index,

@@ -101,8 +101,7 @@ impl Aggregation {
         Ok(shared_partials)
     }
 
-    /// Scans a block's exclusive streams and merges the result with the partial aggregate of its shared
-    /// streams.
+    /// Scans a block's exclusive streams and merges in the partial aggregate of its shared streams.
     async fn compute_partial(
         self,
         querier: &Querier,

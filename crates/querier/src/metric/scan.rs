@@ -306,16 +306,14 @@ impl BlockScan {
         delete_filter: Option<BlockDeleteFilter>,
         reservation: QueryReservation,
     ) -> Box<Self> {
-        let (buffers, labels) = (ScanBuffers::new(), None);
-        let stats = QueryStats::default();
         Box::new(Self {
             block,
             plan,
             observer,
-            buffers,
-            labels,
+            buffers: ScanBuffers::new(),
+            labels: None,
             delete_filter,
-            stats,
+            stats: QueryStats::default(),
             reservation,
             other_bytes: 0,
         })
@@ -384,12 +382,11 @@ impl BlockScan {
                 }
                 observer.observe(row.timestamp, row.line, labels, row.metadata)?;
                 // Labels that the query extracts can be long, so check the reservation on every row.
-                match *other_bytes + observer.memory_bytes() {
-                    needed if needed > reservation.bytes() => {
-                        reservation.grow_to(needed + RESERVATION_INCREMENT_BYTES)
-                    }
-                    _ => Ok(()),
+                let needed = *other_bytes + observer.memory_bytes();
+                if needed > reservation.bytes() {
+                    reservation.grow_to(needed + RESERVATION_INCREMENT_BYTES)?;
                 }
+                Ok(())
             });
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
@@ -402,8 +399,7 @@ impl BlockScan {
     }
 }
 
-/// Returns the labels of a stream in the block. Rows are grouped by stream, so only the last stream is
-/// cached.
+/// Returns the labels of a stream in the block. Rows are grouped by stream, so only the last is cached.
 fn cached_labels<'a>(last: &'a mut Option<(u32, Labels)>, block: &Block, ordinal: u32) -> Result<&'a Labels> {
     if last.as_ref().is_none_or(|(cached, _)| *cached != ordinal) {
         let info = block.meta.streams().get(ordinal).map_err(|e| block.read_error(&e))?;

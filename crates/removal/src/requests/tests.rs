@@ -6,15 +6,8 @@ const DAY: Timestamp = 86_400 * SECOND;
 const CANCEL_PERIOD: Duration = Duration::from_secs(86_400);
 
 fn request(id: &str, created: Timestamp) -> DeleteRequest {
-    DeleteRequest {
-        id: id.into(),
-        query: r#"{app="a"}"#.into(),
-        start: 0,
-        end: 9,
-        created,
-        generation: 0,
-        processed: None,
-    }
+    let query = r#"{app="a"}"#.into();
+    DeleteRequest { id: id.into(), query, start: 0, end: 9, created, generation: 0, processed: None }
 }
 
 fn list(requests: &[(&str, Timestamp)]) -> DeleteList {
@@ -43,15 +36,12 @@ fn allows_cancellation_until_processed() {
         list.without_request(id, force, 5, |_| has_started).unwrap_err().message
     };
     assert_eq!(error_message(&list, "c", true, false), "could not find delete request with given id");
-    assert!(
-        error_message(&list, "a", false, true)
-            .starts_with("Unable to cancel partially completed delete request.")
-    );
+    let message = error_message(&list, "a", false, true);
+    assert!(message.starts_with("Unable to cancel partially completed delete request."));
     assert!(list.without_request("a", true, 5, |_| true).is_ok());
     let processed = list.with_processed(&["a".into()], 7).unwrap();
-    assert!(
-        error_message(&processed, "a", true, false).starts_with("deletion of request which is in process")
-    );
+    let message = error_message(&processed, "a", true, false);
+    assert!(message.starts_with("deletion of request which is in process"));
     assert_eq!(processed.with_processed(&["a".into(), "x".into()], 8), None, "already processed or unknown");
 }
 
@@ -69,11 +59,8 @@ fn final_prefix_stops_at_cancellable_request() {
     assert_eq!(list.final_prefix(0, Duration::ZERO).1, 1);
     let processed = list.with_processed(&["a".into()], DAY).unwrap();
     assert_eq!(processed.final_prefix(DAY, CANCEL_PERIOD).1, 1);
-    assert_eq!(
-        processed.final_prefix(2 * DAY, CANCEL_PERIOD).1,
-        4,
-        "all requests are final, so the list's generation applies"
-    );
+    let (_, generation) = processed.final_prefix(2 * DAY, CANCEL_PERIOD);
+    assert_eq!(generation, 4, "all requests are final, so the list's generation applies");
 }
 
 #[test]

@@ -20,11 +20,8 @@ fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> Com
 
 fn rules_with(deletes: Vec<CompiledDelete>) -> RemovalRules {
     let generation = deletes.iter().map(|d| d.rule.generation).max().unwrap_or(0);
-    RemovalRules {
-        generation,
-        deletes: deletes.into_iter().map(Arc::new).collect(),
-        ..RemovalRules::default()
-    }
+    let deletes = deletes.into_iter().map(Arc::new).collect();
+    RemovalRules { generation, deletes, ..RemovalRules::default() }
 }
 
 /// Returns row rules that keep only `start..end`.

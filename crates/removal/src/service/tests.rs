@@ -91,11 +91,8 @@ async fn request_progresses_from_received_to_processed() {
         extra_txn: None,
     };
     let base = fixture.catalog.snapshot(&tenant()).await.unwrap();
-    let base = fixture
-        .catalog
-        .commit_rewrite(&tenant(), &rewrite(base, "one", block("one-d", 300, 1)))
-        .await
-        .unwrap();
+    let commit = rewrite(base, "one", block("one-d", 300, 1));
+    let base = fixture.catalog.commit_rewrite(&tenant(), &commit).await.unwrap();
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Percent(75));
     let error = fixture.service.cancel(&tenant(), &id, false).await.unwrap_err();
     assert!(error.message.starts_with("Unable to cancel partially completed"), "{error}");
@@ -132,10 +129,8 @@ async fn cancel_removes_request() {
     assert_eq!(fixture.service.list(&tenant()).await.unwrap(), []);
     assert_eq!(fixture.service.generation(&tenant()).await.unwrap(), 2);
     let error = fixture.service.cancel(&tenant(), &id, false).await.unwrap_err();
-    assert_eq!(
-        (error.kind, &*error.message),
-        (Kind::NotFound, "could not find delete request with given id")
-    );
+    assert_eq!(error.kind, Kind::NotFound);
+    assert_eq!(&*error.message, "could not find delete request with given id");
 }
 
 /// A request applies to all entries received in its second, so pushes after the response must fall into a

@@ -1,26 +1,21 @@
 //! Splits responses into streams of bounded chunks, and reassembles them.
 
-use futures::Stream;
 use skald_model::{EntryHash, Error, GroupVolume, Result, StreamId};
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Streaming};
 
-use super::convert;
 use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
-use super::volumes;
-use super::{error::to_status, proto};
+use super::error::to_status;
+use super::proto::{self, DetectedFieldChunk, DetectedLabelChunk, QueryChunk, ResultKind};
+use super::{GrpcResult, Reply, convert, volumes};
 use crate::frontend::{DetectedField, DetectedLabel, QueryData, QueryResponse, Series};
 use crate::ingester::IngesterStreams;
 use crate::tasks::{LogResult, MetricResult, StreamStats};
 
 /// A response stream whose chunks are built lazily.
 pub(super) type ChunkStream<T> = tokio_stream::Iter<Box<dyn Iterator<Item = GrpcResult<T>> + Send>>;
-type GrpcResult<T> = std::result::Result<T, Status>;
 
 /// Streams `value` as the chunks that `into_chunks` produces, or returns its error as a status.
-pub(super) fn send<V, T, I>(
-    value: Result<V>,
-    into_chunks: impl FnOnce(V) -> I,
-) -> GrpcResult<Response<ChunkStream<T>>>
+pub(super) fn send<V, T, I>(value: Result<V>, into_chunks: impl FnOnce(V) -> I) -> Reply<ChunkStream<T>>
 where
     I: Iterator<Item = T> + Send + 'static,
     T: 'static,
@@ -31,14 +26,23 @@ where
 }
 
 /// Calls `on_chunk` for every chunk of a response.
-pub(super) async fn receive<T>(
-    mut stream: Streaming<T>,
-    mut on_chunk: impl FnMut(T) -> Result<()>,
-) -> GrpcResult<()> {
+async fn receive<T>(mut stream: Streaming<T>, mut on_chunk: impl FnMut(T) -> Result<()>) -> GrpcResult<()> {
     while let Some(chunk) = stream.message().await? {
         on_chunk(chunk).map_err(to_status)?;
     }
     Ok(())
+}
+
+/// Concatenates the items that `decode` extracts from each chunk of a response.
+pub(super) async fn receive_list<C, T>(
+    mut stream: Streaming<C>,
+    decode: impl Fn(C) -> Result<Vec<T>>,
+) -> GrpcResult<Vec<T>> {
+    let mut items = Vec::new();
+    while let Some(chunk) = stream.message().await? {
+        items.extend(decode(chunk).map_err(to_status)?);
+    }
+    Ok(items)
 }
 
 /// Yields items from `next` up to and including the one that it flags as last.
@@ -96,10 +100,8 @@ pub(super) fn chunk_metric(result: MetricResult) -> impl Iterator<Item = proto::
     until_last(move || {
         let part = partials.split_to(partials.len().min(CHUNK_BYTES));
         let is_last = partials.is_empty();
-        (
-            proto::MetricChunk { partials: part, stats: is_last.then(|| convert::stats_to_proto(&stats)) },
-            is_last,
-        )
+        let stats = is_last.then(|| convert::stats_to_proto(&stats));
+        (proto::MetricChunk { partials: part, stats }, is_last)
     })
 }
 
@@ -156,26 +158,11 @@ pub(super) fn chunk_identities(
 pub(super) async fn receive_identities(
     stream: Streaming<proto::IdentityChunk>,
 ) -> GrpcResult<Vec<(StreamId, EntryHash)>> {
-    let mut identities = Vec::new();
-    receive(stream, |chunk| {
-        identities.append(&mut convert::decode_identities(&chunk.identities)?);
-        Ok(())
-    })
-    .await?;
-    Ok(identities)
+    receive_list(stream, |chunk| convert::decode_identities(&chunk.identities)).await
 }
 
 pub(super) async fn receive_streams(stream: Streaming<proto::StreamChunk>) -> GrpcResult<Vec<StreamStats>> {
-    let mut streams = Vec::new();
-    receive(stream, |chunk| {
-        streams.reserve(chunk.streams.len());
-        chunk.streams.iter().try_for_each(|s| {
-            streams.push(convert::stream_from_proto(s)?);
-            Ok(())
-        })
-    })
-    .await?;
-    Ok(streams)
+    receive_list(stream, |chunk| chunk.streams.iter().map(convert::stream_from_proto).collect()).await
 }
 
 pub(super) fn chunk_volumes(groups: Vec<GroupVolume>) -> impl Iterator<Item = proto::VolumeChunk> + Send {
@@ -184,55 +171,25 @@ pub(super) fn chunk_volumes(groups: Vec<GroupVolume>) -> impl Iterator<Item = pr
 }
 
 pub(super) async fn receive_volumes(stream: Streaming<proto::VolumeChunk>) -> GrpcResult<Vec<GroupVolume>> {
-    let mut groups = Vec::new();
-    receive(stream, |chunk| {
-        chunk.groups.iter().try_for_each(|g| {
-            groups.push(volumes::group_from_proto(g)?);
-            Ok(())
-        })
-    })
-    .await?;
-    Ok(groups)
+    receive_list(stream, |chunk| chunk.groups.iter().map(volumes::group_from_proto).collect()).await
 }
 
-pub(super) fn chunk_labels(
-    labels: Vec<DetectedLabel>,
-) -> impl Iterator<Item = proto::DetectedLabelChunk> + Send {
-    split_by_size(labels, |l| l.name.len() + 8).map(|part| proto::DetectedLabelChunk {
-        labels: part.into_iter().map(volumes::label_to_proto).collect(),
-    })
+pub(super) fn chunk_labels(labels: Vec<DetectedLabel>) -> impl Iterator<Item = DetectedLabelChunk> + Send {
+    split_by_size(labels, |l| l.name.len() + 8)
+        .map(|part| DetectedLabelChunk { labels: part.into_iter().map(volumes::label_to_proto).collect() })
 }
 
-pub(super) async fn receive_labels(
-    stream: Streaming<proto::DetectedLabelChunk>,
-) -> GrpcResult<Vec<DetectedLabel>> {
-    let mut labels = Vec::new();
-    receive(stream, |chunk| {
-        labels.extend(chunk.labels.into_iter().map(volumes::label_from_proto));
-        Ok(())
-    })
-    .await?;
-    Ok(labels)
+pub(super) async fn receive_labels(stream: Streaming<DetectedLabelChunk>) -> GrpcResult<Vec<DetectedLabel>> {
+    receive_list(stream, |c| Ok(c.labels.into_iter().map(volumes::label_from_proto).collect())).await
 }
 
-pub(super) fn chunk_fields(
-    fields: Vec<DetectedField>,
-) -> impl Iterator<Item = proto::DetectedFieldChunk> + Send {
-    split_by_size(fields, |f| f.name.len() + 32).map(|part| proto::DetectedFieldChunk {
-        fields: part.into_iter().map(volumes::field_to_proto).collect(),
-    })
+pub(super) fn chunk_fields(fields: Vec<DetectedField>) -> impl Iterator<Item = DetectedFieldChunk> + Send {
+    split_by_size(fields, |f| f.name.len() + 32)
+        .map(|part| DetectedFieldChunk { fields: part.into_iter().map(volumes::field_to_proto).collect() })
 }
 
-pub(super) async fn receive_fields(
-    stream: Streaming<proto::DetectedFieldChunk>,
-) -> GrpcResult<Vec<DetectedField>> {
-    let mut fields = Vec::new();
-    receive(stream, |chunk| {
-        fields.extend(chunk.fields.into_iter().map(volumes::field_from_proto));
-        Ok(())
-    })
-    .await?;
-    Ok(fields)
+pub(super) async fn receive_fields(stream: Streaming<DetectedFieldChunk>) -> GrpcResult<Vec<DetectedField>> {
+    receive_list(stream, |c| Ok(c.fields.into_iter().map(volumes::field_from_proto).collect())).await
 }
 
 pub(super) fn chunk_strings(strings: Vec<String>) -> impl Iterator<Item = proto::StringChunk> + Send {
@@ -240,21 +197,12 @@ pub(super) fn chunk_strings(strings: Vec<String>) -> impl Iterator<Item = proto:
 }
 
 pub(super) async fn receive_strings(stream: Streaming<proto::StringChunk>) -> GrpcResult<Vec<String>> {
-    let mut strings = Vec::new();
-    receive(stream, |mut chunk| {
-        strings.append(&mut chunk.strings);
-        Ok(())
-    })
-    .await?;
-    Ok(strings)
+    receive_list(stream, |chunk| Ok(chunk.strings)).await
 }
 
-pub(super) fn chunk_query_response(
-    response: QueryResponse,
-) -> Box<dyn Iterator<Item = proto::QueryChunk> + Send> {
+pub(super) fn chunk_query_response(response: QueryResponse) -> Box<dyn Iterator<Item = QueryChunk> + Send> {
     let QueryResponse { data, stats, warnings, memory } = response;
-    let trailer =
-        proto::QueryChunk { stats: Some(convert::stats_to_proto(&stats)), warnings, ..Default::default() };
+    let trailer = QueryChunk { stats: Some(convert::stats_to_proto(&stats)), warnings, ..Default::default() };
     match data {
         QueryData::Streams(entries) => {
             let mut writer = EntryWriter::new(entries);
@@ -263,42 +211,36 @@ pub(super) fn chunk_query_response(
                 let _held_until_sent = &memory;
                 let (entries, is_last) = writer.next_chunk();
                 let rest = if is_last { trailer.take().unwrap_or_default() } else { Default::default() };
-                let kind = proto::ResultKind::Streams.into();
-                (proto::QueryChunk { kind, entries: Some(entries), ..rest }, is_last)
+                let kind = ResultKind::Streams.into();
+                (QueryChunk { kind, entries: Some(entries), ..rest }, is_last)
             }))
         }
-        QueryData::Matrix(series) => chunk_series(proto::ResultKind::Matrix, series, trailer),
-        QueryData::Vector(series) => chunk_series(proto::ResultKind::Vector, series, trailer),
+        QueryData::Matrix(series) => chunk_series(ResultKind::Matrix, series, trailer),
+        QueryData::Vector(series) => chunk_series(ResultKind::Vector, series, trailer),
         QueryData::Scalar(time, value) => {
             let labels = skald_model::Labels::empty();
-            chunk_series(
-                proto::ResultKind::Scalar,
-                vec![Series { labels, samples: vec![(time, value)] }],
-                trailer,
-            )
+            chunk_series(ResultKind::Scalar, vec![Series { labels, samples: vec![(time, value)] }], trailer)
         }
     }
 }
 
 /// Never splits a series, which has at most a few tens of thousands of steps.
 fn chunk_series(
-    kind: proto::ResultKind,
+    kind: ResultKind,
     series: Vec<Series>,
-    trailer: proto::QueryChunk,
-) -> Box<dyn Iterator<Item = proto::QueryChunk> + Send> {
+    trailer: QueryChunk,
+) -> Box<dyn Iterator<Item = QueryChunk> + Send> {
     let kind = kind.into();
     let chunks = split_by_size(series, |s| s.labels.packed().len() + s.samples.len() * 14).map(move |part| {
         let series = part.iter().map(convert::series_to_proto).collect();
-        proto::QueryChunk { kind, series, ..Default::default() }
+        QueryChunk { kind, series, ..Default::default() }
     });
-    Box::new(chunks.chain(std::iter::once(proto::QueryChunk { kind, ..trailer })))
+    Box::new(chunks.chain(std::iter::once(QueryChunk { kind, ..trailer })))
 }
 
-pub(super) async fn receive_query_response(
-    stream: Streaming<proto::QueryChunk>,
-) -> GrpcResult<QueryResponse> {
+pub(super) async fn receive_query_response(stream: Streaming<QueryChunk>) -> GrpcResult<QueryResponse> {
     let (mut reader, mut series) = (EntryReader::default(), Vec::new());
-    let (mut kind, mut stats, mut warnings) = (proto::ResultKind::Streams, None, Vec::new());
+    let (mut kind, mut stats, mut warnings) = (ResultKind::Streams, None, Vec::new());
     receive(stream, |chunk| {
         kind = chunk.kind();
         stats = chunk.stats;
@@ -310,10 +252,10 @@ pub(super) async fn receive_query_response(
     })
     .await?;
     let data = match kind {
-        proto::ResultKind::Streams => QueryData::Streams(reader.finish()),
-        proto::ResultKind::Matrix => QueryData::Matrix(series),
-        proto::ResultKind::Vector => QueryData::Vector(series),
-        proto::ResultKind::Scalar => {
+        ResultKind::Streams => QueryData::Streams(reader.finish()),
+        ResultKind::Matrix => QueryData::Matrix(series),
+        ResultKind::Vector => QueryData::Vector(series),
+        ResultKind::Scalar => {
             let sample = series.first().and_then(|s| s.samples.first());
             let (time, value) =
                 sample.ok_or_else(|| to_status(Error::internal("peer sent a scalar without a value")))?;
@@ -325,14 +267,6 @@ pub(super) async fn receive_query_response(
 
 /// Detects a truncated response: only the last chunk carries the stats.
 fn require_stats(stats: Option<proto::QueryStats>) -> GrpcResult<skald_model::QueryStats> {
-    match stats {
-        Some(stats) => Ok(convert::stats_from_proto(&stats)),
-        None => Err(to_status(Error::unavailable("peer sent a truncated response"))),
-    }
+    let stats = stats.ok_or_else(|| to_status(Error::unavailable("peer sent a truncated response")))?;
+    Ok(convert::stats_from_proto(&stats))
 }
-
-/// Asserts at compile time that tonic can send a [`ChunkStream`].
-const _: fn() = || {
-    fn is_stream<T: Stream + Send>() {}
-    is_stream::<ChunkStream<proto::LogChunk>>();
-};

@@ -209,18 +209,15 @@ pub(super) fn series_from_proto(series: &proto::Series) -> Result<Series> {
         time = time.wrapping_add(*delta);
         (time, *value)
     };
-    Ok(Series {
-        labels: decode_labels(labels)?,
-        samples: timestamp_deltas.iter().zip(values).map(sample).collect(),
-    })
+    let samples = timestamp_deltas.iter().zip(values).map(sample).collect();
+    Ok(Series { labels: decode_labels(labels)?, samples })
 }
 
 pub(super) fn decode_labels(packed: &[u8]) -> Result<Labels> {
     Labels::from_packed(packed).ok_or_else(|| Error::internal("peer sent malformed labels"))
 }
 
-pub(super) fn stats_to_proto(stats: &QueryStats) -> proto::QueryStats {
-    let s = stats.clone();
+pub(super) fn stats_to_proto(s: &QueryStats) -> proto::QueryStats {
     proto::QueryStats {
         blocks: s.blocks,
         blocks_pruned: s.blocks_pruned,
@@ -241,8 +238,7 @@ pub(super) fn stats_to_proto(stats: &QueryStats) -> proto::QueryStats {
     }
 }
 
-pub(super) fn stats_from_proto(stats: &proto::QueryStats) -> QueryStats {
-    let s = *stats;
+pub(super) fn stats_from_proto(s: &proto::QueryStats) -> QueryStats {
     QueryStats {
         blocks: s.blocks,
         blocks_pruned: s.blocks_pruned,

@@ -6,13 +6,13 @@ use async_trait::async_trait;
 use skald_model::{Error, Push, Result, TenantId};
 use skald_runtime::grpc::MessageLimits;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
 use super::proto::{PushRequest, PushResponse};
-use super::{Connection, EncodedBatch, convert, request_with_deadline};
+use super::{Connection, EncodedBatch, Reply, convert, request_with_deadline};
 use crate::Distributor;
 
 /// A gRPC client for a remote distributor.
@@ -55,10 +55,7 @@ pub(super) struct Adapter(Arc<dyn Distributor>);
 
 #[async_trait]
 impl distributor_server::Distributor for Adapter {
-    async fn push(
-        &self,
-        request: Request<PushRequest>,
-    ) -> std::result::Result<Response<PushResponse>, Status> {
+    async fn push(&self, request: Request<PushRequest>) -> Reply<PushResponse> {
         let PushRequest { tenant, push, imported } = request.into_inner();
         let result = async {
             let tenant = convert::parse_tenant(&tenant)?;

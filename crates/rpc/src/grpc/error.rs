@@ -37,13 +37,9 @@ const KINDS: [(Kind, Code, &str); 11] = [
 /// Encodes an error as a gRPC status.
 pub(super) fn to_status(error: Error) -> Status {
     let Error { kind, mut message, retry_after } = error;
-    let blocked = match kind {
-        Kind::Blocked(http_status) => Some(http_status),
-        _ => None,
-    };
-    let (_, code, name) = match blocked {
-        Some(_) => (kind, Code::FailedPrecondition, BLOCKED),
-        None => KINDS.iter().find(|(k, ..)| *k == kind).copied().unwrap_or(KINDS[10]),
+    let (_, code, name) = match kind {
+        Kind::Blocked(_) => (kind, Code::FailedPrecondition, BLOCKED),
+        _ => KINDS.iter().find(|(k, ..)| *k == kind).copied().unwrap_or(KINDS[10]),
     };
     if message.len() > MAX_MESSAGE_BYTES {
         message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
@@ -51,7 +47,7 @@ pub(super) fn to_status(error: Error) -> Status {
     }
     let mut status = Status::new(code, message);
     status.metadata_mut().insert(KIND_KEY, MetadataValue::from_static(name));
-    if let Some(http_status) = blocked {
+    if let Kind::Blocked(http_status) = kind {
         status.metadata_mut().insert(HTTP_STATUS_KEY, MetadataValue::from(http_status));
     }
     if let Some(after) = retry_after {

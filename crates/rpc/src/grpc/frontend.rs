@@ -6,13 +6,13 @@ use async_trait::async_trait;
 use skald_model::{Error, Result};
 use skald_runtime::grpc::MessageLimits;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::query_frontend_client::QueryFrontendClient as Generated;
 use super::proto::query_frontend_server::{self, QueryFrontendServer};
-use super::{Connection, convert, patterns, proto, request_with_deadline, tail, volumes};
+use super::{Connection, Reply, convert, patterns, proto, request_with_deadline, tail, volumes};
 use crate::QueryFrontend;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
@@ -42,60 +42,43 @@ impl QueryFrontendClient {
 #[async_trait]
 impl QueryFrontend for QueryFrontendClient {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(convert::range_query_to_proto(query), deadline);
-        let response =
-            async { chunks::receive_query_response(client.query_range(message).await?.into_inner()).await };
-        self.connection.call("range query", deadline, response).await
+        let req = self.connection.query_request(convert::range_query_to_proto(query));
+        self.connection.query("range query", client.query_range(req), chunks::receive_query_response).await
     }
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(convert::instant_query_to_proto(query), deadline);
-        let response =
-            async { chunks::receive_query_response(client.query(message).await?.into_inner()).await };
-        self.connection.call("instant query", deadline, response).await
+        let req = self.connection.query_request(convert::instant_query_to_proto(query));
+        self.connection.query("instant query", client.query(req), chunks::receive_query_response).await
     }
 
     async fn label_names(&self, metadata: MetadataRequest) -> Result<Vec<String>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
-        let response =
-            async { chunks::receive_strings(client.label_names(message).await?.into_inner()).await };
-        self.connection.call("label names", deadline, response).await
+        let req = self.connection.query_request(convert::metadata_to_proto(metadata));
+        self.connection.query("label names", client.label_names(req), chunks::receive_strings).await
     }
 
     async fn label_values(&self, metadata: MetadataRequest, name: &str) -> Result<Vec<String>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
         let message = proto::LabelValuesRequest {
             request: Some(convert::metadata_to_proto(metadata)),
             name: name.to_owned(),
         };
-        let message = request_with_deadline(message, deadline);
-        let response =
-            async { chunks::receive_strings(client.label_values(message).await?.into_inner()).await };
-        self.connection.call("label values", deadline, response).await
+        let req = self.connection.query_request(message);
+        self.connection.query("label values", client.label_values(req), chunks::receive_strings).await
     }
 
     async fn series(&self, metadata: MetadataRequest) -> Result<Vec<StreamStats>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
-        let response = async { chunks::receive_streams(client.series(message).await?.into_inner()).await };
-        self.connection.call("series", deadline, response).await
+        let req = self.connection.query_request(convert::metadata_to_proto(metadata));
+        self.connection.query("series", client.series(req), chunks::receive_streams).await
     }
 
     async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(patterns::query_to_proto(query), deadline);
-        let response =
-            async { patterns::receive_patterns(client.patterns(message).await?.into_inner()).await };
-        self.connection.call("patterns", deadline, response).await
+        let req = self.connection.query_request(patterns::query_to_proto(query));
+        self.connection.query("patterns", client.patterns(req), patterns::receive_patterns).await
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
@@ -113,40 +96,28 @@ impl QueryFrontend for QueryFrontendClient {
     }
 
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(volumes::volume_query_to_proto(query), deadline);
-        let response =
-            async { chunks::receive_query_response(client.volume(message).await?.into_inner()).await };
-        self.connection.call("volume", deadline, response).await
+        let req = self.connection.query_request(volumes::volume_query_to_proto(query));
+        self.connection.query("volume", client.volume(req), chunks::receive_query_response).await
     }
 
     async fn detected_labels(&self, metadata: MetadataRequest) -> Result<Vec<DetectedLabel>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
-        let response =
-            async { chunks::receive_labels(client.detected_labels(message).await?.into_inner()).await };
-        self.connection.call("detected labels", deadline, response).await
+        let req = self.connection.query_request(convert::metadata_to_proto(metadata));
+        self.connection.query("detected labels", client.detected_labels(req), chunks::receive_labels).await
     }
 
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(volumes::fields_query_to_proto(query, ""), deadline);
-        let response =
-            async { chunks::receive_fields(client.detected_fields(message).await?.into_inner()).await };
-        self.connection.call("detected fields", deadline, response).await
+        let req = self.connection.query_request(volumes::fields_query_to_proto(query, ""));
+        self.connection.query("detected fields", client.detected_fields(req), chunks::receive_fields).await
     }
 
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(volumes::fields_query_to_proto(query, name), deadline);
-        let response = async {
-            chunks::receive_strings(client.detected_field_values(message).await?.into_inner()).await
-        };
-        self.connection.call("detected field values", deadline, response).await
+        let req = self.connection.query_request(volumes::fields_query_to_proto(query, name));
+        let response = client.detected_field_values(req);
+        self.connection.query("detected field values", response, chunks::receive_strings).await
     }
 
     async fn field_columns(&self, metadata: MetadataRequest) -> Result<FieldColumnStats> {
@@ -166,8 +137,6 @@ pub(super) fn server(service: Arc<dyn QueryFrontend>, limits: MessageLimits) -> 
 
 pub(super) struct Adapter(Arc<dyn QueryFrontend>);
 
-type GrpcResponse<T> = std::result::Result<Response<T>, Status>;
-
 #[async_trait]
 impl query_frontend_server::QueryFrontend for Adapter {
     type QueryRangeStream = ChunkStream<proto::QueryChunk>;
@@ -182,32 +151,23 @@ impl query_frontend_server::QueryFrontend for Adapter {
     type DetectedFieldsStream = ChunkStream<proto::DetectedFieldChunk>;
     type DetectedFieldValuesStream = ChunkStream<proto::StringChunk>;
 
-    async fn query_range(
-        &self,
-        request: Request<proto::RangeQueryRequest>,
-    ) -> GrpcResponse<Self::QueryRangeStream> {
-        let query = convert::range_query_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn query_range(&self, req: Request<proto::RangeQueryRequest>) -> Reply<Self::QueryRangeStream> {
+        let query = convert::range_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.query_range(query).await, chunks::chunk_query_response)
     }
 
-    async fn query(&self, request: Request<proto::InstantQueryRequest>) -> GrpcResponse<Self::QueryStream> {
-        let query = convert::instant_query_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn query(&self, req: Request<proto::InstantQueryRequest>) -> Reply<Self::QueryStream> {
+        let query = convert::instant_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.query(query).await, chunks::chunk_query_response)
     }
 
-    async fn label_names(
-        &self,
-        request: Request<proto::MetadataRequest>,
-    ) -> GrpcResponse<Self::LabelNamesStream> {
-        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn label_names(&self, req: Request<proto::MetadataRequest>) -> Reply<Self::LabelNamesStream> {
+        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.label_names(metadata).await, chunks::chunk_strings)
     }
 
-    async fn label_values(
-        &self,
-        request: Request<proto::LabelValuesRequest>,
-    ) -> GrpcResponse<Self::LabelValuesStream> {
-        let proto::LabelValuesRequest { request, name } = request.into_inner();
+    async fn label_values(&self, req: Request<proto::LabelValuesRequest>) -> Reply<Self::LabelValuesStream> {
+        let proto::LabelValuesRequest { request, name } = req.into_inner();
         let metadata = request
             .ok_or_else(|| Error::invalid("request is missing the time range"))
             .and_then(convert::metadata_from_proto)
@@ -215,64 +175,58 @@ impl query_frontend_server::QueryFrontend for Adapter {
         chunks::send(self.0.label_values(metadata, &name).await, chunks::chunk_strings)
     }
 
-    async fn series(&self, request: Request<proto::MetadataRequest>) -> GrpcResponse<Self::SeriesStream> {
-        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn series(&self, req: Request<proto::MetadataRequest>) -> Reply<Self::SeriesStream> {
+        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.series(metadata).await, chunks::chunk_streams)
     }
 
-    async fn patterns(&self, request: Request<proto::PatternsQuery>) -> GrpcResponse<Self::PatternsStream> {
-        let query = patterns::query_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn patterns(&self, req: Request<proto::PatternsQuery>) -> Reply<Self::PatternsStream> {
+        let query = patterns::query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.patterns(query).await, patterns::chunk_patterns)
     }
 
-    async fn tail(&self, request: Request<proto::TailRequest>) -> GrpcResponse<Self::TailStream> {
-        let query = tail::query_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn tail(&self, req: Request<proto::TailRequest>) -> Reply<Self::TailStream> {
+        let query = tail::query_from_proto(req.into_inner()).map_err(to_status)?;
         tail::send(self.0.tail(query).await)
     }
 
-    async fn index_stats(
-        &self,
-        request: Request<proto::MetadataRequest>,
-    ) -> GrpcResponse<proto::IndexStatsResponse> {
-        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn index_stats(&self, req: Request<proto::MetadataRequest>) -> Reply<proto::IndexStatsResponse> {
+        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
         let stats = self.0.index_stats(metadata).await.map_err(to_status)?;
         Ok(Response::new(volumes::index_stats_to_proto(stats)))
     }
 
-    async fn volume(&self, request: Request<proto::VolumeRequest>) -> GrpcResponse<Self::VolumeStream> {
-        let query = volumes::volume_query_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn volume(&self, req: Request<proto::VolumeRequest>) -> Reply<Self::VolumeStream> {
+        let query = volumes::volume_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.volume(query).await, chunks::chunk_query_response)
     }
 
     async fn detected_labels(
         &self,
-        request: Request<proto::MetadataRequest>,
-    ) -> GrpcResponse<Self::DetectedLabelsStream> {
-        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+        req: Request<proto::MetadataRequest>,
+    ) -> Reply<Self::DetectedLabelsStream> {
+        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.detected_labels(metadata).await, chunks::chunk_labels)
     }
 
     async fn detected_fields(
         &self,
-        request: Request<proto::DetectedFieldsRequest>,
-    ) -> GrpcResponse<Self::DetectedFieldsStream> {
-        let (query, _) = volumes::fields_query_from_proto(request.into_inner()).map_err(to_status)?;
+        req: Request<proto::DetectedFieldsRequest>,
+    ) -> Reply<Self::DetectedFieldsStream> {
+        let (query, _) = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.detected_fields(query).await, chunks::chunk_fields)
     }
 
     async fn detected_field_values(
         &self,
-        request: Request<proto::DetectedFieldsRequest>,
-    ) -> GrpcResponse<Self::DetectedFieldValuesStream> {
-        let (query, name) = volumes::fields_query_from_proto(request.into_inner()).map_err(to_status)?;
+        req: Request<proto::DetectedFieldsRequest>,
+    ) -> Reply<Self::DetectedFieldValuesStream> {
+        let (query, name) = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.detected_field_values(query, &name).await, chunks::chunk_strings)
     }
 
-    async fn field_columns(
-        &self,
-        request: Request<proto::MetadataRequest>,
-    ) -> GrpcResponse<proto::FieldColumns> {
-        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn field_columns(&self, req: Request<proto::MetadataRequest>) -> Reply<proto::FieldColumns> {
+        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
         let columns = self.0.field_columns(metadata).await.map_err(to_status)?;
         Ok(Response::new(volumes::columns_to_proto(columns)))
     }

@@ -8,7 +8,7 @@ use skald_model::{EntryHash, Error, GroupVolume, PushStamp, Result, StreamId, Te
 use skald_runtime::grpc::MessageLimits;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::chunks::{self, ChunkStream};
 use super::error::to_status;
@@ -16,7 +16,7 @@ use super::ingester_name::{AttachIngesterName, VerifyIngesterName};
 use super::proto::ingester_client::IngesterClient as Generated;
 use super::proto::ingester_server::{self, IngesterServer};
 use super::{
-    Connection, EncodedBatch, convert, patterns, proto, request_with_deadline, tail, tasks, volumes,
+    Connection, EncodedBatch, Reply, convert, patterns, proto, request_with_deadline, tail, tasks, volumes,
 };
 use crate::Ingester;
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
@@ -54,10 +54,8 @@ impl Ingester for IngesterClient {
             write_through,
         };
         let mut client = self.client.clone();
-        let response = self
-            .connection
-            .call("push", deadline, client.push(request_with_deadline(message, deadline)))
-            .await?;
+        let req = request_with_deadline(message, deadline);
+        let response = self.connection.call("push", deadline, client.push(req)).await?;
         if write_through && !response.into_inner().written {
             return Err(Error::unavailable("ingester version does not support write-through"));
         }
@@ -65,30 +63,21 @@ impl Ingester for IngesterClient {
     }
 
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message =
-            request_with_deadline(proto::LogTask { version, ..tasks::log_task_to_proto(task) }, deadline);
-        let response = async { chunks::receive_logs(client.query_logs(message).await?.into_inner()).await };
-        self.connection.call("ingester log query", deadline, response).await
+        let req = self.connection.query_request(proto::LogTask { version, ..tasks::log_task_to_proto(task) });
+        self.connection.query("ingester log query", client.query_logs(req), chunks::receive_logs).await
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(tasks::ingester_metric_task_to_proto(task, source), deadline);
-        let response =
-            async { chunks::receive_metric(client.query_metric(message).await?.into_inner()).await };
-        self.connection.call("ingester metric query", deadline, response).await
+        let req = self.connection.query_request(tasks::ingester_metric_task_to_proto(task, source));
+        self.connection.query("ingester metric query", client.query_metric(req), chunks::receive_metric).await
     }
 
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(tasks::ingester_streams_to_proto(task, version), deadline);
-        let response =
-            async { chunks::receive_ingester_streams(client.streams(message).await?.into_inner()).await };
-        self.connection.call("ingester streams", deadline, response).await
+        let req = self.connection.query_request(tasks::ingester_streams_to_proto(task, version));
+        self.connection.query("ingester streams", client.streams(req), chunks::receive_ingester_streams).await
     }
 
     async fn identities(
@@ -97,13 +86,9 @@ impl Ingester for IngesterClient {
         version: i64,
         read_lsn: u64,
     ) -> Result<Vec<(StreamId, EntryHash)>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message =
-            request_with_deadline(tasks::ingester_identities_to_proto(task, version, read_lsn), deadline);
-        let response =
-            async { chunks::receive_identities(client.identities(message).await?.into_inner()).await };
-        self.connection.call("ingester identities", deadline, response).await
+        let req = self.connection.query_request(tasks::ingester_identities_to_proto(task, version, read_lsn));
+        self.connection.query("ingester identities", client.identities(req), chunks::receive_identities).await
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -116,22 +101,16 @@ impl Ingester for IngesterClient {
     }
 
     async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(patterns::task_to_proto(task), deadline);
-        let response = async {
-            patterns::receive_stream_counts(client.count_pattern_streams(message).await?.into_inner()).await
-        };
-        self.connection.call("ingester pattern streams", deadline, response).await
+        let req = self.connection.query_request(patterns::task_to_proto(task));
+        let response = client.count_pattern_streams(req);
+        self.connection.query("ingester pattern streams", response, patterns::receive_stream_counts).await
     }
 
     async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(patterns::task_to_proto(task), deadline);
-        let response =
-            async { patterns::receive_patterns(client.patterns(message).await?.into_inner()).await };
-        self.connection.call("ingester patterns", deadline, response).await
+        let req = self.connection.query_request(patterns::task_to_proto(task));
+        self.connection.query("ingester patterns", client.patterns(req), patterns::receive_patterns).await
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {
@@ -146,12 +125,9 @@ impl Ingester for IngesterClient {
         version: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message =
-            request_with_deadline(volumes::ingester_volumes_to_proto(task, version, &skip), deadline);
-        let response = async { chunks::receive_volumes(client.volumes(message).await?.into_inner()).await };
-        self.connection.call("ingester volumes", deadline, response).await
+        let req = self.connection.query_request(volumes::ingester_volumes_to_proto(task, version, &skip));
+        self.connection.query("ingester volumes", client.volumes(req), chunks::receive_volumes).await
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
@@ -177,8 +153,6 @@ pub(super) fn server(
 
 pub(super) struct Adapter(Arc<dyn Ingester>);
 
-type GrpcResponse<T> = std::result::Result<Response<T>, Status>;
-
 #[async_trait]
 impl ingester_server::Ingester for Adapter {
     type QueryLogsStream = ChunkStream<proto::LogChunk>;
@@ -190,11 +164,8 @@ impl ingester_server::Ingester for Adapter {
     type TailStream = tail::TailChunkStream;
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
-    async fn push(
-        &self,
-        request: Request<proto::IngesterPushRequest>,
-    ) -> GrpcResponse<proto::IngesterPushResponse> {
-        let proto::IngesterPushRequest { tenant, stamp, batch, write_through } = request.into_inner();
+    async fn push(&self, req: Request<proto::IngesterPushRequest>) -> Reply<proto::IngesterPushResponse> {
+        let proto::IngesterPushRequest { tenant, stamp, batch, write_through } = req.into_inner();
         let result = async {
             let tenant = convert::parse_tenant(&tenant)?;
             let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
@@ -207,77 +178,65 @@ impl ingester_server::Ingester for Adapter {
         result.await.map(to_response).map_err(to_status)
     }
 
-    async fn query_logs(&self, request: Request<proto::LogTask>) -> GrpcResponse<Self::QueryLogsStream> {
-        let message = request.into_inner();
+    async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {
+        let message = req.into_inner();
         let version = message.version;
         let task = tasks::log_task_from_proto(message).map_err(to_status)?;
         chunks::send(self.0.query_logs(task, version).await, chunks::chunk_logs)
     }
 
-    async fn query_metric(
-        &self,
-        request: Request<proto::MetricTask>,
-    ) -> GrpcResponse<Self::QueryMetricStream> {
-        let message = request.into_inner();
+    async fn query_metric(&self, req: Request<proto::MetricTask>) -> Reply<Self::QueryMetricStream> {
+        let message = req.into_inner();
         let source = tasks::memory_source_from_proto(&message).map_err(to_status)?;
         let task = tasks::metric_task_from_proto(message).map_err(to_status)?;
         chunks::send(self.0.query_metric(task, source).await, chunks::chunk_metric)
     }
 
-    async fn streams(
-        &self,
-        request: Request<proto::IngesterStreamsRequest>,
-    ) -> GrpcResponse<Self::StreamsStream> {
-        let (task, version) = tasks::ingester_streams_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn streams(&self, req: Request<proto::IngesterStreamsRequest>) -> Reply<Self::StreamsStream> {
+        let (task, version) = tasks::ingester_streams_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.streams(task, version).await, chunks::chunk_ingester_streams)
     }
 
     async fn identities(
         &self,
-        request: Request<proto::IngesterIdentitiesRequest>,
-    ) -> GrpcResponse<Self::IdentitiesStream> {
+        req: Request<proto::IngesterIdentitiesRequest>,
+    ) -> Reply<Self::IdentitiesStream> {
         let (task, version, read_lsn) =
-            tasks::ingester_identities_from_proto(request.into_inner()).map_err(to_status)?;
+            tasks::ingester_identities_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.identities(task, version, read_lsn).await, chunks::chunk_identities)
     }
 
-    async fn holding(
-        &self,
-        _: Request<proto::FlushProgressRequest>,
-    ) -> GrpcResponse<proto::FlushProgressResponse> {
+    async fn holding(&self, _: Request<proto::FlushProgressRequest>) -> Reply<proto::FlushProgressResponse> {
         let FlushProgress { name, oldest_stamp } = self.0.flush_progress().await.map_err(to_status)?;
         Ok(Response::new(proto::FlushProgressResponse { name, oldest_stamp }))
     }
 
     async fn count_pattern_streams(
         &self,
-        request: Request<proto::PatternsRequest>,
-    ) -> GrpcResponse<Self::CountPatternStreamsStream> {
-        let task = patterns::task_from_proto(request.into_inner()).map_err(to_status)?;
+        req: Request<proto::PatternsRequest>,
+    ) -> Reply<Self::CountPatternStreamsStream> {
+        let task = patterns::task_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.pattern_streams(task).await, patterns::chunk_stream_counts)
     }
 
-    async fn patterns(&self, request: Request<proto::PatternsRequest>) -> GrpcResponse<Self::PatternsStream> {
-        let task = patterns::task_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn patterns(&self, req: Request<proto::PatternsRequest>) -> Reply<Self::PatternsStream> {
+        let task = patterns::task_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.patterns(task).await, patterns::chunk_patterns)
     }
 
-    async fn tail(&self, request: Request<proto::TailTask>) -> GrpcResponse<Self::TailStream> {
-        let task = tail::task_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn tail(&self, req: Request<proto::TailTask>) -> Reply<Self::TailStream> {
+        let task = tail::task_from_proto(req.into_inner()).map_err(to_status)?;
         tail::send(self.0.tail(task).await)
     }
 
-    async fn volumes(
-        &self,
-        request: Request<proto::IngesterVolumesRequest>,
-    ) -> GrpcResponse<Self::VolumesStream> {
+    async fn volumes(&self, req: Request<proto::IngesterVolumesRequest>) -> Reply<Self::VolumesStream> {
         let (task, version, skip) =
-            volumes::ingester_volumes_from_proto(request.into_inner()).map_err(to_status)?;
+            volumes::ingester_volumes_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.volumes(task, version, Arc::new(skip)).await, chunks::chunk_volumes)
     }
 
-    async fn flush(&self, request: Request<proto::FlushRequest>) -> GrpcResponse<proto::FlushResponse> {
-        let proto::FlushRequest { tenant } = request.into_inner();
+    async fn flush(&self, req: Request<proto::FlushRequest>) -> Reply<proto::FlushResponse> {
+        let proto::FlushRequest { tenant } = req.into_inner();
         let result = async {
             let tenant = if tenant.is_empty() { None } else { Some(convert::parse_tenant(&tenant)?) };
             self.0.flush(tenant).await

@@ -3,9 +3,9 @@
 use skald_model::{Result, StreamId};
 use tonic::Streaming;
 
-use super::chunks::{receive, split_by_size};
+use super::chunks::{receive_list, split_by_size};
 use super::tasks::parse_selector;
-use super::{convert, proto};
+use super::{GrpcResult, convert, proto};
 use crate::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 
 pub(super) fn task_to_proto(task: PatternsTask) -> proto::PatternsRequest {
@@ -51,18 +51,12 @@ pub(super) fn chunk_patterns(series: Vec<PatternSeries>) -> impl Iterator<Item =
 
 pub(super) async fn receive_patterns(
     stream: Streaming<proto::PatternChunk>,
-) -> std::result::Result<Vec<PatternSeries>, tonic::Status> {
-    let mut patterns = Vec::new();
-    receive(stream, |chunk| {
-        patterns.extend(chunk.series.into_iter().map(|s| PatternSeries {
-            pattern: s.pattern,
-            level: s.level,
-            samples: s.seconds.into_iter().zip(s.counts).collect(),
-        }));
-        Ok(())
-    })
-    .await?;
-    Ok(patterns)
+) -> GrpcResult<Vec<PatternSeries>> {
+    let decode = |s: proto::PatternSeries| {
+        let samples = s.seconds.into_iter().zip(s.counts).collect();
+        PatternSeries { pattern: s.pattern, level: s.level, samples }
+    };
+    receive_list(stream, |chunk| Ok(chunk.series.into_iter().map(decode).collect())).await
 }
 
 pub(super) fn chunk_stream_counts(
@@ -76,12 +70,6 @@ pub(super) fn chunk_stream_counts(
 
 pub(super) async fn receive_stream_counts(
     stream: Streaming<proto::PatternStreams>,
-) -> std::result::Result<Vec<(StreamId, u64)>, tonic::Status> {
-    let mut counts = Vec::new();
-    receive(stream, |chunk| {
-        counts.extend(chunk.streams.into_iter().map(StreamId).zip(chunk.counts));
-        Ok(())
-    })
-    .await?;
-    Ok(counts)
+) -> GrpcResult<Vec<(StreamId, u64)>> {
+    receive_list(stream, |c| Ok(c.streams.into_iter().map(StreamId).zip(c.counts).collect())).await
 }

@@ -6,13 +6,13 @@ use async_trait::async_trait;
 use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId};
 use skald_runtime::grpc::MessageLimits;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::querier_client::QuerierClient as Generated;
 use super::proto::querier_server::{self, QuerierServer};
-use super::{Connection, convert, proto, request_with_deadline, tasks, volumes};
+use super::{Connection, Reply, convert, proto, request_with_deadline, tasks, volumes};
 use crate::Querier;
 use crate::querier::{BlockRef, Shard};
 use crate::tasks::{
@@ -40,13 +40,11 @@ impl QuerierClient {
 #[async_trait]
 impl Querier for QuerierClient {
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
         let message =
             proto::LogTask { blocks: tasks::blocks_to_proto(blocks), ..tasks::log_task_to_proto(task) };
-        let message = request_with_deadline(message, deadline);
-        let response = async { chunks::receive_logs(client.query_logs(message).await?.into_inner()).await };
-        self.connection.call("log task", deadline, response).await
+        let req = self.connection.query_request(message);
+        self.connection.query("log task", client.query_logs(req), chunks::receive_logs).await
     }
 
     async fn query_metric(
@@ -55,21 +53,15 @@ impl Querier for QuerierClient {
         blocks: Vec<BlockRef>,
         shard: Shard,
     ) -> Result<MetricResult> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message =
-            request_with_deadline(tasks::querier_metric_task_to_proto(task, blocks, shard), deadline);
-        let response =
-            async { chunks::receive_metric(client.query_metric(message).await?.into_inner()).await };
-        self.connection.call("metric task", deadline, response).await
+        let req = self.connection.query_request(tasks::querier_metric_task_to_proto(task, blocks, shard));
+        self.connection.query("metric task", client.query_metric(req), chunks::receive_metric).await
     }
 
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(tasks::querier_streams_to_proto(task, blocks), deadline);
-        let response = async { chunks::receive_streams(client.streams(message).await?.into_inner()).await };
-        self.connection.call("block streams", deadline, response).await
+        let req = self.connection.query_request(tasks::querier_streams_to_proto(task, blocks));
+        self.connection.query("block streams", client.streams(req), chunks::receive_streams).await
     }
 
     async fn identities(
@@ -77,20 +69,15 @@ impl Querier for QuerierClient {
         task: IdentitiesTask,
         blocks: Vec<BlockRef>,
     ) -> Result<Vec<(StreamId, EntryHash)>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(tasks::querier_identities_to_proto(task, blocks), deadline);
-        let response =
-            async { chunks::receive_identities(client.identities(message).await?.into_inner()).await };
-        self.connection.call("block identities", deadline, response).await
+        let req = self.connection.query_request(tasks::querier_identities_to_proto(task, blocks));
+        self.connection.query("block identities", client.identities(req), chunks::receive_identities).await
     }
 
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
-        let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request_with_deadline(volumes::querier_volumes_to_proto(task, blocks), deadline);
-        let response = async { chunks::receive_volumes(client.volumes(message).await?.into_inner()).await };
-        self.connection.call("block volumes", deadline, response).await
+        let req = self.connection.query_request(volumes::querier_volumes_to_proto(task, blocks));
+        self.connection.query("block volumes", client.volumes(req), chunks::receive_volumes).await
     }
 
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
@@ -111,8 +98,6 @@ pub(super) fn server(service: Arc<dyn Querier>, limits: MessageLimits) -> Querie
 
 pub(super) struct Adapter(Arc<dyn Querier>);
 
-type GrpcResponse<T> = std::result::Result<Response<T>, Status>;
-
 #[async_trait]
 impl querier_server::Querier for Adapter {
     type QueryLogsStream = ChunkStream<proto::LogChunk>;
@@ -121,53 +106,38 @@ impl querier_server::Querier for Adapter {
     type IdentitiesStream = ChunkStream<proto::IdentityChunk>;
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
-    async fn query_logs(&self, request: Request<proto::LogTask>) -> GrpcResponse<Self::QueryLogsStream> {
-        let message = request.into_inner();
+    async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {
+        let message = req.into_inner();
         let blocks = tasks::blocks_from_proto(&message.blocks);
         let task = tasks::log_task_from_proto(message).map_err(to_status)?;
         chunks::send(self.0.query_logs(task, blocks).await, chunks::chunk_logs)
     }
 
-    async fn query_metric(
-        &self,
-        request: Request<proto::MetricTask>,
-    ) -> GrpcResponse<Self::QueryMetricStream> {
-        let message = request.into_inner();
+    async fn query_metric(&self, req: Request<proto::MetricTask>) -> Reply<Self::QueryMetricStream> {
+        let message = req.into_inner();
         let blocks = tasks::blocks_from_proto(&message.blocks);
         let shard = tasks::shard_from_proto(&message).map_err(to_status)?;
         let task = tasks::metric_task_from_proto(message).map_err(to_status)?;
         chunks::send(self.0.query_metric(task, blocks, shard).await, chunks::chunk_metric)
     }
 
-    async fn streams(
-        &self,
-        request: Request<proto::BlockStreamsRequest>,
-    ) -> GrpcResponse<Self::StreamsStream> {
-        let (task, blocks) = tasks::querier_streams_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn streams(&self, req: Request<proto::BlockStreamsRequest>) -> Reply<Self::StreamsStream> {
+        let (task, blocks) = tasks::querier_streams_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.streams(task, blocks).await, chunks::chunk_streams)
     }
 
-    async fn identities(
-        &self,
-        request: Request<proto::BlockIdentitiesRequest>,
-    ) -> GrpcResponse<Self::IdentitiesStream> {
-        let (task, blocks) = tasks::querier_identities_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn identities(&self, req: Request<proto::BlockIdentitiesRequest>) -> Reply<Self::IdentitiesStream> {
+        let (task, blocks) = tasks::querier_identities_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.identities(task, blocks).await, chunks::chunk_identities)
     }
 
-    async fn volumes(
-        &self,
-        request: Request<proto::BlockVolumesRequest>,
-    ) -> GrpcResponse<Self::VolumesStream> {
-        let (task, blocks) = volumes::querier_volumes_from_proto(request.into_inner()).map_err(to_status)?;
+    async fn volumes(&self, req: Request<proto::BlockVolumesRequest>) -> Reply<Self::VolumesStream> {
+        let (task, blocks) = volumes::querier_volumes_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.volumes(task, blocks).await, chunks::chunk_volumes)
     }
 
-    async fn field_columns(
-        &self,
-        request: Request<proto::FieldColumnsRequest>,
-    ) -> GrpcResponse<proto::FieldColumns> {
-        let proto::FieldColumnsRequest { tenant, blocks } = request.into_inner();
+    async fn field_columns(&self, req: Request<proto::FieldColumnsRequest>) -> Reply<proto::FieldColumns> {
+        let proto::FieldColumnsRequest { tenant, blocks } = req.into_inner();
         let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
         let columns =
             self.0.field_columns(tenant, tasks::blocks_from_proto(&blocks)).await.map_err(to_status)?;

@@ -1,7 +1,5 @@
-//! gRPC streaming for live tails. Only opening a tail has a deadline; the stream then lasts until the client
-//! drops it.
+//! gRPC streaming for live tails. Only opening a tail has a deadline; the stream then lasts until dropped.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,11 +7,11 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use skald_model::Result;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Streaming};
 
 use super::entries::{EntryReader, EntryWriter};
 use super::error::{from_status, to_status};
-use super::{Connection, convert, proto};
+use super::{Connection, GrpcResult, Reply, convert, proto};
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
 
 pub(super) use super::request_without_deadline as request;
@@ -22,7 +20,7 @@ pub(super) use super::request_without_deadline as request;
 pub(super) struct TailChunkStream(TailStream);
 
 impl Stream for TailChunkStream {
-    type Item = std::result::Result<proto::TailChunk, Status>;
+    type Item = GrpcResult<proto::TailChunk>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = self.0.poll_next_unpin(cx);
@@ -30,14 +28,14 @@ impl Stream for TailChunkStream {
     }
 }
 
-pub(super) fn send(tail: Result<TailStream>) -> std::result::Result<Response<TailChunkStream>, Status> {
+pub(super) fn send(tail: Result<TailStream>) -> Reply<TailChunkStream> {
     tail.map(|stream| Response::new(TailChunkStream(stream))).map_err(to_status)
 }
 
 /// Waits until the peer has registered the tail, and returns the stream of batches.
 pub(super) async fn open(
     connection: &Connection,
-    response: impl Future<Output = std::result::Result<Response<Streaming<proto::TailChunk>>, Status>>,
+    response: impl Future<Output = Reply<Streaming<proto::TailChunk>>>,
 ) -> Result<TailStream> {
     let response = connection.call("tail", connection.config.remote_timeout, response).await?;
     let peer = connection.peer.clone();

@@ -1,7 +1,6 @@
 //! Protobuf conversions for query tasks and their inputs.
 //!
-//! Queriers and ingesters share the `LogTask` and `MetricTask` messages. Some fields apply to only one of the
-//! two services.
+//! Queriers and ingesters share the `LogTask` and `MetricTask` messages. Some fields apply to only one.
 
 use std::sync::Arc;
 
@@ -19,29 +18,17 @@ use crate::querier::{BlockRef, Shard};
 use crate::tasks::{IdentitiesTask, LogTask, MetricTask, StreamsTask};
 
 pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
-    let block = |b: BlockRef| {
-        let BlockRef {
-            path,
-            size,
-            tail_offset,
-            count_index_bytes,
-            id_filter_header_bytes,
-            id_filter_slices_bytes,
-            ..
-        } = b;
-        let BlockRef { min_received, delete_generation, min_ts, max_ts, .. } = b;
-        proto::BlockRef {
-            path: path.to_string(),
-            size,
-            footer_offset: tail_offset,
-            min_received,
-            delete_generation,
-            min_ts,
-            max_ts,
-            count_index_bytes,
-            id_filter_header_bytes,
-            id_filter_slices_bytes,
-        }
+    let block = |b: BlockRef| proto::BlockRef {
+        path: b.path.to_string(),
+        size: b.size,
+        footer_offset: b.tail_offset,
+        min_received: b.min_received,
+        delete_generation: b.delete_generation,
+        min_ts: b.min_ts,
+        max_ts: b.max_ts,
+        count_index_bytes: b.count_index_bytes,
+        id_filter_header_bytes: b.id_filter_header_bytes,
+        id_filter_slices_bytes: b.id_filter_slices_bytes,
     };
     blocks.into_iter().map(block).collect()
 }
@@ -170,9 +157,9 @@ pub(super) fn querier_streams_to_proto(
 }
 
 pub(super) fn querier_streams_from_proto(
-    request: proto::BlockStreamsRequest,
+    req: proto::BlockStreamsRequest,
 ) -> Result<(StreamsTask, Vec<BlockRef>)> {
-    let proto::BlockStreamsRequest { tenant: id, blocks, range, selectors, removals } = request;
+    let proto::BlockStreamsRequest { tenant: id, blocks, range, selectors, removals } = req;
     let task = StreamsTask {
         tenant: parse_tenant(&id)?,
         range: range_from_proto(range)?,
@@ -193,10 +180,8 @@ pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> prot
     }
 }
 
-pub(super) fn ingester_streams_from_proto(
-    request: proto::IngesterStreamsRequest,
-) -> Result<(StreamsTask, i64)> {
-    let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals } = request;
+pub(super) fn ingester_streams_from_proto(req: proto::IngesterStreamsRequest) -> Result<(StreamsTask, i64)> {
+    let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals } = req;
     let task = StreamsTask {
         tenant: parse_tenant(&id)?,
         range: range_from_proto(range)?,
@@ -221,9 +206,9 @@ pub(super) fn querier_identities_to_proto(
 }
 
 pub(super) fn querier_identities_from_proto(
-    request: proto::BlockIdentitiesRequest,
+    req: proto::BlockIdentitiesRequest,
 ) -> Result<(IdentitiesTask, Vec<BlockRef>)> {
-    let proto::BlockIdentitiesRequest { tenant: id, blocks, range, streams, removals } = request;
+    let proto::BlockIdentitiesRequest { tenant: id, blocks, range, streams, removals } = req;
     let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
     let task = IdentitiesTask { tenant, range, streams, removals: removals_from_proto(removals)? };
     Ok((task, blocks_from_proto(&blocks)))
@@ -246,10 +231,9 @@ pub(super) fn ingester_identities_to_proto(
 }
 
 pub(super) fn ingester_identities_from_proto(
-    request: proto::IngesterIdentitiesRequest,
+    req: proto::IngesterIdentitiesRequest,
 ) -> Result<(IdentitiesTask, i64, u64)> {
-    let proto::IngesterIdentitiesRequest { tenant: id, version, read_lsn, range, streams, removals } =
-        request;
+    let proto::IngesterIdentitiesRequest { tenant: id, version, read_lsn, range, streams, removals } = req;
     let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
     let task = IdentitiesTask { tenant, range, streams, removals: removals_from_proto(removals)? };
     Ok((task, version, read_lsn))

@@ -21,6 +21,7 @@ use skald_model::{
 };
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
+use tokio_util::sync::DropGuard;
 
 use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
 use super::*;
@@ -38,8 +39,7 @@ use crate::tasks::{
 };
 use crate::{Distributor, Ingester, Querier, QueryFrontend};
 
-/// Implements every service. Records each request's `Debug` output, and returns canned data or the configured
-/// error.
+/// Implements every service. Records each request's `Debug` output, and returns canned data or `error`.
 #[derive(Default)]
 struct FakeService {
     requests: Mutex<Vec<String>>,
@@ -83,8 +83,7 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     Labels::from_pairs(pairs.iter().copied())
 }
 
-/// Builds `n` entries with two label sets. Lines are long enough that a few thousand entries span several
-/// chunks.
+/// Builds `n` entries with two label sets. Lines are long, so a few thousand entries span several chunks.
 fn entries(n: usize) -> Vec<LogEntry> {
     let sets = [("a", ""), ("b", "x")].map(|(app, trace)| {
         Arc::new(EntryLabels {
@@ -288,8 +287,8 @@ fn tail_stream() -> TailStream {
     stream::iter(batches).boxed()
 }
 
-async fn collect_tail(tail: Result<TailStream>) -> Result<Vec<Result<TailBatch>>> {
-    Ok(tail?.collect().await)
+async fn collect_tail(tail: impl Future<Output = Result<TailStream>>) -> Result<Vec<Result<TailBatch>>> {
+    Ok(tail.await?.collect().await)
 }
 
 fn field_columns() -> FieldColumnStats {
@@ -378,19 +377,17 @@ fn removals() -> Arc<RemovalSpec> {
 }
 
 fn blocks() -> Vec<BlockRef> {
-    let path = "date=2024-01-01/x.parquet".into();
-    let (min_received, deletes, min_ts, max_ts) = (-3, 7, -5, 8);
     vec![BlockRef {
-        path,
+        path: "date=2024-01-01/x.parquet".into(),
         size: 9,
         tail_offset: 4,
         count_index_bytes: 2,
         id_filter_header_bytes: 3,
         id_filter_slices_bytes: 5,
-        min_received,
-        delete_generation: deletes,
-        min_ts,
-        max_ts,
+        min_received: -3,
+        delete_generation: 7,
+        min_ts: -5,
+        max_ts: 8,
     }]
 }
 
@@ -435,11 +432,8 @@ fn identities_task() -> IdentitiesTask {
 }
 
 fn metadata() -> MetadataRequest {
-    MetadataRequest {
-        tenant: tenant(),
-        range: TimeRange::ALL,
-        selectors: vec!["{a=\"1\"}".into(), String::new()],
-    }
+    let selectors = vec!["{a=\"1\"}".into(), String::new()];
+    MetadataRequest { tenant: tenant(), range: TimeRange::ALL, selectors }
 }
 
 fn range_query(query: &str) -> RangeQuery {
@@ -458,37 +452,30 @@ fn range_query(query: &str) -> RangeQuery {
 }
 
 fn instant_query(query: &str) -> InstantQuery {
-    InstantQuery {
-        tenant: tenant(),
-        query: query.into(),
-        time: 9,
-        limit: 5,
-        direction: Direction::Forward,
-        tags: "a=b".into(),
-    }
+    let direction = Direction::Forward;
+    InstantQuery { tenant: tenant(), query: query.into(), time: 9, limit: 5, direction, tags: "a=b".into() }
 }
 
 /// Serves `fake` until the returned guard is dropped, and returns a connection to it.
-async fn serve(fake: Arc<FakeService>, config: &ClientConfig) -> (Connection, tokio_util::sync::DropGuard) {
-    let server = Server::bind("grpc", "127.0.0.1", 0, "server.grpc_listen_port").await.unwrap();
-    let connection =
-        Connection::new(&server.address().to_string(), config, MessageLimits::default(), None).unwrap();
+async fn serve(fake: Arc<FakeService>, config: &ClientConfig) -> (Connection, DropGuard) {
     let services = Services {
         distributor: Some(fake.clone()),
         ingester: Some(fake.clone()),
         querier: Some(fake.clone()),
         frontend: Some(fake),
     };
+    serve_services(services, config).await
+}
+
+async fn serve_services(services: Services, config: &ClientConfig) -> (Connection, DropGuard) {
+    let server = Server::bind("grpc", "127.0.0.1", 0, "server.grpc_listen_port").await.unwrap();
+    let peer = server.address().to_string();
+    let connection = Connection::new(&peer, config, MessageLimits::default(), None).unwrap();
     let router = skald_runtime::grpc::router(services.into_routes(MessageLimits::default(), "i"));
     let metrics = ServerMetrics::new(&Registry::new()).unwrap();
     let stop = CancellationToken::new();
-    tokio::spawn(server.serve(
-        router,
-        ConnectionLimits::default(),
-        metrics,
-        stop.clone(),
-        Duration::from_secs(1),
-    ));
+    let limits = ConnectionLimits::default();
+    tokio::spawn(server.serve(router, limits, metrics, stop.clone(), Duration::from_secs(1)));
     (connection, stop.drop_guard())
 }
 
@@ -572,9 +559,7 @@ async fn ingester_client_matches_local_service() {
     assert_same_response!(fake, client, Ingester, |s| s.pattern_streams(task.clone()));
     assert_same_response!(fake, client, Ingester, |s| s.patterns(task.clone()));
     let task = TailTask { tenant: tenant(), query: "{app=\"a\"}".into() };
-    assert_same_response!(fake, client, Ingester, |s| async {
-        collect_tail(s.tail(task.clone()).await).await
-    });
+    assert_same_response!(fake, client, Ingester, |s| collect_tail(s.tail(task.clone())));
     let names = volume_spec(VolumeGroups::Names(vec!["app".into()]));
     let task = VolumesTask { streams: streams_task(), spec: names };
     let skip = Arc::new(HashSet::from([StreamId(3)]));
@@ -616,16 +601,9 @@ async fn frontend_client_matches_local_service() {
     assert_same_response!(fake, client, QueryFrontend, |s| s.series(metadata()));
     let query = PatternsQuery { tenant: tenant(), query: "{a=\"b\"}".into(), start: -3, end: 4, step: 7 };
     assert_same_response!(fake, client, QueryFrontend, |s| s.patterns(query.clone()));
-    let query = TailQuery {
-        tenant: tenant(),
-        query: "{app=\"a\"}".into(),
-        start: -5,
-        limit: 10,
-        delay: Duration::from_millis(1500),
-    };
-    assert_same_response!(fake, client, QueryFrontend, |s| async {
-        collect_tail(s.tail(query.clone()).await).await
-    });
+    let delay = Duration::from_millis(1500);
+    let query = TailQuery { tenant: tenant(), query: "{app=\"a\"}".into(), start: -5, limit: 10, delay };
+    assert_same_response!(fake, client, QueryFrontend, |s| collect_tail(s.tail(query.clone())));
     assert_same_response!(fake, client, QueryFrontend, |s| s.index_stats(metadata()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.volume(volume_query()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.detected_labels(metadata()));
@@ -666,16 +644,9 @@ async fn call_times_out_at_deadline() {
             std::future::pending().await
         }
     }
-    let server = Server::bind("grpc", "127.0.0.1", 0, "x").await.unwrap();
     let config = ClientConfig { remote_timeout: Duration::from_millis(30), ..ClientConfig::default() };
-    let connection =
-        Connection::new(&server.address().to_string(), &config, MessageLimits::default(), None).unwrap();
     let services = Services { distributor: Some(Arc::new(Stuck)), ..Services::default() };
-    let router = skald_runtime::grpc::router(services.into_routes(MessageLimits::default(), "i"));
-    let metrics = ServerMetrics::new(&Registry::new()).unwrap();
-    let stop = CancellationToken::new();
-    let _stop = stop.clone().drop_guard();
-    tokio::spawn(server.serve(router, ConnectionLimits::default(), metrics, stop, Duration::ZERO));
+    let (connection, _server) = serve_services(services, &config).await;
     let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();
     assert_eq!(error.kind, Kind::Timeout);
 }

@@ -17,11 +17,8 @@ pub(super) fn ingester_volumes_to_proto(
 ) -> proto::IngesterVolumesRequest {
     let VolumesTask { streams, spec } = task;
     let streams = Some(tasks::ingester_streams_to_proto(streams, version));
-    proto::IngesterVolumesRequest {
-        streams,
-        spec: Some(spec_to_proto(spec)),
-        skip: convert::ids_to_proto(skip.iter()),
-    }
+    let skip = convert::ids_to_proto(skip.iter());
+    proto::IngesterVolumesRequest { streams, spec: Some(spec_to_proto(spec)), skip }
 }
 
 pub(super) fn ingester_volumes_from_proto(

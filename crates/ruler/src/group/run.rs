@@ -14,13 +14,13 @@ use crate::metrics::GroupMetrics;
 use crate::notifier::{Notification, Notifier};
 use crate::remote_write::RemoteWriter;
 use crate::schedule::BackfillWindow;
+use crate::state::RuleState;
 use crate::state_store::StateStore;
 
 /// Backoff between retries of a failed rule query.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
 
-/// How long Prometheus keeps returning a series after its last sample, unless it receives a stale marker. In
-/// nanoseconds.
+/// How long Prometheus returns a series after its last sample, absent a stale marker. In nanoseconds.
 const PROMETHEUS_LOOKBACK_DELTA: i64 = 5 * 60 * skald_model::time::SECOND;
 
 /// Maximum number of steps into which [`Group::look_back`] divides the `for` duration.
@@ -152,12 +152,9 @@ impl Group {
         {
             let mut group = self.state.lock();
             let state = &mut group.rules[index];
-            let summarize = |state: &crate::state::RuleState| -> Vec<_> {
-                state
-                    .alerts
-                    .state_summary()
-                    .map(|(labels, state, active_at)| (labels.clone(), state, active_at))
-                    .collect()
+            let summarize = |state: &RuleState| -> Vec<_> {
+                let summary = state.alerts.state_summary();
+                summary.map(|(labels, state, active_at)| (labels.clone(), state, active_at)).collect()
             };
             let before = summarize(state);
             let result = output.and_then(|output| state.update(rule, output, time, self.limit()));

@@ -22,9 +22,7 @@ use super::PostableAlert;
 use crate::config::AlertmanagerConfig;
 use crate::metrics::NotificationMetrics;
 
-/// Maximum number of alerts per request.
 const MAX_BATCH_SIZE: usize = 256;
-/// Backoff between retries of a failed request.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
 /// Appended to the path of the configured URL.
 const ALERTS_PATH: &str = "/api/v2/alerts";
@@ -120,13 +118,10 @@ impl Alertmanager {
         })
     }
 
-    /// Enqueues alerts, replacing earlier states of the same alert. On overflow, evicts the alerts that
-    /// expire first.
+    /// Enqueues alerts, replacing their earlier states. On overflow, evicts those that expire first.
     pub(super) fn enqueue(&self, alerts: impl Iterator<Item = (Labels, PostableAlert)>) {
         let mut queue = self.queue.lock();
-        for (labels, alert) in alerts {
-            queue.insert(labels, alert);
-        }
+        queue.extend(alerts);
         while queue.len() > self.capacity {
             let oldest = queue.iter().min_by_key(|(_, alert)| alert.expires_at);
             let Some(oldest) = oldest.map(|(labels, _)| labels.clone()) else { break };
@@ -176,10 +171,8 @@ impl Alertmanager {
         let before = queue.len();
         queue.retain(|_, alert| alert.expires_at > now);
         self.dropped.inc_by((before - queue.len()) as u64);
-        let rest = match queue.keys().nth(MAX_BATCH_SIZE).cloned() {
-            Some(first) => queue.split_off(&first),
-            None => BTreeMap::new(),
-        };
+        let next = queue.keys().nth(MAX_BATCH_SIZE).cloned();
+        let rest = next.map(|first| queue.split_off(&first)).unwrap_or_default();
         let batch = std::mem::replace(&mut *queue, rest);
         self.queue_length.set(queue.len() as i64);
         batch
@@ -194,8 +187,7 @@ impl Alertmanager {
         self.queue_length.set(queue.len() as i64);
     }
 
-    /// Posts to all discovered hosts concurrently. One success is enough, because the Alertmanagers form a
-    /// cluster.
+    /// Posts to all discovered hosts concurrently. One success is enough, because they form a cluster.
     async fn post_to_all(&self, dns_cache: &mut DnsCache, body: Bytes) -> Result<(), String> {
         let Some(refresh_interval) = self.discovery_interval else {
             return self.post(self.url.clone(), body).await;
@@ -228,7 +220,6 @@ impl Alertmanager {
     }
 }
 
-/// Cached result of DNS discovery.
 #[derive(Default)]
 struct DnsCache {
     urls: Vec<Url>,
@@ -255,8 +246,7 @@ impl DnsCache {
     }
 }
 
-/// Resolves `host` to one URL per address. A name that starts with an underscore is resolved as an SRV
-/// record.
+/// Resolves `host` to one URL per address. A leading underscore selects an SRV lookup.
 async fn discover(url: &Url, host: &str) -> io::Result<Vec<Url>> {
     if host.starts_with('_') {
         return Ok(lookup_srv(host).await?.iter().filter_map(|record| srv_target_url(url, record)).collect());

@@ -1,5 +1,4 @@
-//! Remote write client: tails a tenant's WAL and delivers its samples to one endpoint, in order and at least
-//! once.
+//! Remote write client: tails a tenant's WAL and sends its samples to one endpoint, in order, at least once.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,7 +21,6 @@ use super::wal::{Position, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
 use crate::metrics::WriteMetrics;
 
-/// Maximum number of bytes per WAL read.
 const MAX_READ_BYTES: usize = 4 << 20;
 
 /// Sends one tenant's samples to one remote write endpoint.
@@ -119,8 +117,7 @@ impl WriteClient {
         self.counters.dropped.inc_by(samples as u64);
     }
 
-    /// Tails the WAL until the future is dropped. Cancellation is safe: samples that were in flight are sent
-    /// again.
+    /// Tails the WAL until the future is dropped. Cancellation is safe: in-flight samples are sent again.
     pub(crate) async fn run(&self, wal: Arc<Wal>) {
         let mut end = wal.subscribe();
         if self.position() > *end.borrow() {
@@ -222,20 +219,13 @@ impl WriteClient {
         let samples = series.len() as u64;
         let request = WriteRequest { series: series.to_vec() }.encode_to_vec();
         let compressed = snap::raw::Encoder::new().compress_vec(&request);
-        let too_large = |e: snap::Error| Error::InvalidResponse {
-            path: self.url.path().to_owned(),
-            reason: e.to_string(),
-        };
-        let body = Bytes::from(compressed.map_err(too_large)?);
+        let body = Bytes::from(compressed.map_err(|e| self.request_error(&e))?);
         let backoff = Backoff { min: self.queue.min_backoff, max: self.queue.max_backoff };
         let mut failures = 0;
         loop {
-            let error = match self.send_once(body.clone()).await {
-                Ok(()) => {
-                    self.counters.sent.inc_by(samples);
-                    return Ok(());
-                }
-                Err(error) => error,
+            let Err(error) = self.send_once(body.clone()).await else {
+                self.counters.sent.inc_by(samples);
+                return Ok(());
             };
             failures += 1;
             if !self.is_retryable(&error) {
@@ -252,13 +242,7 @@ impl WriteClient {
     async fn send_once(&self, body: Bytes) -> Result<(), Error> {
         let mut headers = HeaderMap::new();
         if let Some(authorization) = &self.authorization {
-            match authorization.header().await {
-                Ok(header) => drop(headers.insert(AUTHORIZATION, header)),
-                Err(error) => {
-                    let path = self.url.path().to_owned();
-                    return Err(Error::InvalidResponse { path, reason: error.to_string() });
-                }
-            }
+            headers.insert(AUTHORIZATION, authorization.header().await.map_err(|e| self.request_error(&e))?);
         }
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
         let result = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await.map(drop);
@@ -268,6 +252,10 @@ impl WriteClient {
             authorization.invalidate_token().await;
         }
         result
+    }
+
+    fn request_error(&self, error: &impl ToString) -> Error {
+        Error::InvalidResponse { path: self.url.path().to_owned(), reason: error.to_string() }
     }
 
     fn is_retryable(&self, error: &Error) -> bool {
@@ -358,10 +346,8 @@ mod tests {
             wal.append(&request.encode_to_vec()).unwrap();
         };
         append(&[("a", 2)]);
-        let task = tokio::spawn({
-            let wal = wal.clone();
-            async move { client.run(wal).await }
-        });
+        let reader = wal.clone();
+        let task = tokio::spawn(async move { client.run(reader).await });
         assert_eq!(accepted.recv().await.unwrap(), ("a".to_owned(), 2));
         // Use a single record, so that all samples are sent in one request.
         append(&[("a", 1), ("a", 2), ("b", 2), ("a", 3)]);

@@ -17,7 +17,6 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 const MAX_RECORD_BYTES: u32 = 64 << 20;
 const SEGMENT_SUFFIX: &str = ".log";
 
-/// A position in the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     /// The segment's sequence number.
@@ -150,9 +149,7 @@ fn read_record(file: &mut File) -> io::Result<Option<Vec<u8>>> {
     if !fill(&mut header)? {
         return Ok(None);
     }
-    let read_u32 = |offset: usize| {
-        u32::from_le_bytes([header[offset], header[offset + 1], header[offset + 2], header[offset + 3]])
-    };
+    let read_u32 = |i: usize| u32::from_le_bytes([header[i], header[i + 1], header[i + 2], header[i + 3]]);
     let (length, crc) = (read_u32(0), read_u32(4));
     if length > MAX_RECORD_BYTES {
         return Ok(None);

@@ -83,10 +83,7 @@ mod tests {
         assert_eq!((document.namespace.as_deref(), document.tenant.as_deref()), (Some("n"), Some("t")));
         assert_eq!(document.groups, file.groups);
         let invalid = object("AlertingRule").replace("expr: '1'", "expr: 'x'");
-        assert!(
-            parse_documents(&invalid)
-                .unwrap_err()
-                .starts_with("n: could not parse expression for record 'r'")
-        );
+        let error = parse_documents(&invalid).unwrap_err();
+        assert!(error.starts_with("n: could not parse expression for record 'r'"));
     }
 }

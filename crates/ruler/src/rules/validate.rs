@@ -6,7 +6,7 @@ use skald_logql::{Expr, ParseError, ParseOptions, parse_with};
 use skald_model::label_text::is_label_name;
 
 use super::{Rule, RuleGroup};
-use crate::template::validate_template;
+use crate::template::NamedTemplate;
 
 /// Validates the rule groups of a request or file.
 ///
@@ -95,7 +95,8 @@ fn validate_templates(rule: &Rule) -> Result<(), String> {
     let labels = rule.labels.iter().map(|pair| ("label", pair));
     let annotations = rule.annotations.iter().map(|pair| ("annotation", pair));
     for (kind, (name, text)) in labels.chain(annotations) {
-        validate_template(&rule.alert, text).map_err(|error| format!("{kind} \"{name}\": {error}"))?;
+        NamedTemplate::parse(&rule.alert, name, text)
+            .map_err(|error| format!("{kind} \"{name}\": {error}"))?;
     }
     Ok(())
 }
@@ -139,16 +140,9 @@ mod tests {
             |r| r.annotations = pairs("a", "{{ $externalURL }} {{ samples 3 }} {{ query \"x\" }}"),
             "",
         );
-        let group = RuleGroup {
-            name: "g".into(),
-            rules: vec![Rule {
-                alert: "A".into(),
-                expr: EXPR.into(),
-                labels: pairs("a", "{{ nofunc 1 }}"),
-                ..Rule::default()
-            }],
-            ..RuleGroup::default()
-        };
+        let labels = pairs("a", "{{ nofunc 1 }}");
+        let rule = Rule { alert: "A".into(), expr: EXPR.into(), labels, ..Rule::default() };
+        let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
         let error = validate_groups(&[group]).unwrap_err();
         assert!(error.starts_with("label \"a\": template: "), "{error}");
     }

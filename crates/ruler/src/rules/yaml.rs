@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_yaml_ng::Value;
-use skald_model::{Error, Result};
+use skald_model::Error;
 
 use super::{Pairs, RuleGroup, validate_groups};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RuleFile {
-    #[serde(deserialize_with = "nullable_list")]
+    #[serde(deserialize_with = "nullable")]
     groups: Vec<RuleGroup>,
 }
 
@@ -26,7 +26,7 @@ const RULE_KEYS: &[&str] = &["record", "alert", "expr", "for", "keep_firing_for"
 ///
 /// # Errors
 /// Returns `InvalidArgument` if `text` is not a rule group or contains an invalid rule.
-pub fn parse_group(text: &str) -> Result<RuleGroup> {
+pub fn parse_group(text: &str) -> skald_model::Result<RuleGroup> {
     let group: RuleGroup = first_document(text).map_err(|error| {
         tracing::debug!(%error, "failed to parse rule group");
         Error::invalid("unable to decoded rule group")
@@ -39,7 +39,7 @@ pub fn parse_group(text: &str) -> Result<RuleGroup> {
 ///
 /// # Errors
 /// Fails on malformed YAML, unknown keys or invalid rules.
-pub fn parse_file(text: &str) -> std::result::Result<Vec<RuleGroup>, String> {
+pub fn parse_file(text: &str) -> Result<Vec<RuleGroup>, String> {
     let RuleFile { groups } = first_document(text).map_err(|e| e.to_string())?;
     reject_unknown_fields(&first_document(text).map_err(|e| e.to_string())?)?;
     validate_groups(&groups)?;
@@ -47,14 +47,14 @@ pub fn parse_file(text: &str) -> std::result::Result<Vec<RuleGroup>, String> {
 }
 
 /// Deserializes the groups of a rule file or of a Kubernetes object's `spec`.
-pub(super) fn groups_from_value(value: &Value) -> std::result::Result<Vec<RuleGroup>, String> {
+pub(super) fn groups_from_value(value: &Value) -> Result<Vec<RuleGroup>, String> {
     // Round-trip through YAML text: a `Value` cannot deserialize a numeric label value as a string.
     let text = serde_yaml_ng::to_string(value).map_err(|e| e.to_string())?;
     first_document(&text).map(|file: RuleFile| file.groups).map_err(|e| e.to_string())
 }
 
 /// Fails if the file, a group or a rule has an unknown key.
-pub(super) fn reject_unknown_fields(file: &Value) -> std::result::Result<(), String> {
+pub(super) fn reject_unknown_fields(file: &Value) -> Result<(), String> {
     let list =
         |parent: &Value, key: &str| parent.get(key).and_then(Value::as_sequence).cloned().unwrap_or_default();
     check_fields(file, FILE_KEYS, "rule file")?;
@@ -65,7 +65,7 @@ pub(super) fn reject_unknown_fields(file: &Value) -> std::result::Result<(), Str
     Ok(())
 }
 
-fn check_fields(value: &Value, keys: &[&str], context: &str) -> std::result::Result<(), String> {
+fn check_fields(value: &Value, keys: &[&str], context: &str) -> Result<(), String> {
     let mut actual = value.as_mapping().into_iter().flat_map(|map| map.keys());
     match actual.find(|key| key.as_str().is_none_or(|key| !keys.contains(&key))) {
         Some(Value::String(key)) => Err(format!("unknown field {key} in {context}")),
@@ -76,9 +76,7 @@ fn check_fields(value: &Value, keys: &[&str], context: &str) -> std::result::Res
 
 fn first_document<T: DeserializeOwned + Default>(text: &str) -> serde_yaml_ng::Result<T> {
     match serde_yaml_ng::Deserializer::from_str(text).next() {
-        Some(document) if !text.trim().is_empty() => {
-            Ok(Option::<T>::deserialize(document)?.unwrap_or_default())
-        }
+        Some(doc) if !text.trim().is_empty() => Ok(Option::<T>::deserialize(doc)?.unwrap_or_default()),
         _ => Ok(T::default()),
     }
 }
@@ -97,26 +95,17 @@ fn to_yaml(value: &impl Serialize) -> String {
     serde_yaml_ng::to_string(value).expect("rule groups serialize to YAML")
 }
 
-/// Deserializes any scalar, including numbers and booleans, as a string. Null becomes the empty string.
-pub(super) fn nullable_string<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> std::result::Result<String, D::Error> {
-    Ok(Option::<String>::deserialize(deserializer)?.unwrap_or_default())
+/// Deserializes null as the default value. A string accepts any scalar, including numbers and booleans.
+pub(super) fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    de: D,
+) -> Result<T, D::Error> {
+    Ok(Option::<T>::deserialize(de)?.unwrap_or_default())
 }
 
 /// Deserializes a string map. A null map or value becomes empty.
-pub(super) fn nullable_pairs<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> std::result::Result<Pairs, D::Error> {
+pub(super) fn nullable_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Pairs, D::Error> {
     let pairs = Option::<BTreeMap<String, Option<String>>>::deserialize(deserializer)?.unwrap_or_default();
     Ok(pairs.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect())
-}
-
-/// Deserializes a list. Null becomes the empty list.
-pub(super) fn nullable_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    deserializer: D,
-) -> std::result::Result<Vec<T>, D::Error> {
-    Ok(Option::<Vec<T>>::deserialize(deserializer)?.unwrap_or_default())
 }
 
 /// Serde adapter for Prometheus durations such as `1h30m`. Zero deserializes to `None`.
@@ -134,16 +123,14 @@ pub(super) mod duration {
         let text = Option::<String>::deserialize(deserializer)?.filter(|text| !text.is_empty());
         let nanos =
             text.map(|text| parse_prometheus_duration(&text)).transpose().map_err(D::Error::custom)?;
-        Ok(nanos
-            .map(|nanos| Duration::from_nanos(nanos.unsigned_abs()))
-            .filter(|duration| !duration.is_zero()))
+        Ok(nanos.filter(|nanos| *nanos != 0).map(|nanos| Duration::from_nanos(nanos.unsigned_abs())))
     }
 
     pub(in crate::rules) fn serialize<S: Serializer>(
         duration: &Option<Duration>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        let nanos = i64::try_from(duration.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
+        let nanos = crate::schedule::nanos(duration.unwrap_or_default());
         serializer.serialize_str(&format_prometheus_duration(nanos))
     }
 }

@@ -45,12 +45,15 @@ impl BucketRuleStore {
         let Some(bytes) = read_if_exists(&self.store, &object.location).await? else { return Ok(None) };
         let group = match proto::decode(&bytes) {
             Ok(group) => Arc::new(group),
-            Err(error) => {
-                return Ok(Some(Err(format!("corrupt rule group at {}: {error}", object.location))));
-            }
+            Err(e) => return Ok(Some(Err(format!("corrupt rule group at {}: {e}", object.location)))),
         };
         self.cache.lock().insert(object.location.clone(), (version, group.clone()));
         Ok(Some(Ok(group)))
+    }
+
+    async fn read(&self, path: &Path) -> Result<bytes::Bytes> {
+        let bytes = read_if_exists(&self.store, path).await.map_err(|e| store_error("read", path, &e))?;
+        bytes.ok_or_else(group_not_found)
     }
 
     async fn list(&self, prefix: Path) -> Result<Vec<ObjectMeta>> {
@@ -72,10 +75,8 @@ impl RuleStore for BucketRuleStore {
 
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
         let objects = self.list(tenant_prefix(tenant)).await?;
-        self.cache.lock().retain(|path, _| {
-            !path.prefix_matches(&tenant_prefix(tenant))
-                || objects.iter().any(|object| object.location == *path)
-        });
+        let is_listed = |path: &Path| objects.iter().any(|object| object.location == *path);
+        self.cache.lock().retain(|path, _| !path.prefix_matches(&tenant_prefix(tenant)) || is_listed(path));
         let named: Vec<_> =
             objects.into_iter().filter_map(|o| Some((parse_group_path(&o.location)?, o))).collect();
         let loads = named.into_iter().map(|(names, object)| async move {
@@ -100,8 +101,7 @@ impl RuleStore for BucketRuleStore {
 
     async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<Arc<RuleGroup>> {
         let path = group_path(tenant, namespace, name);
-        let bytes = read_if_exists(&self.store, &path).await.map_err(|e| store_error("read", &path, &e))?;
-        let group = proto::decode(&bytes.ok_or_else(group_not_found)?);
+        let group = proto::decode(&self.read(&path).await?);
         group.map(Arc::new).map_err(|e| Error::internal(format!("corrupt rule group at {path}: {e}")))
     }
 
@@ -116,19 +116,13 @@ impl RuleStore for BucketRuleStore {
             Some(name) => {
                 // The group is not decoded, so that a corrupt one can be deleted.
                 let path = group_path(tenant, namespace, name);
-                read_if_exists(&self.store, &path)
-                    .await
-                    .map_err(|e| store_error("read", &path, &e))?
-                    .ok_or_else(group_not_found)?;
+                self.read(&path).await?;
                 vec![path]
             }
             None => {
                 let listed = self.list(tenant_prefix(tenant).join(URL_SAFE.encode(namespace))).await?;
-                listed
-                    .into_iter()
-                    .map(|object| object.location)
-                    .filter(|path| parse_group_path(path).is_some())
-                    .collect()
+                let paths = listed.into_iter().map(|object| object.location);
+                paths.filter(|path| parse_group_path(path).is_some()).collect()
             }
         };
         if objects.is_empty() {

@@ -136,10 +136,8 @@ impl KubernetesRuleWatcher {
         while !self.is_kind_served(kind).await {
             tokio::time::sleep(DISCOVERY_INTERVAL).await;
         }
-        let selection = Selection {
-            labels: self.label_selector.clone(),
-            ..Selection::new(kind.api_version, kind.plural)
-        };
+        let labels = self.label_selector.clone();
+        let selection = Selection { labels, ..Selection::new(kind.api_version, kind.plural) };
         let mut watch = Watch::<RuleObject>::new(self.client.clone(), &selection);
         loop {
             let tenants = match watch.next().await {
@@ -173,8 +171,7 @@ impl KubernetesRuleWatcher {
         }
     }
 
-    /// Evicts cached objects of `kind` that are missing from the full listing `objects`. Returns their
-    /// tenants.
+    /// Evicts cached objects of `kind` that the full listing `objects` lacks. Returns their tenants.
     fn evict_deleted(&self, kind: &'static ObjectKind, objects: &[RuleObject]) -> BTreeSet<TenantId> {
         let keys: BTreeSet<_> = objects.iter().map(|object| object_key(kind, object)).collect();
         let mut cached = self.objects.lock();
@@ -251,8 +248,7 @@ impl RuleStore for MergedRuleStore {
 
     async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<Arc<RuleGroup>> {
         let groups = self.groups(tenant).await?.remove(namespace).and_then(std::result::Result::ok);
-        let found = groups.into_iter().flatten().find(|group| group.name == name);
-        match found {
+        match groups.into_iter().flatten().find(|group| group.name == name) {
             Some(group) => Ok(group),
             None => self.store.group(tenant, namespace, name).await,
         }

@@ -125,10 +125,8 @@ pub fn decode(bytes: &[u8]) -> Result<RuleGroup, String> {
 }
 
 fn encode_duration(duration: Duration) -> ProtoDuration {
-    ProtoDuration {
-        seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
-        nanos: duration.subsec_nanos() as i32,
-    }
+    let seconds = i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
+    ProtoDuration { seconds, nanos: duration.subsec_nanos() as i32 }
 }
 
 /// Returns `None` if the duration is absent or zero; both mean unset.

@@ -160,8 +160,7 @@ impl Exchange {
         Body::new(RequestBody { body, exchange: self.clone() })
     }
 
-    /// Wraps a response body to report the client's progress. `reservation` is held until the body is
-    /// dropped.
+    /// Wraps a response body to report the client's progress. `reservation` lives as long as the body.
     pub(super) fn wrap_response(
         self: &Arc<Self>,
         response: Response<Body>,

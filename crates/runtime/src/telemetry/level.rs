@@ -85,8 +85,7 @@ fn parse_level_index(name: &str) -> Result<u8, Error> {
         .ok_or_else(|| Error::InvalidLevel(name.to_owned()))
 }
 
-/// Filters events by level. Spans at `info` and above are always enabled, so that a warning still includes
-/// its tenant.
+/// Filters events by level. Spans at `info` and above are always enabled, so that warnings keep their tenant.
 pub(super) struct LogFilter(LogLevel);
 
 impl LogFilter {

@@ -30,8 +30,7 @@ pub enum Format {
 /// Receives formatted lines, including the trailing newline.
 pub type Sink = Box<dyn Fn(&str) + Send + Sync>;
 
-/// Returns a sink that writes to standard error. Write errors are ignored, because there is nowhere to report
-/// them.
+/// Returns a sink that writes to standard error. Ignores write errors, having nowhere to report them.
 pub(super) fn stderr() -> Sink {
     Box::new(|line| {
         let _ = std::io::stderr().lock().write_all(line.as_bytes());

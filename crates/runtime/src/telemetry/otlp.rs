@@ -24,8 +24,7 @@ pub struct Config {
     /// variables `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` and `OTEL_EXPORTER_OTLP_ENDPOINT`. Without an endpoint,
     /// tracing is off and has no overhead.
     pub endpoint: String,
-    /// The fraction of root traces to sample, from 0 to 1. Other traces follow the caller's sampling
-    /// decision.
+    /// The fraction of root traces to sample, from 0 to 1. Other traces follow the caller's decision.
     pub sample_ratio: f64,
 }
 

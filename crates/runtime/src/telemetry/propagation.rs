@@ -8,8 +8,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 /// The HTTP header and gRPC metadata key that identifies the caller's span.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Returns the `traceparent` value for the current span, or `None` if the span is not part of an exported
-/// trace.
+/// Returns the `traceparent` value for the current span, or `None` if it is not part of an exported trace.
 pub fn current_traceparent() -> Option<String> {
     let context = tracing::Span::current().context();
     let span = context.span().span_context().clone();

@@ -177,8 +177,7 @@ pub enum Trust {
     SkipVerification,
     /// Require a certificate for the server's host name, signed by one of these CAs.
     SignedBy(RootCertStore),
-    /// Require a certificate for the given name, signed by one of these CAs, regardless of the server's
-    /// address.
+    /// Require a certificate for the given name, signed by one of these CAs, whatever the server's address.
     SignedForName(RootCertStore, ServerName<'static>),
 }
 

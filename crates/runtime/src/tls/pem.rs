@@ -85,8 +85,7 @@ impl Pem {
 /// Returns the system's root certificates.
 pub fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    // Skip certificates that rustls cannot parse. Connections to servers that depend on them will fail
-    // verification.
+    // Skip certificates that rustls cannot parse. Servers that depend on them will fail verification.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots
 }

@@ -49,8 +49,7 @@ impl TlsPolicy {
         self.provider().map(drop)
     }
 
-    /// Returns a crypto provider restricted to the allowed cipher suites. As in Go, TLS 1.3 suites are not
-    /// configurable.
+    /// Returns a crypto provider restricted to the allowed cipher suites. As in Go, TLS 1.3 suites are fixed.
     pub(super) fn provider(&self) -> Result<Arc<CryptoProvider>, TlsError> {
         let requested: Vec<&str> =
             self.cipher_suites.split(',').map(str::trim).filter(|n| !n.is_empty()).collect();

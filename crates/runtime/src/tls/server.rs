@@ -141,8 +141,7 @@ impl ServerTls {
         TlsAcceptor::from(self.0.current()).accept(stream).await
     }
 
-    /// Like [`Self::handshake`], but sends an HTTP error if the peeked `first_byte` shows that the client is
-    /// not using TLS.
+    /// Like [`Self::handshake`], but sends an HTTP error if the peeked `first_byte` is not TLS.
     pub(crate) async fn accept(
         &self,
         mut stream: TcpStream,

@@ -1,5 +1,4 @@
-//! Tests TLS authentication, reloading and validation with a real server, TCP clients and generated
-//! certificates.
+//! Tests TLS authentication, reloading and validation with real connections and generated certificates.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! Key validation. The default configuration defines Skald's keys, and `loki_keys.txt` lists the other keys
-//! of Loki.
+//! Key validation. The default configuration defines Skald's keys; `loki_keys.txt` lists Loki's others.
 
 use std::sync::LazyLock;
 
@@ -112,11 +111,7 @@ pub(super) enum Effect {
 /// # Errors
 /// Fails if the key is unknown, names a section, or enables a rejected setting.
 pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect, String> {
-    let mut node = Some(defaults);
-    for part in key.split('.') {
-        node = node.and_then(|v| v.get(part));
-    }
-    match node {
+    match key.split('.').try_fold(defaults, |node, part| node.get(part)) {
         Some(Value::Object(_)) => Err(format!("{key} is a section, not a key")),
         Some(_) => Ok(Effect::Applied),
         None if key == S3_URL => Ok(Effect::Applied),
@@ -168,8 +163,7 @@ impl KeyChecker<'_> {
         });
     }
 
-    /// Checks a key that is missing from the defaults. It may be a Loki section whose keys are listed
-    /// individually.
+    /// Checks a key that the defaults lack. It may be a Loki section whose keys are listed individually.
     fn check_non_skald_key(&mut self, path: &str, value: &mut Value) {
         match value {
             Value::Object(map) if LOKI_KEYS.has_children(path) => self.walk(map, &Value::Null, path),
@@ -204,8 +198,7 @@ fn unknown_key_message(path: &str, defaults: &Value) -> String {
     }
 }
 
-/// Returns a similarity score from 0 to 1. A key in the wrong section scores almost as high as a key with a
-/// typo.
+/// Scores similarity from 0 to 1. A key in the wrong section scores almost as high as one with a typo.
 fn similarity(a: &str, b: &str) -> f64 {
     let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_owned();
     let path_score = strsim::normalized_damerau_levenshtein(a, b);

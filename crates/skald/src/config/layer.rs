@@ -1,5 +1,4 @@
-//! Configuration layers: the file, environment variables and flags. Each layer is validated against the known
-//! keys.
+//! Configuration layers: the file, environment variables and flags, each validated against the known keys.
 
 use std::path::Path;
 
@@ -32,12 +31,14 @@ enum Origin {
 
 /// The prefix of variables that set keys. A double underscore separates sections.
 const VARIABLE_PREFIX: &str = "SKALD_";
-/// The prefix of variables with lower precedence than the file, for the defaults of a container image or
-/// package.
+/// The prefix of variables with lower precedence than the file, for an image's or package's defaults.
 const DEFAULT_PREFIX: &str = "SKALD_DEFAULT_";
 
 /// The JSON pointer of `common.storage.prefix`.
 pub(super) const PREFIX_POINTER: &str = "/common/storage/prefix";
+
+/// A layer, and the Loki settings in its source that Skald ignores.
+type LayerResult = Result<(Layer, Vec<IgnoredSetting>), Error>;
 
 impl Layer {
     /// Returns `true` if this layer is not the file and sets the key at the JSON `pointer`.
@@ -50,13 +51,13 @@ impl Layer {
         !key.split('.').fold(&self.tree, |tree, name| &tree[name]).is_null()
     }
 
-    /// Reads a file. Returns the layer and the ignored Loki keys.
+    /// Reads a file.
     pub(super) fn from_file(
         path: &Path,
         expand_env: bool,
         environment: &[(String, String)],
         defaults: &Value,
-    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+    ) -> LayerResult {
         let name = path.display().to_string();
         let fail = |message: String| Error(format!("{name}: {message}"));
         let mut text = read_file(path)?;
@@ -72,24 +73,17 @@ impl Layer {
         Ok((Self { origin: Origin::File(name), tree, shares_loki_store }, ignored))
     }
 
-    /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`. Returns the layer and the ignored Loki
-    /// settings.
+    /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`.
     ///
     /// A variable without a double underscore is skipped unless it names a top-level key, because Kubernetes
     /// injects variables such as `SKALD_SERVICE_HOST` for a service named `skald`.
-    pub(super) fn from_environment(
-        variables: &[(String, String)],
-        defaults: &Value,
-    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+    pub(super) fn from_environment(variables: &[(String, String)], defaults: &Value) -> LayerResult {
         let overrides = variables.iter().filter(|(name, _)| !name.starts_with(DEFAULT_PREFIX));
         Self::from_variables(overrides, VARIABLE_PREFIX, defaults)
     }
 
     /// Like [`Layer::from_environment`], for variables such as `SKALD_DEFAULT_SERVER__HTTP_LISTEN_PORT`.
-    pub(super) fn from_default_environment(
-        variables: &[(String, String)],
-        defaults: &Value,
-    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+    pub(super) fn from_default_environment(variables: &[(String, String)], defaults: &Value) -> LayerResult {
         Self::from_variables(variables.iter(), DEFAULT_PREFIX, defaults)
     }
 
@@ -97,7 +91,7 @@ impl Layer {
         variables: impl Iterator<Item = &'a (String, String)>,
         prefix: &'static str,
         defaults: &Value,
-    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+    ) -> LayerResult {
         let mut builder = LayerBuilder::default();
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix(prefix) else { continue };
@@ -112,8 +106,8 @@ impl Layer {
         Ok((Self { origin: Origin::Environment(prefix), tree, shares_loki_store: false }, ignored))
     }
 
-    /// Reads command-line flags. Returns the layer and the ignored Loki flags.
-    pub(super) fn from_flags(given: &[Flag], defaults: &Value) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+    /// Reads command-line flags.
+    pub(super) fn from_flags(given: &[Flag], defaults: &Value) -> LayerResult {
         let mut builder = LayerBuilder::default();
         let mut flag_keys = Vec::new();
         for flag in given {
@@ -176,10 +170,8 @@ impl Provider for Layer {
                     format!("environment variable {prefix}{variable}: {key}")
                 }
                 Origin::Flags(flags) => {
-                    let flag = flags
-                        .iter()
-                        .rfind(|(_, flag_key)| *flag_key == key)
-                        .map_or("", |(name, _)| name.as_str());
+                    let flag = flags.iter().rfind(|(_, flag_key)| *flag_key == key);
+                    let flag = flag.map_or("", |(name, _)| name.as_str());
                     format!("flag {flag}: {key}")
                 }
             }
@@ -250,14 +242,11 @@ fn coerce(tree: &mut Value, defaults: &Value, parse_strings: bool) {
             }
         }
         // Loki parses YAML 1.1, in which these are booleans.
-        (Value::String(text), Value::Bool(_)) => {
-            let text = text.to_ascii_lowercase();
-            match text.as_str() {
-                "yes" | "on" | "true" => *tree = true.into(),
-                "no" | "off" | "false" => *tree = false.into(),
-                _ => {}
-            }
-        }
+        (Value::String(text), Value::Bool(_)) => match text.to_ascii_lowercase().as_str() {
+            "yes" | "on" | "true" => *tree = true.into(),
+            "no" | "off" | "false" => *tree = false.into(),
+            _ => {}
+        },
         _ => {}
     }
 }

@@ -68,11 +68,6 @@ impl LimitsSection {
         }
         from_config_map(map)
     }
-
-    /// Converts `limits` to the file format.
-    pub(crate) fn to_config_map(limits: &Limits) -> Map<String, Value> {
-        to_config_map(limits)
-    }
 }
 
 impl Serialize for LimitsSection {
@@ -108,7 +103,8 @@ fn get_path_mut<'a>(map: &'a mut Map<String, Value>, key: &str) -> Option<&'a mu
     }
 }
 
-fn to_config_map(limits: &Limits) -> Map<String, Value> {
+/// Converts `limits` to the file format.
+pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
     let Ok(Value::Object(mut map)) = serde_json::to_value(limits) else { return Map::new() };
     for key in DURATIONS {
         if let Some(value) = get_path_mut(&mut map, key) {
@@ -335,10 +331,8 @@ mod tests {
         assert_eq!(limits.block_ingestion_until, 1_893_456_000_000_000_000);
         assert_eq!(limits.block_ingestion_policy_until["p"], limits.block_ingestion_until);
         assert_eq!(limits.blocked_queries[0].types, ["metric", "filter"]);
-        assert_eq!(
-            (limits.retention_stream[0].period, limits.retention_bytes),
-            (172_800_000_000_000, 5 << 30)
-        );
+        assert_eq!(limits.retention_stream[0].period, 172_800_000_000_000);
+        assert_eq!(limits.retention_bytes, 5 << 30);
         assert_eq!(to_config_map(&limits)["retention_stream"][0]["period"], "48h");
         let round_tripped = LimitsSection::default().with_overrides(&to_config_map(&limits)).unwrap();
         assert_eq!(round_tripped, limits);
@@ -347,6 +341,8 @@ mod tests {
 
     #[test]
     fn validation_error_names_key() {
+        let retention =
+            |selector, period| json!({"retention_stream": [{"selector": selector, "period": period}]});
         for (invalid, key) in [
             (json!({"policy_stream_mapping": {"p": [{"selector": "{app}"}]}}), "policy_stream_mapping.p"),
             (json!({"block_ingestion_until": "soon"}), "block_ingestion_until"),
@@ -360,16 +356,10 @@ mod tests {
             (json!({"shard_streams": {"desired_rte": 1}}), "shard_streams"),
             (json!({"ingestion_rate_strategy": "none"}), "ingestion_rate_strategy"),
             (json!({"blocked_queries": [{"pattern": "(", "regex": true}]}), "blocked_queries"),
-            (
-                json!({"retention_stream": [{"selector": "{app}", "period": "48h"}]}),
-                "invalid labels matchers",
-            ),
-            (
-                json!({"retention_stream": [{"selector": "{a=\"b\"}", "period": "5h"}]}),
-                "retention period must be >= 24h was",
-            ),
-            (json!({"retention_stream": [{"selector": "{a=\"b\"}", "period": "-48h"}]}), "retention_stream"),
-            (json!({"retention_stream": [{"selector": "{a=\"b\"}", "period": "soon"}]}), "retention_stream"),
+            (retention("{app}", "48h"), "invalid labels matchers"),
+            (retention("{a=\"b\"}", "5h"), "retention period must be >= 24h was"),
+            (retention("{a=\"b\"}", "-48h"), "retention_stream"),
+            (retention("{a=\"b\"}", "soon"), "retention_stream"),
             (json!({"retention_stream": [{"selectr": "{a=\"b\"}", "period": "48h"}]}), "retention_stream"),
             (json!({"retention_period": "-1h"}), "retention_period"),
             (json!({"deletion_mode": "sometimes"}), "deletion_mode"),

@@ -8,8 +8,7 @@ use super::rule_storage;
 use super::sections::{Common, Storage};
 use super::storage::{self, MovedSection};
 
-/// Pairs of a current or legacy Loki key and its Skald key. The Skald key takes precedence, then the first
-/// alias.
+/// Pairs of a current or legacy Loki key and its Skald key. The Skald key wins, then the first alias.
 const KEY_ALIASES: [(&str, &str); 13] = [
     // Only the zone of ingesters matters.
     ("common.ring.instance_availability_zone", "ingester.lifecycler.availability_zone"),
@@ -91,10 +90,8 @@ fn apply_loki_defaults(tree: &mut Value) {
 
 /// Converts the attribute list to an `index_label` rule in the default limits.
 fn convert_otlp_labels(tree: &mut Value, attributes: &Value) {
-    let resource = ensure_object(
-        ensure_object(ensure_object(tree, "limits_config"), "otlp_config"),
-        "resource_attributes",
-    );
+    let otlp = ensure_object(ensure_object(tree, "limits_config"), "otlp_config");
+    let resource = ensure_object(otlp, "resource_attributes");
     if resource["ignore_defaults"] == true {
         return;
     }
@@ -130,8 +127,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(input: Value, path: &str, expected: &Value) {
-        let mut tree = input;
+    fn check(mut tree: Value, path: &str, expected: &Value) {
         normalize(&mut tree).unwrap();
         assert_eq!(tree.pointer(path), Some(expected), "{tree}");
     }

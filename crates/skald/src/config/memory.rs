@@ -40,8 +40,7 @@ const BUDGETS: [(&str, &[Role]); 17] = [
 ];
 const COMPACTOR_BUDGET: &str = "compactor.memory_budget";
 
-/// Pairs of a limit and the budget that contains it. The limit scales with the budget but uses no extra
-/// memory.
+/// Pairs of a limit and the budget that contains it. The limit scales with it but uses no extra memory.
 const SUB_LIMITS: [(&str, &str); 2] = [
     ("querier.max_query_memory", "querier.query_memory_budget"),
     ("ingester.segment_target_bytes", "ingester.memory_budget"),
@@ -79,9 +78,8 @@ pub(super) fn derive_budgets(
     let scale = |key: &'static str| {
         let mut mib = (budget_bytes(tree, key) as f64 * factor) as u64 / MIB;
         if key == COMPACTOR_BUDGET {
-            mib = mib.max(
-                tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1).saturating_mul(32),
-            );
+            let parallelism = tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1);
+            mib = mib.max(parallelism.saturating_mul(32));
         }
         (key, if key.ends_with("_mb") { mib.into() } else { format_bytes(mib.saturating_mul(MIB)).into() })
     };
@@ -94,10 +92,7 @@ pub(super) fn peak_bytes(roles: &[Role], tree: &Value) -> u64 {
 }
 
 fn budget_keys(roles: &[Role]) -> impl Iterator<Item = &'static str> {
-    BUDGETS
-        .iter()
-        .filter(|(_, budget_roles)| budget_roles.iter().any(|role| roles.contains(role)))
-        .map(|(key, _)| *key)
+    BUDGETS.iter().filter(|(_, users)| users.iter().any(|role| roles.contains(role))).map(|(key, _)| *key)
 }
 
 fn budget_bytes(tree: &Value, key: &str) -> u64 {

@@ -11,6 +11,7 @@ use skald_model::{Limits, TenantId};
 use skald_runtime::reload::{FileSource, FileWatcher};
 use skald_runtime::{MetricFactory, Tasks};
 
+use super::limits::to_config_map;
 use super::{
     Config, Error, LimitsSection, RuntimeConfig, keys, read_file, secrets, to_tree, tree_to_yaml, yaml,
 };
@@ -87,7 +88,7 @@ impl Overrides {
 
     /// Returns the limits of one tenant as YAML.
     pub(crate) fn limits_to_yaml(&self, tenant: &TenantId) -> String {
-        tree_to_yaml(&secrets::mask(Value::Object(LimitsSection::to_config_map(&self.for_tenant(tenant)))))
+        tree_to_yaml(&secrets::mask(Value::Object(to_config_map(&self.for_tenant(tenant)))))
     }
 
     /// Returns the limits of all tenants with overrides as YAML.
@@ -95,7 +96,7 @@ impl Overrides {
         let tenants = self.0.current();
         let limits = |(tenant, overrides): (&TenantId, &LimitOverrides)| {
             let values = match view {
-                LimitsView::All => LimitsSection::to_config_map(&self.for_tenant(tenant)),
+                LimitsView::All => to_config_map(&self.for_tenant(tenant)),
                 LimitsView::Diff => overrides.clone(),
             };
             (tenant.to_string(), Value::Object(values))
@@ -134,13 +135,9 @@ impl FileSource for OverrideFiles {
         })?;
         self.invalid_tenants.set(invalid.len() as i64);
         // Disable retention: the ignored overrides may specify longer periods than the defaults.
-        let no_retention = Limits {
-            retention_period: 0,
-            retention_bytes: 0,
-            retention_stream: vec![],
-            ..(*self.base.0).clone()
-        };
-        let no_retention = Arc::new(no_retention);
+        let base = (*self.base.0).clone();
+        let no_retention =
+            Arc::new(Limits { retention_period: 0, retention_bytes: 0, retention_stream: vec![], ..base });
         for tenant in invalid.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
             tenants.overrides.remove(&tenant);
             tenants.limits.insert(tenant, no_retention.clone());
@@ -249,18 +246,13 @@ mod tests {
     fn applies_overrides_and_keeps_last_valid_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("overrides.yaml");
-        std::fs::write(
-            &file,
-            "overrides:\n  a:\n    max_line_size: 1KB\n    retention_period: 24h\n  \"7\": {}\n",
-        )
-        .unwrap();
+        let text = "overrides:\n  a:\n    max_line_size: 1KB\n    retention_period: 24h\n  \"7\": {}\n";
+        std::fs::write(&file, text).unwrap();
         let limits = load_overrides(&file).unwrap();
-        assert_eq!(limits.for_tenant(&tenant("a")).max_line_size, 1024);
-        assert_eq!(limits.for_tenant(&tenant("b")).max_line_size, 256 << 10);
-        assert_eq!(
-            limits.for_tenant(&tenant("a")).query_timeout,
-            limits.for_tenant(&tenant("b")).query_timeout
-        );
+        let (a, b) = (limits.for_tenant(&tenant("a")), limits.for_tenant(&tenant("b")));
+        assert_eq!(a.max_line_size, 1024);
+        assert_eq!(b.max_line_size, 256 << 10);
+        assert_eq!(a.query_timeout, b.query_timeout);
 
         assert!(limits.limits_to_yaml(&tenant("a")).contains("\nmax_line_size: 1KB\n"));
         assert_eq!(limits.for_tenant(&tenant("a")).retention_period, 86_400_000_000_000);

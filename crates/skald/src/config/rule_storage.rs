@@ -15,10 +15,8 @@ use super::storage::normalize_keys;
 pub(super) fn normalize(tree: &mut Value) -> Result<(), String> {
     let legacy =
         tree.get_mut("ruler").and_then(Value::as_object_mut).and_then(|ruler| ruler.remove("storage"));
-    let directory = tree
-        .pointer_mut("/common/storage/filesystem")
-        .and_then(Value::as_object_mut)
-        .and_then(|filesystem| filesystem.remove("rules_directory"));
+    let filesystem = tree.pointer_mut("/common/storage/filesystem").and_then(Value::as_object_mut);
+    let directory = filesystem.and_then(|filesystem| filesystem.remove("rules_directory"));
     let current = tree.get_mut("ruler_storage").map(Value::take);
     let sections = [(current, "backend"), (legacy, "type")];
     let configured = sections.into_iter().find_map(|(section, key)| match section {

@@ -16,10 +16,8 @@ pub(super) fn mask(tree: Value) -> Value {
     match tree {
         Value::Object(map) => map.into_iter().map(|(key, value)| mask_entry(key, value)).collect(),
         Value::Array(items) => items.into_iter().map(mask).collect(),
-        Value::String(text) => {
-            // Some settings are comma-separated lists of URLs.
-            Value::String(text.split(',').map(mask_url).collect::<Vec<_>>().join(","))
-        }
+        // Some settings are comma-separated lists of URLs.
+        Value::String(text) => text.split(',').map(mask_url).collect::<Vec<_>>().join(",").into(),
         other => other,
     }
 }

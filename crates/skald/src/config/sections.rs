@@ -1,5 +1,4 @@
-//! Configuration sections that no single crate owns, or whose keys Loki groups differently from Skald's
-//! crates.
+//! Configuration sections that no single crate owns, or whose keys Loki groups unlike Skald's crates.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -210,38 +209,29 @@ impl Storage {
     pub(crate) fn validate(&self, key: &str) -> Result<(), String> {
         let buckets = self.configured_buckets();
         if buckets.len() > 1 {
-            return Err(format!(
-                "{key} configures multiple backends ({}); only one is supported",
-                buckets.join(", ")
-            ));
+            let backends = buckets.join(", ");
+            return Err(format!("{key} configures multiple backends ({backends}); only one is supported"));
         }
         if self.s3.bucketnames.contains(',') {
-            return Err(format!(
-                "invalid {key}.s3.bucketnames {:?}: only one bucket is supported",
-                self.s3.bucketnames
-            ));
+            let names = &self.s3.bucketnames;
+            return Err(format!("invalid {key}.s3.bucketnames {names:?}: only one bucket is supported"));
         }
         if !self.azure.container_name.is_empty() && self.azure.account_name.is_empty() {
             return Err(format!("{key}.azure.account_name is not set"));
         }
         // A missing bucket name must not cause a silent fallback to a local directory.
         match (self.kind.as_str(), buckets.first()) {
-            ("", _) | ("filesystem", None) => {}
-            (kind, Some(bucket_kind)) if kind == *bucket_kind => {}
+            ("", _) | ("filesystem", None) => Ok(()),
+            (kind, Some(bucket_kind)) if kind == *bucket_kind => Ok(()),
             (kind @ ("s3" | "gcs" | "azure" | "filesystem"), found) => {
-                return Err(format!(
+                let found = found.map(|found| format!("a bucket is configured for {found}"));
+                Err(format!(
                     "{key} should be {kind} ({key}.type or schema_config.configs.object_store), but {}",
-                    found.map_or_else(
-                        || "no bucket is configured".to_owned(),
-                        |found| format!("a bucket is configured for {found}")
-                    )
-                ));
+                    found.as_deref().unwrap_or("no bucket is configured")
+                ))
             }
-            (kind, _) => {
-                return Err(format!("invalid {key}.type {kind:?}: expected s3, gcs, azure or filesystem"));
-            }
+            (kind, _) => Err(format!("invalid {key}.type {kind:?}: expected s3, gcs, azure or filesystem")),
         }
-        Ok(())
     }
 
     /// Creates the settings for a local directory.

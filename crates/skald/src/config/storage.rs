@@ -48,8 +48,7 @@ pub(super) struct MovedSection {
     pub(super) to: String,
 }
 
-/// Moves the settings of the active store to `common.storage`. Returns the move if an entire section was
-/// relocated.
+/// Moves the settings of the active store to `common.storage`. Returns the move if a whole section moved.
 ///
 /// # Errors
 /// Fails if the store is unsupported or ambiguous, or if an S3 URL is invalid.
@@ -157,11 +156,8 @@ fn resolve_object_store(
     if let Some(prefix) = prefix {
         storage["prefix"] = prefix;
     }
-    let moved = MovedSection {
-        from: format!("{path}.object_store.{store_path}"),
-        to: format!("common.storage.{kind}"),
-    };
-    Ok((kind, moved))
+    let from = format!("{path}.object_store.{store_path}");
+    Ok((kind, MovedSection { from, to: format!("common.storage.{kind}") }))
 }
 
 /// Merges the active store's keys from `storage_config`, if any, into `common.storage`. Also returns the
@@ -173,7 +169,7 @@ fn resolve_storage_config(
     let mut empty = Map::new();
     let section = tree.get_mut("storage_config").and_then(Value::as_object_mut).unwrap_or(&mut empty);
     let active_kind = active_store.and_then(backend_kind);
-    let Some(StoreSection { kind, path, keys }) = take_active_store(section, active_store)? else {
+    let Some(StoreSection { kind, path, mut keys }) = take_active_store(section, active_store)? else {
         return Ok((active_kind, None));
     };
     let inherits_common = !path.starts_with("named_stores");
@@ -193,7 +189,6 @@ fn resolve_storage_config(
         _ => Map::new(),
     };
     normalize_keys(kind, &mut merged)?;
-    let mut keys = keys;
     normalize_keys(kind, &mut keys)?;
     merged.extend(keys.into_iter().filter(|(_, value)| !is_off(value)));
     storage.insert(kind.to_owned(), Value::Object(merged));
@@ -207,19 +202,14 @@ fn take_active_store(
     active_store: Option<&str>,
 ) -> Result<Option<StoreSection>, String> {
     let named_stores = section.remove("named_stores");
-    let mut stores_by_backend = named_stores.iter().filter_map(Value::as_object).flatten();
+    let mut named = named_stores.iter().filter_map(Value::as_object).flatten();
     let found = match active_store {
-        Some(active_store) => match stores_by_backend
-            .find_map(|(backend, stores)| Some((backend, stores.get(active_store)?.clone())))
-        {
-            Some((backend, store)) => Some((
-                backend_kind(backend).ok_or_else(|| unsupported_store_message(backend))?,
-                format!("named_stores.{backend}.{active_store}"),
-                store,
-            )),
+        Some(active) => match named.find_map(|(backend, stores)| Some((backend, stores.get(active)?))) {
+            Some((backend, store)) => {
+                Some((supported_kind(backend)?, format!("named_stores.{backend}.{active}"), store.clone()))
+            }
             None => {
-                let kind =
-                    backend_kind(active_store).ok_or_else(|| unsupported_store_message(active_store))?;
+                let kind = supported_kind(active)?;
                 let mut names = BACKENDS.iter().filter(|(_, k)| *k == kind);
                 names.find_map(|(name, _)| Some((kind, (*name).to_owned(), section.remove(*name)?)))
             }
@@ -237,19 +227,15 @@ fn take_active_store(
             }
         }
     };
-    Ok(match found {
-        Some((kind, path, Value::Object(keys))) if !keys.is_empty() => {
-            Some(StoreSection { kind, path, keys })
-        }
-        _ => None,
-    })
+    let Some((kind, path, Value::Object(keys))) = found else { return Ok(None) };
+    Ok((!keys.is_empty()).then_some(StoreSection { kind, path, keys }))
 }
 
-fn unsupported_store_message(name: &str) -> String {
-    format!(
-        "unsupported schema_config.configs.object_store {name:?}: expected a store in named_stores, or filesystem, s3, \
-         gcs or azure"
-    )
+fn supported_kind(name: &str) -> Result<&'static str, String> {
+    let expected = "a store in named_stores, or filesystem, s3, gcs or azure";
+    backend_kind(name).ok_or_else(|| {
+        format!("unsupported schema_config.configs.object_store {name:?}: expected {expected}")
+    })
 }
 
 fn backend_kind(store_name: &str) -> Option<&'static str> {

@@ -27,6 +27,10 @@ fn load_environment(variables: &[(&str, &str)]) -> Result<Config, Error> {
     Config::load(&Sources { environment, ..Sources::default() }).map(|l| l.config)
 }
 
+fn flag(name: &str, value: &str) -> Flag {
+    Flag { name: name.into(), key: None, value: value.into() }
+}
+
 fn names(ignored: &[IgnoredSetting]) -> Vec<&str> {
     ignored.iter().map(|ignored| ignored.name.as_str()).collect()
 }
@@ -126,13 +130,8 @@ chunk_store_config:
     let hedging = config.storage_config.hedging;
     assert_eq!((hedging.at, hedging.up_to, hedging.max_per_second), (Duration::from_millis(250), 3, 5));
     let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
-    let expected = BucketReadConfig {
-        max_requests: 9,
-        memory_bytes: 5 << 20,
-        max_idle: Duration::from_secs(7200),
-        disk: None,
-    };
-    assert_eq!(reads, expected);
+    let max_idle = Duration::from_secs(7200);
+    assert_eq!(reads, BucketReadConfig { max_requests: 9, memory_bytes: 5 << 20, max_idle, disk: None });
     assert_eq!(names(&ignored), ["chunk_store_config.chunk_cache_config.memcached"]);
 }
 
@@ -278,7 +277,6 @@ fn flags_override_environment_and_file() {
     let file = dir.path().join("f.yaml");
     std::fs::write(&file, "server: {http_listen_port: 1, log_level: warn, graceful_shutdown_timeout: 5}\n")
         .unwrap();
-    let flag = |name: &str, value: &str| Flag { name: name.into(), key: None, value: value.into() };
     // A duration requires a unit.
     let invalid = Sources { files: vec![file.clone()], ..Sources::default() };
     assert!(Config::load(&invalid).unwrap_err().to_string().contains("graceful_shutdown_timeout"));
@@ -298,10 +296,8 @@ fn flags_override_environment_and_file() {
     let config = Config::load(&sources).unwrap().config;
     assert_eq!((config.server.http_listen_port, config.server.log_level.as_str()), (4, "warn"));
     assert_eq!(config.limits_config.0.discover_service_name, ["app", "job"]);
-    assert_eq!(
-        (config.common.storage.s3.access_key_id.as_str(), config.no_auth_tenant.as_str()),
-        ("007", "42")
-    );
+    assert_eq!(config.common.storage.s3.access_key_id, "007");
+    assert_eq!(config.no_auth_tenant, "42");
     assert!(config.auth_enabled);
 }
 
@@ -321,24 +317,18 @@ fn file_overrides_environment_defaults() {
         |files| Config::load(&Sources { files, environment: environment.clone(), ..Sources::default() });
     let config = load(vec![file]).unwrap().config;
     assert_eq!(config.common.path_prefix, PathBuf::from("/loki"));
-    assert_eq!(
-        (config.server.http_listen_address.as_str(), config.server.log_level.as_str()),
-        ("0.0.0.0", "debug")
-    );
+    assert_eq!(config.server.http_listen_address, "0.0.0.0");
+    assert_eq!(config.server.log_level, "debug");
     assert_eq!(load(vec![]).unwrap().config.common.path_prefix, PathBuf::from("/var/lib/skald"));
 }
 
 #[test]
 fn loki_flags_configure_bucket() {
-    let flag = |name: &str, value: &str| Flag { name: name.into(), key: None, value: value.into() };
     let load = |flags: Vec<Flag>| Config::load(&Sources { flags, ..Sources::default() });
     let url = "s3://id:hush@minio:9000/logs";
-    let LoadedConfig { config, ignored, .. } = load(vec![
-        flag("-s3.url", url),
-        flag("-s3.force-path-style", "true"),
-        flag("-legacy-read-mode", "false"),
-    ])
-    .unwrap();
+    let flags =
+        vec![flag("-s3.url", url), flag("-s3.force-path-style", "true"), flag("-legacy-read-mode", "false")];
+    let LoadedConfig { config, ignored, .. } = load(flags).unwrap();
     assert_eq!(config.common.storage.location(), "s3://logs");
     assert_eq!(config.common.storage.s3.endpoint, "http://minio:9000");
     assert!(config.common.storage.s3.s3forcepathstyle);
@@ -352,14 +342,8 @@ fn loki_flags_configure_bucket() {
 
 #[test]
 fn validates_variables_but_skips_kubernetes_ones() {
-    assert!(
-        load_environment(&[
-            ("SKALD_SERVICE_HOST", "10.0.0.1"),
-            ("SKALD_PORT_3100_TCP", "x"),
-            ("SKALD_URL", "")
-        ])
-        .is_ok()
-    );
+    let injected = [("SKALD_SERVICE_HOST", "10.0.0.1"), ("SKALD_PORT_3100_TCP", "x"), ("SKALD_URL", "")];
+    assert!(load_environment(&injected).is_ok());
     let error = load_environment(&[("SKALD_SERVER__HTTP_LISTEN_PRT", "1")]).unwrap_err().to_string();
     assert!(error.contains("SKALD_SERVER__HTTP_LISTEN_PRT") && error.contains("http_listen_port"), "{error}");
     let error = load_environment(&[("SKALD_STORAGE_CONFIG__AWS__BUCKETNAMES", "b")]).unwrap_err().to_string();

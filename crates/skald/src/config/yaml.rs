@@ -12,8 +12,8 @@ use serde_yaml_ng::Value as Yaml;
 /// Fails if `text` is not a valid YAML mapping or has a duplicate key. Syntax and duplicate key errors
 /// include the line number.
 pub(super) fn parse(text: &str) -> Result<Value, String> {
-    if let Some(DuplicateKey { key, first_line, second_line }) = find_duplicate_key(text) {
-        return Err(format!("line {second_line}: duplicate key {key}, first defined on line {first_line}"));
+    if let Some(error) = duplicate_key_error(text) {
+        return Err(error);
     }
     let mut yaml: Yaml = serde_yaml_ng::from_str(text).map_err(|e| format!("invalid YAML: {e}"))?;
     yaml.apply_merge().map_err(|e| format!("invalid YAML: {e}"))?;
@@ -51,13 +51,6 @@ fn to_json(yaml: Yaml) -> Result<Value, String> {
     })
 }
 
-/// A key that occurs twice in one mapping.
-struct DuplicateKey {
-    key: String,
-    first_line: usize,
-    second_line: usize,
-}
-
 /// A sequence or mapping that is still being parsed.
 enum Container {
     Sequence,
@@ -69,9 +62,9 @@ enum Container {
     },
 }
 
-/// Finds the first duplicate key. `serde_yaml_ng` also detects duplicates, but reports the line of the
+/// Reports the first duplicate key. `serde_yaml_ng` also detects duplicates, but reports the line of the
 /// enclosing mapping.
-fn find_duplicate_key(text: &str) -> Option<DuplicateKey> {
+fn duplicate_key_error(text: &str) -> Option<String> {
     let mut stack: Vec<Container> = Vec::new();
     for event in Parser::new_from_str(text) {
         // `serde_yaml_ng` reports syntax errors later.
@@ -82,11 +75,10 @@ fn find_duplicate_key(text: &str) -> Option<DuplicateKey> {
                     && text != "<<"
                     && let Some(first_line) = keys.insert(text.to_string(), span.start.line())
                 {
-                    return Some(DuplicateKey {
-                        key: text.to_string(),
-                        first_line,
-                        second_line: span.start.line(),
-                    });
+                    let line = span.start.line();
+                    return Some(format!(
+                        "line {line}: duplicate key {text}, first defined on line {first_line}"
+                    ));
                 }
                 finish_node(&mut stack);
             }

@@ -76,10 +76,8 @@ impl Generator {
     }
 
     fn training(&mut self) {
-        let (run, elapsed) = (
-            self.now.div_euclid(GPU_FAILURE_PERIOD_SECONDS),
-            self.now.rem_euclid(GPU_FAILURE_PERIOD_SECONDS),
-        );
+        let run = self.now.div_euclid(GPU_FAILURE_PERIOD_SECONDS);
+        let elapsed = self.now.rem_euclid(GPU_FAILURE_PERIOD_SECONDS);
         let run_id = format!("llama-ft-{:04x}", run.div_euclid(ATTEMPTS_PER_RUN) & 0xffff);
         let restarts = run.rem_euclid(ATTEMPTS_PER_RUN);
         let failing_rank = run.rem_euclid(4);
@@ -99,11 +97,8 @@ impl Generator {
                 self.log_with_labels(&[("filename", &file)], "training", "llama-ft", pod, line, &metadata);
             };
             if elapsed == 0 {
-                log_rank(
-                    "info",
-                    "starting, world size 4",
-                    &format!(r#","backend":"nccl","host":"gpu-{rank:02}""#),
-                );
+                let extra_fields = format!(r#","backend":"nccl","host":"gpu-{rank:02}""#);
+                log_rank("info", "starting, world size 4", &extra_fields);
             } else if elapsed == 6 {
                 let checkpoint = format!("resumed from s3://ckpt/llama-ft/step-{}", step - step % 100);
                 log_rank("info", &checkpoint, "");

@@ -21,8 +21,7 @@ use crate::{backup, last_start, stores};
 const MARKER: &str = "_skald/initialized";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns once the store is initialized, or immediately if `common.bootstrap_member` is unset. Safe to
-/// cancel and retry.
+/// Waits until the store is initialized, unless `common.bootstrap_member` is unset. Safe to cancel and retry.
 pub(super) async fn run(config: &Config, catalog: &Catalog, process: &ProcessStatus) -> Result<()> {
     match config.common.bootstrap_member.as_str() {
         "" => {}

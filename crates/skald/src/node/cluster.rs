@@ -37,7 +37,6 @@ use registry_watcher::RegistryWatcher;
 const NUM_TOKENS: usize = 128;
 /// How long a restarted ingester waits for its peers to flush.
 const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Backoff between registration attempts.
 const REGISTER_BACKOFF: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// Network settings for communicating with other members.
@@ -176,8 +175,7 @@ impl Cluster {
     async fn register_ingester(&self, grpc_port: u16, lineage: &Lineage) {
         let name = self.membership.name();
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
-        if let Some(lost) = previous.as_ref().filter(|previous| !lineage.descends_from(&previous.incarnation))
-        {
+        if let Some(lost) = previous.as_ref().filter(|p| !lineage.descends_from(&p.incarnation)) {
             self.register_lost_wal(lost).await;
         }
         self.membership.set_grpc_port(grpc_port).await;
@@ -200,13 +198,8 @@ impl Cluster {
             // the other replicas commits the entries that it is missing. Their flushes continue after the
             // timeout.
             let others = view.ingesters().iter().filter(|member| member.name != name);
-            drop(
-                tokio::time::timeout(
-                    PEER_FLUSH_TIMEOUT,
-                    join_all(others.map(|member| member.service.flush(None))),
-                )
-                .await,
-            );
+            let flushes = join_all(others.map(|member| member.service.flush(None)));
+            drop(tokio::time::timeout(PEER_FLUSH_TIMEOUT, flushes).await);
         }
     }
 
@@ -262,8 +255,7 @@ impl Cluster {
         }
     }
 
-    /// Returns why this process is not ready, if so. Once it has been ready, failures of other members are
-    /// ignored.
+    /// Returns why this process is not ready, if so. Once it has been, other members' failures are ignored.
     pub(super) fn not_ready_reason(&self) -> Option<String> {
         match *self.state.borrow() {
             State::Joining => return Some("joining the cluster".into()),
@@ -283,11 +275,9 @@ impl Cluster {
     fn missing_dependency(&self) -> Option<String> {
         let plan = self.plan.lock();
         let writable = plan.ingesters.iter().filter(|(member, _)| !member.tokens.is_empty()).count();
-        let min_writable = self.min_writable;
-        if self.roles.contains(&Role::Distributor) && writable < min_writable {
-            return Some(format!(
-                "too few active ingesters for writes: need {min_writable}, have {writable}"
-            ));
+        let needed = self.min_writable;
+        if self.roles.contains(&Role::Distributor) && writable < needed {
+            return Some(format!("too few active ingesters for writes: need {needed}, have {writable}"));
         }
         if self.roles.contains(&Role::QueryFrontend) {
             if plan.queriers.is_empty() {
@@ -303,23 +293,21 @@ impl Cluster {
     /// Announces that this process is leaving, and waits for gossip to propagate it.
     pub(super) async fn begin_leaving(&self) {
         self.registry_watcher.mark_leaving();
-        self.state.send_replace(State::Leaving);
-        self.membership.set_state(State::Leaving).await;
-        tokio::time::sleep(self.membership.propagation_delay()).await;
+        self.announce(State::Leaving).await;
     }
 
     /// Removes this ingester from the registry. It must have no unflushed entries.
     pub(super) async fn deregister(&self) -> Result<()> {
-        self.registry_watcher
-            .deregister(self.membership.name())
-            .await
-            .context("failed to deregister this ingester")
+        self.registry_watcher.deregister(self.name()).await.context("failed to deregister this ingester")
     }
 
     /// Announces the final state and waits for gossip to propagate it: `Stopped` if the ingester may have
     /// unflushed entries, otherwise `Left`.
     pub(super) async fn finish_leaving(&self, has_unflushed: bool) {
-        let state = if has_unflushed { State::Stopped } else { State::Left };
+        self.announce(if has_unflushed { State::Stopped } else { State::Left }).await;
+    }
+
+    async fn announce(&self, state: State) {
         self.state.send_replace(state);
         self.membership.set_state(state).await;
         tokio::time::sleep(self.membership.propagation_delay()).await;
@@ -340,8 +328,7 @@ impl Cluster {
     }
 }
 
-/// Retries a registry request with backoff until it succeeds. No push may be acknowledged before
-/// registration.
+/// Retries a registry request until it succeeds, because no push may be acknowledged before registration.
 async fn retry_forever<T, F: Future<Output = skald_storage::registry::Result<T>>>(
     request: impl Fn() -> F,
 ) -> T {

@@ -29,7 +29,6 @@ use crate::{backup, disk, last_start};
 
 /// Maximum number of table snapshots that are loaded at startup.
 const MAX_STARTUP_TABLES: usize = 64;
-/// Maximum number of table snapshots that are loaded concurrently.
 const TABLE_LOAD_CONCURRENCY: usize = 8;
 
 /// The dependencies that the roles of a process share.
@@ -46,7 +45,6 @@ pub(super) struct NodeContext {
     /// The archive's catalog, if this is a compactor and an archive is configured.
     pub(super) archive: Option<Arc<Catalog>>,
     pub(super) query_memory: QueryMemory,
-    /// The roles of this process.
     pub(super) targets: Targets,
     /// The name of the local ingester, if any.
     pub(super) ingester_name: Option<String>,
@@ -92,11 +90,8 @@ impl NodeContext {
             "opened storage"
         );
         disk::register(&registry, data_directory(config))?;
-        let ingester_name = if targets.has(Role::Ingester) {
-            Some(ingester::resolve_name(&config.ingester, &config.memberlist.node_name)?)
-        } else {
-            None
-        };
+        let resolve_name = || ingester::resolve_name(&config.ingester, &config.memberlist.node_name);
+        let ingester_name = targets.has(Role::Ingester).then(resolve_name).transpose()?;
         let mut cluster = None;
         if config.is_clustered() {
             let ingester_registry = skald_storage::registry::Registry::new(catalog.store().clone());
@@ -113,12 +108,9 @@ impl NodeContext {
         registry.register(Box::new(delete_lists.quarantined_counter().clone()))?;
         let removal = &config.compactor.removal;
         let archive = Box::pin(open_archive(config, &targets)).await?;
-        let deletes = skald_removal::Service::new(
-            delete_lists.clone(),
-            clock.clone(),
-            removal.delete_request_cancel_period,
-            &registry,
-        )?;
+        let cancel_period = removal.delete_request_cancel_period;
+        let deletes =
+            skald_removal::Service::new(delete_lists.clone(), clock.clone(), cancel_period, &registry)?;
         let max_jump = if removal.retention_enabled { removal.max_clock_jump } else { Duration::ZERO };
         let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
         Ok(Self {
@@ -203,8 +195,7 @@ async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<C
 /// Loads the local tables and logs the unusable ones. Fails if the only table belongs to the default tenant
 /// and was written by another application.
 ///
-/// Tables in a bucket are checked on first use instead, because loading them here would slow down every
-/// startup.
+/// Tables in a bucket are checked on first use, because loading them here would slow down every startup.
 async fn check_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<()> {
     let tenants = catalog.tenants().await.context("failed to list the tables")?;
     let loads = tenants.iter().take(MAX_STARTUP_TABLES).map(|tenant| catalog.snapshot(tenant));

@@ -88,16 +88,11 @@ impl Roles {
 
         let mut starter = RoleStarter { targets: &context.targets, roles: Self::default() };
         // Roles stop in reverse order.
-        starter
-            .add(
-                Role::Ingester,
-                ingester::create(ingester, pattern_ingester, replication_factor, compactor, context),
-            )
-            .await?;
+        let create = ingester::create(ingester, pattern_ingester, replication_factor, compactor, context);
+        starter.add(Role::Ingester, create).await?;
         starter.add(Role::Querier, querier::create(querier, query_range, context)).await?;
-        starter
-            .add(Role::Compactor, compactor::create(compactor, &common.storage, table, ingester, context))
-            .await?;
+        let create = compactor::create(compactor, &common.storage, table, ingester, context);
+        starter.add(Role::Compactor, create).await?;
         starter.add(Role::Distributor, distributor::create(distributor, context)).await?;
         starter.add(Role::QueryFrontend, query_frontend::create(frontend, querier, removal, context)).await?;
         starter.add(Role::Ruler, ruler::create(ruler, ruler_storage, no_auth_tenant, context)).await?;

@@ -103,11 +103,8 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
     let predecessors = instance.lineage.predecessors().map(str::to_owned).collect();
     let mut presence =
         Presence::new(catalog.store().clone(), &identity, instance.lineage.current(), predecessors);
-    let period = if config.common.storage.directory().is_some() {
-        DIRECTORY_PRESENCE_INTERVAL
-    } else {
-        BUCKET_PRESENCE_INTERVAL
-    };
+    let is_directory = config.common.storage.directory().is_some();
+    let period = if is_directory { DIRECTORY_PRESENCE_INTERVAL } else { BUCKET_PRESENCE_INTERVAL };
     context.tasks.spawn("duplicate-processes", move |token| async move {
         let throttle = LogThrottle::default();
         let watch = async {

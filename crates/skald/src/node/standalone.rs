@@ -54,9 +54,7 @@ impl Members for StandaloneMembers {
     }
 
     async fn forget(&self, name: &str) -> Result<()> {
-        Err(Error::new(
-            Kind::NotFound,
-            format!("ingester {name:?} is not registered: this process is standalone"),
-        ))
+        let message = format!("ingester {name:?} is not registered: this process is standalone");
+        Err(Error::new(Kind::NotFound, message))
     }
 }

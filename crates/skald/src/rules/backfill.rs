@@ -1,20 +1,19 @@
 //! `skald rules backfill`: evaluates recording rules over a past time range and sends the samples by
 //! Prometheus remote write.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Error, Result};
 use http::Method;
 use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
-use skald_client::{Connection, TimeFlags};
+use skald_client::{Connection, Session, TimeFlags};
 use skald_model::TimeRange;
-use skald_model::time::SECOND;
 use skald_push::settings::{CredentialSettings, TlsConfig};
 use skald_push::{Authorization, HttpClient, Request, RetryPolicy};
 use skald_ruler::{BackfillSeries, encode_remote_write};
 use url::Url;
 
 use super::files::read_groups;
-use super::queries::{HttpQueries, parse_sample_value, series_labels};
-use super::{RuleFiles, connect};
+use super::queries::{HttpQueries, Series, parse_sample_value, series_labels};
+use super::{DEFAULT_INTERVAL, RuleFiles};
 
 /// Arguments of `skald rules backfill`.
 #[derive(Clone, Debug, clap::Args)]
@@ -32,11 +31,9 @@ pub(crate) struct Args {
 }
 
 const MAX_STEPS_PER_QUERY: i64 = 1000;
-/// The evaluation interval for groups that do not set one.
-const DEFAULT_INTERVAL: i64 = 60 * SECOND;
 
 pub(super) async fn run(args: &Args) -> Result<bool> {
-    let session = connect(&args.connection)?;
+    let session = Session::new(&args.connection)?;
     let range = args.times.range(session.now)?;
     let queries = HttpQueries::new(session);
     let remote_write = RemoteWriteClient::new(&args.to_url)?;
@@ -52,19 +49,14 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
                 let end = range.end.min(start + (MAX_STEPS_PER_QUERY - 1) * step);
                 let series = queries.series(&rule.expr, TimeRange::new(start, end), step).await;
                 let series = series.with_context(|| format!("{}: {}", group.name, rule.record))?;
-                let series: Vec<_> = series
-                    .iter()
-                    .map(|series| BackfillSeries {
-                        labels: skald_ruler::recorded_labels(rule, &group.labels, &series_labels(series)),
-                        samples: series
-                            .values
-                            .iter()
-                            .map(|(seconds, value)| {
-                                ((seconds * 1000.0).round() as i64, parse_sample_value(value))
-                            })
-                            .collect(),
-                    })
-                    .collect();
+                let sample = |(secs, value): &(f64, String)| {
+                    ((secs * 1000.0).round() as i64, parse_sample_value(value))
+                };
+                let record = |series: &Series| BackfillSeries {
+                    labels: skald_ruler::recorded_labels(rule, &group.labels, &series_labels(series)),
+                    samples: series.values.iter().map(sample).collect(),
+                };
+                let series: Vec<_> = series.iter().map(record).collect();
                 samples += series.iter().map(|series| series.samples.len()).sum::<usize>();
                 remote_write.send(&series).await?;
                 start = end + step;
@@ -89,15 +81,12 @@ impl RemoteWriteClient {
             (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
             (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
         ]);
-        let http = HttpClient::from_settings(headers, &TlsConfig::default(), "", timeout);
-        let authorization = CredentialSettings::default().authorization(url, timeout);
+        let http =
+            HttpClient::from_settings(headers, &TlsConfig::default(), "", timeout).map_err(Error::msg)?;
+        let authorization = CredentialSettings::default().authorization(url, timeout).map_err(Error::msg)?;
         let mut url = url.clone();
         let _ = url.set_username("").and_then(|()| url.set_password(None));
-        Ok(Self {
-            http: http.map_err(anyhow::Error::msg)?,
-            url,
-            authorization: authorization.map_err(anyhow::Error::msg)?,
-        })
+        Ok(Self { http, url, authorization })
     }
 
     async fn send(&self, series: &[BackfillSeries]) -> Result<()> {
@@ -108,12 +97,9 @@ impl RemoteWriteClient {
         if let Some(authorization) = &self.authorization {
             headers.insert(AUTHORIZATION, authorization.header().await?);
         }
-        let body = encode_remote_write(series).map_err(anyhow::Error::msg)?.into();
+        let body = encode_remote_write(series).map_err(Error::msg)?.into();
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
-        self.http
-            .fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {})
-            .await
-            .map(drop)
-            .context("failed to write samples to the remote write endpoint")
+        let response = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await;
+        response.map(drop).context("failed to write samples to the remote write endpoint")
     }
 }

@@ -1,15 +1,14 @@
 //! `skald rules check`: validates and lints rule files.
 
 use anyhow::Result;
-use skald_client::Connection;
-use skald_model::time::SECOND;
+use skald_client::{Connection, Session};
 use skald_ruler::rules::RuleDocument;
 use skald_ruler::{lint_groups, selectors};
 
 use super::files::SourceFile;
 use super::queries::HttpQueries;
 use super::report::{Case, Report};
-use super::{ReportArgs, RuleFiles, connect, print_report};
+use super::{DEFAULT_INTERVAL, ReportArgs, RuleFiles, print_report};
 
 /// Arguments of `skald rules check`.
 #[derive(Clone, Debug, clap::Args)]
@@ -28,22 +27,18 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-/// The evaluation interval for groups that do not set one.
-const DEFAULT_INTERVAL: i64 = 60 * SECOND;
-
 pub(super) async fn run(args: &Args) -> Result<bool> {
-    let server = if args.with_server { Some(HttpQueries::new(connect(&args.connection)?)) } else { None };
+    let server =
+        if args.with_server { Some(HttpQueries::new(Session::new(&args.connection)?)) } else { None };
     let mut report = Report::default();
     for path in &args.files.files {
         let source = SourceFile::read(path)?;
         let file = path.display().to_string();
         match &source.documents {
-            Err(error) => report.cases.push(Case {
-                file,
-                name: "file".into(),
-                errors: vec![error.clone()],
-                warnings: vec![],
-            }),
+            Err(error) => {
+                let errors = vec![error.clone()];
+                report.cases.push(Case { file, name: "file".into(), errors, warnings: vec![] });
+            }
             Ok(documents) => {
                 for document in documents {
                     check_document(&file, document, server.as_ref(), &mut report).await?;

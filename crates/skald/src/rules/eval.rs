@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use serde::Serialize;
-use skald_client::{Connection, TimeFlags, format_time};
+use skald_client::{Connection, Session, TimeFlags, format_time};
 use skald_model::{TenantId, Timestamp};
 use skald_ruler::{DryRun, DryRunOptions};
 
 use super::files::read_groups;
 use super::queries::HttpQueries;
-use super::{RuleFiles, connect};
+use super::{DEFAULT_INTERVAL, RuleFiles};
 
 /// Arguments of `skald rules eval`.
 #[derive(Clone, Debug, clap::Args)]
@@ -48,7 +48,7 @@ struct AlertRecord {
 const MAX_EVALUATIONS: i64 = 100_000;
 
 pub(super) async fn run(args: &Args) -> Result<bool> {
-    let session = connect(&args.connection)?;
+    let session = Session::new(&args.connection)?;
     let range = args.times.range(session.now)?;
     let mut groups: Vec<_> = read_groups(&args.files.files)?.into_iter().map(|(_, group)| group).collect();
     for group in &mut groups {
@@ -58,7 +58,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
     }
     groups.retain(|group| !group.rules.is_empty());
     anyhow::ensure!(!groups.is_empty(), "no matching alerting rules found in the files");
-    let settings = DryRunOptions { interval: 60 * skald_model::time::SECOND, ..DryRunOptions::default() };
+    let settings = DryRunOptions { interval: DEFAULT_INTERVAL, ..DryRunOptions::default() };
     // A placeholder: the tenant that is sent to the server comes from the connection flags.
     let tenant = TenantId::new("any")?;
     let queries = Arc::new(HttpQueries::new(session));

@@ -1,13 +1,12 @@
 //! Runs rule queries against a server through Loki's HTTP API.
 
-use anyhow::Result;
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 use skald_client::{Client, Session};
 use skald_model::time::SECOND;
-use skald_model::{Error, Kind, Labels, TenantId, TimeRange, Timestamp};
+use skald_model::{Error, Kind, Labels, Result, TenantId, TimeRange, Timestamp};
 use skald_push::Error as HttpError;
 use skald_ruler::{QueryClient, Sample};
 
@@ -32,8 +31,7 @@ struct QueryData {
     result: Value,
 }
 
-/// A series in a matrix (`values`) or vector (`value`) result. A sample is Unix seconds and the value as a
-/// string.
+/// A series in a matrix (`values`) or vector (`value`) result. A sample is Unix seconds and a value.
 #[derive(Deserialize)]
 pub(super) struct Series {
     #[serde(default)]
@@ -59,41 +57,41 @@ impl HttpQueries {
     }
 
     /// Returns `true` if `selector` matches a stream in the last 24 hours.
-    pub(super) async fn has_streams(&self, selector: &str) -> Result<bool> {
+    pub(super) async fn has_streams(&self, selector: &str) -> anyhow::Result<bool> {
         let start = self.now - 24 * 3600 * SECOND;
-        let parameters =
+        let params =
             [("match[]", selector.to_owned()), ("start", start.to_string()), ("end", self.now.to_string())];
-        let body = self.client.get("/loki/api/v1/series", &parameters).await?;
+        let body = self.client.get("/loki/api/v1/series", &params).await?;
         let response: Value = serde_json::from_slice(&body)?;
         Ok(response["data"].as_array().is_some_and(|streams| !streams.is_empty()))
     }
 
     /// Runs a metric range query. `step` is in nanoseconds.
-    pub(super) async fn series(&self, query: &str, range: TimeRange, step: i64) -> Result<Vec<Series>> {
-        let parameters = [
+    pub(super) async fn series(
+        &self,
+        query: &str,
+        range: TimeRange,
+        step: i64,
+    ) -> anyhow::Result<Vec<Series>> {
+        let params = [
             ("query", query.to_owned()),
             ("start", range.start.to_string()),
             ("end", range.end.to_string()),
             ("step", format!("{}ms", step / 1_000_000)),
         ];
-        let body = self.client.get("/loki/api/v1/query_range", &parameters).await?;
+        let body = self.client.get("/loki/api/v1/query_range", &params).await?;
         let response: QueryResponse = serde_json::from_slice(&body)?;
         Ok(serde_json::from_value(response.data.result)?)
     }
 
-    async fn fetch(
-        &self,
-        tenant: &TenantId,
-        path: &str,
-        parameters: &[(&str, String)],
-    ) -> skald_model::Result<QueryData> {
+    async fn fetch(&self, tenant: &TenantId, path: &str, params: &[(&str, String)]) -> Result<QueryData> {
         let mut headers = HeaderMap::new();
         if self.sends_tenant_header
             && let Ok(tenant) = HeaderValue::from_str(tenant.as_str())
         {
             headers.insert("x-scope-orgid", tenant);
         }
-        let body = self.client.request(Method::GET, path, parameters, headers, Vec::new()).await;
+        let body = self.client.request(Method::GET, path, params, headers, Vec::new()).await;
         let response: QueryResponse = serde_json::from_slice(&body.map_err(|e| convert_http_error(&e))?)
             .map_err(|e| invalid_response(&e))?;
         Ok(response.data)
@@ -102,15 +100,9 @@ impl HttpQueries {
 
 #[async_trait]
 impl QueryClient for HttpQueries {
-    async fn samples(
-        &self,
-        tenant: &TenantId,
-        query: &str,
-        time: Timestamp,
-        _: &str,
-    ) -> skald_model::Result<Vec<Sample>> {
-        let parameters = [("query", query.to_owned()), ("time", time.to_string())];
-        let QueryData { result_type, result } = self.fetch(tenant, "/loki/api/v1/query", &parameters).await?;
+    async fn samples(&self, tenant: &TenantId, query: &str, time: Timestamp, _: &str) -> Result<Vec<Sample>> {
+        let params = [("query", query.to_owned()), ("time", time.to_string())];
+        let QueryData { result_type, result } = self.fetch(tenant, "/loki/api/v1/query", &params).await?;
         if result_type == "scalar" {
             let (_, value): (f64, String) =
                 serde_json::from_value(result).map_err(|e| invalid_response(&e))?;
@@ -130,14 +122,14 @@ impl QueryClient for HttpQueries {
         query: &str,
         range: TimeRange,
         limit: usize,
-    ) -> skald_model::Result<Vec<String>> {
-        let parameters = [
+    ) -> Result<Vec<String>> {
+        let params = [
             ("query", query.to_owned()),
             ("start", range.start.to_string()),
             ("end", range.end.to_string()),
             ("limit", limit.to_string()),
         ];
-        let data = self.fetch(tenant, "/loki/api/v1/query_range", &parameters).await?;
+        let data = self.fetch(tenant, "/loki/api/v1/query_range", &params).await?;
         let streams: Vec<Stream> = serde_json::from_value(data.result).map_err(|e| invalid_response(&e))?;
         let mut entries: Vec<_> = streams.into_iter().flat_map(|stream| stream.values).collect();
         entries.sort_by_key(|(time, _)| std::cmp::Reverse(time.parse::<i64>().unwrap_or_default()));

@@ -75,13 +75,8 @@ impl Report {
             let _ =
                 write!(out, "<testcase classname=\"{}\" name=\"{}\">", escape_xml(file), escape_xml(name));
             if !errors.is_empty() {
-                let text = errors.join("\n");
-                let _ = write!(
-                    out,
-                    "<failure message=\"{}\">{}</failure>",
-                    escape_xml(&errors[0]),
-                    escape_xml(&text)
-                );
+                let (message, text) = (escape_xml(&errors[0]), escape_xml(&errors.join("\n")));
+                let _ = write!(out, "<failure message=\"{message}\">{text}</failure>");
             }
             if !warnings.is_empty() {
                 let _ = write!(out, "<system-out>{}</system-out>", escape_xml(&warnings.join("\n")));

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
 use crate::config::{Config, Flag, Sources};
 use crate::node;
@@ -25,13 +25,9 @@ const SETTINGS: [(&str, &str); 14] = [
     ("server.ui_enabled", "false"),
 ];
 
-/// Starts a server in a temporary directory, calls `callback` with its address, and then stops it and deletes
-/// its data.
+/// Runs `callback` with the address of a server in a temporary directory, which is deleted afterward.
 pub(super) async fn with_server<T>(callback: impl AsyncFnOnce(SocketAddr) -> Result<T>) -> Result<T> {
-    let temp_dir = tempfile::Builder::new()
-        .prefix("skald-rules-")
-        .tempdir()
-        .context("failed to create temporary directory")?;
+    let temp_dir = crate::temp_dir("skald-rules-")?;
     let data = temp_dir.path().display().to_string();
     let settings = SETTINGS.into_iter().chain([("common.path_prefix", data.as_str())]);
     let flag =

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result};
 use http::{HeaderMap, Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use skald_client::{Client, Connection};
+use skald_client::{Client, Connection, Session};
 use skald_push::Error;
 use skald_ruler::rules::{RuleGroup, group_to_yaml};
 
+use super::RuleFiles;
 use super::files::read_groups;
-use super::{RuleFiles, connect};
 
 /// Arguments of `skald rules diff` and `skald rules sync`.
 #[derive(Clone, Debug, clap::Args)]
@@ -40,7 +40,7 @@ struct Change<'g> {
 pub(super) async fn run(args: &Args, apply: bool) -> Result<bool> {
     let files = read_groups(&args.files.files)?;
     let desired: Groups = files.into_iter().map(|(ns, group)| ((ns, group.name.clone()), group)).collect();
-    let client = connect(&args.connection)?.client;
+    let client = Session::new(&args.connection)?.client;
     let current = fetch_groups(&client).await?;
     let namespaces: BTreeSet<_> = desired.keys().map(|(namespace, _)| namespace).collect();
     let changes =
@@ -77,11 +77,8 @@ fn diff_groups<'g>(
     is_managed: impl Fn(&String) -> bool,
 ) -> Vec<Change<'g>> {
     let names: BTreeSet<_> = current.keys().chain(desired.keys()).collect();
-    let changes = names.into_iter().filter(|(namespace, _)| is_managed(namespace)).map(|name| Change {
-        name,
-        before: current.get(name),
-        after: desired.get(name),
-    });
+    let change = |name| Change { name, before: current.get(name), after: desired.get(name) };
+    let changes = names.into_iter().filter(|(namespace, _)| is_managed(namespace)).map(change);
     changes.filter(|change| change.before != change.after).collect()
 }
 

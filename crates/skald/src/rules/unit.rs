@@ -58,10 +58,7 @@ async fn run_file(path: &Path, address: SocketAddr, report: &mut Report) -> Resu
         // A separate tenant isolates each test's logs.
         let tenant = TenantId::new(&format!("test-{}", report.cases.len()))?;
         let result = run_test(&file, test, &groups, &tenant, address).await;
-        let errors = match result {
-            Ok(errors) => errors,
-            Err(error) => vec![format!("{error:#}")],
-        };
+        let errors = result.unwrap_or_else(|error| vec![format!("{error:#}")]);
         let name = if test.name.is_empty() { format!("test {}", index + 1) } else { test.name.clone() };
         report.cases.push(Case { file: path.display().to_string(), name, errors, warnings: vec![] });
     }
@@ -109,7 +106,6 @@ async fn run_test(
     Ok(errors)
 }
 
-/// Pushes the test's input lines.
 async fn push_input(session: &Session, test: &Test, tenant: &TenantId) -> Result<()> {
     let mut batch = Batch::default();
     let mut is_empty = true;
@@ -124,16 +120,10 @@ async fn push_input(session: &Session, test: &Test, tenant: &TenantId) -> Result
     if is_empty {
         return Ok(());
     }
-    let headers = HeaderMap::from_iter([(
-        http::HeaderName::from_static("x-scope-orgid"),
-        HeaderValue::from_str(tenant.as_str())?,
-    )]);
-    session
-        .client
-        .push_client()
-        .push_once(&batch.encode()?, headers)
-        .await
-        .context("failed to push input lines")
+    let mut headers = HeaderMap::new();
+    headers.insert("x-scope-orgid", HeaderValue::from_str(tenant.as_str())?);
+    let client = session.client.push_client();
+    client.push_once(&batch.encode()?, headers).await.context("failed to push input lines")
 }
 
 /// Compares the firing alerts with the expected ones. Returns a failure message if they differ.
@@ -184,10 +174,8 @@ async fn check_query(check: &QueryTest, tenant: &TenantId, queries: &HttpQueries
             Err(error) => return failure(format!("labels {}: {error}", sample.labels)),
         }
     }
-    let sort_by_labels =
-        |samples: &mut Vec<(skald_model::Labels, f64)>| samples.sort_by(|a, b| a.0.cmp(&b.0));
-    sort_by_labels(&mut found);
-    sort_by_labels(&mut expected);
+    found.sort_by(|a, b| a.0.cmp(&b.0));
+    expected.sort_by(|a, b| a.0.cmp(&b.0));
     let is_equal = found.len() == expected.len()
         && found.iter().zip(&expected).all(|(a, b)| a.0 == b.0 && (a.1 - b.1).abs() <= 1e-9 * b.1.abs());
     if is_equal { None } else { failure(format!("expected {expected:?}, found {found:?}")) }

@@ -126,12 +126,9 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
             Remedy::Rewrite(_) => "rewrite the block from its rows, which are intact".to_owned(),
             Remedy::Replace => "remove the block; the added blocks contain all its entries".to_owned(),
             Remedy::Discard(streams) => {
+                let mut blocks = report.recoverable.iter().chain(&*report.snapshot().blocks);
                 let may_be_elsewhere = !report.log_errors().is_empty()
-                    || report
-                        .recoverable
-                        .iter()
-                        .chain(&*report.snapshot().blocks)
-                        .any(|b| b.path != corrupt.block.path && b.overlaps(&corrupt.block));
+                    || blocks.any(|b| b.path != corrupt.block.path && b.overlaps(&corrupt.block));
                 let bound = if may_be_elsewhere { "at most " } else { "" };
                 format!(
                     "discard the block. LOST: {bound}{}, in {}",
@@ -164,12 +161,8 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
 
 fn describe_extent(block: &BlockEntry) -> String {
     let summary = &block.summary;
-    format!(
-        "{} rows from {} to {}",
-        summary.rows,
-        rfc3339::format(summary.min_ts),
-        rfc3339::format(summary.max_ts)
-    )
+    let (from, to) = (rfc3339::format(summary.min_ts), rfc3339::format(summary.max_ts));
+    format!("{} rows from {from} to {to}", summary.rows)
 }
 
 /// Lists the streams of a lost block. If its footer is unreadable too, lists the label values recorded in the

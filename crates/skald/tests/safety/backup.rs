@@ -41,10 +41,8 @@ fn rejects_changed_storage_until_data_is_copied() {
         server.push_lines("a", 0, &[line]).flush().push_lines("a", 0, &["wal"]);
         server.terminate();
         assert_fails(&data, &["serve", "--listen", "127.0.0.1:0", &setting], "skald backup");
-        assert!(
-            assert_succeeds(&data, &["backup", "--to", path_str(&new)])
-                .contains("1 pushes are only in the write-ahead log")
-        );
+        let output = assert_succeeds(&data, &["backup", "--to", path_str(&new)]);
+        assert!(output.contains("1 pushes are only in the write-ahead log"));
     }
     assert_eq!(Server::start(&data, &[&setting]).all_lines().unwrap(), ["one", "two", "wal", "wal"]);
 }

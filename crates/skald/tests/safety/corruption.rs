@@ -174,8 +174,7 @@ fn contains_detects_and_repairs_any_fault() {
 
 #[test]
 fn missing_block_fails_only_queries_that_read_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[NO_COMPACTION]);
+    let (dir, server) = Server::start_temp(&[NO_COMPACTION]);
     server.push_lines("lost", 2, &["lost"]).push_lines("kept", 0, &["kept"]).flush();
     fs::remove_file(&live_blocks(dir.path())[0]).unwrap();
     assert!(server.all_lines().unwrap_err().contains("the file is missing"));
@@ -187,18 +186,14 @@ fn missing_block_fails_only_queries_that_read_it() {
 
     let server = Server::start(dir.path(), &["--set=limits_config.query_partial_data=true"]);
     assert_eq!(server.all_lines().unwrap(), ["kept"]);
-    assert!(
-        server.query("query_range", ALL_STREAMS).unwrap()["warnings"]
-            .to_string()
-            .contains("the file is missing")
-    );
+    let response = server.query("query_range", ALL_STREAMS).unwrap();
+    assert!(response["warnings"].to_string().contains("the file is missing"));
     assert_eq!(server.get(&format!("/api/v1/entries?since=160h&query={}", url_encode(ALL_STREAMS))).0, 503);
 }
 
 #[test]
 fn lost_delete_requests_fail_queries_until_repair() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), &[]);
+    let (dir, server) = Server::start_temp(&[]);
     server.push_lines("a", 0, &["hidden"]).flush().request_delete(ALL_STREAMS);
     server.terminate();
     fs::remove_dir_all(dir.path().join("tables/fake/_skald")).unwrap();

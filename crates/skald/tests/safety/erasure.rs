@@ -35,10 +35,8 @@ fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
         assert!(!server.get(path).1.contains(SECRET), "{path}");
     }
     assert!(server.get(&patterns).1.contains("unrelated"));
-    assert!(
-        assert_succeeds(&data, &["table", "export", "--into", path_str(&dir.path().join("export"))])
-            .contains(" 100 rows")
-    );
+    let export = dir.path().join("export");
+    assert!(assert_succeeds(&data, &["table", "export", "--into", path_str(&export)]).contains(" 100 rows"));
     server.terminate();
 
     let server = start_compacting(&data, &[FAST_DELETES]);
@@ -53,11 +51,8 @@ fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
 
 #[test]
 fn idle_server_erases_flushed_entries_from_wal() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(
-        dir.path(),
-        &["--set=ingester.flush_interval=3s", "--set=pattern_ingester.enabled=false"],
-    );
+    let (dir, server) =
+        Server::start_temp(&["--set=ingester.flush_interval=3s", "--set=pattern_ingester.enabled=false"]);
     server.push_lines("a", 0, &[SECRET]);
     assert!(!files_with_secret(&dir.path().join("wal")).is_empty());
     server.flush();
@@ -79,10 +74,8 @@ fn delete_preserves_field_columns() {
 #[test]
 fn delete_status_mentions_affected_archive() {
     let dir = tempfile::tempdir().unwrap();
-    let archive = format!(
-        "--set=compactor.archive.filesystem.chunks_directory={}",
-        dir.path().join("archive").display()
-    );
+    let archive = dir.path().join("archive");
+    let archive = format!("--set=compactor.archive.filesystem.chunks_directory={}", archive.display());
     let server = start_compacting(
         dir.path(),
         &[&archive, "--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=48h"],

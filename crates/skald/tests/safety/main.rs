@@ -13,11 +13,11 @@ mod support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
-use support::{Server, WAIT_TIMEOUT, now};
+use support::{Server, now};
 
 const NO_COMPACTION: &str = "--set=compactor.compaction_interval=10000h";
 const FAST_COMPACTION: [&str; 3] = [
@@ -32,12 +32,8 @@ fn start_compacting(data: &Path, extra_args: &[&str]) -> Server {
     Server::start(data, &[&FAST_COMPACTION, extra_args].concat())
 }
 
-fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {description}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+fn wait_until(description: &str, condition: impl FnMut() -> bool) {
+    support::poll_until(condition, || description.to_owned());
 }
 
 /// Runs a command on a data directory. Returns whether it succeeded, and its combined output.
@@ -95,18 +91,14 @@ fn live_blocks(data: &Path) -> Vec<PathBuf> {
 fn backdate(data: &Path) {
     let mut unreferenced_since = serde_json::Map::new();
     for file in walk(&data.join("tables")) {
-        fs::File::open(&file)
-            .unwrap()
-            .set_modified(SystemTime::now() - Duration::from_secs(2 * 24 * 3600))
-            .unwrap();
+        let modified = SystemTime::now() - Duration::from_secs(2 * 24 * 3600);
+        fs::File::open(&file).unwrap().set_modified(modified).unwrap();
         unreferenced_since.extend(
             file.strip_prefix(data.join("tables/fake")).map(|path| (path_str(path).to_owned(), json!(0))),
         );
     }
-    write_file(
-        &data.join("tables/_skald/vacuum/fake.json"),
-        json!({"files": unreferenced_since}).to_string().as_bytes(),
-    );
+    let state = json!({"files": unreferenced_since}).to_string();
+    write_file(&data.join("tables/_skald/vacuum/fake.json"), state.as_bytes());
 }
 
 impl Server {
@@ -117,11 +109,6 @@ impl Server {
             lines.iter().zip(start..).map(|(line, time)| json!([time.to_string(), line.as_ref()])).collect();
         let body = json!({"streams": [{"stream": {"app": app}, "values": values}]}).to_string();
         assert_eq!(self.post("/loki/api/v1/push", "application/json", &body), (204, String::new()));
-        self
-    }
-
-    fn flush(&self) -> &Self {
-        assert_eq!(self.post("/flush", "text/plain", ""), (204, String::new()));
         self
     }
 
@@ -146,11 +133,8 @@ impl Server {
     /// Returns all lines, sorted.
     fn all_lines(&self) -> Result<Vec<String>, String> {
         let response = self.query("query_range", ALL_STREAMS)?;
-        let values = response["data"]["result"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .flat_map(|s| s["values"].as_array().unwrap());
+        let streams = response["data"]["result"].as_array().unwrap().iter();
+        let values = streams.flat_map(|s| s["values"].as_array().unwrap());
         let mut lines: Vec<_> = values.map(|value| value[1].as_str().unwrap().to_owned()).collect();
         lines.sort();
         Ok(lines)

@@ -6,12 +6,12 @@
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use skald_harness::process::{Process, TIMEOUT};
 use skald_harness::server::{Client, Response};
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 
 /// How long a test waits for a condition before it fails.
 pub(crate) const WAIT_TIMEOUT: Duration = TIMEOUT;
@@ -32,8 +32,7 @@ pub(crate) fn run(arguments: &[&str]) -> Output {
     Output { status, stdout: std::fs::read(stdout).unwrap(), stderr: std::fs::read(stderr).unwrap() }
 }
 
-/// Runs a command, asserts that it exits with 1 without panicking, and returns its standard error without log
-/// lines.
+/// Runs a command, asserts that it exits with 1 without panicking, and returns its stderr without log lines.
 pub(crate) fn expect_failure(arguments: &[&str]) -> String {
     let output = run(arguments);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -58,6 +57,13 @@ impl Server {
         server
     }
 
+    /// Like [`Server::start`], in a new temporary directory.
+    pub(crate) fn start_temp(arguments: &[&str]) -> (TempDir, Self) {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Self::start(dir.path(), arguments);
+        (dir, server)
+    }
+
     /// Spawns `command` and waits until it listens for HTTP.
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let log = NamedTempFile::new().unwrap();
@@ -74,15 +80,7 @@ impl Server {
 
     /// Polls `path` until it returns `status`.
     pub(crate) fn wait_for_status(&self, path: &str, status: u16) {
-        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-        while self.get(path).0 != status {
-            assert!(
-                std::time::Instant::now() < deadline,
-                "timed out waiting for status {status} from {path}:\n{}",
-                self.log()
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        poll_until(|| self.get(path).0 == status, || format!("status {status} from {path}:\n{}", self.log()));
     }
 
     /// Returns all log lines so far.
@@ -107,6 +105,18 @@ impl Server {
 
     pub(crate) fn get_with_headers(&self, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
         status_and_body(self.send("GET", path, headers, None))
+    }
+
+    /// Sends a GET request, asserts that it returns 200, and parses the response.
+    pub(crate) fn get_json(&self, path: &str) -> Value {
+        let (status, body) = self.get(path);
+        assert_eq!(status, 200, "{path}: {body}");
+        serde_json::from_str(&body).unwrap()
+    }
+
+    pub(crate) fn flush(&self) -> &Self {
+        assert_eq!(self.post("/flush", "text/plain", ""), (204, String::new()));
+        self
     }
 
     pub(crate) fn delete(&self, path: &str) -> (u16, String) {
@@ -157,9 +167,7 @@ impl Server {
     pub(crate) fn lines(&self) -> Vec<String> {
         let path =
             "/loki/api/v1/query_range?query=%7Bapp%3D%22test%22%7D&since=1h&direction=forward&limit=5000";
-        let (status, body) = self.get(path);
-        assert_eq!(status, 200, "{body}");
-        let response: Value = serde_json::from_str(&body).unwrap();
+        let response = self.get_json(path);
         let streams = response["data"]["result"].as_array().unwrap().iter();
         let mut entries: Vec<_> = streams
             .flat_map(|s| s["values"].as_array().unwrap())
@@ -188,6 +196,21 @@ fn wait_for_log(process: &mut Process, needle: &str) -> String {
         log.split_inclusive('\n').find(|line| line.contains(needle))?.strip_suffix('\n').map(str::to_owned)
     };
     process.wait_for(needle, TIMEOUT, find).unwrap()
+}
+
+/// Polls `condition` until it holds. On timeout, panics with the message from `describe`.
+#[track_caller]
+pub(crate) fn poll_until(mut condition: impl FnMut() -> bool, describe: impl Fn() -> String) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting: {}", describe());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, fragments: &[&str]) {
+    assert!(fragments.iter().all(|fragment| text.contains(fragment)), "expected {fragments:?} in {text}");
 }
 
 fn status_and_body(response: Response) -> (u16, String) {
@@ -232,16 +255,11 @@ pub(crate) fn replace_file(path: &Path, content: &str) {
 
 /// Returns an internal push request with the line `one` in the stream `{app="test"}`, at the current time.
 pub(crate) fn single_line_push() -> skald_model::Push {
-    let entry = skald_model::EntryRef {
-        timestamp: now(),
-        line_start: 0,
-        line_len: 3,
-        metadata_start: 0,
-        metadata_len: 0,
-    };
-    let labels = skald_model::PushLabels::Text("{app=\"test\"}".into());
+    use skald_model::{EntryRef, PushLabels, PushStream};
+    let entry = EntryRef { timestamp: now(), line_start: 0, line_len: 3, metadata_start: 0, metadata_len: 0 };
+    let labels = PushLabels::Text("{app=\"test\"}".into());
     skald_model::Push {
-        streams: vec![skald_model::PushStream { labels, entries: 0..1 }],
+        streams: vec![PushStream { labels, entries: 0..1 }],
         entries: skald_model::batch::Entries { body: "one".into(), refs: vec![entry], ..Default::default() },
         imported: false,
     }

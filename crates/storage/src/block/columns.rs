@@ -1,5 +1,4 @@
-//! Column page decoders. Each decoder caches its current page, so reading rows in order decodes a page only
-//! once.
+//! Column page decoders. Each caches its current page, so reading rows in order decodes a page only once.
 
 use std::ops::Range;
 
@@ -16,7 +15,6 @@ use super::metadata_sets::{GroupSets, SetConditions};
 use super::minutes::GroupMinutes;
 use super::page::{self, Decompressor, PageHeader};
 
-const NO_PAGE: usize = usize::MAX;
 /// Maximum bit width of `nanos` dictionary indices. The column has at most 1,000 distinct values.
 const NANOS_BIT_WIDTH: usize = 10;
 
@@ -49,9 +47,9 @@ impl ScanBuffers {
 
     /// Invalidates the cached pages, which may belong to another block.
     pub(crate) fn reset(&mut self) {
-        self.timestamps.page = NO_PAGE;
+        self.timestamps.is_loaded = false;
         self.timestamps.dictionary_range = 0..0;
-        self.metadata.page = NO_PAGE;
+        self.metadata.is_loaded = false;
         self.sets.reset();
         self.fields.reset();
         self.conditions.reset();
@@ -68,8 +66,7 @@ pub(crate) struct LineLengths {
 }
 
 impl LineLengths {
-    /// Returns the byte range of the page prefix that contains all lengths. They are compressed separately
-    /// from the lines.
+    /// Returns the byte range of the page prefix with all lengths, which are compressed apart from the lines.
     pub(crate) fn byte_range(meta: &BlockMeta, page: usize) -> Range<u64> {
         let (bytes, rows) = (meta.pages.line.byte_range(page), meta.pages.line.rows(page).len() as u64);
         bytes.start
@@ -191,7 +188,7 @@ fn prefix_sums(lengths: &[i64], offsets: &mut Vec<u32>) {
 
 /// The decoded timestamps of one page: `timestamp` and `nanos` combined.
 pub(crate) struct TimestampPage {
-    page: usize,
+    is_loaded: bool,
     rows: Range<u32>,
     values: Vec<i64>,
     nanos_indices: Vec<u32>,
@@ -202,7 +199,7 @@ pub(crate) struct TimestampPage {
 impl Default for TimestampPage {
     fn default() -> Self {
         Self {
-            page: NO_PAGE,
+            is_loaded: false,
             rows: 0..0,
             values: vec![],
             nanos_indices: vec![],
@@ -215,13 +212,13 @@ impl Default for TimestampPage {
 impl TimestampPage {
     /// Returns `true` if `row` is in the cached page.
     pub(crate) fn contains(&self, row: u32) -> bool {
-        self.page != NO_PAGE && self.rows.contains(&row)
+        self.is_loaded && self.rows.contains(&row)
     }
 
     /// Returns the timestamp of `row`, decoding its page if necessary.
     #[inline]
     pub(crate) fn get(&mut self, meta: &BlockMeta, fetched: &FetchedBytes, row: u32) -> Result<Timestamp> {
-        if self.page == NO_PAGE || !self.rows.contains(&row) {
+        if !self.contains(row) {
             self.load(meta, fetched, row)?;
         }
         Ok(self.values[(row - self.rows.start) as usize])
@@ -241,7 +238,7 @@ impl TimestampPage {
 
     fn load(&mut self, meta: &BlockMeta, fetched: &FetchedBytes, row: u32) -> Result<()> {
         let page = meta.pages.timestamp.page_for_row(row);
-        self.page = NO_PAGE;
+        self.is_loaded = false;
         self.rows = meta.pages.timestamp.rows(page);
         let n = self.rows.len();
         let (header, body) = page::read(fetched.get(meta.pages.timestamp.byte_range(page))?)?;
@@ -265,21 +262,18 @@ impl TimestampPage {
             return Err(corrupt("timestamp page", "too few values"));
         }
         for (value, index) in self.values.iter_mut().zip(&self.nanos_indices) {
-            *value = value
-                .wrapping_mul(1000)
-                .wrapping_add(self.dictionary[*index as usize % (1 << NANOS_BIT_WIDTH)]);
+            let nanos = self.dictionary[*index as usize % (1 << NANOS_BIT_WIDTH)];
+            *value = value.wrapping_mul(1000).wrapping_add(nanos);
         }
-        self.page = page;
+        self.is_loaded = true;
         Ok(())
     }
 
     fn load_dictionary(&mut self, fetched: &FetchedBytes, range: &Range<u64>) -> Result<()> {
         self.dictionary_range = 0..0;
         let (header, body) = page::read(fetched.get(range.clone())?)?;
-        if !header.is_dictionary
-            || header.num_values > 1 << NANOS_BIT_WIDTH
-            || body.len() != header.num_values * 4
-        {
+        let count = header.num_values;
+        if !header.is_dictionary || count > 1 << NANOS_BIT_WIDTH || body.len() != count * 4 {
             return Err(corrupt("nanos dictionary", "page size does not match the value count"));
         }
         self.dictionary = [0; 1 << NANOS_BIT_WIDTH];
@@ -292,8 +286,9 @@ impl TimestampPage {
 }
 
 /// The decoded structured metadata of one page.
+#[derive(Default)]
 pub(crate) struct MetadataPage {
-    page: usize,
+    is_loaded: bool,
     rows: Range<u32>,
     /// Concatenated packed label sets. The set of row `i` ends at `ends[i]`.
     packed: Vec<u8>,
@@ -303,24 +298,10 @@ pub(crate) struct MetadataPage {
     lengths: [Vec<i64>; 2],
 }
 
-impl Default for MetadataPage {
-    fn default() -> Self {
-        Self {
-            page: NO_PAGE,
-            rows: 0..0,
-            packed: vec![],
-            ends: vec![],
-            buffers: Default::default(),
-            levels: Default::default(),
-            lengths: Default::default(),
-        }
-    }
-}
-
 impl MetadataPage {
     /// Returns `true` if `row` is in the cached page.
     pub(crate) fn contains(&self, row: u32) -> bool {
-        self.page != NO_PAGE && self.rows.contains(&row)
+        self.is_loaded && self.rows.contains(&row)
     }
 
     pub(crate) fn get(
@@ -330,7 +311,7 @@ impl MetadataPage {
         row: u32,
         decompressor: &mut Decompressor,
     ) -> Result<LabelsRef<'_>> {
-        if self.page == NO_PAGE || !self.rows.contains(&row) {
+        if !self.contains(row) {
             self.load(meta, fetched, row, decompressor)?;
         }
         let i = (row - self.rows.start) as usize;
@@ -346,7 +327,7 @@ impl MetadataPage {
         decompressor: &mut Decompressor,
     ) -> Result<()> {
         let page = meta.pages.metadata_key.page_for_row(row);
-        self.page = NO_PAGE;
+        self.is_loaded = false;
         self.rows = meta.pages.metadata_key.rows(page);
         let mut data_offsets = [0; 2];
         for (column, pages) in [&meta.pages.metadata_key, &meta.pages.metadata_value].into_iter().enumerate()
@@ -355,7 +336,7 @@ impl MetadataPage {
                 self.decode_page(column, fetched.get(pages.byte_range(page))?, decompressor)?;
         }
         self.assemble_rows(data_offsets)?;
-        self.page = page;
+        self.is_loaded = true;
         Ok(())
     }
 
@@ -377,15 +358,12 @@ impl MetadataPage {
             num_entries = level.iter().filter(|l| **l == 1).count();
             offset += 4 + len;
         }
-        self.lengths[column].clear();
-        let lengths_size = delta::decode(&buffer[offset..], num_entries, &mut self.lengths[column])?;
-        let total: i64 = self.lengths[column].iter().fold(0, |sum, l| sum.saturating_add(*l));
-        let data_offset = offset + lengths_size;
-        let has_negative = self.lengths[column].iter().any(|l| *l < 0);
-        if self.lengths[column].len() != num_entries
-            || has_negative
-            || data_offset as i64 + total != buffer.len() as i64
-        {
+        let lengths = &mut self.lengths[column];
+        lengths.clear();
+        let data_offset = offset + delta::decode(&buffer[offset..], num_entries, lengths)?;
+        let total: i64 = lengths.iter().fold(0, |sum, l| sum.saturating_add(*l));
+        let has_negative = lengths.iter().any(|l| *l < 0);
+        if lengths.len() != num_entries || has_negative || data_offset as i64 + total != buffer.len() as i64 {
             return Err(corrupt("metadata page", "string lengths do not match the page size"));
         }
         Ok(data_offset)
@@ -430,13 +408,10 @@ impl MetadataPage {
 }
 
 fn check_header(header: &PageHeader, encoding: Encoding, values: Option<usize>) -> Result<()> {
-    if header.is_dictionary
-        || header.encoding != encoding as i32
-        || values.is_some_and(|n| n != header.num_values)
-    {
+    let PageHeader { is_dictionary, num_values, encoding: found, .. } = *header;
+    if is_dictionary || found != encoding as i32 || values.is_some_and(|n| n != num_values) {
         let detail = format!(
-            "expected {values:?} values in encoding {encoding:?}, got {} in encoding {}",
-            header.num_values, header.encoding
+            "expected {values:?} values in encoding {encoding:?}, got {num_values} in encoding {found}"
         );
         return Err(corrupt("page header", detail));
     }

@@ -3,12 +3,10 @@
 //!
 //! Most counting queries group by such labels: application, namespace, level. Rows with the same values for
 //! them form a *class*. A thousand streams may have only a hundred classes, and a query that sums classes
-//! needs no other part of the block. The Delta log records the position of the index, so it costs one small
-//! read.
+//! needs no other part of the block. The Delta log records its position, so the index costs one small read.
 //!
 //! ```text
-//! u32 CRC-32 of the rest · classes · rows · bytes; each as u32 uncompressed length · u32 compressed length ·
-//! zstd
+//! u32 CRC-32 of the rest · classes · rows · bytes; each as u32 raw length · u32 compressed length · zstd
 //! classes: varint excluded name count · each: varint length, name · i64 first minute · varint minute count
 //!          · varint class count · each: varint length, labels · varint length, metadata
 //!            · varint count of streams whose first row is in the class
@@ -34,8 +32,7 @@ use skald_model::varint::take_varint;
 
 /// Maximum number of classes in a block.
 const MAX_CLASSES: usize = 256;
-/// Maximum number of minutes in a block. Minutes include their end, so a day's first nanosecond has a minute
-/// to itself.
+/// Maximum minutes in a block. Minutes include their end, so a day's first nanosecond has one to itself.
 const MINUTES_PER_BLOCK: usize = 24 * 60 + 1;
 /// Counters of up to this size can be summed in under a millisecond.
 const SMALL_INDEX_BYTES: usize = 64 << 10;
@@ -125,10 +122,8 @@ impl CountIndex {
         let classes = (0..count).map(class).collect::<Option<_>>()?;
         let buckets =
             bucket_for_minute(first_minute + minutes as i64 - 1) - bucket_for_minute(first_minute) + 1;
-        let (rows, bytes) = (
-            ClassCounters::read(rows, count, minutes)?,
-            ClassCounters::read(bytes, count, buckets as usize)?,
-        );
+        let rows = ClassCounters::read(rows, count, minutes)?;
+        let bytes = ClassCounters::read(bytes, count, buckets as usize)?;
         Some(Self { excluded_names, classes, first_minute, rows, bytes })
     }
 
@@ -153,8 +148,7 @@ impl CountIndex {
         self.rows.data.len() + self.bytes.data.len() <= SMALL_INDEX_BYTES
     }
 
-    /// Returns the resolution of [`CountIndex::sums`] in nanoseconds. Window boundaries must be multiples of
-    /// it.
+    /// Returns the resolution of [`CountIndex::sums`] in nanoseconds. It must divide window boundaries.
     pub fn unit(line_bytes: bool) -> i64 {
         if line_bytes { SUM_INTERVAL_NANOS } else { MINUTE }
     }

@@ -3,8 +3,7 @@
 /// An error while reading or writing a block.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The Parquet file was written or rewritten by another engine. [`super::convert_foreign`] can convert
-    /// it.
+    /// Another engine wrote or rewrote the Parquet file. [`super::convert_foreign`] can convert it.
     #[error("not a Skald block: {0}")]
     Foreign(&'static str),
     /// This build cannot read the block's format version.
@@ -15,8 +14,7 @@ pub enum Error {
         /// The newest version that this build reads.
         supported: u32,
     },
-    /// The supplied file tail is too short. The caller must fetch from `offset` to the end of the file and
-    /// retry.
+    /// The supplied tail is too short. The caller must fetch from `offset` to the end of the file and retry.
     #[error("incomplete block tail: need bytes from offset {offset}")]
     NeedTail {
         /// File offset of the first required byte.

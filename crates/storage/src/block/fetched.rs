@@ -30,11 +30,6 @@ impl FetchedBytes {
         self.buffers.insert(index, (offset, bytes));
     }
 
-    /// Drops all buffers.
-    pub fn clear(&mut self) {
-        self.buffers.clear();
-    }
-
     /// Returns the total size of the buffers in bytes.
     pub fn len(&self) -> usize {
         self.buffers.iter().map(|(_, b)| b.len()).sum()
@@ -60,11 +55,10 @@ impl FetchedBytes {
 
     /// Like [`Self::get`], but returns a reference-counted slice that can outlive `self`.
     pub(crate) fn get_bytes(&self, range: &Range<u64>) -> Option<Bytes> {
-        let buffer = self
-            .buffers
-            .iter()
-            .find(|(offset, b)| *offset <= range.start && range.end <= offset + b.len() as u64)?;
-        Some(buffer.1.slice((range.start - buffer.0) as usize..(range.end - buffer.0) as usize))
+        let contains =
+            |(offset, b): &&(u64, Bytes)| *offset <= range.start && range.end <= offset + b.len() as u64;
+        let (offset, bytes) = self.buffers.iter().find(contains)?;
+        Some(bytes.slice((range.start - offset) as usize..(range.end - offset) as usize))
     }
 
     fn find(&self, range: &Range<u64>) -> Option<&[u8]> {

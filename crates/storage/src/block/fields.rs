@@ -7,8 +7,7 @@
 //!
 //! ```text
 //! field index, one part per row group (see `row_group_parts`):
-//!   formats:  u32 uncompressed length · u32 compressed length · zstd( u8 per row, or one u8 if all are equal
-//!   )
+//!   formats:  u32 raw length · u32 compressed length · zstd( u8 per row, or one u8 if all are equal )
 //!   excluded: varint 0 (none), 1 (too many to list) or count + 1 · each: varint length, name
 //!   columns:  varint count · each: varint length, name
 //!             · varints: offset, dictionary page length, length, uncompressed length, non-null count
@@ -49,8 +48,7 @@ use skald_model::varint::take_varint;
 const MAX_DICTIONARY_VALUES: usize = u16::MAX as usize - 1;
 /// Maximum number of rows in an indexed row group. Each row may need its own `u16` field set ID.
 const MAX_ROWS: usize = u16::MAX as usize + 1;
-/// Maximum number of field columns in a block's Parquet schema. Each one enlarges the footer for every row
-/// group.
+/// Maximum number of field columns in the Parquet schema. Each enlarges the footer for every row group.
 const MAX_EXPOSED_FIELDS: usize = 32;
 
 fn corrupt_index(detail: &str) -> Error {
@@ -93,18 +91,12 @@ impl ColumnLocation {
         let [offset, dictionary_len, length, uncompressed_len, non_null_count] =
             [(); 5].map(|()| take_varint(rest));
         let (offset, dictionary_len) = (offset?, usize::try_from(dictionary_len?).ok()?);
+        let (uncompressed_len, non_null_count) = (uncompressed_len?, non_null_count?);
         let range = offset..offset.checked_add(length?)?;
-        Some(Self {
-            name,
-            range,
-            dictionary_len,
-            uncompressed_len: uncompressed_len?,
-            non_null_count: non_null_count?,
-        })
+        Some(Self { name, range, dictionary_len, uncompressed_len, non_null_count })
     }
 
-    /// Returns the column chunk metadata for the footer. `base_offset` is the file offset of the row group's
-    /// `line` chunk.
+    /// Returns the footer metadata. `base_offset` is the file offset of the row group's `line` chunk.
     fn to_chunk(&self, base_offset: u64) -> FieldChunk {
         let offset = base_offset + self.range.start;
         FieldChunk {
@@ -122,16 +114,10 @@ impl RowGroupHeader {
         let ((uncompressed_len, compressed), mut rest) = take_compressed(bytes)?;
         let end = bytes.len() - rest.len();
         let formats = (uncompressed_len, end - compressed.len()..end);
-        let mut excluded_names = Some(Vec::new());
-        match take_varint(&mut rest)? {
-            0 => {}
-            1 => excluded_names = None,
-            count_plus_one => {
-                for _ in 1..count_plus_one {
-                    excluded_names.as_mut()?.push(take_string(&mut rest)?);
-                }
-            }
-        }
+        let excluded_names = match take_varint(&mut rest)? {
+            1 => None,
+            n => Some((1..n).map(|_| take_string(&mut rest)).collect::<Option<_>>()?),
+        };
         let mut columns = Vec::new();
         for _ in 0..take_varint(&mut rest)? {
             columns.push(ColumnLocation::read(&mut rest)?);
@@ -167,8 +153,7 @@ fn select_exposed_fields<'h>(headers: impl Iterator<Item = &'h RowGroupHeader>) 
 }
 
 impl FieldIndex {
-    /// Opens the index from a checksum-verified section. `base_offsets` has the file offset of each row
-    /// group's `line` chunk.
+    /// Opens a checksum-verified section. `base_offsets` has each row group's `line` chunk file offset.
     pub(crate) fn open(section: Bytes, base_offsets: Vec<u64>) -> Result<Self> {
         let section = RowGroupParts::open(section, base_offsets.len(), "field index")?;
         Ok(Self { section, headers: base_offsets.iter().map(|_| OnceLock::new()).collect(), base_offsets })
@@ -251,14 +236,9 @@ impl FieldIndex {
         if is_valid { Ok(()) } else { Err(corrupt_index("line formats do not match the rows")) }
     }
 
-    /// Returns the byte ranges of all field column chunks. Skips corrupt entries, which fail when they are
-    /// read.
+    /// Returns the byte ranges of all field column chunks. Skips corrupt entries, which fail when read.
     pub(crate) fn all_column_ranges(&self) -> impl Iterator<Item = Range<u64>> {
-        let header = |group| self.header(group).ok().flatten().map(|header| (group, header));
-        let groups = (0..self.headers.len()).filter_map(header);
-        groups.flat_map(move |(group, header)| {
-            header.columns.iter().map(move |column| self.column_range(group, column))
-        })
+        (0..self.headers.len()).flat_map(|group| self.column_ranges(group).unwrap_or_default())
     }
 
     /// Returns the names of the fields in the Parquet schema.

@@ -105,10 +105,8 @@ pub(crate) fn write(
         if let Some((_, pages)) = &chunk.bounds {
             write_column_index(out, pages);
         }
-        locations.push(PageIndexLocation {
-            column_index: index_location(position, start, out.len()),
-            offset_index: (0, 0),
-        });
+        let column_index = index_location(position, start, out.len());
+        locations.push(PageIndexLocation { column_index, offset_index: (0, 0) });
     }
     for (chunk, location) in chunks().zip(&mut locations) {
         let start = out.len();
@@ -126,13 +124,8 @@ pub(crate) fn write(
         field_locations.push(locations.collect());
     }
     let start = out.len();
-    write_file_metadata(
-        out,
-        groups,
-        &locations,
-        &FieldColumnSet { columns: fields, offset_indexes: field_locations },
-        sections,
-    );
+    let fields = FieldColumnSet { columns: fields, offset_indexes: field_locations };
+    write_file_metadata(out, groups, &locations, &fields, sections);
     out.extend_from_slice(&((out.len() - start) as u32).to_le_bytes());
     out.extend_from_slice(MAGIC);
 }
@@ -301,14 +294,8 @@ impl ColumnMetaData<'_> {
     }
 }
 
-/// Writes a field's `ColumnChunk` struct. `offset_index` is the offset and length of its offset index.
-fn write_field_chunk(
-    w: &mut Writer<'_>,
-    name: &str,
-    chunk: &FieldChunk,
-    num_rows: u64,
-    offset_index: (i64, i32),
-) {
+/// Writes a field's `ColumnChunk` struct. `location` is the offset and length of its offset index.
+fn write_field_chunk(w: &mut Writer<'_>, name: &str, chunk: &FieldChunk, rows: u64, location: (i64, i32)) {
     let encodings: &[Encoding] = match chunk.dictionary_offset {
         Some(_) => &[Encoding::Plain, Encoding::RleDictionary, Encoding::Rle],
         None => &[Encoding::Plain, Encoding::Rle],
@@ -320,20 +307,19 @@ fn write_field_chunk(
             encodings,
             path: &[&field_column_name(name)],
             codec: CODEC_ZSTD,
-            num_values: num_rows,
+            num_values: rows,
             uncompressed_size: chunk.uncompressed_size,
             compressed_size: chunk.compressed_size,
             data_page_offset: chunk.data_page_offset,
             dictionary_offset: chunk.dictionary_offset,
         };
         metadata.write(w);
-        w.structure(12, |w| w.i64(3, (num_rows - chunk.non_null_count) as i64));
+        w.structure(12, |w| w.i64(3, (rows - chunk.non_null_count) as i64));
     });
-    w.i64(4, offset_index.0);
-    w.i32(5, offset_index.1);
+    w.i64(4, location.0);
+    w.i32(5, location.1);
 }
 
-/// Returns the Parquet column name for a field.
 pub(crate) fn field_column_name(name: &str) -> String {
     format!("{FIELD_PREFIX}{name}")
 }
@@ -409,14 +395,7 @@ const fn string(name: &'static str) -> SchemaElement {
 }
 
 const fn group(name: &'static str, repetition: Option<i32>, num_children: i32) -> SchemaElement {
-    SchemaElement {
-        name,
-        physical_type: None,
-        repetition,
-        num_children: Some(num_children),
-        converted_type: None,
-        logical_type: None,
-    }
+    SchemaElement { physical_type: None, repetition, num_children: Some(num_children), ..leaf(name, 0) }
 }
 
 /// Template for a field column: an optional string.

@@ -17,8 +17,7 @@
 //! column index, offset index, footer, footer length, "PAR1"
 //! ```
 //!
-//! The *tail* is everything from `tail_offset` to the end of the file. Opening a block reads it in one
-//! request.
+//! The *tail* extends from `tail_offset` to the end of the file. Opening a block reads it in one request.
 //!
 //! Plain Parquet readers see six fixed columns and one column for each of the most frequent fields. Skald
 //! locates its own *sections* through the footer's key-value metadata (the `KEY_*` constants). A section's
@@ -196,8 +195,7 @@ impl Section {
 pub(crate) const READ_COLUMNS: [Column; 5] =
     [Column::Timestamp, Column::Nanos, Column::Line, Column::MetadataKey, Column::MetadataValue];
 
-/// Checksum of the values that readers take from the page index and the footer, which Parquet does not
-/// checksum.
+/// Checksum of the values that readers take from the page index and footer, which Parquet leaves unchecked.
 ///
 /// It covers, in order: the offset, size and first row of each page of [`READ_COLUMNS`], the bounds of the
 /// timestamp pages, and the offsets of the `nanos` dictionary pages.

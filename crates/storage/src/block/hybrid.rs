@@ -1,5 +1,4 @@
-//! Parquet's RLE/bit-packing hybrid encoding, used for dictionary indices and for repetition and definition
-//! levels.
+//! Parquet's RLE/bit-packing hybrid encoding of dictionary indices and of repetition and definition levels.
 
 use skald_model::varint::{get_varint, put_varint};
 

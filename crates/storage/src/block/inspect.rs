@@ -19,26 +19,15 @@ const TOP_STREAMS: usize = 10;
 /// Fails like [`BlockMeta::parse`], which takes the same arguments, or if an index is corrupt.
 pub fn inspect(tail: &Bytes, file_size: u64) -> Result<String> {
     let meta = BlockMeta::parse(tail, file_size)?;
-    let footer_len = tail.len() - footer_start(tail);
-    let parquet = ParquetMetaDataReader::decode_metadata(&tail[footer_start(tail)..tail.len() - 8])?;
+    let (rest, trailer) = tail.split_at(tail.len() - 8);
+    let len = u32::from_le_bytes([trailer[0], trailer[1], trailer[2], trailer[3]]);
+    let parquet = ParquetMetaDataReader::decode_metadata(&rest[rest.len() - len as usize..])?;
     let mut out = String::new();
     let (field_index, field_columns) = meta.field_index().map_or(Ok((0, 0)), FieldIndex::compressed_sizes)?;
-    describe(&mut out, &meta, field_index, field_columns, &parquet, footer_len as u64)
+    describe(&mut out, &meta, field_index, field_columns, &parquet, u64::from(len) + 8)
         .expect("writing to a String cannot fail");
     describe_streams(&mut out, &meta)?;
     Ok(out)
-}
-
-/// Returns the offset of the footer in a validated tail.
-fn footer_start(tail: &[u8]) -> usize {
-    let len_offset = tail.len() - 8;
-    let len = u32::from_le_bytes([
-        tail[len_offset],
-        tail[len_offset + 1],
-        tail[len_offset + 2],
-        tail[len_offset + 3],
-    ]);
-    len_offset - len as usize
 }
 
 fn describe(
@@ -54,26 +43,13 @@ fn describe(
     let written_by = parquet.file_metadata().created_by().unwrap_or("unknown");
     writeln!(out, "block format {}, written by {written_by}", meta.version())?;
     writeln!(out, "time    {} to {}", format_timestamp(totals.min_ts), format_timestamp(totals.max_ts))?;
-    writeln!(
-        out,
-        "rows    {} in {} row groups, {} streams",
-        totals.rows,
-        parquet.num_row_groups(),
-        totals.streams
-    )?;
+    let row_groups = parquet.num_row_groups();
+    writeln!(out, "rows    {} in {row_groups} row groups, {} streams", totals.rows, totals.streams)?;
     let ratio = totals.raw_bytes as f64 / file_size as f64;
-    writeln!(
-        out,
-        "bytes   {} lines, {} metadata, {file_size} file (ratio {ratio:.2})",
-        totals.raw_bytes, totals.metadata_bytes
-    )?;
+    let (lines, metadata) = (totals.raw_bytes, totals.metadata_bytes);
+    writeln!(out, "bytes   {lines} lines, {metadata} metadata, {file_size} file (ratio {ratio:.2})")?;
     writeln!(out, "digest  {} rows, {:032x}", totals.digest.count, totals.digest.sum)?;
-    writeln!(out)?;
-    writeln!(
-        out,
-        "{:<24} {:>12} {:>12} {:>7} {:>9} {:>7}",
-        "part", "encoded", "stored", "of file", "B/row", "pages"
-    )?;
+    writeln!(out, "\npart                          encoded       stored of file     B/row   pages")?;
     let mut write_part = |name: &str, encoded: u64, stored: u64, pages: Option<usize>| {
         let percent = stored as f64 * 100.0 / file_size as f64;
         let per_row = stored as f64 / (totals.rows as f64).max(1.0);
@@ -110,34 +86,18 @@ fn describe(
     write_part("count index", meta.count_index_bytes(), meta.count_index_bytes(), None)?;
     write_part("field index", field_index, field_index, None)?;
     write_part("field columns", field_columns, field_columns, None)?;
-    let page_index = file_size
-        - meta.tail_offset()
-        - streams
-        - ids_in_tail
-        - words
-        - sets
-        - minutes
-        - field_index
-        - footer_len;
+    let sections = streams + ids_in_tail + words + sets + minutes + field_index;
+    let page_index = file_size - meta.tail_offset() - sections - footer_len;
     write_part("page index", page_index, page_index, None)?;
     write_part("footer", footer_len, footer_len, None)?;
     if let Some(f) = meta.id_filter() {
         let percent = filter as f64 * 100.0 / (totals.raw_bytes as f64).max(1.0);
-        writeln!(
-            out,
-            "\nfilter  {percent:.2} % of the lines, {} of {} pages without ids",
-            f.empty_pages(),
-            f.pages()
-        )?;
+        let (empty, pages) = (f.empty_pages(), f.pages());
+        writeln!(out, "\nfilter  {percent:.2} % of the lines, {empty} of {pages} pages without ids")?;
     }
     if let Some(w) = meta.word_index() {
-        writeln!(
-            out,
-            "words   {} indexed, {} of {} pages with unindexed words",
-            w.word_count(),
-            w.overflow_pages(),
-            w.pages()
-        )?;
+        let (count, overflow, pages) = (w.word_count(), w.overflow_pages(), w.pages());
+        writeln!(out, "words   {count} indexed, {overflow} of {pages} pages with unindexed words")?;
     }
     writeln!(out, "memory  {} bytes when cached", meta.memory_bytes())
 }

@@ -1,5 +1,4 @@
-//! K-way merge of blocks from one day. The output is sorted and deduplicated, and omits deleted and expired
-//! rows.
+//! K-way merge of one day's blocks. The output is sorted, deduplicated and free of deleted and expired rows.
 //!
 //! [`Merge`] is a sans-I/O state machine. [`Rewriter::step`] runs until the caller must open an input, fetch
 //! byte ranges or write output. Memory usage is therefore independent of block size. It consists of the
@@ -35,8 +34,7 @@ use output::Output;
 pub use purge::Purge;
 pub use row_filter::RowFilter;
 
-/// Decides whether to keep, drop or filter the rows of one stream of an input, given its labels and its first
-/// and last timestamp.
+/// Decides whether to keep, drop or filter an input stream, given its labels and first and last timestamp.
 pub type StreamFilter = Box<dyn FnMut(LabelsRef<'_>, Timestamp, Timestamp) -> Verdict<RowFilter> + Send>;
 
 /// Options for a merge.
@@ -302,8 +300,7 @@ impl Merge {
         true
     }
 
-    /// Writes rows of the current stream from the run with the earliest row, until another run has an earlier
-    /// one.
+    /// Writes the current stream's rows from the run with the earliest row, until another has an earlier one.
     fn merge_rows(&mut self) -> Result<Option<MergeStep>> {
         let Some((_, active_runs)) = &mut self.current else { return Ok(None) };
         let mut min_row: Option<(Timestamp, usize)> = None;

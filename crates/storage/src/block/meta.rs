@@ -93,6 +93,11 @@ pub(crate) struct PageLocations {
 }
 
 impl ColumnPages {
+    /// Returns the columns in the order of `READ_COLUMNS`.
+    fn columns(&self) -> [&PageLocations; 5] {
+        [&self.timestamp, &self.nanos, &self.line, &self.metadata_key, &self.metadata_value]
+    }
+
     /// Returns the inclusive bounds of a timestamp page in nanoseconds. The upper bound is rounded up to the
     /// end of its microsecond.
     pub(crate) fn time_bounds(&self, page: usize) -> (Timestamp, Timestamp) {
@@ -121,8 +126,7 @@ impl PageLocations {
         self.rows.partition_point(|first| *first <= row) - 1
     }
 
-    /// Returns the subranges of `rows` in pages for which `keep_page` returns `true`. Adjacent ranges are
-    /// merged.
+    /// Returns the subranges of `rows` in pages that pass `keep_page`, merging adjacent ones.
     pub(crate) fn filter_rows(
         &self,
         rows: &Range<u32>,
@@ -132,9 +136,8 @@ impl PageLocations {
         if rows.is_empty() {
             return out;
         }
-        for page in
-            (self.page_for_row(rows.start)..=self.page_for_row(rows.end - 1)).filter(|page| keep_page(*page))
-        {
+        let pages = self.page_for_row(rows.start)..=self.page_for_row(rows.end - 1);
+        for page in pages.filter(|page| keep_page(*page)) {
             let page_rows = self.rows(page);
             let part = page_rows.start.max(rows.start)..page_rows.end.min(rows.end);
             match out.last_mut() {
@@ -164,12 +167,10 @@ impl BlockMeta {
         })
     }
 
-    /// Parses only the metadata needed to read rows. Skips the pruning indexes, which dominate the tail of a
-    /// large block.
+    /// Parses only what is needed to read rows. Skips the pruning indexes, which dominate a large tail.
     ///
     /// # Errors
-    /// `fetched` may contain any ranges of the file. Returns [`Error::NotFetched`] with the next missing
-    /// range.
+    /// Returns [`Error::NotFetched`] with the next missing range. `fetched` may contain any ranges.
     pub fn parse_minimal(fetched: &FetchedBytes, file_size: u64) -> Result<Self> {
         Self::read(&Tail { fetched: fetched.clone(), file_size }, LoadMode::Minimal)
     }
@@ -216,26 +217,22 @@ impl BlockMeta {
         ];
         let tail_offset = sections.iter().flatten().map(|s| s.offset).min().unwrap_or(streams_section.offset);
         let filter_bytes = || {
-            let id_parts = id_sections.iter().flat_map(|(slices, header)| [slices, header]);
-            id_parts
-                .chain([&filter_section, &words_section].into_iter().flatten())
-                .map(|s| s.length)
-                .sum::<u64>()
+            let ids = id_sections.iter().flat_map(|(slices, header)| [slices, header]);
+            ids.chain(&filter_section).chain(&words_section).map(|s| s.length).sum::<u64>()
         };
         let load_indexes = match mode {
             LoadMode::Minimal => false,
             LoadMode::Query => true,
             LoadMode::Copy(max_filter_bytes) => filter_bytes() <= max_filter_bytes,
         };
-        let (filter_section, words_section) =
-            if load_indexes { (filter_section, words_section) } else { (None, None) };
+        let load = |location: Option<Section>, what| {
+            location.filter(|_| load_indexes).map(|location| tail.section(location, what)).transpose()
+        };
         let mut streams = StreamIndex::open(tail.section(streams_section, "stream index")?)?;
         if let Some(location) = sizes_section {
             streams.set_metadata_sizes(tail.section(location, "metadata sizes")?)?;
         }
-        let id_filter_bytes =
-            filter_section.map(|location| tail.section(location, "id filter")).transpose()?;
-        let (mut id_filter, legacy_filter) = match id_filter_bytes {
+        let (mut id_filter, legacy_filter) = match load(filter_section, "id filter")? {
             Some(section) if is_legacy => (None, Some(LegacyIdFilter::open(section)?)),
             Some(section) => (Some(IdFilter::open_single_section(section)?), None),
             None => (None, None),
@@ -247,34 +244,22 @@ impl BlockMeta {
         {
             id_filter = Some(tail.id_filter(slices, header)?);
         }
-        let word_index = match words_section {
-            Some(location) => Some(WordIndex::open(&tail.section(location, "word index")?)?),
-            None => None,
-        };
-        let metadata_sets = match sets_section.filter(|_| load_indexes) {
-            Some(location) => {
-                Some(MetadataSets::open(tail.section(location, "metadata sets")?, metadata.num_row_groups())?)
-            }
-            None => None,
-        };
-        let minute_index = match minutes_section.filter(|_| load_indexes) {
-            Some(location) => {
-                Some(MinuteIndex::open(tail.section(location, "minute index")?, metadata.num_row_groups())?)
-            }
-            None => None,
-        };
+        let groups = metadata.num_row_groups();
+        let word_index = load(words_section, "word index")?.map(|s| WordIndex::open(&s)).transpose()?;
+        let metadata_sets =
+            load(sets_section, "metadata sets")?.map(|s| MetadataSets::open(s, groups)).transpose()?;
+        let minute_index =
+            load(minutes_section, "minute index")?.map(|s| MinuteIndex::open(s, groups)).transpose()?;
         let metadata = tail.with_page_index(metadata)?;
         let (pages, row_groups) = read_page_locations(&metadata, tail_offset)?;
         if pages_crc.parse() != Ok(page_index_crc(&pages, &row_groups)) {
             return Err(corrupt("page index", "checksum mismatch"));
         }
         let rows = pages.timestamp.rows.last().copied().unwrap_or(0);
-        if u64::from(rows) != streams.totals().rows {
-            let indexed_rows = streams.totals().rows;
-            return Err(corrupt(
-                "footer",
-                format!("row count is {rows}, but the stream index has {indexed_rows}"),
-            ));
+        let indexed_rows = streams.totals().rows;
+        if u64::from(rows) != indexed_rows {
+            let detail = format!("row count is {rows}, but the stream index has {indexed_rows}");
+            return Err(corrupt("footer", detail));
         }
         let filter_pages =
             id_filter.as_ref().map(IdFilter::pages).or(legacy_filter.as_ref().map(LegacyIdFilter::pages));
@@ -284,25 +269,18 @@ impl BlockMeta {
         if word_index.as_ref().is_some_and(|w| w.pages() != pages.line.len()) {
             return Err(corrupt("word index", "page count does not match the page index"));
         }
-        let field_index = match fields_section.filter(|_| load_indexes) {
-            Some(location) => {
-                let start = |group: &RowGroup| {
-                    pages.line.offsets.get(pages.line.page_for_row(group.first_row)).copied()
-                };
-                let base_offsets = row_groups.iter().map(|group| start(group).unwrap_or(0)).collect();
-                Some(FieldIndex::open(tail.section(location, "field index")?, base_offsets)?)
-            }
-            None => None,
-        };
+        let line_offset =
+            |g: &RowGroup| pages.line.offsets.get(pages.line.page_for_row(g.first_row)).copied().unwrap_or(0);
+        let open_fields = |s| FieldIndex::open(s, row_groups.iter().map(line_offset).collect());
+        let field_index = load(fields_section, "field index")?.map(open_fields).transpose()?;
         let row_group_layouts = match mode {
             LoadMode::Copy(_) => row_group_layouts(&metadata, field_index.as_ref(), tail_offset),
             _ => Vec::new(),
         };
-        let file_size = tail.file_size;
         let is_before_tail =
             |location: &Section| location.offset.checked_add(location.length) == Some(tail_offset);
         Ok(Self {
-            file_size,
+            file_size: tail.file_size,
             tail_offset,
             count_index_bytes: counts_section.filter(is_before_tail).map_or(0, |location| location.length),
             id_sections,
@@ -381,12 +359,10 @@ impl BlockMeta {
         self.word_index.as_ref()
     }
 
-    /// Returns the metadata sets, if present and loaded.
     pub(crate) fn metadata_sets(&self) -> Option<&MetadataSets> {
         self.metadata_sets.as_ref()
     }
 
-    /// Returns the minute index, if present and loaded.
     pub(crate) fn minute_index(&self) -> Option<&MinuteIndex> {
         self.minute_index.as_ref()
     }
@@ -406,7 +382,6 @@ impl BlockMeta {
         self.field_index.as_ref().map_or(Ok(Vec::new()), FieldIndex::exposed_fields)
     }
 
-    /// Returns the field index, if present and loaded.
     pub(crate) fn field_index(&self) -> Option<&FieldIndex> {
         self.field_index.as_ref()
     }
@@ -439,11 +414,9 @@ impl BlockMeta {
 
     /// Returns an upper bound on memory use in bytes, for cache accounting.
     pub fn memory_bytes(&self) -> usize {
-        let p = &self.pages;
-        let pages = [&p.timestamp, &p.nanos, &p.line, &p.metadata_key, &p.metadata_value];
         size_of::<Self>()
-            + pages.iter().map(|p| p.memory_bytes()).sum::<usize>()
-            + p.timestamp_bounds.capacity() * 16
+            + self.pages.columns().iter().map(|p| p.memory_bytes()).sum::<usize>()
+            + self.pages.timestamp_bounds.capacity() * 16
             + self.row_groups.capacity() * size_of::<RowGroup>()
             + self.streams.memory_bytes()
             + self.id_filter.as_ref().map_or(0, IdFilter::memory_bytes)
@@ -454,12 +427,10 @@ impl BlockMeta {
             + self.field_index.as_ref().map_or(0, FieldIndex::memory_bytes)
     }
 
-    /// Returns all byte ranges that queries fetch from the object store: pages, the count index and the ID
-    /// filter.
+    /// Returns all byte ranges that queries fetch: pages, the count index and the ID filter.
     pub(crate) fn page_ranges(&self) -> Vec<Range<u64>> {
-        let p = &self.pages;
-        let columns = [&p.timestamp, &p.nanos, &p.line, &p.metadata_key, &p.metadata_value];
-        let pages = columns.into_iter().flat_map(|pages| (0..pages.len()).map(|page| pages.byte_range(page)));
+        let pages =
+            self.pages.columns().into_iter().flat_map(|p| (0..p.len()).map(|page| p.byte_range(page)));
         let counts =
             (self.count_index_bytes > 0).then(|| self.tail_offset - self.count_index_bytes..self.tail_offset);
         let ids = self.id_filter_location().map(|location| location.initial_read_range(true));
@@ -468,18 +439,15 @@ impl BlockMeta {
         pages.chain(dictionaries).chain(other_ranges).chain(ids).collect()
     }
 
-    /// Returns the row range of the row group at `index`.
     pub(crate) fn row_group_rows(&self, index: usize) -> Range<u32> {
         let end = self.row_groups.get(index + 1).map_or(self.rows(), |next| next.first_row);
         self.row_groups[index].first_row..end
     }
 
-    /// Returns the index of the row group that contains `row`.
     pub(crate) fn row_group_index(&self, row: u32) -> usize {
         self.row_groups.partition_point(|g| g.first_row <= row) - 1
     }
 
-    /// Returns the row group that contains `row`.
     pub(crate) fn row_group_for_row(&self, row: u32) -> &RowGroup {
         &self.row_groups[self.row_group_index(row)]
     }
@@ -539,10 +507,8 @@ impl Tail {
     }
 
     fn section(&self, location: Section, what: &'static str) -> Result<Bytes> {
-        let end = location
-            .offset
-            .checked_add(location.length)
-            .ok_or_else(|| corrupt(what, "end offset overflows"))?;
+        let end = location.offset.checked_add(location.length);
+        let end = end.ok_or_else(|| corrupt(what, "end offset overflows"))?;
         let bytes = self.slice(location.offset..end, what)?;
         if crc32fast::hash(&bytes) != location.crc {
             return Err(corrupt(what, "checksum mismatch"));
@@ -610,10 +576,8 @@ fn read_page_locations(metadata: &ParquetMetaData, tail_offset: u64) -> Result<(
         };
         let bounds = index.min_values().iter().zip(index.max_values()).map(|(a, b)| (*a, *b));
         p.timestamp_bounds.extend(bounds);
-        row_groups.push(RowGroup {
-            first_row,
-            nanos_dictionary: nanos_dictionary(group, &locations, tail_offset)?,
-        });
+        let nanos_dictionary = nanos_dictionary(group, &locations, tail_offset)?;
+        row_groups.push(RowGroup { first_row, nanos_dictionary });
         first_row += rows;
     }
     finish_and_validate(&mut pages, first_row)?;
@@ -622,8 +586,7 @@ fn read_page_locations(metadata: &ParquetMetaData, tail_offset: u64) -> Result<(
 
 fn page_index_crc(pages: &ColumnPages, row_groups: &[RowGroup]) -> u32 {
     let mut crc = PageIndexCrc::default();
-    // In the order of `READ_COLUMNS`.
-    for p in [&pages.timestamp, &pages.nanos, &pages.line, &pages.metadata_key, &pages.metadata_value] {
+    for p in pages.columns() {
         let locations = p.offsets.iter().zip(&p.sizes).zip(&p.rows);
         locations.for_each(|((offset, size), row)| crc.add_page(*offset, *size, *row));
     }
@@ -632,18 +595,12 @@ fn page_index_crc(pages: &ColumnPages, row_groups: &[RowGroup]) -> u32 {
     crc.finish()
 }
 
-/// Checks that `column` uses its fixed codec. Files that other engines have rewritten were already rejected
-/// as foreign.
+/// Checks that `column` uses its fixed codec. Files rewritten by other engines were already rejected.
 fn check_codec(column: Column, found: Option<Compression>) -> Result<()> {
-    let is_expected = match found {
-        Some(Compression::ZSTD(_)) => column.is_compressed(),
-        Some(Compression::UNCOMPRESSED) => !column.is_compressed(),
-        _ => false,
-    };
-    if is_expected {
-        Ok(())
-    } else {
-        Err(corrupt("footer", format!("unexpected codec {found:?} for column {column:?}")))
+    match found {
+        Some(Compression::ZSTD(_)) if column.is_compressed() => Ok(()),
+        Some(Compression::UNCOMPRESSED) if !column.is_compressed() => Ok(()),
+        _ => Err(corrupt("footer", format!("unexpected codec {found:?} for column {column:?}"))),
     }
 }
 
@@ -664,8 +621,7 @@ fn nanos_dictionary<'a>(
 
 /// Appends the total row count to each column. Checks that first rows increase from 0, and that columns that
 /// are read together have the same page boundaries.
-fn finish_and_validate(pages: &mut ColumnPages, rows: u32) -> Result<()> {
-    let p = pages;
+fn finish_and_validate(p: &mut ColumnPages, rows: u32) -> Result<()> {
     let columns = [&mut p.timestamp, &mut p.nanos, &mut p.line, &mut p.metadata_key, &mut p.metadata_value];
     for column in columns {
         column.rows.push(rows);

@@ -116,11 +116,8 @@ impl MetadataSets {
             Some(names) => names,
             None => {
                 let (mut buffer, mut sets) = (Vec::new(), Vec::new());
-                decompressor.decompress(
-                    &self.part_bytes(group)[header.payload_offset..],
-                    header.raw_len,
-                    &mut buffer,
-                )?;
+                let payload = &self.part_bytes(group)[header.payload_offset..];
+                decompressor.decompress(payload, header.raw_len, &mut buffer)?;
                 read_sets(&buffer, &mut sets).ok_or_else(|| corrupt_sets("malformed sets"))?;
                 let names = sets.iter().flat_map(Labels::iter).map(|(name, _)| name.to_owned()).collect();
                 header.names.get_or_init(|| names)
@@ -166,18 +163,10 @@ impl MetadataSets {
 impl GroupHeader {
     fn parse(bytes: &[u8]) -> Option<Self> {
         let (count, mut rest) = get_varint(bytes)?;
-        let mut excluded_names = Vec::new();
-        for _ in 0..count {
-            excluded_names.push(take_string(&mut rest)?);
-        }
+        let excluded_names = (0..count).map(|_| take_string(&mut rest)).collect::<Option<_>>()?;
         let (raw_len, payload) = rest.split_first_chunk::<4>()?;
-        let payload_offset = bytes.len() - payload.len();
-        Some(Self {
-            payload_offset,
-            raw_len: u32::from_le_bytes(*raw_len) as usize,
-            excluded_names,
-            names: OnceLock::new(),
-        })
+        let (payload_offset, raw_len) = (bytes.len() - payload.len(), u32::from_le_bytes(*raw_len) as usize);
+        Some(Self { payload_offset, raw_len, excluded_names, names: OnceLock::new() })
     }
 }
 
@@ -192,7 +181,6 @@ fn read_sets(buffer: &[u8], sets: &mut Vec<Labels>) -> Option<usize> {
 }
 
 impl GroupSets {
-    /// Number of row groups to cache.
     const CACHE_SLOTS: usize = 8;
 
     /// Invalidates the cache. Must be called before reading another block.
@@ -220,7 +208,6 @@ impl GroupSets {
         self.cache[self.current].decode(section, group, rows, decompressor, &mut self.buffer)
     }
 
-    /// Returns the index of the current row group.
     fn group(&self) -> Option<usize> {
         self.cache[self.current].group
     }
@@ -262,11 +249,8 @@ impl DecodedSets {
     ) -> Result<()> {
         self.group = None;
         let header = section.header(group).ok_or_else(|| corrupt_sets("missing for row group"))?;
-        decompressor.decompress(
-            &section.part_bytes(group)[header.payload_offset..],
-            header.raw_len,
-            buffer,
-        )?;
+        let payload = &section.part_bytes(group)[header.payload_offset..];
+        decompressor.decompress(payload, header.raw_len, buffer)?;
         let set_ids_offset =
             read_sets(buffer, &mut self.sets).ok_or_else(|| corrupt_sets("malformed sets"))?;
         let encoded = &buffer[set_ids_offset..];

@@ -42,8 +42,7 @@ fn corrupt_index(detail: &str) -> Error {
     corrupt("minute index", detail)
 }
 
-/// Returns `true` if `minute` starts a new run. `gap` is set at the start of a stream and after empty
-/// minutes.
+/// Returns `true` if `minute` starts a new run. `gap` is set at a stream's start and after empty minutes.
 fn starts_run(minute: i64, gap: Option<i64>) -> bool {
     gap.is_some() || minute.wrapping_sub(1) % SUM_INTERVAL_MINUTES == 0
 }
@@ -142,8 +141,7 @@ impl GroupMinutes {
 }
 
 impl DecodedMinutes {
-    /// Decodes the minutes of the `selected` rows. Returns `None` if the data is malformed or does not
-    /// describe `rows` rows.
+    /// Decodes the minutes of the `selected` rows, or `None` if the data is malformed or not of `rows` rows.
     fn read_minutes(&mut self, mut bytes: &[u8], rows: usize, selected: Range<usize>) -> Option<()> {
         let Self { minute_ends, run_starts, .. } = self;
         minute_ends.clear();

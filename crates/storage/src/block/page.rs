@@ -1,6 +1,6 @@
 //! Parquet page framing (header and CRC) and zstd compression.
 
-use zstd_safe::zstd_sys::ZSTD_EndDirective;
+use zstd_safe::zstd_sys::ZSTD_EndDirective::{ZSTD_e_end, ZSTD_e_flush};
 use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective};
 
 use super::error::{Error, Result, corrupt};
@@ -13,12 +13,11 @@ const DICTIONARY_PAGE: i32 = 2;
 /// Maximum uncompressed page size: twice the maximum row size.
 const MAX_PAGE_BYTES: usize = 1 << 31;
 
-/// Upper bound on the combined size of the page header, the zstd frame header and the first zstd block
-/// headers.
+/// Upper bound on the combined size of the page header and the zstd frame and first block headers.
 pub(crate) const MAX_HEADER_BYTES: u64 = 256;
 
 /// The fields of Parquet's `PageHeader` that blocks use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PageHeader {
     pub(crate) is_dictionary: bool,
     /// Number of values, including nulls and empty maps.
@@ -31,8 +30,7 @@ pub(crate) struct PageHeader {
     pub(crate) crc: Option<u32>,
 }
 
-/// Appends a page header and `body`, which is already compressed if applicable. Returns the number of bytes
-/// appended.
+/// Appends a page header and `body`, already compressed if applicable. Returns the number of bytes appended.
 pub(crate) fn write(
     out: &mut Vec<u8>,
     is_dictionary: bool,
@@ -47,19 +45,14 @@ pub(crate) fn write(
         w.i32(2, uncompressed_size as i32);
         w.i32(3, body.len() as i32);
         w.i32(4, crc32fast::hash(body) as i32);
-        if is_dictionary {
-            w.structure(7, |w| {
-                w.i32(1, num_values as i32);
-                w.i32(2, encoding as i32);
-            });
-        } else {
-            w.structure(5, |w| {
-                w.i32(1, num_values as i32);
-                w.i32(2, encoding as i32);
+        w.structure(if is_dictionary { 7 } else { 5 }, |w| {
+            w.i32(1, num_values as i32);
+            w.i32(2, encoding as i32);
+            if !is_dictionary {
                 w.i32(3, Encoding::Rle as i32);
                 w.i32(4, Encoding::Rle as i32);
-            });
-        }
+            }
+        });
     });
     out.extend_from_slice(body);
     out.len() - start
@@ -77,18 +70,10 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
     Ok((header, body))
 }
 
-/// Parses the page header at the start of `bytes`. Also returns the remaining bytes, which may be only a
-/// prefix of the body.
+/// Parses the page header at the start of `bytes`. Also returns the rest, which may be a partial body.
 pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
     let mut reader = Reader::new(bytes);
-    let mut header = PageHeader {
-        is_dictionary: false,
-        num_values: 0,
-        encoding: -1,
-        uncompressed_size: 0,
-        compressed_size: 0,
-        crc: None,
-    };
+    let mut header = PageHeader { encoding: -1, ..PageHeader::default() };
     let mut last_id = 0;
     while let Some(field) = reader.field(last_id)? {
         last_id = field.id;
@@ -147,9 +132,7 @@ impl Compressor {
         self.reserve(uncompressed_size + 64);
         self.context.set_pledged_src_size(Some(uncompressed_size as u64)).map_err(zstd_error)?;
         let mut out = OutBuffer::around(&mut self.buffer[..]);
-        for (part, directive) in
-            [(lengths, ZSTD_EndDirective::ZSTD_e_flush), (data, ZSTD_EndDirective::ZSTD_e_end)]
-        {
+        for (part, directive) in [(lengths, ZSTD_e_flush), (data, ZSTD_e_end)] {
             let mut part = InBuffer::around(part);
             while self.context.compress_stream2(&mut out, &mut part, directive).map_err(zstd_error)? > 0 {}
         }
@@ -177,50 +160,43 @@ impl Default for Decompressor {
 }
 
 impl Decompressor {
-    /// Decompresses into `out`. Fails unless the result has exactly `uncompressed_size` bytes.
-    pub(crate) fn decompress(
-        &mut self,
-        compressed: &[u8],
-        uncompressed_size: usize,
-        out: &mut Vec<u8>,
-    ) -> Result<()> {
-        if uncompressed_size > MAX_PAGE_BYTES {
+    /// Decompresses into `out`. Fails unless the result has exactly `len` bytes.
+    pub(crate) fn decompress(&mut self, compressed: &[u8], len: usize, out: &mut Vec<u8>) -> Result<()> {
+        if len > MAX_PAGE_BYTES {
             return Err(Error::TooLarge {
                 what: "page size",
-                value: uncompressed_size as u64,
+                value: len as u64,
                 limit: MAX_PAGE_BYTES as u64,
             });
         }
         // Check the frame first, so that a corrupt page header cannot cause a huge allocation.
         let frame_size = zstd_safe::get_frame_content_size(compressed).ok().flatten();
-        if frame_size.is_some_and(|n| n != uncompressed_size as u64) {
-            return Err(corrupt(
-                "page",
-                format!("expected {uncompressed_size} uncompressed bytes, frame has {frame_size:?}"),
-            ));
+        if frame_size.is_some_and(|n| n != len as u64) {
+            let detail = format!("expected {len} uncompressed bytes, frame has {frame_size:?}");
+            return Err(corrupt("page", detail));
         }
         // Reuse the existing contents to avoid zeroing the buffer for every page.
-        if out.len() < uncompressed_size {
-            out.resize(uncompressed_size, 0);
+        if out.len() < len {
+            out.resize(len, 0);
         }
-        let n = self.context.decompress(&mut out[..uncompressed_size], compressed).map_err(zstd_error)?;
-        if n != uncompressed_size {
-            return Err(corrupt("page", format!("expected {uncompressed_size} uncompressed bytes, got {n}")));
+        let n = self.context.decompress(&mut out[..len], compressed).map_err(zstd_error)?;
+        if n != len {
+            return Err(corrupt("page", format!("expected {len} uncompressed bytes, got {n}")));
         }
-        out.truncate(uncompressed_size);
+        out.truncate(len);
         Ok(())
     }
 
-    /// Decompresses up to `max_len` bytes into `out` from a frame that may be truncated.
+    /// Decompresses up to `max_len` bytes into `out` from a `frame` that may be truncated.
     pub(crate) fn decompress_prefix(
         &mut self,
-        compressed: &[u8],
+        frame: &[u8],
         max_len: usize,
         out: &mut Vec<u8>,
     ) -> Result<()> {
         out.resize(max_len, 0);
         self.context.reset(ResetDirective::SessionOnly).map_err(zstd_error)?;
-        let mut input = InBuffer::around(compressed);
+        let mut input = InBuffer::around(frame);
         let mut output = OutBuffer::around(&mut out[..]);
         loop {
             let before = (input.pos(), output.pos());
@@ -256,8 +232,7 @@ pub(crate) fn put_compressed(
 /// The uncompressed size and the compressed bytes of a buffer.
 pub(crate) type Compressed<'a> = (usize, &'a [u8]);
 
-/// Splits a buffer written by [`put_compressed`] from the start of `bytes`, and returns it with the
-/// remainder.
+/// Splits `bytes` into a leading buffer written by [`put_compressed`] and the remainder.
 pub(crate) fn take_compressed(bytes: &[u8]) -> Option<(Compressed<'_>, &[u8])> {
     let (uncompressed_size, rest) = bytes.split_first_chunk::<4>()?;
     let (compressed_size, rest) = rest.split_first_chunk::<4>()?;
@@ -279,11 +254,8 @@ mod tests {
         let mut out = vec![];
         let n = write(&mut out, false, Encoding::DeltaLengthByteArray, 7, 100, b"body");
         assert_eq!(n, out.len());
-        let (header, body) = read(&out).unwrap();
-        assert_eq!(
-            (header.num_values, header.encoding, header.uncompressed_size, body),
-            (7, 6, 100, &b"body"[..])
-        );
+        let (PageHeader { num_values, encoding, uncompressed_size, .. }, body) = read(&out).unwrap();
+        assert_eq!((num_values, encoding, uncompressed_size, body), (7, 6, 100, &b"body"[..]));
         *out.last_mut().unwrap() ^= 1;
         assert!(matches!(read(&out), Err(Error::Corrupt { .. })));
     }

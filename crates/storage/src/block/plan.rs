@@ -107,7 +107,6 @@ pub struct ScanPlan {
     metadata: MetadataProjection,
     /// The requested fields, if field columns cover all rows of the plan.
     pub(crate) fields: Option<FieldProjection>,
-    pages_pruned: usize,
 }
 
 /// Plans a scan of a block.
@@ -126,7 +125,6 @@ pub fn plan_scan(meta: &BlockMeta, request: &ScanRequest<'_>) -> Result<ScanPlan
         conditions: request.conditions.iter().take(ConditionSet::BITS as usize).cloned().collect(),
         metadata: if meta.has_metadata() { request.metadata.clone() } else { MetadataProjection::empty() },
         fields: None,
-        pages_pruned: 0,
     };
     let probe = meta.probe(request.predicate.keys(), request.ids);
     let probes = plan.conditions.iter().map(|c| meta.probe_metadata(c.value()?, request.ids));
@@ -154,15 +152,11 @@ pub fn plan_scan(meta: &BlockMeta, request: &ScanRequest<'_>) -> Result<ScanPlan
 /// Plans a full scan of a block.
 pub(crate) fn plan_all(meta: &BlockMeta) -> Result<ScanPlan> {
     let streams: Vec<u32> = (0..meta.streams().len() as u32).collect();
-    let request = ScanRequest {
-        streams: &streams,
-        range: TimeRange::ALL,
-        predicate: &PreparedPredicate::all(),
-        conditions: &[],
-        metadata: &MetadataProjection::All,
-        ids: None,
-    };
-    plan_scan(meta, &request)
+    let (range, predicate, metadata) = (TimeRange::ALL, &PreparedPredicate::all(), &MetadataProjection::All);
+    plan_scan(
+        meta,
+        &ScanRequest { streams: &streams, range, predicate, conditions: &[], metadata, ids: None },
+    )
 }
 
 /// Buffers for the metadata sets of the current row group.
@@ -178,10 +172,9 @@ struct Planner<'a> {
     meta: &'a BlockMeta,
     plan: ScanPlan,
     probe: PageProbe,
-    /// For each condition, the pages whose metadata may satisfy it, or `None` if the line index cannot prune
-    /// for it.
+    /// Per condition, the pages whose metadata may satisfy it, or `None` if the line index cannot prune.
     metadata_probes: Vec<Option<PageProbe>>,
-    /// Avoids probing and counting the same page again for the next stream.
+    /// Avoids probing the same page again for the next stream.
     last_pruned_page: Option<usize>,
     /// The most recent row group and its metadata source.
     cached_source: Option<(usize, MetadataSource)>,
@@ -263,7 +256,6 @@ impl Planner<'_> {
         let may_match = self.probe.may_match(page);
         if !may_match {
             self.last_pruned_page = Some(page);
-            self.plan.pages_pruned += 1;
         }
         may_match
     }
@@ -340,7 +332,6 @@ impl ScanPlan {
             conditions: self.conditions.clone(),
             metadata: self.metadata.clone(),
             fields: self.fields.clone(),
-            pages_pruned: self.pages_pruned,
         }
     }
 
@@ -359,11 +350,6 @@ impl ScanPlan {
         self.pages.len()
     }
 
-    /// Returns the number of line pages of the selected streams that the line index pruned.
-    pub fn pages_pruned(&self) -> usize {
-        self.pages_pruned
-    }
-
     /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.spans.capacity() * size_of::<RowSpan>() + self.pages.capacity() * size_of::<PlannedPage>()
@@ -372,11 +358,6 @@ impl ScanPlan {
     /// Returns the number of candidate rows.
     pub fn rows(&self) -> u64 {
         self.spans.iter().map(|span| u64::from(span.rows.end - span.rows.start)).sum()
-    }
-
-    /// Returns the ordinals of the streams with candidate rows in ascending order, possibly with duplicates.
-    pub fn streams(&self) -> impl Iterator<Item = u32> + '_ {
-        self.spans.iter().map(|span| span.stream)
     }
 
     /// Selects the sources from which [`super::scan_columns`] reads timestamps and, if `lengths` is set, line

@@ -6,8 +6,7 @@ use skald_model::line_filter::LineFilter;
 
 use super::line_index::LineIndexKeys;
 
-/// Maximum number of alternatives in a clause that is used as a prefilter. Without such a clause, every line
-/// is tested.
+/// Maximum number of alternatives in a prefilter clause. Without such a clause, every line is tested.
 const MAX_LITERALS: usize = 8;
 
 /// A line predicate with its prefilter literals and line index keys. Built once per query.
@@ -44,11 +43,6 @@ impl PreparedPredicate {
     /// Returns a predicate that matches every line.
     pub fn all() -> Self {
         Self::new(&LinePredicate::default())
-    }
-
-    /// Returns the underlying predicate.
-    pub fn predicate(&self) -> &LinePredicate {
-        &self.predicate
     }
 
     /// Returns `true` if every line matches.

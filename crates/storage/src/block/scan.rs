@@ -114,8 +114,7 @@ impl ScanPlan {
 /// Visits the matching rows of `part` in storage order, until `visit` breaks.
 ///
 /// # Errors
-/// Fails if `fetched` is missing one of the [`ScanPlan::part_ranges`], a page is corrupt, or the scan is
-/// cancelled.
+/// Fails if `fetched` lacks one of the [`ScanPlan::part_ranges`], a page is corrupt, or on cancellation.
 pub fn scan_pages(
     meta: &BlockMeta,
     plan: &ScanPlan,
@@ -152,8 +151,7 @@ pub fn scan_all(meta: &BlockMeta, file: Bytes, mut visit: impl FnMut(Row<'_>)) -
 /// evaluated per row; it has only pruned pages.
 ///
 /// # Errors
-/// Fails if `fetched` is missing one of the [`ScanPlan::column_ranges`], a page is corrupt, or the scan is
-/// cancelled.
+/// Fails if `fetched` lacks one of the [`ScanPlan::column_ranges`], a page is corrupt, or on cancellation.
 pub fn scan_columns(
     meta: &BlockMeta,
     plan: &ScanPlan,
@@ -216,10 +214,8 @@ pub fn scan_columns(
                     LengthSource::Pages => lengths.get(&part),
                 };
                 let fields = plan.fields.as_ref().map(|_| fields.slice(&part));
-                visit(
-                    span.stream,
-                    RowColumns { times: &batch[in_range], lengths, metadata, sets: set_ids, fields },
-                );
+                let times = &batch[in_range];
+                visit(span.stream, RowColumns { times, lengths, metadata, sets: set_ids, fields });
             }
         }
     }
@@ -264,8 +260,7 @@ impl<'a> PageScan<'a> {
         Self { meta, plan, timestamps, lines, buffers, stats: ScanStats::default() }
     }
 
-    /// Visits the matching rows of `planned`. `keep_row` can skip a row by index and timestamp before its
-    /// line is tested.
+    /// Visits the matching rows of `planned`. `keep_row(row, timestamp)` runs before the line is tested.
     pub(crate) fn scan_page(
         &mut self,
         planned: &PlannedPage,
@@ -293,12 +288,9 @@ impl<'a> PageScan<'a> {
             }
             self.stats.lines += rows.len() as u64;
             self.stats.bytes += lines.data_range(&rows).len() as u64;
-            let matching_sets = conditions.matching_sets(
-                self.meta.metadata_sets(),
-                sets,
-                &self.plan.conditions,
-                span.conditions,
-            );
+            let all_sets = self.meta.metadata_sets();
+            let matching_sets =
+                conditions.matching_sets(all_sets, sets, &self.plan.conditions, span.conditions);
             let mut candidates = Candidates::new(lines, &self.plan.predicate, rows);
             while let Some(row) = candidates.next() {
                 if matching_sets.is_some_and(|matches| !matches[usize::from(sets.set_id(row))]) {
@@ -327,8 +319,7 @@ impl<'a> PageScan<'a> {
     }
 }
 
-/// Returns the rows of `span` within the plan's time range. Timestamps ascend within a span, so this is a
-/// binary search.
+/// Binary-searches `span`, whose timestamps ascend, for the rows within the plan's time range.
 fn rows_in_range(
     span: &RowSpan,
     plan: &ScanPlan,
@@ -346,8 +337,7 @@ fn rows_in_range(
     Ok(start..lower_bound(plan.range.end, start)?)
 }
 
-/// Iterates over the rows of a span that contain a literal, or over all rows if the predicate has no
-/// literals.
+/// Iterates over the rows of a span that contain a literal, or over all if the predicate has none.
 struct Candidates<'a> {
     page: &'a LinePage,
     predicate: &'a PreparedPredicate,
@@ -357,21 +347,17 @@ struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     fn new(page: &'a LinePage, predicate: &'a PreparedPredicate, rows: Range<u32>) -> Self {
-        let search = match predicate.literals() {
-            [] => None,
-            literals => {
-                let span = page.data_range(&rows);
-                Some(LiteralSearch::new(literals, &page.data()[..span.end], span.start))
-            }
-        };
+        let literals = predicate.literals();
+        let search = (!literals.is_empty()).then(|| {
+            let span = page.data_range(&rows);
+            LiteralSearch::new(literals, &page.data()[..span.end], span.start)
+        });
         Self { page, predicate, rows, search }
     }
 
     #[inline]
     fn next(&mut self) -> Option<u32> {
-        let Some(search) = &mut self.search else {
-            return self.rows.next();
-        };
+        let Some(search) = &mut self.search else { return self.rows.next() };
         loop {
             let hit = search.next()?;
             let row = self.page.row_at(hit.start, self.rows.start);
@@ -398,8 +384,7 @@ struct LiteralSearch<'a> {
     finders: &'a [Finder<'static>],
     data: &'a [u8],
     offset: usize,
-    /// Offset of each literal's next occurrence, or `data.len()` if there is none. Unused for a single
-    /// literal.
+    /// Offset of each literal's next occurrence, or `data.len()` if none. Unused for a single literal.
     next: [usize; 8],
 }
 

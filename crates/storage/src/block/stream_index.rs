@@ -13,8 +13,7 @@
 //!            · u64 stream IDs · u128 digest sums
 //! ```
 //!
-//! A separate section stores each stream's structured metadata bytes as a saturating `u32`. It is omitted if
-//! no row has metadata.
+//! If any row has structured metadata, a separate section stores its bytes per stream as a saturating `u32`.
 
 mod build;
 mod decode;
@@ -116,18 +115,13 @@ impl StreamIndex {
         self.len() == 0
     }
 
-    /// Returns the sorted ordinals of the streams that match `selector` and whose time bounds overlap
-    /// `range`.
+    /// Returns the sorted ordinals of the streams that match `selector` and overlap `range`.
     ///
     /// # Errors
     /// Fails if an index page is corrupt.
     pub fn select(&self, selector: &Selector, range: TimeRange) -> Result<Vec<u32>> {
-        let required: Vec<u64> = selector
-            .matchers
-            .iter()
-            .filter(|m| m.op == MatchOp::Equal && !m.value.is_empty())
-            .map(|m| pair_hash(&m.name, &m.value))
-            .collect();
+        let exact = selector.matchers.iter().filter(|m| m.op == MatchOp::Equal && !m.value.is_empty());
+        let required: Vec<u64> = exact.map(|m| pair_hash(&m.name, &m.value)).collect();
         let mut out = Vec::new();
         for (i, entry) in self.directory.iter().enumerate() {
             let may_match = range.overlaps(entry.min_ts, entry.max_ts)
@@ -165,8 +159,7 @@ impl StreamIndex {
         Ok(self.with_metadata_bytes(page.info(i, ordinal)))
     }
 
-    /// Returns the stream at `ordinal` if its labels equal `labels`. The result shares `labels`, which avoids
-    /// an allocation.
+    /// Returns the stream at `ordinal` if it has these `labels`, which the result shares to avoid allocating.
     ///
     /// # Errors
     /// Same as [`Self::get`].
@@ -180,7 +173,6 @@ impl StreamIndex {
         info
     }
 
-    /// Attaches the metadata sizes section.
     pub(crate) fn set_metadata_sizes(&mut self, section: Bytes) -> Result<()> {
         if section.len() != self.len() * 4 {
             let (expected, actual) = (self.len() * 4, section.len());
@@ -202,8 +194,7 @@ impl StreamIndex {
         })
     }
 
-    /// Calls `visit` with the name and value of every label pair in the block, once per index page that
-    /// contains it.
+    /// Calls `visit` with the name and value of every label pair, once per index page that contains it.
     ///
     /// # Errors
     /// Fails if an index page is corrupt.
@@ -217,10 +208,7 @@ impl StreamIndex {
     /// Returns the estimated memory usage with all pages decoded, in bytes.
     pub fn memory_bytes(&self) -> usize {
         // Measured: a decoded stream with six labels takes 110 to 130 bytes, including its encoded form.
-        self.section.len()
-            + self.metadata_sizes.as_ref().map_or(0, Bytes::len)
-            + self.len() * 96
-            + self.directory.len() * size_of::<DirectoryEntry>()
+        self.section_len() + self.len() * 96 + self.directory.len() * size_of::<DirectoryEntry>()
     }
 
     pub(crate) fn section_len(&self) -> usize {
@@ -240,7 +228,6 @@ impl StreamIndex {
         Ok(page.extent(i))
     }
 
-    /// Returns the value of label `name` of the stream at `ordinal`.
     pub(crate) fn label_value(&self, ordinal: u32, name: &str) -> Result<Option<&str>> {
         let (page, i) = self.locate(ordinal)?;
         Ok(page.label_value(i, name))
@@ -278,20 +265,17 @@ impl StreamIndex {
     }
 }
 
-/// Sequential reader of a stream index. It caches only one decoded page, whereas [`StreamIndex`] caches all
-/// of them.
+/// Sequential reader of a stream index. Unlike [`StreamIndex`], it caches only one decoded page.
 #[derive(Default)]
 pub(crate) struct StreamReader {
     page: Option<(usize, StreamPage)>,
 }
 
 impl StreamReader {
-    /// Returns the row range and time bounds of the stream at `ordinal`.
     pub(crate) fn extent(&mut self, index: &StreamIndex, ordinal: u32) -> Result<StreamExtent> {
         Ok(self.page(index, ordinal)?.extent(ordinal as usize % STREAMS_PER_PAGE))
     }
 
-    /// Returns the stream at `ordinal`.
     pub(crate) fn info(&mut self, index: &StreamIndex, ordinal: u32) -> Result<StreamInfo> {
         let info = self.page(index, ordinal)?.info(ordinal as usize % STREAMS_PER_PAGE, ordinal);
         Ok(index.with_metadata_bytes(info))

@@ -12,8 +12,7 @@ pub const MAX_LOW_CARDINALITY_VALUES: usize = 64;
 /// Labels with more values, up to this limit, are listed while they fit [`HIGH_CARDINALITY_BUDGET_BYTES`],
 /// smallest list first. Pod names are the typical case.
 const MAX_HIGH_CARDINALITY_VALUES: usize = 1024;
-/// Size budget for all high-cardinality value lists of a block. Every process that reads the table holds them
-/// in memory.
+/// Size budget for a block's high-cardinality value lists, which every reader of the table holds in memory.
 const HIGH_CARDINALITY_BUDGET_BYTES: usize = 16 << 10;
 
 /// The statistics of a block, as stored in the Delta log.

@@ -29,9 +29,8 @@ impl TestBlock {
         let mut last = None;
         for (stream, ts, line, metadata) in &self.rows {
             if last.replace(*stream) != Some(*stream) {
-                writer
-                    .begin_stream(&self.streams[*stream as usize], StreamId(u64::from(*stream) << 60 | 5))
-                    .unwrap();
+                let id = StreamId(u64::from(*stream) << 60 | 5);
+                writer.begin_stream(&self.streams[*stream as usize], id).unwrap();
             }
             writer.add_row(*ts, line.as_bytes(), metadata.as_ref()).unwrap();
         }
@@ -64,9 +63,8 @@ fn open(block: &TestBlock, options: &BlockOptions) -> OpenedBlock {
     assert_eq!(s.file_size, file.len() as u64);
     let meta = BlockMeta::parse(&file.slice(s.tail_offset as usize..), s.file_size).unwrap();
     assert_eq!(meta.tail_offset(), s.tail_offset);
-    let streams = (0..meta.streams().len() as u32)
-        .map(|i| (meta.streams().get(i).unwrap().id.0 >> 60) as u32)
-        .collect();
+    let test_stream = |i| (meta.streams().get(i).unwrap().id.0 >> 60) as u32;
+    let streams = (0..meta.streams().len() as u32).map(test_stream).collect();
     let ids = BlockMeta::parse(&file, s.file_size).unwrap().id_filter().cloned();
     OpenedBlock { meta, ids, file, streams }
 }
@@ -74,15 +72,22 @@ fn open(block: &TestBlock, options: &BlockOptions) -> OpenedBlock {
 impl OpenedBlock {
     fn plan(&self, selector: &Selector, range: TimeRange, p: &LinePredicate) -> ScanPlan {
         let streams = self.meta.streams().select(selector, range).unwrap();
-        let predicate = PreparedPredicate::new(p);
-        let request = ScanRequest {
-            streams: &streams,
-            range,
-            predicate: &predicate,
-            conditions: &[],
-            metadata: &MetadataProjection::All,
-            ids: self.ids.as_ref(),
-        };
+        self.plan_streams(&streams, range, &PreparedPredicate::new(p), &[], &MetadataProjection::All)
+    }
+
+    fn plan_all(&self, predicate: &LinePredicate) -> ScanPlan {
+        self.plan(&Selector::default(), TimeRange::ALL, predicate)
+    }
+
+    fn plan_streams(
+        &self,
+        streams: &[u32],
+        range: TimeRange,
+        predicate: &PreparedPredicate,
+        conditions: &[LabelCondition],
+        metadata: &MetadataProjection,
+    ) -> ScanPlan {
+        let request = ScanRequest { streams, range, predicate, conditions, metadata, ids: self.ids.as_ref() };
         plan_scan(&self.meta, &request).unwrap()
     }
 
@@ -290,10 +295,7 @@ proptest! {
         let streams = opened.meta.streams().select(&selector, range).unwrap();
         // No row has this name.
         let projection = MetadataProjection::Names(["level".to_owned()].into());
-        let request = ScanRequest {
-            streams: &streams, range, predicate: &PreparedPredicate::all(), conditions: &[], metadata: &projection, ids: None,
-        };
-        let plan = plan_scan(&opened.meta, &request).unwrap();
+        let plan = opened.plan_streams(&streams, range, &PreparedPredicate::all(), &[], &projection);
         let columns = plan.column_sources(&opened.meta, TimePrecision::Multiples(unit), true);
         let ranges = plan.column_ranges(&opened.meta, columns);
         prop_assert!(unit < 5 * MINUTE || ranges.is_empty());
@@ -354,17 +356,14 @@ proptest! {
         cut in any::<prop::sample::Index>(),
     ) {
         let good = open(&block, &options);
-        let range = TimeRange::ALL;
-        let plan = good.plan(&Selector::default(), range, &LinePredicate::default());
-        let expected = good.scan(&plan).unwrap();
+        let expected = good.scan(&good.plan_all(&LinePredicate::default())).unwrap();
         let mut bytes = good.file.to_vec();
         let i = offset.index(bytes.len());
         bytes[i] ^= flip;
         let file = Bytes::from(bytes);
         if let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) {
             let opened = OpenedBlock { meta, ids: None, file: file.clone(), streams: good.streams.clone() };
-            let plan = opened.plan(&Selector::default(), range, &LinePredicate::default());
-            if let Ok(rows) = opened.scan(&plan) {
+            if let Ok(rows) = opened.scan(&opened.plan_all(&LinePredicate::default())) {
                 prop_assert_eq!(rows, expected);
             }
             let _ = inspect(&file, file.len() as u64);
@@ -442,7 +441,7 @@ fn rejects_out_of_order_rows() {
 fn reads_empty_block() {
     let block = TestBlock { streams: vec![], rows: vec![] };
     let opened = open(&block, &BlockOptions::default());
-    let plan = opened.plan(&Selector::default(), TimeRange::ALL, &LinePredicate::default());
+    let plan = opened.plan_all(&LinePredicate::default());
     assert!(plan.is_empty());
     assert_eq!(opened.scan(&plan).unwrap(), []);
 }
@@ -453,7 +452,7 @@ fn round_trips_negative_and_extreme_timestamps() {
     let rows = times.iter().map(|t| (0, *t, "x".to_owned(), Labels::empty())).collect::<Vec<_>>();
     let block = TestBlock { streams: one_row().streams, rows };
     let opened = open(&block, &BlockOptions::default());
-    let plan = opened.plan(&Selector::default(), TimeRange::ALL, &LinePredicate::default());
+    let plan = opened.plan_all(&LinePredicate::default());
     assert_eq!(opened.scan(&plan).unwrap(), block.rows);
 }
 
@@ -466,7 +465,7 @@ fn round_trips_empty_and_very_long_lines() {
     let opened = open(&block, &BlockOptions::default());
     let needle = LinePredicate { all: vec![LineFilter::Contains(Needle::new(b"a"))] };
     for p in [LinePredicate::default(), needle] {
-        let plan = opened.plan(&Selector::default(), TimeRange::ALL, &p);
+        let plan = opened.plan_all(&p);
         assert_eq!(opened.scan(&plan).unwrap(), block.expected(&Selector::default(), TimeRange::ALL, &p));
     }
 }
@@ -480,7 +479,7 @@ fn top_k_reads_few_pages() {
     let options = BlockOptions { line_page_bytes: 4096, ..Default::default() };
     let opened = open(&TestBlock { streams, rows }, &options);
     let count = |p: &LinePredicate, limit, accepts_all| {
-        let plan = opened.plan(&Selector::default(), TimeRange::ALL, p);
+        let plan = opened.plan_all(p);
         let pages = plan.pages();
         let mut search = TopRows::new(plan, Direction::Backward, limit, accepts_all);
         let fetched = FetchedBytes::from_file(opened.file.clone());
@@ -507,17 +506,11 @@ fn inspect_describes_block() {
 
 #[test]
 fn records_metadata_size_per_stream() {
-    let labels = |app| Labels::from_pairs([("app", app)]);
     let metadata = Labels::from_pairs([("key", "value"), ("k", "v")]);
-    let row = |stream, ts, metadata: &Labels| (stream, ts, "x".to_owned(), metadata.clone());
+    let row = |stream, ts| (stream, ts, "x".to_owned(), metadata.clone());
     let block = TestBlock {
-        streams: vec![labels("a"), labels("b"), labels("c")],
-        rows: vec![
-            row(0, 1, &metadata),
-            row(0, 2, &metadata),
-            row(1, 1, &Labels::empty()),
-            row(2, 1, &metadata),
-        ],
+        streams: ["a", "b", "c"].map(|app| Labels::from_pairs([("app", app)])).to_vec(),
+        rows: vec![row(0, 1), row(0, 2), (1, 1, "x".to_owned(), Labels::empty()), row(2, 1)],
     };
     let sizes = |meta: &BlockMeta| -> Vec<u64> {
         (0..3).map(|i| meta.streams().get(i).unwrap().metadata_bytes).collect()
@@ -548,18 +541,7 @@ fn excludes_high_cardinality_metadata_from_sets() {
     let block = TestBlock { streams: one_row().streams, rows };
     let opened = open(&block, &BlockOptions { row_group_rows: 1000, ..BlockOptions::default() });
     let predicate = PreparedPredicate::all();
-    let plan = |metadata: MetadataProjection| {
-        let range = TimeRange::ALL;
-        let request = ScanRequest {
-            streams: &[0],
-            range,
-            predicate: &predicate,
-            conditions: &[],
-            metadata: &metadata,
-            ids: None,
-        };
-        plan_scan(&opened.meta, &request).unwrap()
-    };
+    let plan = |metadata| opened.plan_streams(&[0], TimeRange::ALL, &predicate, &[], &metadata);
     let names = |names: &[&str]| MetadataProjection::Names(names.iter().map(|n| (*n).to_owned()).collect());
     assert!(!plan(names(&["trace"])).can_scan_columns() && !plan(MetadataProjection::All).can_scan_columns());
     let levels = plan(names(&["level", "other"]));
@@ -567,19 +549,15 @@ fn excludes_high_cardinality_metadata_from_sets() {
     let fetched = opened.fetch(&levels.column_ranges(&opened.meta, columns));
     let (mut errors, mut buffers) = (0, ScanBuffers::new());
     scan_columns(&opened.meta, &levels, &fetched, &mut buffers, columns, |_, rows| {
-        errors += rows
-            .sets
-            .iter()
-            .filter(|set| rows.metadata[usize::from(**set)].get("level") == Some("error"))
-            .count();
+        let is_error = |set: u8| rows.metadata[usize::from(set)].get("level") == Some("error");
+        errors += rows.sets.iter().filter(|set| is_error(**set)).count();
     })
     .unwrap();
     assert_eq!(errors, 3000usize.div_ceil(7));
     assert_eq!(opened.scan(&plan(MetadataProjection::All)).unwrap(), block.rows);
 }
 
-/// If every row has a new metadata name, the writer omits the sets, so its cost does not grow with the number
-/// of names.
+/// If every row has a new metadata name, the writer omits the sets, so its cost does not grow with the names.
 #[test]
 fn unique_metadata_names_disable_sets() {
     let rows = (0..5000i64).map(|i| {
@@ -588,7 +566,7 @@ fn unique_metadata_names_disable_sets() {
     });
     let block = TestBlock { streams: one_row().streams, rows: rows.collect() };
     let opened = open(&block, &BlockOptions::default());
-    let plan = opened.plan(&Selector::default(), TimeRange::ALL, &LinePredicate::default());
+    let plan = opened.plan_all(&LinePredicate::default());
     assert!(!plan.can_scan_columns());
     assert_eq!(opened.scan(&plan).unwrap(), block.rows);
 }
@@ -634,16 +612,7 @@ fn line_index_prunes_by_metadata_id() {
     let opened = open(&block, &BlockOptions { line_page_bytes: 4096, ..BlockOptions::default() });
     let conditions = [LabelCondition::equal("trace_id", &trace(2500))];
     let (predicate, metadata) = (PreparedPredicate::all(), MetadataProjection::All);
-    let range = TimeRange::ALL;
-    let request = ScanRequest {
-        streams: &[0],
-        range,
-        predicate: &predicate,
-        conditions: &conditions,
-        metadata: &metadata,
-        ids: opened.ids.as_ref(),
-    };
-    let plan = plan_scan(&opened.meta, &request).unwrap();
+    let plan = opened.plan_streams(&[0], TimeRange::ALL, &predicate, &conditions, &metadata);
     assert!((1..4).contains(&plan.pages()), "{} pages", plan.pages());
     let found = opened.scan(&plan).unwrap();
     assert!(block.rows[2499..2502].iter().all(|row| found.contains(row)), "{found:?}");

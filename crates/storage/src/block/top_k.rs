@@ -52,8 +52,7 @@ pub enum TopStep {
     Done,
 }
 
-/// The sort key of a row; greater is better. Ties follow storage order, which is reversed for backward
-/// queries.
+/// The sort key of a row; greater is better. Ties follow storage order, reversed for backward queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank(i64, u32);
 
@@ -129,8 +128,7 @@ impl TopRows {
         &mut self.plan
     }
 
-    /// Declares that the caller accepts every remaining row of the plan. See `accepts_all` in
-    /// [`TopRows::new`].
+    /// Declares that the caller accepts every remaining row. See `accepts_all` in [`TopRows::new`].
     pub fn accept_all(&mut self) {
         self.accepts_all = true;
     }

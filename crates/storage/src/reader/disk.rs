@@ -25,8 +25,7 @@ pub(super) struct DiskCache {
 }
 
 impl DiskCache {
-    /// Opens the cache in `directory`. Returns `None` if the directory is unusable, which affects only
-    /// performance.
+    /// Opens the cache in `directory`. Returns `None` if it is unusable, which affects only performance.
     pub(super) async fn open(directory: PathBuf, max_bytes: u64, metrics: &CacheMetrics) -> Option<Self> {
         let display_path = directory.display().to_string();
         let opened = skald_runtime::blocking(move || CacheFiles::open(&directory, max_bytes)).await.ok()?;

@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -110,13 +110,8 @@ impl CacheFiles {
                 remove_files(directory, id);
             }
         }
-        let cache = Self {
-            directory: directory.to_owned(),
-            max_bytes,
-            index: Mutex::new(index),
-            writer: Mutex::default(),
-            _lock: lock,
-        };
+        let (index, writer) = (Mutex::new(index), Mutex::default());
+        let cache = Self { directory: directory.to_owned(), max_bytes, index, writer, _lock: lock };
         cache.evict(0)?;
         Ok(cache)
     }
@@ -249,12 +244,11 @@ impl CacheFiles {
             }
             let mut index = self.index.lock();
             let Some(oldest) = index.files.pop_front() else {
-                return match bytes {
-                    0 => Ok(()),
-                    _ => Err(io::Error::new(
-                        io::ErrorKind::StorageFull,
-                        "not enough free disk space for the cache",
-                    )),
+                let message = "not enough free disk space for the cache";
+                return if bytes == 0 {
+                    Ok(())
+                } else {
+                    Err(io::Error::new(ErrorKind::StorageFull, message))
                 };
             };
             index.locations.retain(|_, location| location.file != oldest.id);

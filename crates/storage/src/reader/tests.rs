@@ -185,11 +185,8 @@ async fn disables_disk_cache_if_directory_unusable() {
     let fixture = Fixture::new(10).await;
     let first = fixture.reader(0, 64 << 20).await;
     let second = fixture.reader(0, 64 << 20).await;
-    assert_eq!(
-        (fixture.read(&second, [1]).await, fixture.read(&second, [1]).await),
-        (1, 1),
-        "directory is locked by the first reader"
-    );
+    let requests = (fixture.read(&second, [1]).await, fixture.read(&second, [1]).await);
+    assert_eq!(requests, (1, 1), "directory is locked by the first reader");
     assert_eq!((fixture.read(&first, [1]).await, fixture.read(&first, [1]).await), (1, 0));
     drop((first, second));
     fs::remove_dir_all(fixture.directory.path().join("cache")).unwrap();

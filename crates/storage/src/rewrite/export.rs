@@ -36,8 +36,7 @@ pub struct ExportTotals {
 
 impl Catalog {
     /// Copies `inputs` to the tenant's table in `target` in one commit, creating the table if necessary. Each
-    /// input is paired with its delete and retention verdict. Blocks that lose no rows are copied byte for
-    /// byte.
+    /// input is paired with its delete and retention verdict. Blocks that lose no rows are copied verbatim.
     ///
     /// # Errors
     /// Fails if a store fails or a block is unreadable. The target table is then unchanged.

@@ -71,6 +71,15 @@ impl Fixture {
         snapshot.blocks.iter().map(|b| vec![b.clone()]).collect()
     }
 
+    async fn rewrite(
+        &self,
+        runs: &[Vec<Arc<BlockEntry>>],
+        removal: &Arc<dyn Removal>,
+        options: &RewriteOptions,
+    ) -> RewriteResult {
+        rewrite(&self.catalog, &self.tenant, runs, removal, options).await.unwrap()
+    }
+
     async fn rows(&self, path: &str) -> Vec<(String, Timestamp)> {
         let location = self.catalog.location(&self.tenant, path);
         let file = self.memory.get(&location).await.unwrap().bytes().await.unwrap();
@@ -116,7 +125,7 @@ async fn splits_output_by_slice_and_replaces_inputs() {
     fixture.flush(2, &[("a", HOUR), ("a", 4 * HOUR - 1), ("a", 4 * HOUR), ("c", 5 * HOUR)]).await;
     fixture.flush(3, &[("a", 7 * HOUR), ("b", 1)]).await;
     let inputs = fixture.runs().await;
-    let written = rewrite(&fixture.catalog, &fixture.tenant, &inputs, &keep_all(), &options()).await.unwrap();
+    let written = fixture.rewrite(&inputs, &keep_all(), &options()).await;
     assert_eq!((written.stats.rows_written, written.stats.duplicates), (7, 1));
     let rows = |i: usize| fixture.rows(&written.blocks[i].path);
     let owned = |rows: &[(&str, i64)]| rows.iter().map(|r| (r.0.to_owned(), r.1)).collect::<Vec<_>>();
@@ -136,8 +145,7 @@ async fn splits_output_by_slice_and_replaces_inputs() {
     assert!(committed.snapshot.blocks.iter().all(|b| epoch_day(b.summary.min_ts) == DATE));
 }
 
-/// Drops the stream of one app. In other streams, retains only lines that start with `b` and have an even
-/// timestamp.
+/// Drops one app's stream. In others, keeps only lines that start with `b` and have an even timestamp.
 struct DropApp(&'static str);
 
 impl Removal for DropApp {
@@ -166,9 +174,7 @@ async fn drops_removed_rows() {
     let fixture = fixture();
     fixture.flush(1, &[("a", HOUR), ("b", 2), ("b", 3), ("c", 4)]).await;
     let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));
-    let written = rewrite(&fixture.catalog, &fixture.tenant, &fixture.runs().await, &removal, &options())
-        .await
-        .unwrap();
+    let written = fixture.rewrite(&fixture.runs().await, &removal, &options()).await;
     assert_eq!(fixture.rows(&written.blocks[0].path).await, [("b".to_owned(), 2)]);
     assert_eq!((written.blocks[0].origin.delete_generation, written.stats.removed), (7, 2));
     assert_eq!(written.blocks[0].summary.digest.count, 1);
@@ -184,18 +190,10 @@ async fn resets_delete_generation_in_other_table() {
         .await
         .unwrap();
     assert_eq!(rows.blocks[0].origin.delete_generation, 0);
-    let applied = rewrite(&fixture.catalog, &fixture.tenant, &runs, &removal, &options())
-        .await
-        .unwrap()
-        .blocks
-        .remove(0);
+    let applied = fixture.rewrite(&runs, &removal, &options()).await.blocks.remove(0);
     assert_eq!(applied.origin.delete_generation, 7);
-    let applied = BlockEntry {
-        path: applied.path,
-        date: applied.date,
-        summary: applied.summary,
-        origin: applied.origin,
-    };
+    let NewBlock { path, date, summary, origin, .. } = applied;
+    let applied = BlockEntry { path, date, summary, origin };
     let path = block_path(DATE, "copy");
     let copy = fixture.catalog.copy_block(&fixture.tenant, &applied, &other.catalog, &path).await.unwrap();
     assert_eq!((copy.origin.delete_generation, copy.path), (0, path));
@@ -246,7 +244,7 @@ async fn uploads_large_block_in_parts() {
     let entry = Arc::new(BlockEntry { path, date: DATE, summary: summary.clone(), origin });
     let options = RewriteOptions { target_bytes: 1 << 30, ..options() };
     let inputs = [vec![entry.clone()]];
-    let written = rewrite(&fixture.catalog, &fixture.tenant, &inputs, &keep_all(), &options).await.unwrap();
+    let written = fixture.rewrite(&inputs, &keep_all(), &options).await;
     let count = written.blocks.len() as u64;
     let total_rows: u64 = written.blocks.iter().map(|b| b.summary.rows).sum();
     assert!(summary.file_size > 3 * (5 << 20), "{}", summary.file_size);
@@ -275,12 +273,11 @@ async fn reuses_file_if_no_row_is_removed() {
     // The row-level check drops the row of `c`, so this block is rewritten.
     let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));
     let single_block = RewriteOptions::for_single_block(block, None, 32 << 20, "c".into());
-    let without_c =
-        rewrite(&fixture.catalog, &fixture.tenant, &inputs, &removal, &single_block).await.unwrap();
+    let without_c = fixture.rewrite(&inputs, &removal, &single_block).await;
     assert_eq!((without_c.unchanged, without_c.stats.rows_written), (None, 2));
     fixture.catalog.discard(&fixture.tenant, &without_c.blocks).await;
     let removal: Arc<dyn Removal> = Arc::new(KeepAll { generation: 9 });
-    let written = rewrite(&fixture.catalog, &fixture.tenant, &inputs, &removal, &single_block).await.unwrap();
+    let written = fixture.rewrite(&inputs, &removal, &single_block).await;
     assert!(written.blocks.is_empty());
     let unchanged = written.unchanged.unwrap();
     assert_eq!((&unchanged.path, &unchanged.summary), (&block.path, &block.summary));

@@ -50,8 +50,7 @@ impl BufferPool {
         Ok(Bytes::from_owner(pooled))
     }
 
-    /// Returns the smallest free buffer of at least `length` bytes, or allocates one. Its content is
-    /// unspecified.
+    /// Returns the smallest free buffer of at least `length` bytes, or allocates one. Content is arbitrary.
     fn acquire(&self, length: usize) -> Vec<u8> {
         let mut state = self.state.lock();
         let fitting = state.buffers.iter().enumerate().filter(|(_, b)| b.len() >= length);

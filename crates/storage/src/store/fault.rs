@@ -112,15 +112,9 @@ impl TryFrom<String> for FaultConfig {
 
 impl From<FaultConfig> for String {
     fn from(c: FaultConfig) -> String {
-        format!(
-            "seed:{},error:{},lost:{},slow:{},torn:{},slow_ms_max:{}",
-            c.seed,
-            c.error,
-            c.lost,
-            c.slow,
-            c.torn,
-            c.max_delay.as_millis()
-        )
+        let FaultConfig { seed, error, lost, slow, torn, max_delay } = c;
+        let max_ms = max_delay.as_millis();
+        format!("seed:{seed},error:{error},lost:{lost},slow:{slow},torn:{torn},slow_ms_max:{max_ms}")
     }
 }
 
@@ -170,6 +164,7 @@ struct State {
     config: FaultConfig,
     enabled: AtomicBool,
     rng: Mutex<Rng>,
+    /// Indexed by [`Fault`], followed by the count of slow requests.
     counts: [AtomicU64; 4],
     armed: Mutex<Vec<(Request, String, Fault)>>,
 }
@@ -198,15 +193,6 @@ impl State {
         self.rng.lock().f64()
     }
 
-    fn count(&self, fault: Fault) {
-        let index = match fault {
-            Fault::Error => 0,
-            Fault::Lost => 1,
-            Fault::Torn => 2,
-        };
-        self.counts[index].fetch_add(1, Ordering::Relaxed);
-    }
-
     fn take_armed(&self, request: Request, path: &str) -> Option<Fault> {
         let mut armed = self.armed.lock();
         let index = armed.iter().position(|(r, p, _)| *r == request && path.contains(p.as_str()))?;
@@ -233,7 +219,7 @@ impl State {
                 .map(|(_, fault)| fault);
         }
         if let Some(fault) = fault {
-            self.count(fault);
+            self.counts[fault as usize].fetch_add(1, Ordering::Relaxed);
         }
         fault
     }
@@ -276,18 +262,13 @@ impl<S: ObjectStore> FaultStore<S> {
         operation: impl Future<Output = Result<T>>,
         torn: impl Future<Output = ()>,
     ) -> Result<T> {
-        match self.handle.0.next_fault(request, path).await {
-            None => operation.await,
-            Some(fault @ Fault::Error) => Err(injected_error(fault, path)),
-            Some(fault @ Fault::Lost) => {
-                operation.await?;
-                Err(injected_error(fault, path))
-            }
-            Some(fault @ Fault::Torn) => {
-                torn.await;
-                Err(injected_error(fault, path))
-            }
+        let Some(fault) = self.handle.0.next_fault(request, path).await else { return operation.await };
+        match fault {
+            Fault::Error => {}
+            Fault::Lost => drop(operation.await?),
+            Fault::Torn => torn.await,
         }
+        Err(injected_error(fault, path))
     }
 }
 
@@ -412,14 +393,11 @@ impl MultipartUpload for FaultUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
         let (part, handle, path) = (self.inner.put_part(data), self.handle.clone(), self.path.clone());
         async move {
-            match handle.0.next_fault(Request::Put, &path).await {
-                None => part.await,
-                Some(Fault::Lost) => {
-                    part.await?;
-                    Err(injected_error(Fault::Lost, &path))
-                }
-                Some(fault) => Err(injected_error(fault, &path)),
+            let Some(fault) = handle.0.next_fault(Request::Put, &path).await else { return part.await };
+            if fault == Fault::Lost {
+                part.await?;
             }
+            Err(injected_error(fault, &path))
         }
         .boxed()
     }

@@ -12,7 +12,6 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
-use prometheus::core::Collector;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 use tokio::time::Instant;
 
@@ -57,41 +56,25 @@ impl StoreMetrics {
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
         let name = |suffix: &str| format!("loki_objstore_bucket_{suffix}");
         let label = &["operation"];
-        let total = IntCounterVec::new(
-            Opts::new(name("operations_total"), "Requests sent to the object store."),
-            label,
-        )?;
-        let failures = IntCounterVec::new(
-            Opts::new(
-                name("operation_failures_total"),
-                "Failed object store requests, excluding not-found, already-exists and precondition errors.",
-            ),
-            label,
+        let counter = |suffix, help: &str| IntCounterVec::new(Opts::new(name(suffix), help), label);
+        let total = counter("operations_total", "Requests sent to the object store.")?;
+        let failures = counter(
+            "operation_failures_total",
+            "Failed object store requests, excluding not-found, already-exists and precondition errors.",
         )?;
         let buckets =
             vec![0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
-        let seconds = HistogramVec::new(
-            HistogramOpts::new(
-                name("operation_duration_seconds"),
-                "Latency of object store requests in seconds.",
-            )
-            .buckets(buckets),
-            label,
-        )?;
-        register(registry, &total)?;
-        register(registry, &failures)?;
-        register(registry, &seconds)?;
-        let instruments = OPERATIONS
-            .iter()
-            .map(|(_, label)| {
-                (
-                    total.with_label_values(&[label]),
-                    failures.with_label_values(&[label]),
-                    seconds.with_label_values(&[label]),
-                )
-            })
-            .collect();
-        Ok(Self { instruments })
+        let help = "Latency of object store requests in seconds.";
+        let opts = HistogramOpts::new(name("operation_duration_seconds"), help).buckets(buckets);
+        let seconds = HistogramVec::new(opts, label)?;
+        registry.register(Box::new(total.clone()))?;
+        registry.register(Box::new(failures.clone()))?;
+        registry.register(Box::new(seconds.clone()))?;
+        let instruments = OPERATIONS.iter().map(|(_, label)| {
+            let op = &[label];
+            (total.with_label_values(op), failures.with_label_values(op), seconds.with_label_values(op))
+        });
+        Ok(Self { instruments: instruments.collect() })
     }
 
     /// Creates metrics that are not exported.
@@ -124,10 +107,6 @@ impl StoreMetrics {
             Err(_) => failures.inc(),
         }
     }
-}
-
-fn register<C: Collector + Clone + 'static>(registry: &Registry, collector: &C) -> prometheus::Result<()> {
-    registry.register(Box::new(collector.clone()))
 }
 
 /// An `ObjectStore` wrapper that records metrics for every request.
@@ -185,7 +164,10 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.count_items(Operation::Delete, self.inner.delete_stream(locations))
+        // Each deletion counts as one request. Its latency is unknown and is recorded as zero.
+        let metrics = self.metrics.clone();
+        let deleted = self.inner.delete_stream(locations);
+        deleted.inspect(move |item| metrics.record(Operation::Delete, Instant::now(), item)).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
@@ -214,16 +196,6 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
 }
 
 impl<S> InstrumentedStore<S> {
-    /// Counts each stream item as one request. Its latency is unknown and is recorded as zero.
-    fn count_items<T: 'static>(
-        &self,
-        operation: Operation,
-        stream: BoxStream<'static, Result<T>>,
-    ) -> BoxStream<'static, Result<T>> {
-        let metrics = self.metrics.clone();
-        stream.inspect(move |item| metrics.record(operation, Instant::now(), item)).boxed()
-    }
-
     /// Records a listing as one request, whose latency is the time to the first item.
     fn measure_listing(
         &self,

@@ -169,19 +169,12 @@ impl ObjectStore for LocalStore {
     ) -> Result<Box<dyn MultipartUpload>> {
         self.before_write().await?;
         let loan = opts.extensions.get::<UseReserve>().map(|_| Loan(self.reserve.clone()));
-        let inner = self
-            .inner
-            .put_multipart_opts(location, opts)
-            .await
-            .map_err(|error| write_error(location, error))?;
+        let inner =
+            self.inner.put_multipart_opts(location, opts).await.map_err(|e| write_error(location, e))?;
         let mut staging_path = self.inner.path_to_filesystem(location)?.into_os_string();
         staging_path.push("#1");
-        Ok(Box::new(LocalUpload {
-            inner,
-            staging_path: staging_path.into(),
-            loan,
-            unwritten_parts: Arc::default(),
-        }))
+        let staging_path = staging_path.into();
+        Ok(Box::new(LocalUpload { inner, staging_path, loan, unwritten_parts: Arc::default() }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {

@@ -29,10 +29,8 @@ pub(crate) async fn put_object_with(
 ) -> Result<()> {
     let extensions = extensions.clone();
     if bytes.len() <= MAX_SINGLE_PUT_BYTES {
-        return store
-            .put_opts(path, bytes.clone().into(), PutOptions { extensions, ..Default::default() })
-            .await
-            .map(drop);
+        let options = PutOptions { extensions, ..Default::default() };
+        return store.put_opts(path, bytes.clone().into(), options).await.map(drop);
     }
     let mut upload =
         store.put_multipart_opts(path, PutMultipartOptions { extensions, ..Default::default() }).await?;

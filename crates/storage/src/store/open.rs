@@ -10,8 +10,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
-    RetryConfig,
+    BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig,
 };
 use prometheus::Registry;
 use skald_runtime::Backoff;
@@ -96,11 +95,7 @@ async fn open_backend(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
 }
 
 async fn open_directory(config: &FilesystemConfig, read_only: bool) -> Result<Arc<dyn ObjectStore>> {
-    let display_path = config.directory.display().to_string();
-    let unusable = |source: Box<dyn std::error::Error + Send + Sync>| Error::Directory {
-        path: display_path.clone(),
-        source,
-    };
+    let unusable = |source| Error::Directory { path: config.directory.display().to_string(), source };
     if read_only {
         return Ok(Arc::new(LocalStore::open_existing(&config.directory).map_err(|e| unusable(e.into()))?));
     }
@@ -150,12 +145,12 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
         builder = builder.with_token(config.session_token.reveal());
     }
     builder = with_encryption(builder, &config.sse)?;
-    let description = format!("bucket {bucket:?}");
-    match verify_bucket(description.clone(), "common.storage.s3", builder.clone().build(), store).await {
+    let name = format!("bucket {bucket:?}");
+    match verify_bucket(name.clone(), "common.storage.s3", builder.clone().build(), store).await {
         // Object Lock requires upload checksums, but some S3-compatible stores reject them.
         Err(Error::Unusable { source, .. }) if source.to_string().contains("400 Bad Request") => {
             let builder = builder.with_checksum_algorithm(Checksum::SHA256);
-            verify_bucket(description, "common.storage.s3", builder.build(), store).await
+            verify_bucket(name, "common.storage.s3", builder.build(), store).await
         }
         opened => opened,
     }
@@ -232,7 +227,7 @@ async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn
 }
 
 async fn verify_bucket<S: ObjectStore>(
-    description: String,
+    bucket: String,
     setting: &'static str,
     built: object_store::Result<S>,
     config: &StoreConfig,
@@ -243,10 +238,8 @@ async fn verify_bucket<S: ObjectStore>(
     }
     match probe(&store, &config.prefix).await {
         Ok(()) => Ok(Arc::new(store)),
-        Err(ProbeError::Failed(source)) => Err(Error::Unusable { bucket: description, setting, source }),
-        Err(ProbeError::NoConditionalPut(outcome)) => {
-            Err(Error::NoConditionalPut { bucket: description, outcome })
-        }
+        Err(ProbeError::Failed(source)) => Err(Error::Unusable { bucket, setting, source }),
+        Err(ProbeError::NoConditionalPut(outcome)) => Err(Error::NoConditionalPut { bucket, outcome }),
     }
 }
 
@@ -293,14 +286,12 @@ enum ProbeError {
     NoConditionalPut(String),
 }
 
-/// Checks conditional put: creates an object under `prefix`, expects a second create to fail, and deletes the
-/// object.
+/// Checks conditional put: creates an object under `prefix`, expects a second create to fail, and deletes it.
 async fn probe(store: &dyn ObjectStore, prefix: &str) -> std::result::Result<(), ProbeError> {
     let nonce = skald_runtime::random();
     let path = Path::from(format!("{prefix}/.skald-probe-{}-{nonce:016x}", std::process::id()));
     let create = |content: &'static str| {
-        let options = PutOptions { mode: PutMode::Create, ..Default::default() };
-        store.put_opts(&path, PutPayload::from_static(content.as_bytes()), options)
+        store.put_opts(&path, PutPayload::from_static(content.as_bytes()), PutMode::Create.into())
     };
     create("first").await.map_err(ProbeError::Failed)?;
     let second = create("second").await;

@@ -26,8 +26,7 @@ use tokio::time::Instant;
 use super::error::{is_full, is_out_of_range};
 use super::hedge::{Hedging, HedgingConfig};
 
-/// Bodies up to this size are buffered, so that an interrupted transfer can be retried. Larger ones are
-/// streamed.
+/// Bodies up to this size are buffered, so interrupted transfers can be retried. Larger ones are streamed.
 const MAX_BUFFERED_BODY_BYTES: u64 = 16 << 20;
 
 /// Deadline and backoff for retries.
@@ -111,14 +110,12 @@ impl<S: ObjectStore> RetryStore<S> {
     }
 }
 
-/// Returns `true` for transient errors. Rejections, missing objects, a full disk and invalid ranges are
-/// permanent.
+/// Detects transient errors. Rejections, missing objects, a full disk and invalid ranges are permanent.
 fn is_retryable(e: &Error) -> bool {
     matches!(e, Error::Generic { .. } | Error::JoinError { .. }) && !is_full(e) && !is_out_of_range(e)
 }
 
-/// Buffers a small streamed body, so that it cannot fail outside the retry loop. File payloads are passed
-/// through.
+/// Buffers a small streamed body, so that it cannot fail outside the retry loop. File payloads pass through.
 async fn buffer_body(result: GetResult) -> Result<GetResult> {
     let length = result.range.end.saturating_sub(result.range.start);
     let GetResult { payload: GetResultPayload::Stream(_), .. } = &result else { return Ok(result) };

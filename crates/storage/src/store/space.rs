@@ -1,5 +1,4 @@
-//! Free space checks for a local store, and a reserve (ballast) file that lets retention proceed on a full
-//! disk.
+//! Free space checks for a local store, and a reserve (ballast) file for retention on a full disk.
 //!
 //! Freeing space requires writes: blocks with expired entries must be rewritten and the change committed. A
 //! restart writes a few small files too. A disk that is low on space therefore gets a reserve file, which

@@ -1,8 +1,7 @@
 //! Delta log actions.
 //!
 //! An action is a JSON line in a commit file or a Parquet row in a checkpoint, with the same field names in
-//! both. Only the fields that Skald's tables use are modeled; the Delta protocol treats a missing field as
-//! null.
+//! both. Only fields Skald's tables use are modeled; the Delta protocol treats a missing field as null.
 
 use std::collections::BTreeMap;
 
@@ -168,8 +167,7 @@ impl RawAction {
     }
 }
 
-/// Encodes commit `version` as newline-delimited JSON. Fills in the action count and checksum of its
-/// `commitInfo`.
+/// Encodes commit `version` as NDJSON. Fills in the action count and checksum of its `commitInfo`.
 pub(super) fn encode(mut actions: Vec<Action>, version: i64) -> serde_json::Result<Bytes> {
     let count = actions.len();
     if let Some(Action::CommitInfo(info)) = actions.first_mut() {

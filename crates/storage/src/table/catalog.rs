@@ -231,8 +231,7 @@ impl Catalog {
         Box::pin(async move { self.commit(tenant, commit).await })
     }
 
-    /// Adds the blocks that are not yet in the table, deduplicating by path. The files must already be
-    /// uploaded.
+    /// Adds the blocks not yet in the table, deduplicating by path. The files must already be uploaded.
     ///
     /// If the table has all of them, the call is a no-op and sets [`CommitReceipt::already_committed`].
     pub fn commit_append<'a>(
@@ -243,8 +242,7 @@ impl Catalog {
         Box::pin(async move { self.commit(tenant, commit).await })
     }
 
-    /// Reads the list of pushes that a block's entries came from. The result is empty if the block has no
-    /// push list.
+    /// Reads the list of pushes that a block's entries came from. It is empty if the block has no push list.
     pub async fn read_push_list(&self, tenant: &TenantId, block: &BlockEntry) -> Result<PushList> {
         let Some(section) = &block.origin.pushes else { return Ok(PushList::default()) };
         let range = section.offset..section.offset.saturating_add(section.length);
@@ -440,8 +438,7 @@ impl Catalog {
     }
 
     pub(super) fn table_root(&self, tenant: &TenantId) -> Path {
-        // Use the tenant ID verbatim. All its characters are valid in a path, but `join` would escape some of
-        // them.
+        // Use the tenant ID verbatim: all its characters are valid in a path, but `join` would escape some.
         let root = self.root.as_ref();
         let path = if root.is_empty() { tenant.to_string() } else { format!("{root}/{tenant}") };
         Path::parse(&path).unwrap_or_else(|_| self.root.clone().join(tenant.as_str()))

@@ -102,10 +102,7 @@ impl CheckReport {
         let found = self.recoverable.iter().filter(|block| lost.iter().any(|lost| lost.overlaps(block)));
         let found: Vec<_> = found.cloned().collect();
         let sum = |blocks: &[Arc<BlockEntry>], date| {
-            blocks
-                .iter()
-                .filter(|b| b.date == date)
-                .fold(0u128, |sum, b| sum.wrapping_add(b.summary.digest.sum))
+            blocks.iter().filter(|b| b.date == date).map(|b| b.summary.digest.sum).fold(0, u128::wrapping_add)
         };
         for corrupt in self.corrupt.iter_mut().filter(|c| is_lost(c)) {
             if sum(&lost, corrupt.block.date) == sum(&found, corrupt.block.date) {
@@ -166,13 +163,8 @@ impl Catalog {
                     snapshot.block(path).is_none() && tombstones.get(path) == report.log.tombstones.get(path)
                 };
                 report.corrupt.retain(|corrupt| snapshot.block(&corrupt.block.path).is_some());
-                let is_needed = |path| !tombstones.contains_key(path) || !report.corrupt.is_empty();
-                report.recoverable = report
-                    .recoverable
-                    .iter()
-                    .filter(|b| is_unchanged(&b.path) && is_needed(&b.path))
-                    .cloned()
-                    .collect();
+                let is_needed = |path: &String| !tombstones.contains_key(path) || !report.corrupt.is_empty();
+                report.recoverable.retain(|b| is_unchanged(&b.path) && is_needed(&b.path));
             }
             report.mark_replaced();
             Ok(Some(report))
@@ -184,8 +176,7 @@ impl Catalog {
         for file in files {
             let streams = async { self.open_streams(tenant, &self.describe_file(tenant, file).await?).await };
             let Ok((_, streams)) = split_corruption(streams.await)? else { return Ok(true) };
-            if streams.first().is_none_or(|stream| stream.id == StreamId::new(tenant, stream.labels.as_ref()))
-            {
+            if streams.first().is_none_or(|s| s.id == StreamId::new(tenant, s.labels.as_ref())) {
                 return Ok(true);
             }
         }
@@ -213,11 +204,8 @@ impl Catalog {
         let mut corrupt = Vec::new();
         for (block, reason) in failures {
             let remedy = split_corruption(self.choose_remedy(tenant, &block).await)?;
-            corrupt.push(CorruptBlock {
-                block,
-                reason,
-                remedy: remedy.unwrap_or(Remedy::Discard(Vec::new())),
-            });
+            let remedy = remedy.unwrap_or(Remedy::Discard(Vec::new()));
+            corrupt.push(CorruptBlock { block, reason, remedy });
         }
         Ok(corrupt)
     }
@@ -270,8 +258,7 @@ impl Catalog {
         })
     }
 
-    /// Checks the current delete request list. Returns a filter for the requests that can no longer be
-    /// canceled.
+    /// Checks the current delete request list. Returns a filter for requests that can no longer be canceled.
     async fn check_delete_list(
         &self,
         tenant: &TenantId,
@@ -280,14 +267,10 @@ impl Catalog {
         codec: DeleteListCodec,
     ) -> Result<Arc<dyn Removal>> {
         let stored = self.delete_list_generations(tenant).await?;
-        let from_names = files
-            .iter()
-            .filter_map(|file| BlockOrigin::from_path(&file.path))
-            .map(|origin| origin.delete_generation);
-        let applied = from_names
-            .chain(report.log.snapshot.blocks.iter().map(|b| b.origin.delete_generation))
-            .max()
-            .unwrap_or(0);
+        let from_names =
+            files.iter().filter_map(|f| Some(BlockOrigin::from_path(&f.path)?.delete_generation));
+        let from_log = report.log.snapshot.blocks.iter().map(|b| b.origin.delete_generation);
+        let applied = from_names.chain(from_log).max().unwrap_or(0);
         if report.log.is_broken {
             // A lost commit may have activated a newer list.
             report.delete_generation = stored.keys().copied().fold(report.delete_generation, u64::max);
@@ -354,9 +337,8 @@ impl Catalog {
                 // requests still apply.
                 orphan.origin.delete_generation =
                     orphan.origin.delete_generation.min(report.delete_generation);
-                if split_corruption(Box::pin(self.is_redundant(tenant, &orphan, &intact, removal)).await)?
-                    == Ok(true)
-                {
+                let is_redundant = Box::pin(self.is_redundant(tenant, &orphan, &intact, removal)).await;
+                if split_corruption(is_redundant)? == Ok(true) {
                     return Ok(None);
                 }
                 self.verify_block(tenant, &orphan, depth).await?;

@@ -48,8 +48,7 @@ pub struct RewriteCommit {
     pub extra_txn: Option<(String, i64)>,
 }
 
-/// Records that further delete requests were applied to blocks and matched no entries. The files are
-/// unchanged.
+/// Records that more delete requests were applied to blocks and matched no entries. The files are unchanged.
 #[derive(Clone, Debug)]
 pub struct DeletesAppliedCommit {
     /// The snapshot from which the blocks were selected.
@@ -252,26 +251,19 @@ impl Commit for DataLossCommit {
 /// Returns the actions of a reset commit; see [`RESET_APP_ID`].
 pub(super) fn reset_actions(metadata: Metadata, version: i64, now_ms: i64) -> Vec<Action> {
     let protocol = Action::Protocol(Protocol::for_new_table());
-    vec![
-        Operation::Reset.commit_info(now_ms),
-        protocol,
-        Action::MetaData(metadata),
-        txn(RESET_APP_ID, version, now_ms),
-    ]
+    let info = Operation::Reset.commit_info(now_ms);
+    vec![info, protocol, Action::MetaData(metadata), txn(RESET_APP_ID, version, now_ms)]
 }
 
-/// Checks for conflicts with an uncommitted rewrite that was planned on `base` and requires the blocks at
-/// `paths`.
+/// Checks for conflicts with an uncommitted rewrite planned on `base` that needs the blocks at `paths`.
 fn pending_rewrite_state<'a>(
     base: &Snapshot,
     snapshot: &Snapshot,
     mut paths: impl Iterator<Item = &'a String>,
 ) -> CommitState {
     if snapshot.txn(REWRITE_APP_ID) != base.txn(REWRITE_APP_ID) {
-        return CommitState::Conflict(format!(
-            "table version {} includes a concurrent rewrite",
-            snapshot.version
-        ));
+        let version = snapshot.version;
+        return CommitState::Conflict(format!("table version {version} includes a concurrent rewrite"));
     }
     match paths.find(|path| snapshot.block(path).is_none()) {
         Some(path) => CommitState::Conflict(format!("block {path} was removed")),

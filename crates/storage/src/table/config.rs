@@ -15,8 +15,7 @@ pub struct CatalogConfig {
     /// reports the failure to the flush sooner.
     #[serde(with = "skald_runtime::units::duration")]
     pub commit_timeout: Duration,
-    /// Number of commits between checkpoints. Lower values speed up loading a table but write more
-    /// checkpoints.
+    /// Number of commits between checkpoints. Lower values speed up table loads but write more checkpoints.
     pub checkpoint_interval: u64,
     /// How long old table versions stay readable; at least one hour. A process that has not refreshed a table
     /// for half of this time reloads it from the latest checkpoint.

@@ -21,8 +21,7 @@ const DELETES_DIR: &str = "_skald/deletes";
 
 type CompiledRequests = Arc<dyn Removal>;
 
-/// Callbacks that interpret delete request lists for check and repair, because this crate does not parse
-/// LogQL.
+/// Callbacks that interpret delete request lists for check and repair: this crate does not parse LogQL.
 #[derive(Clone, Copy, Debug)]
 pub struct DeleteListCodec {
     /// Compiles the requests in a list that are processed or whose generation is at most the given one.

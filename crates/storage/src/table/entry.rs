@@ -227,8 +227,7 @@ impl NewBlock {
         )
     }
 
-    /// Checks the invariants that snapshot ordering and block pruning rely on. The error describes the first
-    /// violation.
+    /// Checks the invariants that snapshot ordering and block pruning rely on. Reports the first violation.
     pub(super) fn validate(&self) -> Result<(), String> {
         let (summary, date) = (&self.summary, format_date(self.date));
         let name = self.path.strip_prefix(&format!("date={date}/"));
@@ -284,13 +283,8 @@ mod tests {
     fn block(min_ts: i64, max_ts: i64) -> NewBlock {
         let date = epoch_day(min_ts);
         let summary = BlockSummary { rows: 3, min_ts, max_ts, file_size: 10, ..Default::default() };
-        NewBlock {
-            path: block_path(date, "a-1"),
-            date,
-            summary,
-            origin: BlockOrigin::default(),
-            stream_ids: Some((-5, i64::MAX)),
-        }
+        let path = block_path(date, "a-1");
+        NewBlock { path, date, summary, origin: BlockOrigin::default(), stream_ids: Some((-5, i64::MAX)) }
     }
 
     #[test]

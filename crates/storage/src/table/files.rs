@@ -1,5 +1,4 @@
-//! Lists, reads and deletes a table's data files in the object store, whether or not a commit references
-//! them.
+//! Lists, reads and deletes a table's data files, whether or not a commit references them.
 
 use std::ops::Range;
 
@@ -37,19 +36,10 @@ impl Catalog {
     pub async fn data_files(&self, tenant: &TenantId) -> Result<Vec<DataFile>> {
         let dir = self.table_root(tenant);
         let table = self.table(tenant);
-        // Check the top level first: the directory may belong to another application and contain millions of
-        // files.
-        let top_level = self
-            .store
-            .list_with_delimiter(Some(&dir))
-            .await
-            .map_err(|e| table.store_error("list the files", e))?;
-        if !top_level
-            .common_prefixes
-            .iter()
-            .filter_map(|p| p.filename())
-            .any(|name| name.starts_with("date="))
-        {
+        let list_error = |e| table.store_error("list the files", e);
+        // Check the top level first: another application's directory may contain millions of files.
+        let top = self.store.list_with_delimiter(Some(&dir)).await.map_err(list_error)?;
+        if !top.common_prefixes.iter().filter_map(|p| p.filename()).any(|name| name.starts_with("date=")) {
             return Ok(Vec::new());
         }
         let listing = self.store.list(Some(&dir)).try_filter_map(|object| {
@@ -64,8 +54,7 @@ impl Catalog {
             });
             std::future::ready(Ok(file))
         });
-        let mut files: Vec<DataFile> =
-            listing.try_collect().await.map_err(|e| table.store_error("list the files", e))?;
+        let mut files: Vec<DataFile> = listing.try_collect().await.map_err(list_error)?;
         files.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(files)
     }
@@ -79,9 +68,8 @@ impl Catalog {
         if self.reader().has_pages_on_disk() {
             let mut live = Vec::new();
             for tenant in self.tenants().await? {
-                live.extend(
-                    self.data_files(&tenant).await?.iter().map(|file| self.location(&tenant, &file.path)),
-                );
+                let files = self.data_files(&tenant).await?;
+                live.extend(files.iter().map(|file| self.location(&tenant, &file.path)));
             }
             self.reader().erase_except(&live).await;
         }
@@ -153,11 +141,8 @@ impl Catalog {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        Ok(self
-            .fetch(tenant, path, std::slice::from_ref(&range))
-            .await?
-            .get_bytes(&range)
-            .unwrap_or_default())
+        let fetched = self.fetch(tenant, path, std::slice::from_ref(&range)).await?;
+        Ok(fetched.get_bytes(&range).unwrap_or_default())
     }
 
     /// Fetches the byte ranges that `parse` requests from a file of `size` bytes. Returns the parsed footer

@@ -20,8 +20,7 @@ use super::verify::{VerifyDepth, split_corruption};
 /// Maximum number of blocks copied concurrently. Each buffers at most 24 MiB.
 const MAX_CONCURRENT_COPIES: usize = 4;
 
-/// How many times a copy may switch to a newer version because vacuum deleted blocks of the version being
-/// copied.
+/// How many times a copy may switch to a newer version because vacuum deleted blocks of its version.
 const MAX_CATCH_UPS: usize = 16;
 
 /// The purpose of a copy.
@@ -62,8 +61,7 @@ impl Catalog {
     /// Copies the latest version of the tenant's table to `target`, and deletes all other blocks of the
     /// tenant there. The caller must ensure that the target is empty, or is a copy that no server uses.
     ///
-    /// Each copied block is read back and verified. `progress` is called with the completed and the total
-    /// bytes.
+    /// Each copied block is read back and verified. `progress` is called with the completed and total bytes.
     ///
     /// # Errors
     /// Fails if a store fails, or if the source's Delta log or delete requests are corrupt. Returns
@@ -78,11 +76,8 @@ impl Catalog {
         let previous = target.table(tenant).scan_log().await?;
         let files = target.data_files(tenant).await?;
         let sizes: BTreeMap<_, _> = files.iter().map(|file| (&file.path, file.size)).collect();
-        let present = previous
-            .snapshot
-            .blocks
-            .iter()
-            .filter(|b| mode == MirrorMode::Backup && sizes.get(&b.path) == Some(&b.size()));
+        let blocks = previous.snapshot.blocks.iter();
+        let present = blocks.filter(|b| mode == MirrorMode::Backup && sizes.get(&b.path) == Some(&b.size()));
         let mut verified: BTreeSet<String> = present.map(|block| block.path.clone()).collect();
         let snapshot = self.snapshot(tenant).await?;
         if mode != MirrorMode::Restore && !self.descends_from(tenant, &snapshot, &previous.snapshot).await? {
@@ -159,9 +154,8 @@ impl Catalog {
     ) -> Result<()> {
         let generation = report.snapshot.delete_generation();
         if generation > 0 {
-            target
-                .replace_delete_list(tenant, generation, &self.read_delete_list(tenant, generation).await?)
-                .await?;
+            let list = self.read_delete_list(tenant, generation).await?;
+            target.replace_delete_list(tenant, generation, &list).await?;
         }
         let pending: Vec<_> =
             report.snapshot.blocks.iter().filter(|b| !verified.contains(&b.path)).cloned().collect();

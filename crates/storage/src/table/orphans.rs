@@ -1,5 +1,4 @@
-//! Orphan detection: determines whether an unreferenced block contains entries that are missing from the
-//! table.
+//! Orphan detection: whether an unreferenced block contains entries that are missing from the table.
 //!
 //! An orphan results from a crash between upload and commit, or from a lost commit. Only its content
 //! distinguishes the two cases. Vacuum deletes redundant orphans and quarantines the others; repair adds

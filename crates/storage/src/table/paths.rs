@@ -12,8 +12,7 @@ pub(super) const HEAD_FILE: &str = "_skald/head.json";
 /// Days from the first day of the common era to the Unix epoch.
 const UNIX_EPOCH_DAYS: i32 = 719_163;
 
-/// Returns the path of a block in partition `date` (days since the Unix epoch, UTC), relative to the table
-/// root.
+/// Returns a block's path in partition `date` (days since the Unix epoch, UTC), relative to the table root.
 ///
 /// `name` must be derived from the block's content (for example its writer, LSN range and part), so that the
 /// same name always implies the same content. It may contain only `0-9A-Za-z._-`.

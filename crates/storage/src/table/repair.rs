@@ -62,25 +62,19 @@ impl Catalog {
         if loses_requests || !lost.is_empty() || !report.unreadable.is_empty() {
             // The inputs of a lost block may be restored from a backup. Clear the tombstones of its day so
             // that vacuum does not delete them.
-            let removed =
-                report.log.tombstones.keys().filter(|path| {
-                    lost.iter().any(|corrupt| partition_date(path) == Some(corrupt.block.date))
-                });
+            let is_lost_day =
+                |path: &&String| lost.iter().any(|c| partition_date(path) == Some(c.block.date));
+            let removed = report.log.tombstones.keys().filter(is_lost_day);
             let removed = removed.filter(|path| report.recoverable.iter().all(|block| block.path != **path));
             let paths = lost.iter().map(|corrupt| &corrupt.block.path).chain(removed).cloned().collect();
-            self.table(tenant)
-                .commit(&DataLossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 })
-                .await?;
+            let loss = DataLossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 };
+            self.table(tenant).commit(&loss).await?;
         }
         for corrupt in salvageable {
             let mut adds = Vec::new();
             if let Remedy::Rewrite(file) = &corrupt.remedy {
-                let defaults = RewriteOptions::for_single_block(
-                    file,
-                    options.fields.clone(),
-                    options.memory_bytes,
-                    WRITER.into(),
-                );
+                let (fields, memory_bytes) = (options.fields.clone(), options.memory_bytes);
+                let defaults = RewriteOptions::for_single_block(file, fields, memory_bytes, WRITER.into());
                 // Writing a new run decodes every row, so no corrupt bytes are copied.
                 let options = RewriteOptions { run_position: None, ..defaults };
                 let keep_all: Arc<dyn Removal> = Arc::new(KeepAll::default());
@@ -92,11 +86,8 @@ impl Catalog {
                 RewriteCommit { base, removes: vec![path.clone()], adds, data_change: true, extra_txn: None };
             self.commit_rewrite(tenant, &commit).await?;
         }
-        for path in lost
-            .iter()
-            .map(|corrupt| &corrupt.block.path)
-            .chain(report.unreadable.iter().map(|(path, _)| path))
-        {
+        let unreadable = report.unreadable.iter().map(|(path, _)| path);
+        for path in lost.iter().map(|corrupt| &corrupt.block.path).chain(unreadable) {
             self.quarantine(tenant, path, options.now).await?;
         }
         Ok(())
@@ -110,10 +101,7 @@ impl Catalog {
             let changes = Changes {
                 version: log.snapshot.version + 1,
                 adds: report.recoverable.clone(),
-                removes: replaced
-                    .map(|corrupt| corrupt.block.path.clone())
-                    .chain(report.superseded.clone())
-                    .collect(),
+                removes: replaced.map(|c| c.block.path.clone()).chain(report.superseded.clone()).collect(),
                 // Record a fork: a lost commit may have added blocks that are also lost.
                 txns: vec![
                     (DELETES_APP_ID.to_owned(), report.delete_generation as i64),
@@ -178,11 +166,8 @@ impl Catalog {
                 self.table(tenant).advance_head(&snapshot, version).await;
                 self.snapshot(tenant).await?;
             } else if snapshot.version != NO_VERSION {
-                let loss = DataLossCommit {
-                    paths: Vec::new(),
-                    fork_id: new_fork_id(),
-                    intact_versions: snapshot.version + 1,
-                };
+                let intact_versions = snapshot.version + 1;
+                let loss = DataLossCommit { paths: Vec::new(), fork_id: new_fork_id(), intact_versions };
                 self.table(tenant).commit(&loss).await?;
             }
         }
@@ -208,9 +193,7 @@ impl Catalog {
             let name = object.location.filename().unwrap_or_default();
             let quarantined_at =
                 name.strip_suffix(".corrupt").and_then(|name| name.split_once('-')?.0.parse::<i64>().ok());
-            if quarantined_at
-                .is_some_and(|quarantined_at| quarantined_at < now - QUARANTINE_RETENTION_SECONDS)
-            {
+            if quarantined_at.is_some_and(|at| at < now - QUARANTINE_RETENTION_SECONDS) {
                 self.remove_file(tenant, &format!("{QUARANTINE_DIR}/{name}")).await?;
             }
         }

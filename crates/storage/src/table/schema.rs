@@ -97,10 +97,8 @@ impl Metadata {
             return Err(format!("invalid columns: expected ({expected}), got ({found})"));
         }
         if self.partition_columns != [PARTITION_COLUMN] {
-            return Err(format!(
-                "invalid partition columns: expected {PARTITION_COLUMN:?}, got {:?}",
-                self.partition_columns
-            ));
+            let columns = &self.partition_columns;
+            return Err(format!("invalid partition columns: expected {PARTITION_COLUMN:?}, got {columns:?}"));
         }
         Ok(())
     }

@@ -217,12 +217,8 @@ mod tests {
     use super::*;
 
     fn entry(n: u8) -> Arc<BlockEntry> {
-        Arc::new(BlockEntry {
-            path: format!("b{n:03}"),
-            date: 0,
-            summary: Default::default(),
-            origin: Default::default(),
-        })
+        let path = format!("b{n:03}");
+        Arc::new(BlockEntry { path, date: 0, summary: Default::default(), origin: Default::default() })
     }
 
     fn changes(version: i64, add: &BTreeSet<u8>, remove: &BTreeSet<u8>) -> Changes {

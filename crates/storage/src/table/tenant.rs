@@ -56,8 +56,7 @@ struct CachedSnapshot {
 /// Simultaneous readings of the monotonic clock and the wall clock.
 type ClockReading = (Instant, SystemTime);
 
-/// Reads the local clocks. The wall clock is compared with log file modification times, which other machines
-/// set.
+/// Reads the local clocks. The wall clock is compared with log file modification times, set by other hosts.
 #[expect(clippy::disallowed_methods, reason = "object stores set modification times from the real clock")]
 fn now() -> ClockReading {
     (Instant::now(), SystemTime::now())
@@ -92,19 +91,14 @@ impl TenantTable {
 
     /// Returns the cached snapshot unless it is stale.
     pub(super) fn cached(&self) -> Option<Arc<Snapshot>> {
-        self.cached
-            .lock()
-            .as_ref()
-            .filter(|entry| !self.is_stale(entry))
-            .map(|entry| Arc::clone(&entry.snapshot))
+        self.cached.lock().as_ref().filter(|c| !self.is_stale(c)).map(|c| Arc::clone(&c.snapshot))
     }
 
     /// Returns the cached snapshot if it was validated against the store within `max_age`.
     pub(super) fn validated_within(&self, max_age: Duration) -> Option<Arc<Snapshot>> {
         let cached = self.cached.lock();
-        let cached = cached
-            .as_ref()
-            .filter(|entry| !self.is_stale(entry) && entry.validated_at.0.elapsed() <= max_age)?;
+        let cached =
+            cached.as_ref().filter(|c| !self.is_stale(c) && c.validated_at.0.elapsed() <= max_age)?;
         Some(Arc::clone(&cached.snapshot))
     }
 
@@ -197,6 +191,14 @@ impl TenantTable {
 
     fn stale_after(&self) -> Duration {
         self.config.log_retention / 2
+    }
+
+    fn encode_error(&self, file: &'static str, error: impl ToString) -> Error {
+        Error::Encode { file, tenant: self.tenant.clone(), reason: error.to_string() }
+    }
+
+    fn conflict(&self, reason: String) -> Error {
+        Error::Conflict { tenant: self.tenant.clone(), reason }
     }
 
     pub(super) fn store_error(&self, operation: &'static str, source: object_store::Error) -> Error {

@@ -41,6 +41,12 @@ fn catalog_with_config(config: &CatalogConfig, store: Arc<dyn ObjectStore>) -> C
     Catalog::new(config, store, "tables", &Registry::new()).unwrap()
 }
 
+async fn open_directory(dir: &std::path::Path) -> Arc<dyn ObjectStore> {
+    let filesystem = Some(crate::store::FilesystemConfig { directory: dir.into() });
+    let config = crate::store::StoreConfig { filesystem, ..Default::default() };
+    crate::store::open(&config, &Registry::new()).await.unwrap()
+}
+
 /// An in-memory store with fault injection (disabled by default), retries and request counters.
 struct Fixture {
     memory: Arc<InMemory>,
@@ -57,6 +63,12 @@ fn fixture(config: FaultConfig) -> Fixture {
     let policy = RetryPolicy { min_backoff: Duration::from_millis(1), ..Default::default() };
     let store = Arc::new(RetryStore::new(InstrumentedStore::new(faulty, metrics.clone()), policy));
     Fixture { memory, store, faults, metrics }
+}
+
+impl Fixture {
+    fn catalog(&self) -> Catalog {
+        new_catalog(self.store.clone())
+    }
 }
 
 fn block(name: &str) -> NewBlock {
@@ -78,11 +90,8 @@ fn block(name: &str) -> NewBlock {
 }
 
 fn flush(app: &str, version: i64) -> FlushCommit {
-    FlushCommit {
-        blocks: vec![block(&format!("{app}-{version}"))],
-        app_id: app.to_owned(),
-        app_version: version,
-    }
+    let blocks = vec![block(&format!("{app}-{version}"))];
+    FlushCommit { blocks, app_id: app.to_owned(), app_version: version }
 }
 
 fn paths(snapshot: &Snapshot) -> Vec<&str> {

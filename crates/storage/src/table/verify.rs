@@ -90,11 +90,8 @@ impl Catalog {
     async fn checksum(&self, tenant: &TenantId, block: &BlockEntry) -> Result<u32> {
         let mut crc = crc32fast::Hasher::new();
         for start in (0..block.size()).step_by(READ_CHUNK_BYTES as usize) {
-            crc.update(
-                &self
-                    .read_range(tenant, &block.path, start..block.size().min(start + READ_CHUNK_BYTES))
-                    .await?,
-            );
+            let end = block.size().min(start + READ_CHUNK_BYTES);
+            crc.update(&self.read_range(tenant, &block.path, start..end).await?);
         }
         Ok(crc.finalize())
     }

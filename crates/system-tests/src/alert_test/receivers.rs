@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
+use skald_harness::process::KillOnDrop;
 use skald_harness::server::free_port;
 
 use super::path_string;
@@ -21,7 +22,7 @@ pub(super) struct Receivers {
     pub(super) alertmanager: String,
     /// The address of Prometheus.
     pub(super) prometheus: String,
-    processes: Vec<Child>,
+    processes: Vec<KillOnDrop>,
     notifications: Arc<Mutex<Vec<Value>>>,
 }
 
@@ -94,19 +95,11 @@ impl Receivers {
             let log = log.try_clone().ok()?;
             let mut command = Command::new(program);
             command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone().ok()?).stderr(log);
-            command.spawn().ok()
+            command.spawn().ok().map(KillOnDrop)
         };
         let process = programs.iter().find_map(start);
         self.processes.push(process.with_context(|| format!("failed to start {}", programs[0]))?);
         Ok(())
-    }
-}
-
-impl Drop for Receivers {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill().and_then(|()| process.wait());
-        }
     }
 }
 

@@ -30,10 +30,8 @@ fn cross_site(target: &Target) -> Result<()> {
         "/ingester/shutdown",
         "/log_level?log_level=debug",
     ] {
-        expect_rejection(
-            &target.send_raw(&format!("POST {path} HTTP/1.1\n{headers}"))?,
-            "server.http_allowed_origins",
-        )?;
+        let response = target.send_raw(&format!("POST {path} HTTP/1.1\n{headers}"))?;
+        expect_rejection(&response, "server.http_allowed_origins")?;
     }
     let upgrade =
         "Upgrade: websocket\nSec-WebSocket-Version: 13\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";

@@ -121,9 +121,8 @@ fn push_headers() -> Vec<u8> {
         ("content-type", "application/json"),
         ("content-length", "10000000"),
     ] {
-        headers.extend(
-            [&[0, name.len() as u8][..], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat(),
-        );
+        let field = [&[0, name.len() as u8][..], name.as_bytes(), &[value.len() as u8], value.as_bytes()];
+        headers.extend(field.concat());
     }
     headers
 }

@@ -1,7 +1,6 @@
-//! Attacks through delete requests, which are persisted and evaluated again on every startup, query and
-//! flush.
+//! Attacks through delete requests, which are persisted and re-evaluated on every startup, query and flush.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use super::Attack;
 use super::target::{ATTACKER, Target, expect_rejection};
@@ -13,11 +12,8 @@ pub(super) const ATTACKS: &[Attack] = &[
 
 /// Sends a delete request whose range ends now.
 fn delete(target: &Target, query: &str) -> Result<skald_harness::server::Response> {
-    target.client().post_params_as(
-        ATTACKER,
-        "/loki/api/v1/delete",
-        &[("query", query), ("start", "1700000000")],
-    )
+    let parameters = [("query", query), ("start", "1700000000")];
+    target.client.post_params_as(ATTACKER, "/loki/api/v1/delete", &parameters)
 }
 
 /// Delete filters with recursive or expensive templates, which would be evaluated for every entry.
@@ -29,28 +25,21 @@ fn delete_templates(target: &Target) -> Result<()> {
         "{{ repeat 999999 `x` }}",
     ] {
         let response = delete(target, &format!("{{app=\"x\"}} | line_format {template:?} |= `x`"))?;
-        if response.status != 204 {
-            bail!("status {}: {}", response.status, response.text());
-        }
+        ensure!(response.status == 204, "status {}: {}", response.status, response.text());
     }
     target.query(r#"{app="x"}"#)?;
-    target.client().flush()
+    target.client.flush()
 }
 
 /// Hundreds of delete requests with regexes. Each one creates a new version of the tenant's request list.
 fn delete_expressions(target: &Target) -> Result<()> {
     target.push(&["a line"])?;
-    let mut rejection = None;
     for n in 0..300 {
         let response = delete(target, &format!(r#"{{app="x"}} |~ "\\pL{{3}}{n}""#))?;
-        rejection = (response.status != 204).then_some(response);
-        if rejection.is_some() {
-            break;
+        if response.status != 204 {
+            return expect_rejection(&response, "regular expressions");
         }
         target.query(r#"{app="x"}"#)?;
     }
-    match rejection {
-        Some(response) => expect_rejection(&response, "regular expressions"),
-        None => bail!("expected a rejection, but all delete requests were accepted"),
-    }
+    bail!("expected a rejection, but all delete requests were accepted")
 }

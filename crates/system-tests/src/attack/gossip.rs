@@ -54,7 +54,7 @@ fn malformed(target: &Target) -> Result<()> {
             packet.truncate(random.within(0..packet.len() as u64 + 1) as usize);
         }
         // The kernel silently drops packets that the receiver does not read in time.
-        socket.send_to(&packet, target.gossip()).context("failed to send a packet")?;
+        socket.send_to(&packet, target.gossip).context("failed to send a packet")?;
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ fn malformed(target: &Target) -> Result<()> {
 /// A SYN that is not authenticated with the gossip key must get no response.
 fn without_key(target: &Target) -> Result<()> {
     let socket = socket()?;
-    socket.send_to(SYN, target.gossip()).context("failed to send a packet")?;
+    socket.send_to(SYN, target.gossip).context("failed to send a packet")?;
     match socket.recv(&mut [0; 65_507]) {
         Ok(len) => bail!("expected no response, got {len} bytes"),
         Err(_) => Ok(()),

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use skald_harness::clock;
 use skald_harness::process::Process;
 use skald_harness::server::{Client, Setup};
@@ -66,8 +66,7 @@ impl Monitor {
         Ok(Self { stop, sampler, resident_before, ready, bystander })
     }
 
-    /// Stops monitoring. Returns the findings and the bystander, so that its entries can be verified after a
-    /// restart.
+    /// Stops monitoring. Returns the findings and the bystander, to verify its entries after a restart.
     pub(super) fn finish(self, server: &Process) -> (Vec<String>, Bystander) {
         self.stop.store(true, Ordering::Relaxed);
         let mut findings = self.ready.join().expect("readiness probe panicked");
@@ -96,8 +95,7 @@ impl Monitor {
     }
 }
 
-/// Repeats `call` until `stop` is set. Reports the first failure, and the maximum latency if it exceeds
-/// `limit`.
+/// Repeats `call` until `stop` is set. Reports the first failure, and a maximum latency above `limit`.
 fn probe(
     stop: &AtomicBool,
     limit: Duration,
@@ -132,9 +130,7 @@ impl Bystander {
         let body =
             serde_json::json!({"streams": [{"stream": {"app": "work"}, "values": [entry]}]}).to_string();
         let response = client.post_as(BYSTANDER, "/loki/api/v1/push", "application/json", body.as_bytes())?;
-        if response.status != 204 {
-            bail!("push returned status {}: {}", response.status, response.text());
-        }
+        ensure!(response.status == 204, "push returned status {}: {}", response.status, response.text());
         self.acknowledged += 1;
         self.verify_count(client)?.map_or(Ok(()), |finding| bail!(finding))
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
 use super::Attack;
 use super::target::Target;
@@ -19,19 +19,16 @@ users:
 const HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$xAX2k5Vnhz44LtbAi9lsSA$YShXVFPgjax1aYFl+0IjQRAllYKKZH5OUHrJfyfQhU4";
 
-/// Floods the server with wrong passwords from many threads. Users with the correct password must still be
-/// served.
+/// Sends wrong passwords from many threads. Users with the correct password must still be served.
 fn flood(target: &Target) -> Result<()> {
     const THREADS: usize = 64;
     const ATTEMPTS: usize = 8;
     let setup = target.secondary_setup("")?;
     let file = setup.directory.join("users.yaml");
     std::fs::write(&file, USERS.replace("HASH", HASH)).context("failed to write the users")?;
-    std::fs::write(
-        setup.directory.join("config.yaml"),
-        format!("auth: {{file: {:?}}}", file.display().to_string()),
-    )
-    .context("failed to write the configuration")?;
+    let config = format!("auth: {{file: {:?}}}", file.display().to_string());
+    std::fs::write(setup.directory.join("config.yaml"), config)
+        .context("failed to write the configuration")?;
     let server = setup.start()?;
     let client = setup.client();
     let stop = AtomicBool::new(false);
@@ -55,9 +52,7 @@ fn flood(target: &Target) -> Result<()> {
             for user in ["other", "grafana"] {
                 let status =
                     log_in(user, "right").with_context(|| format!("{user} with the correct password"))?;
-                if status != 200 {
-                    bail!("{user} got status {status} with the correct password");
-                }
+                ensure!(status == 200, "{user} got status {status} with the correct password");
             }
             Ok(())
         });

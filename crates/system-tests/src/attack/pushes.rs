@@ -12,7 +12,8 @@ use flate2::write::GzEncoder;
 use skald_harness::server::Response;
 
 use super::Attack;
-use super::target::{ATTACKER, Target, expect_rejection};
+use super::target::{ATTACKER, Target, expect_rejection, parse_response};
+use super::tenants::FORM;
 
 pub(super) const ATTACKS: &[Attack] = &[
     Attack { name: "push-labels", config: "", run: many_labels },
@@ -104,7 +105,6 @@ fn stalled_uploads(target: &Target) -> Result<()> {
 
 /// Stalled form uploads must not block other form-encoded queries.
 fn stalled_forms(target: &Target) -> Result<()> {
-    const FORM: &str = "application/x-www-form-urlencoded";
     let partial_body = [&b"query="[..], &vec![b'x'; 2 << 20]].concat();
     let mut stalled = Vec::new();
     for _ in 0..50 {
@@ -145,21 +145,13 @@ fn request_headers(path: &str, media_type: &str, encoding: &str, length: usize) 
 /// Sends a request with a compressed body.
 fn send(target: &Target, path: &str, media_type: &str, encoding: &str, body: &[u8]) -> Result<Response> {
     let mut stream = target.connect()?;
-    stream
-        .write_all(request_headers(path, media_type, encoding, body.len()).as_bytes())
-        .context("failed to send the headers")?;
+    let headers = request_headers(path, media_type, encoding, body.len());
+    stream.write_all(headers.as_bytes()).context("failed to send the headers")?;
     stream.write_all(body).context("failed to send the body")?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).context("failed to read the response")?;
     // OTLP errors are protobuf messages that embed the error string.
-    let text = String::from_utf8_lossy(&bytes);
-    let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    Ok(Response {
-        status: status.context("response has no status code")?,
-        body: body.into(),
-        ..Response::default()
-    })
+    parse_response(&String::from_utf8_lossy(&bytes))
 }
 
 /// Makes `count` calls on [`CONCURRENCY`] threads. Returns the first error.

@@ -69,8 +69,7 @@ fn query_concurrently(target: &Target, count: usize, query: &str) -> Result<()> 
     })
 }
 
-/// Sends concurrent queries and disconnects. The server must cancel them, so that the next query is served
-/// promptly.
+/// Sends concurrent queries and disconnects. The server must cancel them, to serve the next query promptly.
 fn expect_cancellation(target: &Target, query: &str) -> Result<()> {
     let escaped: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let connections = (0..8).map(|_| {
@@ -180,14 +179,8 @@ fn nested_values(target: &Target) -> Result<()> {
     );
     target.push(&[&deep, &long])?;
     let path = ["a"; 10_000].join(".");
-    expect_rejection(
-        &target.post_query(
-            "/loki/api/v1/query_range",
-            "query",
-            &format!(r#"{{app="x"}} | json a="{path}""#),
-        )?,
-        "",
-    )?;
+    let query = format!(r#"{{app="x"}} | json a="{path}""#);
+    expect_rejection(&target.post_query("/loki/api/v1/query_range", "query", &query)?, "")?;
     let operators = format!("{}vector(1){}", "(1 + ".repeat(10_000), ")".repeat(10_000));
     expect_rejection(&target.post_query("/loki/api/v1/query_range", "query", &operators)?, "nested")?;
     let replaced = format!(
@@ -199,7 +192,7 @@ fn nested_values(target: &Target) -> Result<()> {
     for query in [r#"{app="x"} | json"#, r#"count_over_time({app="x"} | json [1h])"#] {
         target.query(query)?;
     }
-    target.client().get_as(ATTACKER, "/loki/api/v1/detected_fields", &[("query", r#"{app="x"}"#)])?;
+    target.client.get_as(ATTACKER, "/loki/api/v1/detected_fields", &[("query", r#"{app="x"}"#)])?;
     Ok(())
 }
 
@@ -216,8 +209,8 @@ fn large_responses(target: &Target) -> Result<()> {
     target.push(&["a line"; 2000])?;
     let query = r#"{app="x"} | line_format "{{ repeat 500000 `x` }}""#;
     let parameters = [("query", query), ("since", "1h"), ("limit", "2000")];
-    let send = || target.client().get_as(ATTACKER, "/loki/api/v1/query_range", &parameters);
+    let send = || target.client.get_as(ATTACKER, "/loki/api/v1/query_range", &parameters);
     expect_rejection(&send()?, "querier.query_memory")?;
-    target.client().flush()?;
+    target.client.flush()?;
     expect_rejection(&send()?, "querier.query_memory")
 }

@@ -14,32 +14,21 @@ pub(super) const ATTACKER: &str = "attacker";
 /// The server under attack.
 #[derive(Debug)]
 pub(super) struct Target {
-    client: Client,
-    address: (String, u16),
-    gossip: SocketAddr,
+    pub(super) client: Client,
+    /// Bound only if the attack's configuration enables gossip.
+    pub(super) gossip: SocketAddr,
     setup: Setup,
 }
 
 impl Target {
     pub(super) fn new(setup: &Setup, gossip: u16) -> Self {
         let gossip = SocketAddr::from((Ipv4Addr::LOCALHOST, gossip));
-        Self {
-            client: setup.client(),
-            address: (setup.host.clone(), setup.port),
-            gossip,
-            setup: setup.clone(),
-        }
-    }
-
-    /// Returns the underlying HTTP client.
-    pub(super) fn client(&self) -> &Client {
-        &self.client
+        Self { client: setup.client(), gossip, setup: setup.clone() }
     }
 
     /// Opens a raw TCP connection, for requests that a normal client cannot send.
     pub(super) fn connect(&self) -> Result<TcpStream> {
-        let stream =
-            TcpStream::connect((self.address.0.as_str(), self.address.1)).context("failed to connect")?;
+        let stream = TcpStream::connect((&*self.setup.host, self.setup.port)).context("failed to connect")?;
         stream.set_read_timeout(Some(Duration::from_secs(60))).context("failed to set a timeout")?;
         Ok(stream)
     }
@@ -49,45 +38,26 @@ impl Target {
         Setup::new(&self.setup.binary, &self.setup.directory.join("further"), config)
     }
 
-    /// Returns the gossip address. It is bound only if the attack's configuration enables gossip.
-    pub(super) fn gossip(&self) -> SocketAddr {
-        self.gossip
-    }
-
-    /// Sends a request without a body. `headers` contains the request line and all headers except
-    /// `Connection`.
+    /// Sends a request without a body. `headers` has the request line and all headers but `Connection`.
     pub(super) fn send_raw(&self, headers: &str) -> Result<Response> {
         let mut stream = self.connect()?;
         let request = format!("{}\r\nConnection: close\r\n\r\n", headers.trim_end().replace('\n', "\r\n"));
         stream.write_all(request.as_bytes()).context("failed to send")?;
         let mut text = String::new();
         stream.read_to_string(&mut text).context("failed to read the response")?;
-        let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
-        let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        Ok(Response {
-            status: status.context("response has no status code")?,
-            body: body.into(),
-            ..Response::default()
-        })
+        parse_response(&text)
     }
 
     /// Pushes entries to the stream `{app="x"}`, one second apart and ending just before now.
     pub(super) fn push(&self, lines: &[&str]) -> Result<()> {
         let start = clock::now() - lines.len() as i64 * 1_000_000_000;
-        let values: Vec<_> = lines
-            .iter()
-            .enumerate()
-            .map(|(index, line)| {
-                serde_json::json!([(start + index as i64 * 1_000_000_000).to_string(), line])
-            })
-            .collect();
+        let entry =
+            |(n, line): (i64, &&str)| serde_json::json!([(start + n * 1_000_000_000).to_string(), line]);
+        let values: Vec<_> = (0..).zip(lines).map(entry).collect();
         let body = serde_json::json!({"streams": [{"stream": {"app": "x"}, "values": values}]}).to_string();
         let response =
             self.client.post_as(ATTACKER, "/loki/api/v1/push", "application/json", body.as_bytes())?;
-        match response.status {
-            204 => Ok(()),
-            status => bail!("valid push returned status {status}: {}", response.text()),
-        }
+        super::tenants::expect_204("valid push", &response)
     }
 
     /// Sends a query as a form-encoded POST, which allows longer queries than a URL.
@@ -101,6 +71,14 @@ impl Target {
     pub(super) fn query(&self, query: &str) -> Result<Response> {
         self.client.get_as(ATTACKER, "/loki/api/v1/query_range", &[("query", query), ("since", "1h")])
     }
+}
+
+/// Parses the status and body of a raw HTTP response.
+pub(super) fn parse_response(text: &str) -> Result<Response> {
+    let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
+    let status = status.context("response has no status code")?;
+    let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    Ok(Response { status, body: body.into(), ..Response::default() })
 }
 
 /// Fails unless the response is a 4xx whose body contains `reason`, usually the name of the exceeded limit.

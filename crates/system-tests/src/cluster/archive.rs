@@ -7,8 +7,9 @@ use skald_harness::server::Setup;
 
 /// The archive directory, and a configuration that uses it as primary storage.
 pub(super) struct Archive {
-    path: PathBuf,
-    setup: Setup,
+    pub(super) path: PathBuf,
+    /// Runs `skald` subcommands against the archive's tables.
+    pub(super) setup: Setup,
 }
 
 impl Archive {
@@ -18,14 +19,5 @@ impl Archive {
         let config =
             format!("common: {{storage: {{filesystem: {{chunks_directory: {}}}}}}}\n", path.display());
         Ok(Self { setup: Setup::new(binary, &directory.join("archivist"), &config)?, path })
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Returns the setup for running `skald` subcommands against the archive's tables.
-    pub(super) fn cli_setup(&self) -> &Setup {
-        &self.setup
     }
 }

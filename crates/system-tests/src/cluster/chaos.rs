@@ -75,20 +75,11 @@ pub(super) fn run(members: &mut Members, seed: u64, deadline: Instant) -> Result
 
 fn inject(members: &mut Members, fault: Fault, random: &mut Random) -> Result<String> {
     let steady = members.permanent_ingesters;
-    let pick =
-        |candidates: &mut [Member], random: &mut Random| random.within(0..candidates.len() as u64) as usize;
     match fault {
-        Fault::KillIngester => {
-            let index = pick(&mut members.ingesters[..steady], random);
-            kill_and_restart(&mut members.ingesters[index], random)
-        }
-        Fault::PauseIngester => {
-            let index = pick(&mut members.ingesters[..steady], random);
-            pause_and_resume(&mut members.ingesters[index], random)
-        }
+        Fault::KillIngester => kill_and_restart(pick(&mut members.ingesters[..steady], random), random),
+        Fault::PauseIngester => pause_and_resume(pick(&mut members.ingesters[..steady], random), random),
         Fault::RestartIngester => {
-            let index = pick(&mut members.ingesters[..steady], random);
-            let member = &mut members.ingesters[index];
+            let member = pick(&mut members.ingesters[..steady], random);
             member.stop()?;
             sleep(random.millis(0..2000));
             member.spawn()?;
@@ -105,42 +96,27 @@ fn inject(members: &mut Members, fault: Fault, random: &mut Random) -> Result<St
             member.wait_ready()?;
             Ok(format!("{} joined", member.name))
         }
-        Fault::KillQuerier => {
-            let index = pick(&mut members.queriers, random);
-            kill_and_restart(&mut members.queriers[index], random)
-        }
-        Fault::PauseQuerier => {
-            let index = pick(&mut members.queriers, random);
-            pause_and_resume(&mut members.queriers[index], random)
-        }
-        Fault::KillGateway => {
-            let index = pick(&mut members.endpoints, random);
-            kill_and_restart(&mut members.endpoints[index], random)
-        }
-        Fault::KillCompactor => {
-            let index = pick(&mut members.compactors, random);
-            kill_and_restart(&mut members.compactors[index], random)
-        }
+        Fault::KillQuerier => kill_and_restart(pick(&mut members.queriers, random), random),
+        Fault::PauseQuerier => pause_and_resume(pick(&mut members.queriers, random), random),
+        Fault::KillGateway => kill_and_restart(pick(&mut members.endpoints, random), random),
+        Fault::KillCompactor => kill_and_restart(pick(&mut members.compactors, random), random),
         Fault::PartitionIngester => partition_and_heal(members, random),
-        Fault::FillDisk => {
-            let index = pick(&mut members.ingesters[..steady], random);
-            fill_and_clear(&members.ingesters[index], random)
-        }
+        Fault::FillDisk => fill_and_clear(pick(&mut members.ingesters[..steady], random), random),
     }
+}
+
+fn pick<'a>(candidates: &'a mut [Member], random: &mut Random) -> &'a mut Member {
+    let index = random.index(candidates.len());
+    &mut candidates[index]
 }
 
 fn partition_and_heal(members: &Members, random: &mut Random) -> Result<String> {
     let Some(network) = &members.network else { return Ok("skipped".to_owned()) };
-    let member = &members.ingesters[random.within(0..members.permanent_ingesters as u64) as usize];
-    let all_members = members
-        .endpoints
-        .iter()
-        .chain(&members.queriers)
-        .chain(&members.compactors)
-        .chain(&members.ingesters);
-    let mut others: Vec<&Member> = all_members.filter(|m| m.index != member.index).collect();
+    let member = &members.ingesters[random.index(members.permanent_ingesters)];
+    let roles = [&members.endpoints, &members.queriers, &members.compactors, &members.ingesters];
+    let mut others: Vec<&Member> = roles.into_iter().flatten().filter(|m| m.index != member.index).collect();
     if random.percent(60) {
-        others = vec![others[random.within(0..others.len() as u64) as usize]];
+        others = vec![random.pick(&others)];
     }
     for other in &others {
         network.partition(member.index, other.index)?;

@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use skald_harness::random::Random;
 use skald_harness::response;
-use skald_harness::server::{Client, Response};
+use skald_harness::server::Client;
 
-use super::pusher::{PusherProgress, entry, selector};
+use super::pusher::{entry, selector};
 use super::{Shared, deleter, expirer};
 
 /// Maximum time without a successful query, given that at most one member is down at a time.
@@ -20,8 +20,8 @@ pub(super) fn run(shared: &Shared, index: usize) {
     let mut random = Random::new(shared.seed, 0xc4ec + index as u64);
     let mut last_response = Instant::now();
     while !shared.is_stopped() {
-        let pusher = random.within(0..shared.pushers.len() as u64) as usize;
-        let gateway = &shared.gateways[random.within(0..shared.gateways.len() as u64) as usize];
+        let pusher = random.index(shared.pushers.len());
+        let gateway = &shared.gateways[random.index(shared.gateways.len())];
         let outcome = match random.within(0..100) {
             0..50 => count(shared, gateway, pusher),
             50..70 => read_sample(shared, gateway, pusher, &mut random),
@@ -53,8 +53,7 @@ pub(super) fn run(shared: &Shared, index: usize) {
     }
 }
 
-/// Counts all entries of one pusher. Returns a finding if the count is wrong, and an error if the query
-/// failed.
+/// Counts all entries of one pusher. A wrong count is a finding, and a failed query an error.
 fn count(shared: &Shared, gateway: &Client, pusher: usize) -> Result<Option<String>> {
     let progress = &shared.pushers[pusher];
     let min = progress.acknowledged();
@@ -65,11 +64,8 @@ fn count(shared: &Shared, gateway: &Client, pusher: usize) -> Result<Option<Stri
     let end = shared.start / 1_000_000_000 + progress.sent() as i64 / 1000 + 600;
     let range_seconds = end - shared.start / 1_000_000_000 + 2;
     let query = format!("sum(count_over_time({}[{range_seconds}s]))", selector(pusher));
-    let parameters = [("query", query.as_str()), ("time", &end.to_string())];
-    let response = expect_200(gateway.get("/loki/api/v1/query", &parameters)?)?.json()?;
+    let counted = query_count(gateway, &query, end)?;
     let max = progress.sent();
-    let counted = response["data"]["result"][0]["value"][1].as_str().unwrap_or("0");
-    let counted: u64 = counted.parse().with_context(|| format!("{counted} is not a number"))?;
     Ok((!(min..=max).contains(&counted)).then(|| {
         format!("{query}: expected {min} (acknowledged before) to {max} (sent by the end), got {counted}")
     }))
@@ -97,25 +93,17 @@ fn read_sample(
 
 /// Reads and verifies the entries `first..end`, all of which were acknowledged.
 fn read(shared: &Shared, gateway: &Client, pusher: usize, first: u64, end: u64) -> Result<Option<String>> {
-    let time = |n: u64| entry(shared.start, shared.seed, pusher, n).timestamp.to_string();
+    let nth = |n: u64| entry(shared.start, shared.seed, pusher, n);
     let query = selector(pusher);
     let direction = if first.is_multiple_of(2) { "forward" } else { "backward" };
-    let (from, to) = (time(first), time(end));
-    let parameters = [
-        ("query", query.as_str()),
-        ("start", &from),
-        ("end", &to),
-        ("limit", "5000"),
-        ("direction", direction),
-    ];
-    let response = expect_200(gateway.get("/loki/api/v1/query_range", &parameters)?)?.json()?;
+    let (from, to) = (nth(first).timestamp.to_string(), nth(end).timestamp.to_string());
+    let parameters =
+        [("query", &*query), ("start", &from), ("end", &to), ("limit", "5000"), ("direction", direction)];
+    let response = gateway.get("/loki/api/v1/query_range", &parameters)?.json()?;
     let mut found: Vec<(i64, String)> =
         response::entries(&response)?.into_iter().map(|(_, e)| (e.timestamp, e.line)).collect();
     found.sort();
-    let expected: Vec<(i64, String)> = (first..end)
-        .map(|n| entry(shared.start, shared.seed, pusher, n))
-        .map(|e| (e.timestamp, e.line))
-        .collect();
+    let expected: Vec<(i64, String)> = (first..end).map(nth).map(|e| (e.timestamp, e.line)).collect();
     if found == expected {
         return Ok(None);
     }
@@ -129,11 +117,12 @@ fn read(shared: &Shared, gateway: &Client, pusher: usize, first: u64, end: u64) 
     )))
 }
 
-pub(super) fn expect_200(response: Response) -> Result<Response> {
-    match response.status {
-        200 => Ok(response),
-        status => bail!("status {status}: {}", response.text()),
-    }
+/// Runs an instant query at `time`, in Unix seconds, and returns its value. An empty result counts as 0.
+pub(super) fn query_count(gateway: &Client, query: &str, time: i64) -> Result<u64> {
+    let parameters = [("query", query), ("time", &time.to_string())];
+    let response = gateway.get("/loki/api/v1/query", &parameters)?.json()?;
+    let counted = response["data"]["result"][0]["value"][1].as_str().unwrap_or("0");
+    counted.parse().with_context(|| format!("{counted} is not a number"))
 }
 
 /// Verifies every pusher's entry count through every gateway. The pushers must have stopped.
@@ -152,7 +141,7 @@ pub(super) fn count_all(shared: &Shared, phase: &str) -> Result<()> {
 /// Reads and verifies all acknowledged entries.
 pub(super) fn read_all(shared: &Shared) -> Result<()> {
     for pusher in 0..shared.pushers.len() {
-        let acknowledged = PusherProgress::acknowledged(&shared.pushers[pusher]);
+        let acknowledged = shared.pushers[pusher].acknowledged();
         for first in (0..acknowledged).step_by(4000) {
             let end = (first + 4000).min(acknowledged);
             let found = read(shared, &shared.gateways[0], pusher, first, end)

@@ -103,13 +103,9 @@ fn selector(round: usize) -> String {
 }
 
 fn push(shared: &Shared, round: usize, entries: std::ops::Range<u64>) -> Result<()> {
-    let labels = vec![("job".into(), "deleted".into()), ("round".into(), round.to_string())];
-    let entry = |n: u64| Entry {
-        timestamp: shared.start + n as i64 * 1_000_000,
-        line: format!("entry {n} of round {round} in run {}", shared.seed),
-        metadata: Vec::new(),
-    };
-    push_with_retries(shared, &[Stream { labels, entries: entries.map(entry).collect() }])
+    let line = |n: u64| format!("entry {n} of round {round} in run {}", shared.seed);
+    let entries = entries.map(|n| Entry::new(shared.start + n as i64 * 1_000_000, line(n))).collect();
+    push_with_retries(shared, &[Stream::new(&[("job", "deleted"), ("round", &round.to_string())], entries)])
 }
 
 /// Counts the entries of a round. Returns a finding if the count is wrong, and an error if the query failed.
@@ -117,11 +113,8 @@ pub(super) fn count(shared: &Shared, gateway: &Client, round: usize) -> Result<O
     let before = shared.delete_rounds.get(round);
     let end = shared.start / 1_000_000_000 + 3600;
     let query = format!("sum(count_over_time({}[3602s]))", selector(round));
-    let parameters = [("query", query.as_str()), ("time", &end.to_string())];
-    let response = super::checker::expect_200(gateway.get("/loki/api/v1/query", &parameters)?)?.json()?;
+    let counted = super::checker::query_count(gateway, &query, end)?;
     let after = shared.delete_rounds.get(round);
-    let counted = response["data"]["result"][0]["value"][1].as_str().unwrap_or("0");
-    let counted: u64 = counted.parse().with_context(|| format!("{counted} is not a number"))?;
     let min = u64::from(before == RoundState::RepushAcknowledged);
     let max = match before {
         // The request may be accepted at any moment.
@@ -133,25 +126,17 @@ pub(super) fn count(shared: &Shared, gateway: &Client, round: usize) -> Result<O
     }))
 }
 
-/// Runs after the cluster has recovered. Verifies all rounds, waits until all delete requests are processed,
-/// and verifies them again.
+/// After recovery, verifies all rounds before and after their delete requests are processed.
 pub(super) fn finish(shared: &Shared) -> Result<()> {
-    for round in 0..shared.delete_rounds.len() {
-        let found = count(shared, &shared.gateways[0], round)
-            .context("failed to count entries before delete processing")?;
-        found.into_iter().for_each(|finding| shared.add_finding(finding));
-    }
+    verify_rounds(shared).context("failed to count entries before delete processing")?;
     let start = Instant::now();
     loop {
         let response = shared.gateways[0].get("/loki/api/v1/delete", &[])?.json()?;
         let requests = response.as_array().context("expected a list of delete requests")?;
         let pending = requests.iter().filter(|r| r["status"] != "processed").count();
         if pending == 0 {
-            println!(
-                "cluster-test: {} delete requests processed within {:.0} s",
-                requests.len(),
-                start.elapsed().as_secs_f64()
-            );
+            let (total, seconds) = (requests.len(), start.elapsed().as_secs_f64());
+            println!("cluster-test: {total} delete requests processed within {seconds:.0} s");
             break;
         }
         if start.elapsed() > PROCESSING_TIMEOUT {
@@ -162,11 +147,16 @@ pub(super) fn finish(shared: &Shared) -> Result<()> {
         }
         sleep(Duration::from_millis(500));
     }
-    for round in 0..shared.delete_rounds.len() {
-        let found = count(shared, &shared.gateways[0], round)
-            .context("failed to count entries after delete processing")?;
-        found.into_iter().for_each(|finding| shared.add_finding(finding));
-    }
+    verify_rounds(shared).context("failed to count entries after delete processing")?;
     shared.queries_succeeded.fetch_add(2 * shared.delete_rounds.len() as u64, Ordering::Relaxed);
+    Ok(())
+}
+
+fn verify_rounds(shared: &Shared) -> Result<()> {
+    for round in 0..shared.delete_rounds.len() {
+        count(shared, &shared.gateways[0], round)?
+            .into_iter()
+            .for_each(|finding| shared.add_finding(finding));
+    }
     Ok(())
 }

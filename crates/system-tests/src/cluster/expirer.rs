@@ -19,7 +19,7 @@ use skald_harness::response;
 use skald_harness::server::Client;
 
 use super::Shared;
-use super::checker::expect_200;
+use super::checker::query_count;
 use super::pusher::push_with_retries;
 
 /// The retention rule, as a YAML line within `limits_config`.
@@ -104,19 +104,10 @@ fn push(shared: &Shared, random: &mut Random) -> Result<()> {
     for retention in [Retention::Limited, Retention::Unlimited] {
         for age in [Age::Old, Age::Due, Age::New] {
             let matching = (first..).zip(&batch).filter(|(_, e)| e.age == age);
-            let entries: Vec<Entry> = matching
-                .map(|(number, e)| Entry {
-                    timestamp: e.timestamp,
-                    line: line(shared.seed, number),
-                    metadata: Vec::new(),
-                })
-                .collect();
-            let labels = vec![
-                ("age".into(), age_label(age)),
-                ("job".into(), "expiring".into()),
-                ("retention".into(), retention_label(retention)),
-            ];
-            streams.push(Stream { labels, entries });
+            let entries = matching.map(|(n, e)| Entry::new(e.timestamp, line(shared.seed, n))).collect();
+            let (age, retention) = (age_label(age), retention_label(retention));
+            let labels = [("age", &*age), ("job", "expiring"), ("retention", &*retention)];
+            streams.push(Stream::new(&labels, entries));
         }
     }
     streams.retain(|s| !s.entries.is_empty());
@@ -134,8 +125,7 @@ fn random_entry(shared: &Shared, now: i64, random: &mut Random) -> AgingEntry {
     let mut within = |from: i64, to: i64| from + random.within(0..(to - from).cast_unsigned()).cast_signed();
     let (age, timestamp) = match within(0, 10) {
         0..3 => (Age::Old, now - RETENTION_PERIOD - within(MINUTE, 10 * MINUTE)),
-        // These expire by the end of the run, rounded up to a minute, so that the compactors can converge
-        // afterwards.
+        // These expire by the end of the run, rounded up to a minute, so that compaction can converge.
         3..8 => {
             let latest = shared.expiring.last_expiry - RETENTION_PERIOD - 1;
             (Age::Due, latest.min(now - RETENTION_PERIOD + within(-MINUTE, MINUTE * 3 / 4)))
@@ -174,8 +164,7 @@ struct Expected {
     allowed: BTreeSet<usize>,
 }
 
-/// Runs `query` and computes bounds for its result, which is not unique because entries are pushed and expire
-/// concurrently.
+/// Runs `query` and computes bounds for its result, since entries are pushed and expire concurrently.
 fn query_with_expectation<T>(
     shared: &Shared,
     retention: Retention,
@@ -206,12 +195,7 @@ fn count(shared: &Shared, gateway: &Client, retention: Retention) -> Result<Opti
         "sum(count_over_time({{job=\"expiring\", retention=\"{}\"}}[{range_seconds}s]))",
         retention_label(retention)
     );
-    let parameters = [("query", query.as_str()), ("time", &end.to_string())];
-    let count = || {
-        let response = expect_200(gateway.get("/loki/api/v1/query", &parameters)?)?.json()?;
-        let counted = response["data"]["result"][0]["value"][1].as_str().unwrap_or("0");
-        counted.parse::<usize>().with_context(|| format!("{counted} is not a number"))
-    };
+    let count = || query_count(gateway, &query, end).map(|count| count as usize);
     let (counted, expected) = query_with_expectation(shared, retention, |_| true, count)?;
     let (min, max) = (expected.required.len(), expected.allowed.len());
     Ok((!(min..=max).contains(&counted))
@@ -229,7 +213,7 @@ fn read(shared: &Shared, gateway: &Client, age: Age) -> Result<Option<String>> {
     let query = format!("{{job=\"expiring\", retention=\"{}\"}}", retention_label(Retention::Limited));
     let parameters = [("query", query.as_str()), ("start", &start), ("end", &end), ("limit", "5000")];
     let read = || {
-        let response = expect_200(gateway.get("/loki/api/v1/query_range", &parameters)?)?.json()?;
+        let response = gateway.get("/loki/api/v1/query_range", &parameters)?.json()?;
         let lines: Vec<String> = response::entries(&response)?.into_iter().map(|(_, e)| e.line).collect();
         Ok(lines)
     };

@@ -12,7 +12,7 @@ use skald_harness::server::Client;
 
 use super::Shared;
 
-pub(super) const STREAMS_PER_PUSHER: usize = 3;
+const STREAMS_PER_PUSHER: u64 = 3;
 /// Maximum time until a push is acknowledged, given that at most one member is down at a time.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -45,7 +45,7 @@ pub(super) fn selector(pusher: usize) -> String {
 /// Returns entry `number` of a pusher. Timestamps are 1 ms apart, starting at `start`.
 pub(super) fn entry(start: i64, seed: u64, pusher: usize, number: u64) -> Entry {
     let line = format!("entry {number} of pusher {pusher} in run {seed}");
-    Entry { timestamp: start + number as i64 * 1_000_000, line, metadata: Vec::new() }
+    Entry::new(start + number as i64 * 1_000_000, line)
 }
 
 /// Pushes until the test ends. Pushes are sequential, so at most one is unacknowledged at any time.
@@ -56,20 +56,13 @@ pub(super) fn run(shared: &Shared, pusher: usize) {
     while !shared.is_stopped() {
         let first = progress.sent();
         let count = random.within(1..60);
-        let streams: Vec<Stream> = (0..STREAMS_PER_PUSHER as u64)
-            .map(|stream| Stream {
-                labels: vec![
-                    ("job".into(), "cluster".into()),
-                    ("pusher".into(), pusher.to_string()),
-                    ("stream".into(), stream.to_string()),
-                ],
-                entries: (first..first + count)
-                    .filter(|n| n % STREAMS_PER_PUSHER as u64 == stream)
-                    .map(|n| entry(shared.start, shared.seed, pusher, n))
-                    .collect(),
-            })
-            .filter(|s| !s.entries.is_empty())
-            .collect();
+        let stream = |stream: u64| {
+            let numbers = (first..first + count).filter(|n| n % STREAMS_PER_PUSHER == stream);
+            let entries = numbers.map(|n| entry(shared.start, shared.seed, pusher, n)).collect();
+            let (pusher, stream) = (pusher.to_string(), stream.to_string());
+            Stream::new(&[("job", "cluster"), ("pusher", &pusher), ("stream", &stream)], entries)
+        };
+        let streams: Vec<_> = (0..STREAMS_PER_PUSHER).map(stream).filter(|s| !s.entries.is_empty()).collect();
         progress.sent.store(first + count, Ordering::SeqCst);
         let start = Instant::now();
         let retry = |failure| {
@@ -93,11 +86,8 @@ pub(super) fn push_with_retries(shared: &Shared, streams: &[Stream]) -> Result<(
 }
 
 fn retry_until_timeout(failure: &Failure) -> Result<bool> {
-    ensure!(
-        failure.elapsed < RETRY_TIMEOUT,
-        "a push was not accepted for {RETRY_TIMEOUT:?}: {}",
-        failure.message
-    );
+    let Failure { elapsed, message, .. } = failure;
+    ensure!(*elapsed < RETRY_TIMEOUT, "a push was not accepted for {RETRY_TIMEOUT:?}: {message}");
     Ok(true)
 }
 

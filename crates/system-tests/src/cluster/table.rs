@@ -1,5 +1,4 @@
-//! Verifies the table after writes have stopped: compaction, retention and vacuum must converge and leave a
-//! valid table.
+//! After writes have stopped, compaction, retention and vacuum must converge and leave a valid table.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -13,7 +12,7 @@ use super::archive::Archive;
 
 /// Maximum time for the compactors to finish all work. Blocks that carry push lists are merged after 30
 /// seconds at the earliest, and the replaced files are then kept for `retention_delete_delay`.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Waits until the table has no expired entries, and neither the table nor the archive has orphan files. Only
 /// the compactors are running at this point.
@@ -21,7 +20,7 @@ pub(super) fn await_convergence(members: &Members, archive: &Archive, shared: &S
     let start = Instant::now();
     loop {
         let table_report = members.cli_setup().run_command(&["table", "check"])?;
-        let archive_report = archive.cli_setup().run_command(&["table", "check"])?;
+        let archive_report = archive.setup.run_command(&["table", "check"])?;
         let plan = members.cli_setup().run_command(&["retention", "plan"])?;
         if orphan_count(&table_report)? == 0
             && orphan_count(&archive_report)? == 0

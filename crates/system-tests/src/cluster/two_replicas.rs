@@ -11,7 +11,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use skald_harness::cluster::members::{ClusterSpec, Members};
+use skald_harness::cluster::members::{ClusterSpec, Member, Members};
 use skald_harness::push::{Entry, Stream, encode_protobuf};
 use skald_harness::server::Client;
 use skald_harness::{clock, response};
@@ -44,10 +44,7 @@ struct PushLog {
 
 /// Runs the test and returns its findings.
 pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
-    let directory = tempfile::Builder::new()
-        .prefix("skald-two-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-two-")?;
     let plan = ClusterSpec::small(binary, directory.path(), 2, SETTINGS);
     let mut members = Members::new(&ClusterSpec { ingesters: 2, queriers: 1, ..plan })?;
     members.start_all()?;
@@ -81,12 +78,8 @@ pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
     // The survivor loses its WAL, and both replicas restart.
     members.ingesters[1].kill()?;
     members.ingesters[1].wipe_data()?;
-    for member in &mut members.ingesters {
-        member.spawn()?;
-    }
-    for member in &mut members.ingesters {
-        member.wait_ready()?;
-    }
+    members.ingesters.iter_mut().try_for_each(Member::spawn)?;
+    members.ingesters.iter_mut().try_for_each(Member::wait_ready)?;
     let acknowledged = log.acknowledged.lock().expect("lock poisoned").clone();
     let seen = with_retries(|| read(&gateway, start, log.next_entry.load(Ordering::Relaxed)))?;
     let missing = acknowledged.iter().filter(|line| !seen.contains(line)).count();
@@ -130,8 +123,7 @@ fn push(gateway: &Client, start: i64, log: &PushLog) {
         let number = log.next_entry.fetch_add(1, Ordering::Relaxed);
         let line = format!("entry {number}");
         let labels = vec![("job".to_owned(), "two".to_owned()), ("n".to_owned(), (number % 3).to_string())];
-        let entry =
-            Entry { timestamp: entry_timestamp(start, number), line: line.clone(), metadata: Vec::new() };
+        let entry = Entry::new(entry_timestamp(start, number), &line);
         let started_at = Instant::now();
         let outcome =
             encode_protobuf(&[Stream { labels, entries: vec![entry] }]).and_then(|body| gateway.push(&body));

@@ -65,8 +65,7 @@ impl Agent {
         Process::spawn(&mut command, &self.directory.join("agent.log"))
     }
 
-    /// Waits until the first start has saved its initial positions. Files that are rotated before then are
-    /// never read.
+    /// Waits until the initial positions are saved. Files that are rotated before then are never read.
     pub(super) fn wait_for_positions(&self, running: &mut Process) -> Result<()> {
         running.wait_for("the positions file", TIMEOUT, |_| {
             self.directory.join("positions.yaml").exists().then_some(())

@@ -23,8 +23,7 @@ enum Rotation {
     Kubelet,
     /// Rename with an increasing numeric suffix.
     Numbered,
-    /// Rename with a numeric suffix, but keep writing to the renamed file for a while. The original path does
-    /// not exist meanwhile.
+    /// Like `Numbered`, but keep writing to the renamed file for a while before recreating the path.
     DelayedReopen,
     /// Copy and then truncate, like logrotate's `copytruncate`.
     CopyTruncate,
@@ -84,8 +83,7 @@ impl LogFile {
         kinds.into_iter().map(file).collect()
     }
 
-    /// Writes the next line. Some lines are split into partial CRI records, and some are written in two steps
-    /// with a delay.
+    /// Writes the next line. Some are split into partial CRI records, or written in two delayed steps.
     fn write(&mut self, random: &mut Random) -> Result<()> {
         match &mut self.lines_until_reopen {
             Some(0) => (self.file, self.lines_until_reopen) = (open(&self.path)?, None),
@@ -175,7 +173,7 @@ impl Writer {
             }
             let due = (start.elapsed().as_secs_f64() * self.rate as f64) as u64;
             while written < due {
-                let file = random.within(0..files.len() as u64) as usize;
+                let file = random.index(files.len());
                 files[file].write(&mut random)?;
                 // On average a file is rotated every ten seconds.
                 if random.within(0..self.rate * 10) < files.len() as u64 {

@@ -37,12 +37,7 @@ impl FoundEntries {
             self.violations.push(format!("never sent: {labels} {entry:?}"));
             return;
         };
-        let expected_labels: Value = self
-            .workload
-            .labels(stream)
-            .into_iter()
-            .map(|(name, value)| (name, Value::String(value)))
-            .collect();
+        let expected_labels: Value = self.workload.labels(stream).into_iter().collect();
         if *labels != expected_labels {
             self.violations.push(format!("entry {stream}-{number} is in the wrong stream: {labels}"));
         }
@@ -74,10 +69,8 @@ impl FoundEntries {
         for (stream, counts) in self.counts.iter().enumerate() {
             let acknowledged = before[stream].iter().enumerate().skip(since[stream]);
             let acknowledged = acknowledged.filter(|(_, state)| **state == State::Acknowledged);
-            let missing: Vec<usize> = acknowledged
-                .map(|(number, _)| number)
-                .filter(|number| !counts.contains_key(number))
-                .collect();
+            let numbers = acknowledged.map(|(number, _)| number);
+            let missing: Vec<usize> = numbers.filter(|number| !counts.contains_key(number)).collect();
             if let Some(first) = missing.first() {
                 let count = missing.len();
                 self.violations
@@ -96,11 +89,9 @@ impl FoundEntries {
     }
 }
 
-/// Reads back each stream, starting at its entry number in `since`. Returns the violations and the number of
-/// entries read.
+/// Reads each stream from its entry number in `since`. Returns the violations and the entry count.
 ///
-/// Pushes may run concurrently. Entries acknowledged before the call are required, and later ones are
-/// optional.
+/// Pushes may run concurrently. Entries acknowledged before the call are required, later ones optional.
 pub(crate) fn read_back(
     shared: &Shared,
     since: &[usize],
@@ -128,14 +119,8 @@ pub(crate) fn read_back(
         let boundary = |index: i64| low + (end - low) / range_count * index;
         let selector = midnight_selector(workload, operator);
         for index in 0..range_count {
-            read_range(
-                &shared.client,
-                &selector,
-                boundary(index),
-                boundary(index + 1),
-                direction,
-                &mut found,
-            )?;
+            let (from, to) = (boundary(index), boundary(index + 1));
+            read_range(&shared.client, &selector, from, to, direction, &mut found)?;
         }
         read_range(&shared.client, &selector, boundary(range_count), high, direction, &mut found)?;
     }
@@ -181,10 +166,8 @@ fn query_range(client: &Client, query: &str, low: i64, high: i64, direction: &st
     let (low, high, limit) = (low.to_string(), high.to_string(), QUERY_LIMIT.to_string());
     let parameters =
         [("query", query), ("start", &low), ("end", &high), ("limit", &limit), ("direction", direction)];
-    client
-        .get("/loki/api/v1/query_range", &parameters)?
-        .json()
-        .with_context(|| format!("{query} [{low}, {high})"))
+    let response = client.get("/loki/api/v1/query_range", &parameters)?;
+    response.json().with_context(|| format!("{query} [{low}, {high})"))
 }
 
 /// Looks up some random entries with a line filter. An acknowledged entry must be found exactly once.
@@ -195,12 +178,9 @@ fn check_line_filters(
 ) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for _ in 0..5 {
-        let stream = random.within(0..shared.workload.streams() as u64) as usize;
+        let stream = random.index(shared.workload.streams());
         let states = &acknowledged[stream];
-        let Some(number) = (!states.is_empty()).then(|| random.within(0..states.len() as u64) as usize)
-        else {
-            continue;
-        };
+        let Some(number) = (!states.is_empty()).then(|| random.index(states.len())) else { continue };
         let (low, high) = shared.workload.time_bounds(stream, number);
         let query = format!("{{job=\"crash-test\"}} |= \"id={stream}-{number} \"");
         let response = query_range(&shared.client, &query, low, high, "backward")?;

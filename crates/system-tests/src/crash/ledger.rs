@@ -21,8 +21,7 @@ impl Ledger {
         Self((0..streams).map(|_| Mutex::default()).collect())
     }
 
-    /// Records that the next `count` entries of a stream are about to be sent. Returns the number of the
-    /// first.
+    /// Records that the next `count` entries of a stream are about to be sent. Returns the first number.
     pub(crate) fn record_sent(&self, stream: usize, count: usize) -> usize {
         let mut states = self.0[stream].lock().expect("lock poisoned");
         let first = states.len();

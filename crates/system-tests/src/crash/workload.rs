@@ -40,8 +40,7 @@ impl Workload {
         ]
     }
 
-    /// Returns entry `number` of a stream. Its line starts with the stream and entry numbers, so all lines
-    /// are unique.
+    /// Returns entry `number` of a stream. Its line is unique: it starts with both numbers.
     pub(crate) fn entry(&self, stream: usize, number: usize) -> Entry {
         let mut random = Random::new(self.seed, mix((stream as u64) << 32 | number as u64));
         // One line in a thousand is as long as a stack trace.

@@ -52,9 +52,8 @@ pub(super) fn parse_blocks(document: &str) -> Result<Vec<Block>> {
         };
         let text: String =
             lines.by_ref().map_while(|(_, line)| (line != "```").then_some([line, "\n"])).flatten().collect();
-        if let (true, Some(block)) =
-            (follows_block && OUTPUT_LANGUAGES.contains(&language), blocks.last_mut())
-        {
+        let is_output = follows_block && OUTPUT_LANGUAGES.contains(&language);
+        if is_output && let Some(block) = blocks.last_mut() {
             block.expected_output = Some(text);
             follows_block = false;
             continue;

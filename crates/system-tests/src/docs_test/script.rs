@@ -41,10 +41,7 @@ pub(super) enum Outcome {
 
 /// Runs the blocks until one fails. Returns one outcome per block.
 pub(super) fn run(blocks: &[Block], binary: &Path) -> Result<Vec<Outcome>> {
-    let directory = tempfile::Builder::new()
-        .prefix("skald-docs-")
-        .tempdir()
-        .context("failed to create a temporary directory")?;
+    let directory = crate::temp_dir("skald-docs-")?;
     let sandbox = Sandbox { home: directory.path().join("home"), port: free_port()? };
     std::fs::create_dir_all(sandbox.home.join("target/release")).context("failed to create a directory")?;
     std::os::unix::fs::symlink(binary, sandbox.home.join("target/release/skald"))

@@ -5,7 +5,6 @@ use std::io::Write as _;
 
 use skald_harness::random::Random;
 
-use super::pick;
 use super::request::Request;
 
 /// A `Content-Encoding` name and its compression function.
@@ -24,8 +23,8 @@ const MAX_PAYLOAD_BYTES: u64 = 16 << 20;
 
 /// Generates an invalid compressed push.
 pub(super) fn generate(random: &mut Random) -> Request {
-    let (path, encodings) = ROUTES[random.within(0..ROUTES.len() as u64) as usize];
-    let (name, compress) = encodings[random.within(0..encodings.len() as u64) as usize];
+    let (path, encodings) = random.pick(&ROUTES);
+    let (name, compress) = random.pick(encodings);
     // Mostly small, sometimes over the limit.
     let max_length = MAX_PAYLOAD_BYTES >> random.within(0..20);
     let length = random.within(1..max_length.max(2)) as usize;
@@ -44,15 +43,15 @@ pub(super) fn generate(random: &mut Random) -> Request {
 fn invalid_payload(random: &mut Random, length: usize) -> Vec<u8> {
     let prefixes = ["x", "[", "{\"streams\":[", "{\"resourceLogs\":[", "{\"streams\":[{\"values\":["];
     let fillers = ["x", "[", "{},", "[\"1\",\"\"],", "{\"a\":", "{\"stream\":{}},", "\"a\":\"b\","];
-    let mut text = pick(random, &prefixes).as_bytes().to_vec();
-    let filler = pick(random, &fillers).as_bytes();
+    let mut text = random.pick(&prefixes).as_bytes().to_vec();
+    let filler = random.pick(&fillers).as_bytes();
     text.extend(filler.iter().cycle().take(length));
     text
 }
 
 /// Applies one random mutation to a compressed body.
 fn mutate(random: &mut Random, mut body: Vec<u8>, compress: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
-    let offset = random.within(0..body.len().max(1) as u64) as usize;
+    let offset = random.index(body.len().max(1));
     match random.within(0..6) {
         0 => body.truncate(offset),
         1 => {

@@ -6,7 +6,6 @@ use skald_harness::push::{Entry, Stream, encode_protobuf};
 use skald_harness::random::Random;
 
 use super::compressed::gzip;
-use super::pick;
 use super::request::Request;
 
 const PUSH_PATHS: [&str; 2] = ["/loki/api/v1/push", "/api/prom/push"];
@@ -44,18 +43,18 @@ fn bad_headers(random: &mut Random) -> Request {
         1 => {
             let types =
                 ["/", "application/", "a/b/c", "application/json; x", "application json", ";", "\"\"", "*"];
-            request.with_header("Content-Type", pick(random, &types))
+            request.with_header("Content-Type", random.pick(&types))
         }
         // Any content type other than JSON is decoded as protobuf, which this body is not.
-        2 => request.with_header(
-            "Content-Type",
-            pick(random, &["text/plain", "application/x-protobuf", "image/png", "x"]),
-        ),
+        2 => {
+            let types = ["text/plain", "application/x-protobuf", "image/png", "x"];
+            request.with_header("Content-Type", random.pick(&types))
+        }
         3 => request.with_header(
             "Content-Encoding",
-            pick(random, &["br", "zstd", "identity, x", "GZIP2", "é", "gzip, gzip"]),
+            random.pick(&["br", "zstd", "identity, x", "GZIP2", "é", "gzip, gzip"]),
         ),
-        _ => request.with_header("Content-Encoding", pick(random, &["gzip", "deflate"])),
+        _ => request.with_header("Content-Encoding", random.pick(&["gzip", "deflate"])),
     }
 }
 
@@ -64,9 +63,9 @@ fn bad_json_syntax(random: &mut Random) -> Request {
     let text = valid_push().to_string();
     let body = match random.within(0..6) {
         // A truncated object is always invalid. (Trailing data after the object is ignored, as in Loki.)
-        0 => text.as_bytes()[..random.within(0..text.len() as u64) as usize].to_vec(),
+        0 => text.as_bytes()[..random.index(text.len())].to_vec(),
         1 => {
-            format!("{}{text}", pick(random, &["}", "]", ",", "x", ":", "\"", "\0", "\u{feff}"])).into_bytes()
+            format!("{}{text}", random.pick(&["}", "]", ",", "x", ":", "\"", "\0", "\u{feff}"])).into_bytes()
         }
         2 => "[".repeat(random.within(1..100_000) as usize).into_bytes(),
         3 => format!("{{\"streams\":{}", "[".repeat(random.within(1..50_000) as usize)).into_bytes(),
@@ -74,7 +73,7 @@ fn bad_json_syntax(random: &mut Random) -> Request {
         _ => {
             let mut bytes = text.into_bytes();
             // JSON forbids control characters everywhere, except for whitespace between tokens.
-            let offset = random.within(0..bytes.len() as u64) as usize;
+            let offset = random.index(bytes.len());
             bytes[offset] = random.within(1..9) as u8;
             bytes
         }
@@ -94,8 +93,7 @@ fn bad_json_shape(random: &mut Random) -> Request {
         _ => json!({"a": {"b": {}}}),
     };
     let number = json!(random.next() as i64);
-    // As in Loki, non-string label values are converted to strings and the line is optional, so neither is
-    // tested.
+    // As in Loki, non-string label values are converted to strings and the line is optional: not tested.
     let body = match random.within(0..12) {
         0 => json!({"streams": wrong_type}),
         1 => json!({"streams": [[wrong_type]]}),
@@ -115,45 +113,45 @@ fn bad_json_shape(random: &mut Random) -> Request {
 
 /// Generates a well-formed push whose labels, timestamp, line or metadata fail validation.
 fn bad_content(random: &mut Random) -> Request {
-    let single_entry =
-        |labels: Value, entry: Value| json!({"streams": [{"stream": labels, "values": [entry]}]});
+    let push_body = |labels: Value, entry: Value| json!({"streams": [{"stream": labels, "values": [entry]}]});
     let labels = json!({"a": "b"});
     let timestamp = now().to_string();
     let long = |length: usize| "x".repeat(length);
     let body = match random.within(0..10) {
         0 => {
             let names = ["1a", "a-b", "a b", "a.b", "", "ä", "{", "a=\"b\"", "a\u{0}"];
-            single_entry(json!({pick(random, &names): "b"}), json!([timestamp, "x"]))
+            push_body(json!({random.pick(&names): "b"}), json!([timestamp, "x"]))
         }
-        1 => single_entry(json!({long(1025): "b"}), json!([timestamp, "x"])),
-        2 => single_entry(json!({"a": long(2049)}), json!([timestamp, "x"])),
+        1 => push_body(json!({long(1025): "b"}), json!([timestamp, "x"])),
+        2 => push_body(json!({"a": long(2049)}), json!([timestamp, "x"])),
         3 => {
             let many: serde_json::Map<_, _> =
                 (0..random.within(16..200)).map(|n| (format!("l{n}"), json!("x"))).collect();
-            single_entry(Value::Object(many), json!([timestamp, "x"]))
+            push_body(Value::Object(many), json!([timestamp, "x"]))
         }
         4 => {
             let timestamps =
                 ["", "x", "1.5", "1e3", "99999999999999999999", "-99999999999999999999", "0x10", " 1", "1 "];
-            single_entry(labels, json!([pick(random, &timestamps), "x"]))
+            push_body(labels, json!([random.pick(&timestamps), "x"]))
         }
-        5 => single_entry(
+        5 => push_body(
             labels,
             json!([random.within(0..now() as u64 - 30 * 86_400_000_000_000).to_string(), "x"]),
         ),
-        6 => single_entry(labels, json!([(now() + 3_600_000_000_000).to_string(), "x"])),
-        7 => single_entry(labels, json!([timestamp, long(random.within(262_145..600_000) as usize)])),
+        6 => push_body(labels, json!([(now() + 3_600_000_000_000).to_string(), "x"])),
+        7 => push_body(labels, json!([timestamp, long(random.within(262_145..600_000) as usize)])),
         8 => {
             let many: serde_json::Map<_, _> =
                 (0..random.within(129..2000)).map(|n| (format!("m{n}"), json!("x"))).collect();
-            single_entry(labels, json!([timestamp, "x", many]))
+            push_body(labels, json!([timestamp, "x", many]))
         }
-        _ => single_entry(
-            labels,
-            json!([timestamp, "x", {"m": long(random.within(65_537..200_000) as usize)}]),
-        ),
+        _ => push_body(labels, json!([timestamp, "x", {"m": long(random.within(65_537..200_000) as usize)}])),
     };
     json_push("content", body.to_string())
+}
+
+fn snappy(bytes: &[u8]) -> Vec<u8> {
+    snap::raw::Encoder::new().compress_vec(bytes).expect("input is below Snappy's size limit")
 }
 
 /// Generates a push with a corrupt Snappy or protobuf encoding.
@@ -163,11 +161,8 @@ fn bad_protobuf(random: &mut Random) -> Request {
     let stream = Stream { labels: vec![("a".into(), "b".into())], entries: vec![entry("x"), entry("y")] };
     let valid = encode_protobuf(&[stream]).expect("input is below Snappy's size limit").bytes;
     let plain = snap::raw::Decoder::new().decompress_vec(&valid).expect("input was just compressed");
-    let snappy = |bytes: &[u8]| {
-        snap::raw::Encoder::new().compress_vec(bytes).expect("input is below Snappy's size limit")
-    };
     let body = match random.within(0..8) {
-        0 => valid[..random.within(0..valid.len() as u64) as usize].to_vec(),
+        0 => valid[..random.index(valid.len())].to_vec(),
         // The body is a single length-delimited field, so any truncation is invalid.
         1 => snappy(&plain[..random.within(1..plain.len() as u64) as usize]),
         // Declares a decompressed length of 4 GB.
@@ -177,7 +172,7 @@ fn bad_protobuf(random: &mut Random) -> Request {
         4 => plain,
         // Invalid label strings.
         5 => {
-            let label_strings = [
+            let invalid = [
                 "",
                 "{",
                 "}",
@@ -189,19 +184,19 @@ fn bad_protobuf(random: &mut Random) -> Request {
                 "{1=\"b\"}",
                 "{a=~\"b\"}",
             ];
-            let text = pick(random, &label_strings);
+            let text = random.pick(&invalid);
             let inner = [&[0x0a, text.len() as u8][..], text.as_bytes(), &[0x12, 0x00]].concat();
             snappy(&[&[0x0a, inner.len() as u8][..], &inner].concat())
         }
         // Invalid tags: wire types 6 and 7, an unmatched end-group tag, and field number 0.
         6 => {
-            snappy(&[pick(random, &[&[0x0e_u8, 1][..], &[0x0f, 1], &[0x0c], &[0x00, 0x00]]), b"abc"].concat())
+            snappy(&[random.pick(&[&[0x0e_u8, 1][..], &[0x0f, 1], &[0x0c], &[0x00, 0x00]]), b"abc"].concat())
         }
         _ => snappy(&[0xff; 300]),
     };
     let content_type =
-        pick(random, &["application/x-protobuf", "application/x-protobuf; charset=utf-8", "text/plain"]);
-    Request::new("protobuf", "POST", pick(random, &PUSH_PATHS))
+        random.pick(&["application/x-protobuf", "application/x-protobuf; charset=utf-8", "text/plain"]);
+    Request::new("protobuf", "POST", random.pick(&PUSH_PATHS))
         .with_header("Content-Type", content_type)
         .body(body)
 }
@@ -211,20 +206,17 @@ fn bad_otlp(random: &mut Random) -> Request {
     let valid = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]}).to_string();
     let request = Request::new("otlp", "POST", OTLP_PATH).with_header("Content-Type", "application/json");
     match random.within(0..7) {
-        0 => request.body(&valid.as_bytes()[..random.within(0..valid.len() as u64) as usize]),
+        0 => request.body(&valid.as_bytes()[..random.index(valid.len())]),
         1 => request.body(json!({"resourceLogs": 7}).to_string()),
         2 => request.body(json!({"resourceLogs": [{"scopeLogs": [{"logRecords": ["x"]}]}]}).to_string()),
-        3 => request.with_header("Content-Type", "application/x-protobuf").body(vec![
-            0xff;
-            random.within(1..300)
-                as usize
-        ]),
-        4 => request
-            .with_header("Content-Type", pick(random, &["text/plain", "application/xml", "x/y"]))
-            .body(valid),
-        5 => {
-            request.with_header("Content-Encoding", pick(random, &["gzip", "zstd", "lz4", "br"])).body(valid)
+        3 => {
+            let body = vec![0xff; random.within(1..300) as usize];
+            request.with_header("Content-Type", "application/x-protobuf").body(body)
         }
+        4 => request
+            .with_header("Content-Type", random.pick(&["text/plain", "application/xml", "x/y"]))
+            .body(valid),
+        5 => request.with_header("Content-Encoding", random.pick(&["gzip", "zstd", "lz4", "br"])).body(valid),
         _ => request.body(format!("{{\"resourceLogs\":{}", "[".repeat(random.within(1..50_000) as usize))),
     }
 }
@@ -234,14 +226,9 @@ fn too_large(random: &mut Random) -> Request {
     let padding = |length: usize| format!("{{\"streams\":[],\"x\":\"{}\"}}", "x".repeat(length));
     match random.within(0..4) {
         0 => json_push("size", padding(random.within(1 << 20..3 << 20) as usize)),
-        1 => {
-            let body = snap::raw::Encoder::new()
-                .compress_vec(&vec![0x0a; 9 << 20])
-                .expect("input is below Snappy's size limit");
-            Request::new("size", "POST", pick(random, &PUSH_PATHS))
-                .with_header("Content-Type", "application/x-protobuf")
-                .body(body)
-        }
+        1 => Request::new("size", "POST", random.pick(&PUSH_PATHS))
+            .with_header("Content-Type", "application/x-protobuf")
+            .body(snappy(&vec![0x0a; 9 << 20])),
         2 => {
             let bomb = gzip(padding(9 << 20).as_bytes());
             json_push("size", bomb).with_header("Content-Encoding", "gzip")
@@ -249,7 +236,7 @@ fn too_large(random: &mut Random) -> Request {
         // A truncated gzip stream.
         _ => {
             let compressed = gzip(valid_push().to_string().as_bytes());
-            let length = random.within(0..compressed.len() as u64) as usize;
+            let length = random.index(compressed.len());
             json_push("size", &compressed[..length]).with_header("Content-Encoding", "gzip")
         }
     }

@@ -1,11 +1,11 @@
-//! Generates invalid query requests: bad LogQL, timestamps, numbers and percent-encoding, in the URL or in a
-//! form body.
+//! Generates queries with bad LogQL, timestamps, numbers or percent-encoding, in the URL or a form body.
 
 use skald_harness::random::Random;
 
-use super::pick;
 use super::request::Request;
 
+/// A path, and invalid values for each of its parameters.
+type Endpoint<'a> = (&'static str, &'a [(&'static str, &'a [&'static str])]);
 type Parameters = Vec<(&'static str, String)>;
 
 /// Generates a malformed query request.
@@ -100,10 +100,9 @@ fn invalid_logql(random: &mut Random) -> String {
     match random.within(0..10) {
         0 => {
             // Nest as deeply as the query length limit allows.
-            let open = pick(
-                random,
-                &["(", "sum(", "-", "rate({a=\"b\"} | (", "vector(1) + (", "{a=\"b\"} | (((a=\"b\" or "],
-            );
+            let openers =
+                ["(", "sum(", "-", "rate({a=\"b\"} | (", "vector(1) + (", "{a=\"b\"} | (((a=\"b\" or "];
+            let open = random.pick(&openers);
             open.repeat(random.within(1..100_000 / open.len() as u64) as usize)
         }
         1 => format!("{{a=\"{}\"}}", "x".repeat(random.within(131_073..140_000) as usize)),
@@ -116,8 +115,8 @@ fn invalid_logql(random: &mut Random) -> String {
             let content = "é\\\"".repeat(random.within(0..50) as usize);
             format!("{{a=\"b\"}} |= \"{content}")
         }
-        4 => format!("{}{{a=\"b\"", pick(random, INVALID_QUERIES)),
-        _ => pick(random, INVALID_QUERIES).to_owned(),
+        4 => format!("{}{{a=\"b\"", random.pick(INVALID_QUERIES)),
+        _ => random.pick(INVALID_QUERIES).to_owned(),
     }
 }
 
@@ -139,7 +138,7 @@ fn bad_query(random: &mut Random) -> Request {
         ("/loki/api/v1/detected_labels", "query"),
         ("/loki/api/v1/tail", "query"),
     ];
-    let (path, name) = endpoints[random.within(0..endpoints.len() as u64) as usize];
+    let (path, name) = random.pick(&endpoints);
     // The metadata endpoints accept an empty selector, which matches all streams.
     let optional = !path.contains("/query") && !path.contains("format_query");
     let text = if optional && text.trim().is_empty() { "{".to_owned() } else { text };
@@ -159,7 +158,7 @@ fn bad_parameter(random: &mut Random) -> Request {
         "\u{0}",
     ];
     let number = ["x", "-1", "1.5", "99999999999999999999", "0x10", "1e3", "ten", "\u{0}"];
-    let range: (&str, &[(&str, &[&str])]) = (
+    let range: Endpoint<'_> = (
         "/loki/api/v1/query_range",
         &[
             ("start", &time),
@@ -171,50 +170,45 @@ fn bad_parameter(random: &mut Random) -> Request {
             ("since", &["x", "-1h", "1.5h", "1h1h", "99999999y"]),
         ],
     );
-    let instant: (&str, &[(&str, &[&str])]) =
+    let instant: Endpoint<'_> =
         ("/loki/api/v1/query", &[("time", &time), ("limit", &number), ("direction", &["up", "sideways"])]);
-    let labels: (&str, &[(&str, &[&str])]) =
+    let labels: Endpoint<'_> =
         ("/loki/api/v1/labels", &[("start", &time), ("end", &time), ("since", &["x", "-1h", "1.5h"])]);
     let values = ("/loki/api/v1/label/a/values", labels.1);
     let series = ("/loki/api/v1/series", labels.1);
     let stats = ("/loki/api/v1/index/stats", &labels.1[..2]);
     let volume = ("/loki/api/v1/index/volume", &labels.1[..2]);
-    let tail: (&str, &[(&str, &[&str])]) = (
+    let tail: Endpoint<'_> = (
         "/loki/api/v1/tail",
         &[("delay_for", &["x", "-1", "6", "100"]), ("limit", &["x", "-1"]), ("start", &time)],
     );
-    let legacy: (&str, &[(&str, &[&str])]) = (
+    let legacy: Endpoint<'_> = (
         "/api/prom/query",
         &[("start", &time), ("end", &time), ("limit", &["x", "-1"]), ("direction", &["up"])],
     );
     let endpoints = [range, range, instant, labels, values, series, stats, volume, tail, legacy];
-    let (path, parameters) = endpoints[random.within(0..endpoints.len() as u64) as usize];
-    let (name, invalid) = parameters[random.within(0..parameters.len() as u64) as usize];
-    let mut chosen: Parameters = vec![(name, pick(random, invalid).to_owned())];
-    match path {
-        "/loki/api/v1/query" => chosen.push(("query", "vector(1)".into())),
-        _ => chosen.push(("query", "{a=\"b\"}".into())),
-    }
+    let (path, parameters) = random.pick(&endpoints);
+    let (name, invalid) = random.pick(parameters);
+    let mut chosen: Parameters = vec![(name, random.pick(invalid).to_owned())];
+    let query = if path == "/loki/api/v1/query" { "vector(1)" } else { "{a=\"b\"}" };
+    chosen.push(("query", query.into()));
     if path == "/loki/api/v1/query_range" && random.percent(15) {
         // Parameters that are valid individually but not in combination.
         chosen = vec![("query", "{a=\"b\"}".into())];
-        chosen.extend(match random.within(0..3) {
-            0 => vec![("start", "1700000001".to_owned()), ("end", "1700000000".to_owned())],
-            1 => vec![
-                ("start", "1700000000".to_owned()),
-                ("end", "1700100000".to_owned()),
-                ("step", "1".to_owned()),
-            ],
-            _ => vec![("start", "1600000000".to_owned()), ("end", "1700000000".to_owned())],
-        });
+        let times: &[_] = match random.within(0..3) {
+            0 => &[("start", "1700000001"), ("end", "1700000000")],
+            1 => &[("start", "1700000000"), ("end", "1700100000"), ("step", "1")],
+            _ => &[("start", "1600000000"), ("end", "1700000000")],
+        };
+        chosen.extend(times.iter().map(|&(name, value)| (name, value.to_owned())));
     }
     request(random, "parameter", path, &chosen)
 }
 
 /// Generates a request with invalid percent-encoding.
 fn bad_escape(random: &mut Random) -> Request {
-    let invalid = pick(random, &["%", "%z", "%zz", "%2", "%u0041", "a;b=c", "%%", "%-1"]);
-    let path = pick(random, &["/loki/api/v1/query_range", "/loki/api/v1/query", "/api/prom/query"]);
+    let invalid = random.pick(&["%", "%z", "%zz", "%2", "%u0041", "a;b=c", "%%", "%-1"]);
+    let path = random.pick(&["/loki/api/v1/query_range", "/loki/api/v1/query", "/api/prom/query"]);
     if random.percent(50) {
         return Request::new("escape", "GET", format!("{path}?query={invalid}"));
     }
@@ -227,16 +221,15 @@ fn miscellaneous(random: &mut Random) -> Request {
     match random.within(0..3) {
         0 => Request::new("other", "POST", "/log_level?log_level=loud"),
         // The body is not a form, so the query parameter is missing.
-        1 => Request::new("other", "POST", pick(random, &["/loki/api/v1/query_range", "/loki/api/v1/query"]))
+        1 => Request::new("other", "POST", random.pick(&["/loki/api/v1/query_range", "/loki/api/v1/query"]))
             .with_header(
                 "Content-Type",
-                pick(random, &["application/json", "text/plain", "a/b/c", "multipart/form-data"]),
+                random.pick(&["application/json", "text/plain", "a/b/c", "multipart/form-data"]),
             )
             .body("query=vector(1)"),
-        _ => Request::new(
-            "other",
-            "GET",
-            format!("/loki/api/v1/query?query=vector(1)&time={}", "9".repeat(20_000)),
-        ),
+        _ => {
+            let target = format!("/loki/api/v1/query?query=vector(1)&time={}", "9".repeat(20_000));
+            Request::new("other", "GET", target)
+        }
     }
 }

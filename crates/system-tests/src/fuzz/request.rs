@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use skald_harness::random::Random;
 
-use super::{TENANT, compressed, pick, push, query};
+use super::{TENANT, compressed, push, query};
 
 /// Timeout for sending a request and for reading its response.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,18 +58,13 @@ pub(super) fn generate(seed: u64, number: u64) -> Request {
 
 impl Request {
     pub(super) fn new(family: &'static str, method: &str, target: impl Into<String>) -> Self {
-        Self {
-            family,
-            method: method.into(),
-            target: target.into(),
-            expects_message: true,
-            ..Self::default()
-        }
-        .with_header("X-Scope-OrgID", TENANT)
+        let (method, target) = (method.into(), target.into());
+        let request = Self { family, method, target, expects_message: true, ..Self::default() };
+        request.with_header("X-Scope-OrgID", TENANT)
     }
 
     pub(super) fn with_header(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
-        self.headers.retain(|(n, _)| !n.eq_ignore_ascii_case(name));
+        self = self.without_header(name);
         self.headers.push((name.into(), value.as_ref().to_vec()));
         self
     }
@@ -92,10 +87,7 @@ impl Request {
             format!("{} {} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n", self.method, self.target)
                 .into_bytes();
         for (name, value) in &self.headers {
-            bytes.extend_from_slice(name.as_bytes());
-            bytes.extend_from_slice(b": ");
-            bytes.extend_from_slice(value);
-            bytes.extend_from_slice(b"\r\n");
+            bytes.extend([name.as_bytes(), b": ", value.as_slice(), b"\r\n"].concat());
         }
         let length = match (&self.content_length, self.chunked) {
             (Some(text), _) => format!("Content-Length: {text}\r\n"),
@@ -163,12 +155,8 @@ impl fmt::Display for Request {
 fn parse_response(bytes: &[u8]) -> Result<Response> {
     let text = String::from_utf8_lossy(bytes);
     let (headers, body) = text.split_once("\r\n\r\n").context("response headers are incomplete")?;
-    let status = headers
-        .split(' ')
-        .nth(1)
-        .and_then(|code| code.parse().ok())
-        .context("response has no status code")?;
-    Ok(Response { status, body: body.to_owned() })
+    let status = headers.split(' ').nth(1).and_then(|code| code.parse().ok());
+    Ok(Response { status: status.context("response has no status code")?, body: body.to_owned() })
 }
 
 /// Generates a request that is invalid HTTP or is truncated.
@@ -191,7 +179,7 @@ fn bad_http(random: &mut Random) -> Request {
         6 => request = request.with_header("X-Bad", b"a\x00b"),
         7 => {
             let invalid = ["-1", "abc", "99999999999999999999999", "1, 2", ""];
-            request.content_length = Some(pick(random, &invalid).to_owned());
+            request.content_length = Some(random.pick(&invalid).to_owned());
         }
         8 => {
             for i in 0..300 {
@@ -232,15 +220,12 @@ const ROUTES: [(&str, &[&str]); 19] = [
 /// Generates a request with an unknown path or an unsupported method.
 fn bad_route(random: &mut Random) -> Request {
     if random.percent(50) {
-        let (path, methods) = ROUTES[random.within(0..ROUTES.len() as u64) as usize];
-        let others: Vec<&str> =
-            ["GET", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "PROPFIND", "X"]
-                .into_iter()
-                .filter(|method| !methods.contains(method))
-                .collect();
-        return Request::new("method", pick(random, &others), path);
+        let (path, methods) = random.pick(&ROUTES);
+        let all = ["GET", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "PROPFIND", "X"];
+        let others: Vec<&str> = all.into_iter().filter(|method| !methods.contains(method)).collect();
+        return Request::new("method", random.pick(&others), path);
     }
-    let (path, _) = ROUTES[random.within(0..ROUTES.len() as u64) as usize];
+    let (path, _) = random.pick(&ROUTES);
     let path = match random.within(0..6) {
         0 => format!("{path}/"),
         1 => format!("/{path}"),
@@ -249,17 +234,17 @@ fn bad_route(random: &mut Random) -> Request {
         4 => format!("{path}%00"),
         _ => format!("/{}", "x/".repeat(random.within(1..500) as usize)),
     };
-    Request::new("path", pick(random, &["GET", "POST", "PUT"]), path)
+    Request::new("path", random.pick(&["GET", "POST", "PUT"]), path)
 }
 
 /// Generates a request with a missing or invalid tenant ID.
 fn bad_tenant(random: &mut Random) -> Request {
-    let target = pick(random, &["/loki/api/v1/push", "/otlp/v1/logs", "/api/prom/push"]);
+    let target = random.pick(&["/loki/api/v1/push", "/otlp/v1/logs", "/api/prom/push"]);
     let body = r#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"]]}]}"#;
     let request =
         Request::new("tenant", "POST", target).with_header("Content-Type", "application/json").body(body);
     let read_path =
-        pick(random, &["/loki/api/v1/labels", "/loki/api/v1/series", "/loki/api/v1/query?query=vector(1)"]);
+        random.pick(&["/loki/api/v1/labels", "/loki/api/v1/series", "/loki/api/v1/query?query=vector(1)"]);
     let request = if random.percent(40) { Request::new("tenant", "GET", read_path) } else { request };
     let long = "x".repeat(random.within(151..5000) as usize);
     match random.within(0..4) {
@@ -267,7 +252,7 @@ fn bad_tenant(random: &mut Random) -> Request {
         1 => request.with_header("X-Scope-OrgID", long),
         2 => request.with_header(
             "X-Scope-OrgID",
-            pick(random, &["", ".", "..", "a/b", "a b", "../../etc", "a\\b", "%2e"]),
+            random.pick(&["", ".", "..", "a/b", "a b", "../../etc", "a\\b", "%2e"]),
         ),
         _ => request.with_header("X-Scope-OrgID", [b'a', random.within(0x80..0x100) as u8]),
     }

@@ -89,10 +89,8 @@ fn push(
 ) -> anyhow::Result<()> {
     let lines = batch.lines(shared.seed, pusher);
     let bytes: usize = lines.iter().map(|(_, line)| line.len()).sum();
-    let entries =
-        lines.into_iter().map(|(timestamp, line)| Entry { timestamp, line, metadata: Vec::new() }).collect();
-    let labels = vec![("job".into(), "load".into()), ("pusher".into(), pusher.to_string())];
-    let streams = [Stream { labels, entries }];
+    let entries = lines.into_iter().map(|(timestamp, line)| Entry::new(timestamp, line)).collect();
+    let streams = [Stream::new(&[("job", "load"), ("pusher", &pusher.to_string())], entries)];
     let latency = client.push(&streams, |failure| {
         anyhow::ensure!(failure.status == Some(429), failure.message);
         pushed.latencies.rejected += 1;

@@ -33,7 +33,7 @@ pub(super) fn run(shared: &Shared, index: usize) -> Latencies {
 fn query(shared: &Shared, latencies: &mut Latencies, random: &mut Random) -> anyhow::Result<()> {
     let query = match shared.only_query {
         Some(index) => QUERIES.get(index).context("--query is out of range")?,
-        None => QUERIES[random.within(0..QUERIES.len() as u64) as usize],
+        None => random.pick(&QUERIES),
     };
     let start = Instant::now();
     let response = match shared.only_query.map_or_else(|| random.within(0..10), |_| 9) {
@@ -41,12 +41,7 @@ fn query(shared: &Shared, latencies: &mut Latencies, random: &mut Random) -> any
         1 => shared.client.get("/loki/api/v1/series", &[("match[]", r#"{job="load"}"#)])?,
         _ => {
             let limit = random.within(1..5000).to_string();
-            let parameters = [
-                ("query", query),
-                ("since", shared.since.as_str()),
-                ("step", "10s"),
-                ("limit", limit.as_str()),
-            ];
+            let parameters = [("query", query), ("since", &shared.since), ("step", "10s"), ("limit", &limit)];
             shared.client.get("/loki/api/v1/query_range", &parameters)?
         }
     };

@@ -4,12 +4,13 @@
 //! and every other row exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use skald_harness::push::Entry;
 use skald_harness::python::{self, Reader, Row};
 use skald_harness::server::Client;
@@ -33,8 +34,7 @@ const REQUESTS: [DeleteRequest; 3] = [
     DeleteRequest { query: "{app=\"gateway\"}", matches: |row| row.labels.contains("gateway") },
 ];
 
-/// Length of a compaction slice, in nanoseconds. The data set is so small that each slice is compacted into
-/// one block.
+/// Length of a compaction slice, in nanoseconds. Each slice of this small data set becomes one block.
 const SLICE_DURATION: i64 = 2 * 3600 * SECOND;
 
 /// A row in comparable form.
@@ -167,12 +167,8 @@ fn read_concurrently(
         anyhow::Ok((reads, violations))
     };
     thread::scope(|scope| {
-        let threads = Reader::ALL.map(|reader| {
-            scope.spawn({
-                let read = &read;
-                move || read(reader)
-            })
-        });
+        let read = &read;
+        let threads = Reader::ALL.map(|reader| scope.spawn(move || read(reader)));
         let outcome = action();
         done.store(true, Ordering::Relaxed);
         let (mut reads, mut violations) = (0, Vec::new());
@@ -190,9 +186,7 @@ fn delete_and_wait(client: &Client, query: &str, remaining: &BTreeSet<RowKey>) -
     let start = (NOON / SECOND - 24 * 3600).to_string();
     let parameters = [("query", query), ("start", start.as_str())];
     let response = client.post_params("/loki/api/v1/delete", &parameters)?;
-    if response.status != 204 {
-        bail!("deleting {query}: status {}: {}", response.status, response.text());
-    }
+    ensure!(response.status == 204, "deleting {query}: status {}: {}", response.status, response.text());
     // LogQL hides the rows immediately; SQL readers see the delete only after the rewrite.
     let entries = super::run_logql(client, super::QUERIES[0].logql)?;
     if entries.len() != remaining.len() {
@@ -227,11 +221,7 @@ fn latest_version(table: &Path) -> Result<u64> {
 }
 
 /// Checks every table version in `versions`, including short-lived ones that the concurrent readers missed.
-fn check_versions(
-    table: &Path,
-    expected: &Expected,
-    versions: std::ops::RangeInclusive<u64>,
-) -> Result<bool> {
+fn check_versions(table: &Path, expected: &Expected, versions: RangeInclusive<u64>) -> Result<bool> {
     let mut passed = true;
     for version in versions {
         for reader in [Reader::DuckdbFiles, Reader::Deltalake] {
@@ -255,11 +245,8 @@ fn check_final_state(client: &Client, table: &Path, expected: &Expected) -> Resu
     super::sort(&mut remaining);
     let select_all = &super::QUERIES[0];
     let mut passed = super::run_logql(client, select_all.logql)? == remaining;
-    println!(
-        "{} LogQL returns the {} remaining entries",
-        if passed { "ok  " } else { "FAIL" },
-        remaining.len()
-    );
+    let status = if passed { "ok  " } else { "FAIL" };
+    println!("{status} LogQL returns the {} remaining entries", remaining.len());
     for reader in Reader::ALL {
         passed &= super::compare(reader, table, select_all, &remaining)?;
     }

@@ -1,9 +1,8 @@
-//! Tests a query that LogQL cannot express: an SQL join of the logs with another table, on a field of the log
-//! lines.
+//! Tests what LogQL cannot express: an SQL join of the logs with another table, on a field of the lines.
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use skald_harness::push::{Entry, Stream, encode_json};
 use skald_harness::server::Setup;
@@ -18,8 +17,7 @@ const STEPS: i64 = 50;
 /// From this step onward, runs with a learning rate of 0.1 log a loss of NaN.
 const DIVERGENCE_STEP: i64 = 40;
 
-/// Pushes training logs and has every engine join them with the table of runs. Returns `true` if all results
-/// are correct.
+/// Pushes training logs and has every engine join them with the runs. Returns `true` if all are correct.
 pub(super) fn run(binary: &Path) -> Result<bool> {
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
     // By default, field columns are created only during compaction.
@@ -29,9 +27,7 @@ pub(super) fn run(binary: &Path) -> Result<bool> {
     let client = setup.client();
     let body = encode_json(&[logs()])?;
     let response = client.push(&body)?;
-    if response.status != 204 {
-        bail!("push returned status {}: {}", response.status, response.text());
-    }
+    ensure!(response.status == 204, "push returned status {}: {}", response.status, response.text());
     client.flush()?;
     let runs = directory.path().join("runs.csv");
     let rows: String = RUNS.iter().map(|(run, rate)| format!("{run},{rate}\n")).collect();
@@ -56,12 +52,9 @@ pub(super) fn run(binary: &Path) -> Result<bool> {
 }
 
 fn run_join(engine: &str, table: &Path, runs: &Path) -> Result<Option<Value>> {
+    let script = workspace::root().join("crates/system-tests/python/join_runs.py");
     let mut command = python::command();
-    command
-        .arg(workspace::root().join("crates/system-tests/python/join_runs.py"))
-        .arg(engine)
-        .arg(table)
-        .arg(runs);
+    command.arg(script).arg(engine).arg(table).arg(runs);
     let output = command.output().with_context(|| format!("failed to start {command:?}"))?;
     if output.status.code() == Some(EXIT_NOT_INSTALLED) {
         return Ok(None);
@@ -82,10 +75,7 @@ fn logs() -> Stream {
         let loss =
             if *rate == 0.1 && step >= DIVERGENCE_STEP { "nan".to_owned() } else { format!("0.{step}") };
         let line = format!("{{\"run_id\": \"{run}\", \"step\": {step}, \"loss\": \"{loss}\"}}");
-        Entry { timestamp: start + index as i64, line, metadata: Vec::new() }
+        Entry::new(start + index as i64, line)
     });
-    Stream {
-        labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
-        entries: entries.collect(),
-    }
+    Stream::new(&labels, entries.collect())
 }

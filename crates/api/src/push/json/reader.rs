@@ -1,5 +1,4 @@
-//! A JSON pull parser (RFC 8259). The caller reads the values it expects and skips the rest; no tree is
-//! built.
+//! A JSON pull parser (RFC 8259). The caller reads what it expects and skips the rest; no tree is built.
 //!
 //! It is as strict as Go's decoders: it rejects raw control characters in strings, unknown escapes, and
 //! unpaired surrogates.

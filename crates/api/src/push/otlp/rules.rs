@@ -55,8 +55,7 @@ impl Default for OtlpRules {
 }
 
 impl OtlpRules {
-    /// Compiles the rules. Invalid regular expressions are ignored; config validation has already rejected
-    /// them.
+    /// Compiles the rules. Invalid regexes are ignored; config validation has already rejected them.
     pub fn new(config: &OtlpConfig) -> Self {
         let compile = |rules: &[AttributeRule]| rules.iter().map(CompiledRule::new).collect();
         Self {
@@ -100,8 +99,7 @@ impl CompiledRule {
     }
 }
 
-/// FIFO cache of compiled rules, keyed by the identity of the `Arc<Limits>`. Most tenants share one set of
-/// limits.
+/// FIFO cache of compiled rules, keyed by the identity of the `Arc<Limits>`. Most tenants share one.
 #[derive(Debug, Default)]
 pub(crate) struct RuleCache(Mutex<Vec<(Arc<Limits>, Arc<OtlpRules>)>>);
 

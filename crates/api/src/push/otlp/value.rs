@@ -128,8 +128,7 @@ fn write_json_string(out: &mut Vec<u8>, text: &str, max_len: usize) -> Result<()
     serde_json::to_writer(&mut *out, text).map_err(|_| BudgetExceeded)
 }
 
-/// Formats a float like Go's JSON encoder: in decimal notation, unless its magnitude is below 1e-6 or at
-/// least 1e21.
+/// Formats a float like Go's JSON encoder: as a decimal, unless its magnitude is below 1e-6 or at least 1e21.
 fn format_double(v: f64) -> String {
     let magnitude = v.abs();
     if v.is_finite() && magnitude != 0.0 && !(1e-6..1e21).contains(&magnitude) {

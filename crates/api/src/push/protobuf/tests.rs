@@ -2,8 +2,7 @@ use super::*;
 use proptest::prelude::*;
 use prost::Message;
 
-/// The push schema for `prost`. Strings are declared as bytes, because `prost` rejects invalid UTF-8 and Go
-/// does not.
+/// The push schema for `prost`. Strings are bytes, because `prost` rejects invalid UTF-8 and Go does not.
 #[derive(Clone, PartialEq, Message)]
 struct PushRequest {
     #[prost(message, repeated, tag = "1")]

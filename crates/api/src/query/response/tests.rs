@@ -8,14 +8,13 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     Labels::from_pairs(pairs.iter().copied())
 }
 
+fn stream_labels(stream: Labels) -> Arc<EntryLabels> {
+    Arc::new(EntryLabels { stream, structured_metadata: Labels::empty(), parsed: Labels::empty() })
+}
+
 fn entry(timestamp: i64, line: &'static str, labels: &Arc<EntryLabels>) -> LogEntry {
-    LogEntry {
-        timestamp,
-        line: Bytes::from_static(line.as_bytes()),
-        labels: labels.clone(),
-        stream: StreamId(1),
-        identity: EntryHash(0),
-    }
+    let line = Bytes::from_static(line.as_bytes());
+    LogEntry { timestamp, line, labels: labels.clone(), stream: StreamId(1), identity: EntryHash(0) }
 }
 
 async fn encode(data: QueryData, flags: &str, warnings: &[&str]) -> String {
@@ -43,11 +42,7 @@ async fn check(data: QueryData, flags: &str, expected: &str) {
 }
 
 fn sample_entries() -> Vec<LogEntry> {
-    let plain = Arc::new(EntryLabels {
-        stream: labels(&[("app", "b")]),
-        structured_metadata: Labels::empty(),
-        parsed: Labels::empty(),
-    });
+    let plain = stream_labels(labels(&[("app", "b")]));
     let rich = Arc::new(EntryLabels {
         stream: labels(&[("app", "b")]),
         structured_metadata: labels(&[("trace_id", "7")]),
@@ -55,44 +50,32 @@ fn sample_entries() -> Vec<LogEntry> {
     });
     let other = Arc::new(EntryLabels { stream: labels(&[("app", "a")]), ..(*plain).clone() });
     // Equal labels in a separate allocation must map to the same stream.
-    let plain_copy = Arc::new((*plain).clone());
+    let copy = Arc::new((*plain).clone());
     vec![
         entry(4, "four", &plain),
         entry(3, "three", &rich),
         entry(2, "two", &other),
-        entry(1, "<one>", &plain_copy),
+        entry(1, "<one>", &copy),
     ]
 }
 
 #[tokio::test]
 async fn groups_streams_by_all_labels() {
-    check(
-        QueryData::Streams(sample_entries()),
-        "",
-        r#""resultType":"streams","result":[{"stream":{"aa":"1","app":"b","trace_id":"7"},"values":[["3","three"]]},{"stream":{"app":"a"},"values":[["2","two"]]},{"stream":{"app":"b"},"values":[["4","four"],["1","\u003cone\u003e"]]}]"#,
-    )
-    .await;
+    let expected = r#""resultType":"streams","result":[{"stream":{"aa":"1","app":"b","trace_id":"7"},"values":[["3","three"]]},{"stream":{"app":"a"},"values":[["2","two"]]},{"stream":{"app":"b"},"values":[["4","four"],["1","\u003cone\u003e"]]}]"#;
+    check(QueryData::Streams(sample_entries()), "", expected).await;
     check(QueryData::Streams(vec![]), "", r#""resultType":"streams","result":[]"#).await;
 }
 
 #[tokio::test]
 async fn separates_categorized_labels() {
-    check(
-        QueryData::Streams(sample_entries()),
-        "categorize-labels",
-        r#""resultType":"streams","encodingFlags":["categorize-labels"],"result":[{"stream":{"app":"a"},"values":[["2","two",{}]]},{"stream":{"app":"b"},"values":[["4","four",{}],["3","three",{"structuredMetadata":{"trace_id":"7"},"parsed":{"aa":"1"}}],["1","\u003cone\u003e",{}]]}]"#,
-    )
-    .await;
+    let expected = r#""resultType":"streams","encodingFlags":["categorize-labels"],"result":[{"stream":{"app":"a"},"values":[["2","two",{}]]},{"stream":{"app":"b"},"values":[["4","four",{}],["3","three",{"structuredMetadata":{"trace_id":"7"},"parsed":{"aa":"1"}}],["1","\u003cone\u003e",{}]]}]"#;
+    check(QueryData::Streams(sample_entries()), "categorize-labels", expected).await;
 }
 
 #[tokio::test]
 async fn echoes_unknown_flags_only_for_streams() {
-    check(
-        QueryData::Streams(vec![]),
-        "bogus,x,bogus",
-        r#""resultType":"streams","encodingFlags":["bogus","x"],"result":[]"#,
-    )
-    .await;
+    let expected = r#""resultType":"streams","encodingFlags":["bogus","x"],"result":[]"#;
+    check(QueryData::Streams(vec![]), "bogus,x,bogus", expected).await;
     check(QueryData::Matrix(vec![]), "categorize-labels", r#""resultType":"matrix","result":[]"#).await;
 }
 
@@ -104,24 +87,12 @@ async fn encodes_matrix_vector_and_scalar() {
             Series { labels: Labels::empty(), samples: samples[..1].to_vec() },
         ]
     };
-    check(
-        QueryData::Matrix(series(&[(1_500_000_000, 1.0), (2_000_000_000, f64::NAN)])),
-        "",
-        r#""resultType":"matrix","result":[{"metric":{"a":"2","b":"1"},"values":[[1.5,"1"],[2,"NaN"]]},{"metric":{},"values":[[1.5,"1"]]}]"#,
-    )
-    .await;
-    check(
-        QueryData::Vector(series(&[(1_768_442_400_000_000_000, 0.5)])),
-        "",
-        r#""resultType":"vector","result":[{"metric":{"a":"2","b":"1"},"value":[1768442400,"0.5"]},{"metric":{},"value":[1768442400,"0.5"]}]"#,
-    )
-    .await;
-    check(
-        QueryData::Scalar(1_768_446_000_000_000_000, 512.0),
-        "",
-        r#""resultType":"scalar","result":[1768446000000,"512"]"#,
-    )
-    .await;
+    let expected = r#""resultType":"matrix","result":[{"metric":{"a":"2","b":"1"},"values":[[1.5,"1"],[2,"NaN"]]},{"metric":{},"values":[[1.5,"1"]]}]"#;
+    check(QueryData::Matrix(series(&[(1_500_000_000, 1.0), (2_000_000_000, f64::NAN)])), "", expected).await;
+    let expected = r#""resultType":"vector","result":[{"metric":{"a":"2","b":"1"},"value":[1768442400,"0.5"]},{"metric":{},"value":[1768442400,"0.5"]}]"#;
+    check(QueryData::Vector(series(&[(1_768_442_400_000_000_000, 0.5)])), "", expected).await;
+    let expected = r#""resultType":"scalar","result":[1768446000000,"512"]"#;
+    check(QueryData::Scalar(1_768_446_000_000_000_000, 512.0), "", expected).await;
 }
 
 #[tokio::test]
@@ -132,11 +103,7 @@ async fn writes_warnings_before_data() {
 
 #[tokio::test]
 async fn streams_large_response_in_chunks() {
-    let labels = Arc::new(EntryLabels {
-        stream: labels(&[("a", "b")]),
-        structured_metadata: Labels::empty(),
-        parsed: Labels::empty(),
-    });
+    let labels = stream_labels(labels(&[("a", "b")]));
     let line: &'static str = "0123456789".repeat(100).leak();
     let entries: Vec<_> = (0..500).map(|t| entry(t, line, &labels)).collect();
     let response = QueryResponse::new(QueryData::Streams(entries), QueryStats::default());

@@ -59,13 +59,8 @@ fn build_endpoint(address: &EndpointAddress, is_ready: bool, port: &EndpointPort
     set_meta_label(&mut labels, "endpoint_hostname", &address.hostname);
     set_meta_label(&mut labels, "endpoint_address_target_kind", &address.target_ref.kind);
     set_meta_label(&mut labels, "endpoint_address_target_name", &address.target_ref.name);
-    Endpoint {
-        address: address.ip.clone(),
-        port: port.port,
-        labels,
-        node: address.node_name.clone(),
-        target: address.target_ref.clone(),
-    }
+    let (node, target) = (address.node_name.clone(), address.target_ref.clone());
+    Endpoint { address: address.ip.clone(), port: port.port, labels, node, target }
 }
 
 pub(super) fn from_endpoint_slice(slice: &EndpointSlice) -> ServiceEndpoints {

@@ -157,10 +157,8 @@ mod tests {
     #[test]
     fn creates_target_per_port_or_portless_container() {
         let status = json!({"podIP": "::1", "conditions": [{"type": "Ready", "status": "True"}]});
-        assert_eq!(
-            summarize_targets(&status),
-            ["[::1]:80 c false x j true", "[::1]:81 c false x j true", "::1 i true x j true"]
-        );
+        let expected = ["[::1]:80 c false x j true", "[::1]:81 c false x j true", "::1 i true x j true"];
+        assert_eq!(summarize_targets(&status), expected);
     }
 
     #[test]

@@ -23,17 +23,12 @@ pub(super) fn node_groups(node: &Node) -> Vec<TargetGroup> {
     add_metadata_labels(&mut labels, "node", &node.metadata);
     // Iterate in reverse, so that the first address of each type wins.
     for address in node.status.addresses.iter().rev() {
-        set_meta_label(
-            &mut labels,
-            &format!("node_address_{}", sanitize_label_name(&address.kind)),
-            &address.address,
-        );
+        let name = format!("node_address_{}", sanitize_label_name(&address.kind));
+        set_meta_label(&mut labels, &name, &address.address);
     }
     labels.insert("instance".into(), node.metadata.name.clone());
-    vec![target_group(
-        join_host_port(&host.address, node.status.daemon_endpoints.kubelet_endpoint.port),
-        labels,
-    )]
+    let port = node.status.daemon_endpoints.kubelet_endpoint.port;
+    vec![target_group(join_host_port(&host.address, port), labels)]
 }
 
 /// Adds the labels shared by all targets of a service.

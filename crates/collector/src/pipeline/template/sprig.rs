@@ -28,13 +28,8 @@ pub(super) const SPRIG: &[Function] = &[
         text(a.text(0).split_whitespace().filter_map(|word| word.chars().next()).collect::<String>())
     }),
     Function::new("untitle", 1, 1, &[Text], |_, a| {
-        text(
-            a.text(0)
-                .split(' ')
-                .map(|word| with_first_letter_case(word, false))
-                .collect::<Vec<_>>()
-                .join(" "),
-        )
+        let words = a.text(0).split(' ').map(|word| with_first_letter_case(word, false));
+        text(words.collect::<Vec<_>>().join(" "))
     }),
     Function::new("swapcase", 1, 1, &[Text], |_, a| {
         let swap = |c: char| {

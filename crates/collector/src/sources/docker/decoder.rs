@@ -34,8 +34,7 @@ impl LogDecoder {
         Self { is_multiplexed: !is_tty, buffer: vec![], partial_lines: [None, None] }
     }
 
-    /// Consumes `bytes` and returns the lines that they complete. At EOF, also returns the unterminated
-    /// lines.
+    /// Consumes `bytes` and returns the lines they complete. At EOF, also returns the unterminated lines.
     pub(super) fn decode(&mut self, bytes: &[u8], is_eof: bool) -> Vec<LogLine> {
         self.buffer.extend_from_slice(bytes);
         let buffer = std::mem::take(&mut self.buffer);

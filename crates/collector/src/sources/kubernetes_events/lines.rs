@@ -28,12 +28,8 @@ pub(super) fn container_exits(pod: &Pod) -> Vec<ContainerExit<'_>> {
             let Some(timestamp) = rfc3339::parse(termination.finished_at.as_bytes()) else { continue };
             if exits.iter().all(|other| other.container_id != termination.container_id) {
                 let line = format_exit(&pod.metadata.name, &container.name, termination);
-                exits.push(ContainerExit {
-                    container: &container.name,
-                    container_id: &termination.container_id,
-                    timestamp,
-                    line,
-                });
+                let container_id = &termination.container_id;
+                exits.push(ContainerExit { container: &container.name, container_id, timestamp, line });
             }
         }
     }
@@ -160,9 +156,7 @@ mod tests {
             json!({"eventTime": "1970-01-01T00:00:02.000000Z", "reportingComponent": "scheduler", "series": null}),
         )
         .unwrap();
-        assert_eq!(
-            (event_timestamp(&modern_event), format_event(&modern_event).as_str()),
-            (Some(2_000_000_000), "level=info component=scheduler")
-        );
+        assert_eq!(event_timestamp(&modern_event), Some(2_000_000_000));
+        assert_eq!(format_event(&modern_event), "level=info component=scheduler");
     }
 }

@@ -15,13 +15,11 @@ impl KubernetesRuleWatcher {
     /// Sets the `RulesAccepted` condition in the object's status, unless it is already up to date.
     pub(super) async fn set_condition(&self, kind: &ObjectKind, object: &RuleObject, error: Option<&String>) {
         let existing = object.status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let Some(conditions) = updated_conditions(existing, error, &format_time(self.clock.now())) else {
-            return;
-        };
+        let now = format_time(self.clock.now());
+        let Some(conditions) = updated_conditions(existing, error, &now) else { return };
         let Metadata { namespace, name, .. } = &object.metadata;
-        let api = Selection::new(kind.api_version, kind.plural)
-            .in_namespace(namespace)
-            .dynamic_api(self.client.clone());
+        let selection = Selection::new(kind.api_version, kind.plural).in_namespace(namespace);
+        let api = selection.dynamic_api(self.client.clone());
         let patch = Patch::Merge(json!({ "status": { "conditions": conditions } }));
         let result = with_timeout(api.patch_status(name, &PatchParams::default(), &patch)).await;
         // The object may have been deleted.

@@ -38,12 +38,8 @@ fn check_fixture(file: &Path) -> Vec<String> {
         .map(|line| line.split_once('=').unwrap())
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
-    let sources = Sources {
-        files: vec![file.to_owned()],
-        expand_env: !environment.is_empty(),
-        environment,
-        ..Sources::default()
-    };
+    let expand_env = !environment.is_empty();
+    let sources = Sources { files: vec![file.to_owned()], expand_env, environment, ..Sources::default() };
     let name = file.file_name().unwrap().to_string_lossy();
     let loaded = Config::load(&sources);
     let expected_errors = directives("#!");

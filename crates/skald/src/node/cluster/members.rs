@@ -13,6 +13,7 @@ use skald_model::{Error, Kind, Result};
 use skald_rpc::ingester::FlushProgress;
 use skald_runtime::CancellationToken;
 use skald_storage::registry::Registration;
+use tokio::time::timeout;
 
 use super::Cluster;
 
@@ -47,18 +48,14 @@ impl Cluster {
             // If several ingesters are absent, one may return with entries that only the absent ones held. A
             // lost WAL never returns.
             let are_all_lost = view.absent().iter().all(|absent| Registration::is_lost_wal(&absent.name));
-            let Some(dead) = view.absent().first().filter(|_| view.absent().len() == 1 || are_all_lost)
-            else {
-                continue;
-            };
+            let is_eligible = view.absent().len() == 1 || are_all_lost;
+            let Some(dead) = view.absent().first().filter(|_| is_eligible) else { continue };
             let horizon = dead_since[&dead.name] + margin.as_secs() as i64;
             if now <= horizon || !self.is_cleanup_leader(&view) {
                 continue;
             }
-            let requests = view
-                .ingesters()
-                .iter()
-                .map(|m| tokio::time::timeout(FLUSH_PROGRESS_TIMEOUT, m.service.flush_progress()));
+            let requests =
+                view.ingesters().iter().map(|m| timeout(FLUSH_PROGRESS_TIMEOUT, m.service.flush_progress()));
             let progress =
                 join_all(requests).await.into_iter().map(|result| result.ok().and_then(|p| p.ok()));
             if !is_flushed_through(&view, &progress.collect::<Vec<_>>(), horizon) {
@@ -118,18 +115,15 @@ pub(super) fn is_flushed_through(view: &View, progress: &[Option<FlushProgress>]
 impl Members for Cluster {
     fn members(&self) -> Vec<MemberStatus> {
         let view = self.topology.view();
-        let ring_positions: HashMap<&str, (&Vec<u32>, f64)> = view
-            .ring()
-            .members()
-            .iter()
-            .zip(view.ring().ownership())
-            .map(|(m, ownership)| (m.name.as_str(), (&m.tokens, ownership)))
-            .collect();
+        let ring = view.ring().members().iter().zip(view.ring().ownership());
+        let ring_positions: HashMap<&str, (&Vec<u32>, f64)> =
+            ring.map(|(m, ownership)| (m.name.as_str(), (&m.tokens, ownership))).collect();
         let entries = self.registry_watcher.subscribe();
         let entries = entries.borrow();
         let mut rows: Vec<_> =
             self.membership.known_members().iter().map(|s| self.member_status(s)).collect();
-        for entry in entries.iter().filter(|e| !self.is_gossip_member(&e.name)) {
+        let is_member = |name: &str| self.membership.known_members().iter().any(|s| s.info.name == name);
+        for entry in entries.iter().filter(|e| !is_member(&e.name)) {
             rows.push(MemberStatus {
                 name: entry.name.clone(),
                 roles: vec![Role::Ingester.name().to_owned()],
@@ -160,17 +154,9 @@ impl Members for Cluster {
                 "ingester {name:?} is alive; shut it down gracefully instead, which loses no data"
             )));
         }
-        self.registry_watcher
-            .deregister(name)
-            .await
-            .map_err(|e| Error::unavailable(format!("failed to deregister ingester {name:?}: {e}")))?;
+        let result = self.registry_watcher.deregister(name).await;
+        result.map_err(|e| Error::unavailable(format!("failed to deregister ingester {name:?}: {e}")))?;
         tracing::warn!(name, "deregistered ingester on request; entries that only it held are lost");
         Ok(())
-    }
-}
-
-impl Cluster {
-    fn is_gossip_member(&self, name: &str) -> bool {
-        self.membership.known_members().iter().any(|s| s.info.name == name)
     }
 }

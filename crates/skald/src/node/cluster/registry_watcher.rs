@@ -1,5 +1,4 @@
-//! A local cache of the ingester registry: the listing from the object store, updated from gossip between
-//! polls.
+//! A cache of the ingester registry: the object store's listing, updated from gossip between polls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,8 +38,7 @@ impl RegisteredIngesters {
         self.by_name.values()
     }
 
-    /// Converts every registration to an [`AbsentIngester`], the form in which a view records unreachable
-    /// ingesters.
+    /// Converts every registration to an [`AbsentIngester`], which is how a view records unreachable ones.
     pub(super) fn to_absent(&self) -> Vec<AbsentIngester> {
         self.iter().map(|r| AbsentIngester { name: r.name.clone(), zone: r.zone.clone() }).collect()
     }
@@ -93,7 +91,6 @@ impl RegistryWatcher {
         }
     }
 
-    /// Subscribes to the set of registered ingesters.
     pub(super) fn subscribe(&self) -> watch::Receiver<RegisteredIngesters> {
         self.registered.subscribe()
     }
@@ -112,7 +109,6 @@ impl RegistryWatcher {
         self.is_leaving.store(true, Ordering::Release);
     }
 
-    /// Removes the ingester `name` from the registry.
     pub(super) async fn deregister(&self, name: &str) -> registry::Result<()> {
         self.store.deregister(name).await?;
         self.registered.send_modify(|e| drop(e.by_name.remove(name)));
@@ -130,11 +126,8 @@ impl RegistryWatcher {
                 Ok(listing) => self.apply_listing(listing, registration).await,
                 Err(error) => tracing::warn!(%error, "failed to list the ingester registry"),
             }
-            let period = if Instant::now() < fast_until || self.has_absent_ingester() {
-                FAST_POLL_INTERVAL
-            } else {
-                SLOW_POLL_INTERVAL
-            };
+            let is_fast = Instant::now() < fast_until || self.has_absent_ingester();
+            let period = if is_fast { FAST_POLL_INTERVAL } else { SLOW_POLL_INTERVAL };
             let next = Instant::now() + period;
             loop {
                 tokio::select! {

@@ -58,10 +58,8 @@ fn keeps_gossiped_ingester_until_next_listing() {
 
 #[test]
 fn left_state_overrides_stale_listing() {
-    let registered = RegisteredIngesters::from_listing(
-        vec![registration("a"), registration("b")],
-        &[member("a", State::Left)],
-    );
+    let listing = vec![registration("a"), registration("b")];
+    let registered = RegisteredIngesters::from_listing(listing, &[member("a", State::Left)]);
     assert_eq!(names(&registered), ["b"]);
     let registered =
         RegisteredIngesters::from_listing(vec![registration("a")], &[member("a", State::Stopped)]);
@@ -79,17 +77,12 @@ fn view(replication_factor: usize) -> Arc<View> {
 async fn cleanup_requires_all_peers_flushed() {
     let progress = |name: &str, oldest_stamp| Some(FlushProgress { name: name.into(), oldest_stamp });
     let view = view(3);
-    assert!(is_flushed_through(&view, &[progress("a", None), progress("b", Some(101))], 100));
-    assert!(
-        !is_flushed_through(&view, &[progress("a", None), progress("b", Some(100))], 100),
-        "unflushed at the horizon"
-    );
-    assert!(!is_flushed_through(&view, &[progress("a", None), None], 100), "no response");
-    assert!(!is_flushed_through(&view, &[progress("a", None)], 100), "one ingester not queried");
-    assert!(
-        !is_flushed_through(&view, &[progress("a", None), progress("c", None)], 100),
-        "response from a different ingester"
-    );
+    let is_flushed = |reports: &[Option<FlushProgress>]| is_flushed_through(&view, reports, 100);
+    assert!(is_flushed(&[progress("a", None), progress("b", Some(101))]));
+    assert!(!is_flushed(&[progress("a", None), progress("b", Some(100))]), "unflushed at the horizon");
+    assert!(!is_flushed(&[progress("a", None), None]), "no response");
+    assert!(!is_flushed(&[progress("a", None)]), "one ingester not queried");
+    assert!(!is_flushed(&[progress("a", None), progress("c", None)]), "response from a different ingester");
 }
 
 #[tokio::test]

@@ -16,8 +16,7 @@ use super::{Role, RoleHandles, RunningRole};
 use crate::config::RulerStorage;
 use crate::node::context::NodeContext;
 
-/// Starts the ruler. It sends its queries to the query frontends in the cluster view, which may include the
-/// local one.
+/// Starts the ruler, which queries the frontends in the cluster view, possibly including the local one.
 pub(super) async fn create(
     config: &Config,
     storage: &RulerStorage,
@@ -67,12 +66,8 @@ fn open_kubernetes_rules(
     let tenant = if config.tenant.is_empty() { no_auth_tenant } else { &config.tenant };
     let tenant = TenantId::new(tenant).context("ruler.kubernetes.tenant")?;
     let client = skald_kubernetes::connect(kubeconfig).context("ruler.kubernetes")?;
-    Ok(Some(Arc::new(KubernetesRuleWatcher::new(
-        client,
-        context.clock.clone(),
-        &config.rule_selector,
-        tenant,
-    ))))
+    let watcher = KubernetesRuleWatcher::new(client, context.clock.clone(), &config.rule_selector, tenant);
+    Ok(Some(Arc::new(watcher)))
 }
 
 /// Opens the rule store. A dedicated bucket exports no metrics, because their names would collide with those

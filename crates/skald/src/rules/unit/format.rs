@@ -20,23 +20,16 @@ pub(super) struct TestFile {
 }
 
 /// A test case: input logs, and the expected alerts and query results.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct Test {
-    #[serde(default)]
     pub(super) name: String,
     /// The time between consecutive values of an input series.
-    #[serde(default)]
     pub(super) interval: Period,
-    #[serde(default)]
     pub(super) input_series: Vec<InputSeries>,
-    #[serde(default)]
     pub(super) alert_rule_test: Vec<AlertTest>,
-    #[serde(default)]
     pub(super) logql_expr_test: Vec<QueryTest>,
-    #[serde(default)]
     pub(super) external_labels: BTreeMap<String, String>,
-    #[serde(default)]
     pub(super) external_url: String,
 }
 

@@ -123,8 +123,7 @@ impl CountIndexBuilder {
         self.current_minute = ((minute - 1).saturating_mul(MINUTE), minute.saturating_mul(MINUTE));
     }
 
-    /// Finds or creates the class for the current stream and `metadata`, excluding names if the class limit
-    /// is reached.
+    /// Finds or creates the class for the current stream and `metadata`. Excludes names at the class limit.
     fn select_class(&mut self, metadata: LabelsRef<'_>) -> usize {
         let is_first_row = self.current_class.is_none();
         let class = loop {

@@ -7,8 +7,7 @@ const BASE_BUDGET_BYTES: u64 = 4096;
 /// The budget for queried fields is this multiple of the budget for all other fields.
 const QUERIED_BUDGET_FACTOR: u64 = 4;
 
-/// The remaining column bytes of a row group. Queried fields have a separate budget, so they do not displace
-/// small columns.
+/// A row group's remaining column bytes. Queried fields have their own budget, to not displace small columns.
 pub(super) struct ColumnBudget<'o> {
     options: &'o FieldOptions,
     remaining_queried: u64,

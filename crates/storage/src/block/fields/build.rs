@@ -24,8 +24,7 @@ const MAX_CANDIDATE_FIELDS: usize = 1024;
 const MAX_EXCLUDED_NAMES: usize = 256;
 /// Maximum length in bytes of a field name or value.
 const MAX_STRING_LEN: usize = 256;
-/// A string field with more distinct values is abandoned. These are typically IDs, which the line index
-/// covers.
+/// A string field with more distinct values is abandoned. These are typically IDs, left to the line index.
 const MAX_DISTINCT_STRINGS: usize = 4096;
 /// Numeric fields get a higher limit, because queries aggregate, compare and sort them.
 const MAX_DISTINCT_NUMBERS: usize = MAX_DICTIONARY_VALUES;
@@ -95,8 +94,7 @@ struct RowGroupState {
     reader_was_reset: bool,
     /// For each field of the current line, its index into `fields` and its dictionary code.
     line_fields: Vec<(u32, u16)>,
-    /// Indices into `fields`, by position in recent lines. Avoids a hash lookup when lines have the same
-    /// structure.
+    /// Indices into `fields`, by position in recent lines. Avoids hash lookups for lines of equal structure.
     field_order: Vec<u32>,
 }
 

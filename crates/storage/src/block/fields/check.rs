@@ -103,8 +103,7 @@ impl FieldVerifier {
         Self { readers, reader: (readers.0)(), decompressor: Decompressor::default(), group: None }
     }
 
-    /// Verifies one row. Rows must be passed in order, and `fetched` must contain the field columns of the
-    /// row group.
+    /// Verifies one row. Rows must come in order, and `fetched` must contain the row group's field columns.
     ///
     /// # Errors
     /// Fails on a mismatch, or if the columns cannot be decoded.

@@ -1,5 +1,4 @@
-//! Encoding of a field's column chunk: an optional, dictionary-encoded `BYTE_ARRAY` column with one data
-//! page.
+//! Encoding of a field's column chunk: optional, dictionary-encoded `BYTE_ARRAY` with one data page.
 //!
 //! ```text
 //! dictionary page: the sorted values, PLAIN-encoded
@@ -106,8 +105,7 @@ pub(super) struct ColumnValues {
 }
 
 impl ColumnValues {
-    /// Decodes a chunk of `num_rows` rows that [`write()`] encoded. Only the codes of the rows in `selection`
-    /// are unpacked.
+    /// Decodes a chunk of `num_rows` rows from [`write()`], unpacking only the codes of `selection`.
     pub(super) fn read(
         bytes: &[u8],
         dictionary_len: usize,

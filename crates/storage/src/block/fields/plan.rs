@@ -11,8 +11,7 @@ use crate::block::meta::BlockMeta;
 use crate::block::page::Decompressor;
 use crate::block::plan::{MetadataSource, PlannedPage, RowSpan, ScanPlan};
 
-/// Maximum number of row ranges that pruning splits a span into. Beyond that, the last range grows to include
-/// the failing rows.
+/// Maximum row ranges that pruning splits a span into. Beyond that, the last one grows over failing rows.
 const MAX_RANGES_PER_SPAN: usize = 64;
 
 /// Evaluates a filter on an entry's stream ordinal, structured metadata and field values. Returns `None` if
@@ -47,12 +46,11 @@ impl ScanPlan {
                 }
                 let mut row = span.rows.start;
                 let formats = &formats[(row - rows.start) as usize..(span.rows.end - rows.start) as usize];
-                for run in
-                    formats.chunk_by(|a, b| projection.covers_format(*a) == projection.covers_format(*b))
-                {
+                let is_covered = |format: u8| projection.covers_format(format);
+                for run in formats.chunk_by(|a, b| is_covered(*a) == is_covered(*b)) {
                     let part = RowSpan { rows: row..row + run.len() as u32, ..span.clone() };
                     row = part.rows.end;
-                    let plan = if projection.covers_format(run[0]) { &mut columnar } else { &mut remaining };
+                    let plan = if is_covered(run[0]) { &mut columnar } else { &mut remaining };
                     plan.push(page.page, part, page.metadata);
                 }
             }
@@ -67,11 +65,8 @@ impl ScanPlan {
         let mut groups: Vec<usize> = self.pages.iter().map(|page| page_row_group(meta, page)).collect();
         groups.dedup();
         // A corrupt index entry is reported when the row group is read.
-        groups
-            .into_iter()
-            .filter_map(|group| index.projected_column_ranges(group, projection).ok())
-            .flatten()
-            .collect()
+        let ranges = groups.into_iter().filter_map(|g| index.projected_column_ranges(g, projection).ok());
+        ranges.flatten().collect()
     }
 
     /// Prunes the rows whose field values fail `predicate`, which receives the structured metadata selected
@@ -179,10 +174,8 @@ impl ScanPlan {
         decompressor: &mut Decompressor,
     ) -> Result<bool> {
         if meta.has_metadata() {
-            let (group, projection) = (
-                page_row_group(meta, &self.pages[page]),
-                MetadataProjection::Names([name.to_owned()].into()),
-            );
+            let group = page_row_group(meta, &self.pages[page]);
+            let projection = MetadataProjection::Names([name.to_owned()].into());
             match meta.metadata_sets().filter(|sets| sets.covers(group, &projection)) {
                 Some(sets) if !sets.contains_any(group, &projection, decompressor)? => {}
                 _ => return Ok(true),
@@ -227,10 +220,8 @@ impl VerdictCache {
         labels: &MetadataProjection,
     ) -> Result<()> {
         let is_reusable = match self.group_and_stream {
-            Some((cached_group, last)) => {
-                cached_group == group && (last == stream || have_equal_labels(meta, last, stream, labels)?)
-            }
-            None => false,
+            Some((g, last)) if g == group => last == stream || have_equal_labels(meta, last, stream, labels)?,
+            _ => false,
         };
         if !is_reusable {
             self.by_sets.iter_mut().for_each(Vec::clear);
@@ -263,7 +254,6 @@ fn have_equal_labels(meta: &BlockMeta, a: u32, b: u32, labels: &MetadataProjecti
     Ok(true)
 }
 
-/// Returns the index of the row group that contains `page`.
 pub(super) fn page_row_group(meta: &BlockMeta, page: &PlannedPage) -> usize {
     meta.row_group_index(meta.pages.line.rows(page.page).start)
 }

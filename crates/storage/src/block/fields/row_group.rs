@@ -103,10 +103,9 @@ impl RowGroupFields {
         self.group = None;
         let index = meta.field_index().ok_or_else(|| corrupt_index("missing section"))?;
         let header = index.header(group)?.ok_or_else(|| corrupt_index("row group is not indexed"))?;
-        let (group_rows, planned) = (meta.row_group_rows(group), plan.rows_in_row_group(meta, page));
-        let selection =
-            (planned.start - group_rows.start) as usize..(planned.end - group_rows.start) as usize;
-        index.read_formats(group, group_rows.len(), decompressor, &mut self.formats)?;
+        let (rows, planned) = (meta.row_group_rows(group), plan.rows_in_row_group(meta, page));
+        let selection = (planned.start - rows.start) as usize..(planned.end - rows.start) as usize;
+        index.read_formats(group, rows.len(), decompressor, &mut self.formats)?;
         // Start with one set per line format.
         let formats = &self.formats[selection.clone()];
         self.set_ids.clear();
@@ -118,7 +117,7 @@ impl RowGroupFields {
             let values = ColumnValues::read(
                 bytes,
                 column.dictionary_len,
-                group_rows.len(),
+                rows.len(),
                 selection.clone(),
                 decompressor,
             )?;
@@ -254,8 +253,7 @@ fn join(
 const MAX_LINK_TABLE_LEN: usize = 1 << 16;
 const VACANT: u32 = u32::MAX;
 
-/// Inner loop of [`join`]. `intern(link, new)` returns the set ID of `link`, assigning `new` if it has none
-/// yet.
+/// Inner loop of [`join`]. `intern(link, new)` returns the set ID of `link`, assigning `new` if it has none.
 fn join_with(
     set_ids: &mut [u16],
     codes: &[u16],

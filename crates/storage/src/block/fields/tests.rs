@@ -263,8 +263,7 @@ fn selects_low_cardinality_and_numeric_fields() {
 
 #[test]
 fn never_writes_partial_column() {
-    // The first line fills all tracking slots. One is freed later, when `k0` is abandoned for high
-    // cardinality.
+    // The first line fills all tracking slots. Abandoning `k0` for high cardinality later frees one.
     let first = (0..64).map(|n| format!("k{n}=1")).collect::<Vec<_>>().join(" ") + " late=1";
     let line = |n: usize| if n < 1000 { format!("k0=x{n}") } else { "late=2 new=1 wanted=1".to_owned() };
     let lines: Vec<String> = std::iter::once(first).chain((1..9000).map(line)).collect();

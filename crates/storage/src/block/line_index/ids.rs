@@ -41,8 +41,7 @@
 //! coded: the quotient in unary (zeros, then a one), followed by the low `rice_bits` bits. Bits are packed
 //! LSB first.
 //!
-//! Legacy blocks store the header and the slices in one section, with smaller slices and without these
-//! checksums.
+//! Legacy blocks store header and slices in one section, with smaller slices and without these checksums.
 
 mod build;
 
@@ -56,7 +55,7 @@ pub use build::{BuiltIdFilter, IdFilterBuilder};
 use super::keys::IdRun;
 use super::page_set::PageSet;
 use super::{LineIndexKeys, MIN_ID_LEN};
-use crate::block::error::{Result, corrupt};
+use crate::block::error::{Error, Result, corrupt};
 use crate::block::fetched::FetchedBytes;
 use crate::cache::Weigh;
 
@@ -156,8 +155,7 @@ impl IdFilter {
     /// Fails if the header was not fetched or is corrupt.
     pub fn read(location: &IdFilterLocation, fetched: FetchedBytes) -> Result<Self> {
         let (start, end) = (location.header.start, location.header.end);
-        let header =
-            fetched.get_bytes(&location.header).ok_or(crate::block::Error::NotFetched { start, end })?;
+        let header = fetched.get_bytes(&location.header).ok_or(Error::NotFetched { start, end })?;
         let filter = Self::open(header, start)?;
         Ok(if fetched.contains(&location.slices) { filter.with_slices(fetched) } else { filter })
     }
@@ -183,8 +181,7 @@ impl IdFilter {
         Ok(Self { header, pages, windows: windows.into(), slices: FetchedBytes::new() })
     }
 
-    /// Opens a filter in the legacy single-section layout. The caller must have verified the section's
-    /// checksum.
+    /// Opens a filter in the legacy single-section layout. The caller must have verified its checksum.
     ///
     /// # Errors
     /// Fails if the section is malformed.
@@ -209,8 +206,7 @@ impl IdFilter {
         &self.slices
     }
 
-    /// Returns the byte ranges of the slices that a lookup of `keys` needs and that have not been fetched
-    /// yet.
+    /// Returns the byte ranges of the unfetched slices that a lookup of `keys` needs.
     pub fn missing_slices<'a>(&self, keys: impl IntoIterator<Item = &'a LineIndexKeys>) -> Vec<Range<u64>> {
         let runs = keys.into_iter().flat_map(LineIndexKeys::ids);
         let anchors: Vec<u64> = runs.flat_map(|run| [run.first_anchor, run.last_anchor]).collect();
@@ -225,8 +221,7 @@ impl IdFilter {
         self.pages
     }
 
-    /// Returns the size of the header in bytes. In the single-section layout, this is the size of the entire
-    /// filter.
+    /// Returns the size of the header in bytes, or of the entire filter in the single-section layout.
     pub(crate) fn header_len(&self) -> usize {
         self.header.len()
     }
@@ -313,7 +308,7 @@ fn read_windows(header: &[u8], layout: Layout) -> Result<(usize, Vec<Window>, us
     let read_u32 = |offset: usize| {
         let bytes = header.get(offset..).and_then(<[u8]>::first_chunk);
         let bytes = bytes.ok_or_else(|| corrupt_filter("truncated header"))?;
-        Ok::<_, crate::block::Error>(u32::from_le_bytes(*bytes) as usize)
+        Ok::<_, Error>(u32::from_le_bytes(*bytes) as usize)
     };
     let (pages, count) = (read_u32(0)?, read_u32(4)?);
     if count > pages {
@@ -344,7 +339,7 @@ fn read_windows(header: &[u8], layout: Layout) -> Result<(usize, Vec<Window>, us
     Ok((pages, windows, slice_entries_offset))
 }
 
-fn corrupt_filter(detail: &str) -> crate::block::Error {
+fn corrupt_filter(detail: &str) -> Error {
     corrupt("ID filter", detail)
 }
 
@@ -357,8 +352,7 @@ impl Window {
         self.buckets.div_ceil(self.buckets_per_slice()) as usize
     }
 
-    /// Returns the index of the slice that holds an anchor's bucket, and the index of the bucket within that
-    /// slice.
+    /// Returns the index of the slice that holds an anchor's bucket, and the bucket's index within it.
     fn locate_anchor(&self, hash: u64) -> (usize, u32) {
         let bucket = bucket_index(bucket_key(hash), self.buckets);
         ((bucket / self.buckets_per_slice()) as usize, bucket % self.buckets_per_slice())
@@ -384,8 +378,7 @@ fn bucket_index(key: u32, buckets: u32) -> u32 {
     ((u64::from(key) * u64::from(buckets)) >> 32) as u32
 }
 
-/// Decodes a Golomb-Rice coded slice and calls `visit` with each posting in ascending order, until it returns
-/// `false`.
+/// Decodes a Golomb-Rice coded slice, visiting postings in ascending order until `visit` returns `false`.
 fn for_each_posting(slice: &[u8], rice_bits: u32, mut visit: impl FnMut(u32) -> bool) {
     let (mut rest, mut word, mut filled) = (slice, 0u64, 0);
     let mut refill = |word: &mut u64, filled: &mut u32| {

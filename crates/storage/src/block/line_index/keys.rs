@@ -1,5 +1,4 @@
-//! Lookup keys for the line index, extracted from a line predicate once per query, and their evaluation
-//! against a block.
+//! Line index lookup keys, extracted from a line predicate once per query and evaluated against each block.
 
 use std::ops::{BitAnd, BitOr};
 
@@ -78,8 +77,7 @@ impl LineIndexKeys {
         self.clauses.iter().flatten().flat_map(|literal| &literal.ids)
     }
 
-    /// Returns `true` if every matching line must contain one of the IDs. Such a predicate is highly
-    /// selective.
+    /// Returns `true` if every matching line must contain one of the IDs, which is highly selective.
     pub fn requires_id(&self) -> bool {
         self.clauses.iter().any(|literals| literals.iter().all(|l| !l.ids.is_empty()))
     }

@@ -1,5 +1,4 @@
-//! Reader for the legacy ID filter: one blocked bloom filter of anchors per line page. A lookup probes every
-//! page.
+//! Reader for the legacy ID filter: a blocked bloom filter of anchors per line page. Lookups probe them all.
 //!
 //! ```text
 //! u32 pages · u32 0

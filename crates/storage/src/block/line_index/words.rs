@@ -8,8 +8,7 @@
 //! needle is a substring of a word of that line:
 //!
 //! * A run with other characters of the needle on both sides is a complete word.
-//! * A run with such a character only before it is a prefix of a word. With one only after it, it is a
-//!   suffix.
+//! * A run with such a character only before it is a prefix of a word; only after it, a suffix.
 //! * Any other run may occur anywhere in a word.
 //!
 //! Only the pages of the matching words can contain the needle. Words that consist only of hexadecimal digits
@@ -158,8 +157,7 @@ impl WordIndex {
         self.word_offsets.len()
     }
 
-    /// Returns the number of pages with words that did not fit in the dictionary. These pages are never
-    /// pruned.
+    /// Returns the number of pages with words that did not fit in the dictionary. They are never pruned.
     pub fn overflow_pages(&self) -> usize {
         self.overflow.len()
     }

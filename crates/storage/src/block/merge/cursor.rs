@@ -87,18 +87,13 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    pub(super) fn new(
-        input: usize,
-        meta: BlockMeta,
-        stream_filter: StreamFilter,
-        options: &MergeOptions,
-    ) -> Self {
+    pub(super) fn new(input: usize, meta: BlockMeta, filter: StreamFilter, options: &MergeOptions) -> Self {
         let window = Window { rows: 0..meta.rows(), first_stream: 0, selection: Selection::MaybeRetained };
         Self {
             window,
             input,
             meta,
-            stream_filter,
+            stream_filter: filter,
             range: options.range,
             fetch_bytes: options.fetch_bytes,
             reader: StreamReader::default(),
@@ -187,19 +182,16 @@ impl Cursor {
             let old_totals = stream.old_totals();
             let totals_mode = stream.totals_mode;
             let rows_in_window = stream.rows.len() as u32;
-            let new_span = |info: &StreamInfo, rows, verdict| {
-                let (labels, id) = (info.labels.clone(), info.id);
-                StreamSpan {
-                    labels,
-                    id,
-                    ordinal,
-                    old_totals,
-                    totals_mode,
-                    rows_in_window,
-                    rows,
-                    needs_time_filter,
-                    verdict,
-                }
+            let new_span = |info: &StreamInfo, rows, verdict| StreamSpan {
+                labels: info.labels.clone(),
+                id: info.id,
+                ordinal,
+                old_totals,
+                totals_mode,
+                rows_in_window,
+                rows,
+                needs_time_filter,
+                verdict,
             };
             if self.window.selection == Selection::NeedsCheck
                 && let Some(ranges) = self.rows_to_check(&stream)
@@ -387,10 +379,7 @@ impl Cursor {
     pub(super) fn plan_fetch(&mut self) -> Result<Vec<Range<u64>>> {
         let mut plan = FetchPlan::new(self.fetch_bytes);
         let mut index = 0;
-        loop {
-            if index == self.spans.len() && (index >= MAX_LOOKAHEAD_SPANS || !self.look_ahead()?) {
-                break;
-            }
+        while index < self.spans.len() || (index < MAX_LOOKAHEAD_SPANS && self.look_ahead()?) {
             let span = &self.spans[index];
             let start = if index == 0 { self.row } else { span.rows.start };
             let rows = start..span.rows.end;

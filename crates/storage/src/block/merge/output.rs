@@ -197,8 +197,7 @@ impl Output {
         Ok(block)
     }
 
-    /// Returns `true` if row groups of `source` can be copied: it must have the same line index sections as
-    /// the output.
+    /// Returns `true` if row groups of `source` can be copied: its line index sections match the output's.
     pub(super) fn can_copy(&self, source: &BlockMeta) -> bool {
         self.block_options.word_index == source.word_index().is_some()
             && (self.block_options.filter_bits_per_key > 0.0) == source.id_filter().is_some()

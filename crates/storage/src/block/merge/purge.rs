@@ -42,8 +42,7 @@ pub struct Purge {
     first_stream: u32,
     /// The minimum and maximum stream ID in the planned row groups, as signed integers.
     stream_ids: Option<(i64, i64)>,
-    /// Whether the result may still be [`MergeStep::Unchanged`]. Plans are not executed until a row to remove
-    /// is found.
+    /// Whether the result may still be [`MergeStep::Unchanged`]. Plans only run once a row must be removed.
     may_be_unchanged: bool,
     /// Plans awaiting execution.
     plans: VecDeque<GroupPlan>,

@@ -1,5 +1,4 @@
-//! Model-based tests of merges. The model is the sorted, deduplicated list of the retained rows of all
-//! inputs.
+//! Model-based tests of merges. The model is the sorted, deduplicated list of all retained input rows.
 
 mod purge;
 
@@ -14,6 +13,9 @@ use crate::block::{BlockSummary, BlockWriter, scan_all};
 
 /// Stream, timestamp, line and structured metadata.
 type Row = (u8, i64, String, Labels);
+
+/// The output files of a rewrite, their descriptions, and the statistics.
+type Rewritten = (Vec<Bytes>, Vec<MergedBlock>, MergeStats);
 
 fn labels(stream: u8) -> Labels {
     // Covers a label value that is a prefix of another, and a label that only some streams have.
@@ -79,7 +81,7 @@ fn merge(
     runs: &[Vec<Bytes>],
     keep: impl Fn(LabelsRef<'_>) -> Verdict<RowFilter> + Send + Clone + 'static,
     options: MergeOptions,
-) -> (Vec<Bytes>, Vec<MergedBlock>, MergeStats) {
+) -> Rewritten {
     let files: Vec<Bytes> = runs.iter().flatten().cloned().collect();
     let mut indexes = 0..files.len();
     let input_runs = runs.iter().map(|r| indexes.by_ref().take(r.len()).collect()).collect();
@@ -94,10 +96,7 @@ fn merge(
 }
 
 /// Drives a rewriter to completion, supplying only the bytes that it requests.
-pub(super) fn drive(
-    rewriter: &mut dyn Rewriter,
-    files: &[Bytes],
-) -> (Vec<Bytes>, Vec<MergedBlock>, MergeStats) {
+fn drive(rewriter: &mut dyn Rewriter, files: &[Bytes]) -> Rewritten {
     let (mut out, mut blocks, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
     loop {
         match rewriter.step().unwrap() {
@@ -146,8 +145,7 @@ fn model(inputs: &[Vec<Row>]) -> Vec<Row> {
 
 fn arb_row() -> impl Strategy<Value = Row> {
     let metadata = prop_oneof![3 => Just(Labels::empty()), 1 => "[xy]".prop_map(|v| Labels::from_pairs([("m", v.as_str())]))];
-    // Few distinct timestamps and lines produce many duplicates. The wider range adds long timestamp
-    // sequences.
+    // Few distinct timestamps and lines produce many duplicates. The wider range adds long sequences.
     let ts = prop_oneof![0i64..6, 0i64..400];
     (0u8..6, ts, "(a|b|id=[0-9a-f]{8}|one two){0,2}", metadata)
         .prop_map(|(s, ts, line, m)| (s, ts * 999, line, m))
@@ -214,8 +212,7 @@ proptest! {
         prop_assert_eq!(stats.rows_read, stats.rows_written + stats.duplicates + stats.removed);
         let retained = inputs.iter().flatten().filter(|r| is_retained(r)).count();
         prop_assert_eq!(stats.duplicates as usize, retained - expected.len());
-        // Block summaries are correct, and rows with the same stream and timestamp are never split across
-        // blocks.
+        // Summaries are correct, and rows with the same stream and timestamp are never split across blocks.
         for (file, block) in files.iter().zip(&blocks) {
             let (rewritten, summary) = write_block(&read_rows(file), &BlockOptions::default());
             prop_assert_eq!(&block.summary.digest, &summary.digest);
@@ -248,8 +245,8 @@ proptest! {
 #[test]
 fn deduplicates_equal_timestamps_in_order() {
     let row = |n: usize| (0, 5, format!("line {n}"), Labels::empty());
-    let (even, all): (Vec<Row>, Vec<Row>) =
-        ((0..300).step_by(2).map(row).collect(), (0..300).map(row).collect());
+    let even: Vec<Row> = (0..300).step_by(2).map(row).collect();
+    let all: Vec<Row> = (0..300).map(row).collect();
     let files = [&even, &all].map(|rows| vec![write_block(rows, &BlockOptions::default()).0]).to_vec();
     let (files, _, stats) = merge(&files, |_| Verdict::Keep, MergeOptions::default());
     assert_eq!((stats.rows_written, stats.duplicates), (300, 150));

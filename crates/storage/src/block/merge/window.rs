@@ -27,16 +27,14 @@ pub(super) enum Selection {
     NeedsCheck,
 }
 
-/// How to derive the stream index totals (rows, timestamps, bytes, digest) of a stream that extends beyond
-/// the window.
+/// How to derive the totals (rows, timestamps, bytes, digest) of a stream that extends beyond the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TotalsMode {
     /// Every row is kept, so the old totals are still valid.
     Reuse,
     /// Every removed row is read, so it can be subtracted from the old totals.
     Subtract,
-    /// Some row groups drop the stream without reading it, so the totals are recomputed from the retained
-    /// rows.
+    /// Some row groups drop the stream unread, so the totals are recomputed from the retained rows.
     Recompute,
 }
 

@@ -13,8 +13,7 @@ use crate::block::error::Result;
 use crate::block::page::Compressor;
 use crate::block::row_group_parts::RowGroupPartsBuilder;
 
-/// Size budget for the compressed set IDs, in addition to [`BASE_BUDGET_BYTES`]. It is enough for log levels
-/// in random order.
+/// Size budget for the compressed set IDs, on top of [`BASE_BUDGET_BYTES`]. Fits log levels in random order.
 const MAX_BITS_PER_ROW: usize = 3;
 /// Size budget that every row group gets regardless of its row count.
 const BASE_BUDGET_BYTES: usize = 256;
@@ -53,8 +52,7 @@ impl MetadataSetsBuilder {
         repeated.is_some()
     }
 
-    /// Returns the set ID for `metadata`, inserting the set if it is new. Excludes names while the dictionary
-    /// is full.
+    /// Returns the set ID for `metadata`, inserting it if new. Excludes names while the dictionary is full.
     fn intern(&mut self, metadata: LabelsRef<'_>) -> u8 {
         self.has_metadata |= !metadata.is_empty();
         let id = loop {

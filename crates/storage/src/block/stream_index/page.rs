@@ -1,5 +1,4 @@
-//! A decoded page of the stream index: a dictionary of label pairs, with a posting list of streams for each
-//! pair.
+//! A decoded page of the stream index: a dictionary of label pairs, each with a posting list of streams.
 
 use std::ops::Range;
 
@@ -18,8 +17,7 @@ type StreamSet = [u64; STREAMS_PER_PAGE / 64];
 /// Up to [`STREAMS_PER_PAGE`] streams, with a forward and an inverted index of their labels.
 #[derive(Debug)]
 pub(super) struct StreamPage {
-    /// The dictionary: packed label pairs, sorted by name and value. The pair with ID `i` ends at
-    /// `pair_ends[i]`.
+    /// The dictionary: packed label pairs, sorted by name and value. Pair `i` ends at `pair_ends[i]`.
     pairs: Vec<u8>,
     pair_ends: Vec<u32>,
     /// The forward index: the pair IDs of all streams. Those of stream `i` end at `stream_ends[i]`.
@@ -100,8 +98,7 @@ impl StreamPage {
         Ok(page)
     }
 
-    /// Inverts the forward index by counting sort. On entry, `posting_ends` holds the length of each posting
-    /// list.
+    /// Inverts the forward index by counting sort. On entry, `posting_ends` holds each list's length.
     fn build_postings(&mut self) {
         let mut sum = 0;
         for end in &mut self.posting_ends {

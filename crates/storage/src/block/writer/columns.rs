@@ -28,19 +28,12 @@ struct ChunkBuffer {
 
 impl ChunkBuffer {
     /// Appends a data page that starts at `first_row`.
-    fn add_page(
-        &mut self,
-        encoding: Encoding,
-        num_values: usize,
-        first_row: u64,
-        uncompressed_size: usize,
-        body: &[u8],
-    ) {
+    fn add_page(&mut self, encoding: Encoding, values: usize, first_row: u64, raw_len: usize, body: &[u8]) {
         let offset = self.bytes.len() as u64;
-        let size = page::write(&mut self.bytes, false, encoding, num_values, uncompressed_size, body);
+        let size = page::write(&mut self.bytes, false, encoding, values, raw_len, body);
         self.pages.push(PageLocation { offset, size: size as u32, first_row });
-        self.num_values += num_values as u64;
-        self.uncompressed_size += (size - body.len() + uncompressed_size) as u64;
+        self.num_values += values as u64;
+        self.uncompressed_size += (size - body.len() + raw_len) as u64;
     }
 }
 
@@ -213,15 +206,9 @@ impl FixedColumns {
             self.scratch.clear();
             let (num_values, strings) = self.metadata.encode(is_key, &mut self.scratch);
             let compressed = compressor.compress_parts(&self.scratch, strings)?;
-            let uncompressed_size = self.scratch.len() + strings.len();
+            let raw_len = self.scratch.len() + strings.len();
             let chunk = &mut self.chunks[column as usize];
-            chunk.add_page(
-                Encoding::DeltaLengthByteArray,
-                num_values,
-                first_row,
-                uncompressed_size,
-                compressed,
-            );
+            chunk.add_page(Encoding::DeltaLengthByteArray, num_values, first_row, raw_len, compressed);
         }
         self.metadata.clear();
         Ok(())
@@ -265,12 +252,7 @@ impl FixedColumns {
     }
 
     /// Appends the dictionary page of `column`, if it has one. Returns its uncompressed size.
-    fn write_dictionary(
-        &self,
-        column: Column,
-        out: &mut Vec<u8>,
-        compressor: &mut Compressor,
-    ) -> Result<u64> {
+    fn write_dictionary(&self, column: Column, out: &mut Vec<u8>, zstd: &mut Compressor) -> Result<u64> {
         let plain: Vec<u8>;
         let (raw, num_values): (&[u8], usize) = match column {
             Column::Nanos => {
@@ -284,7 +266,7 @@ impl FixedColumns {
             Column::Labels => (&self.streams.labels, self.streams.ids.len()),
             _ => return Ok(0),
         };
-        let body = if column.is_compressed() { compressor.compress(raw)? } else { raw };
+        let body = if column.is_compressed() { zstd.compress(raw)? } else { raw };
         let size = page::write(out, true, Encoding::Plain, num_values, raw.len(), body);
         Ok((size - body.len() + raw.len()) as u64)
     }
@@ -350,8 +332,7 @@ fn write_json_string(value: &str, out: &mut Vec<u8>) {
 #[derive(Default)]
 struct MetadataPage {
     rows: usize,
-    /// Repetition and definition levels. Empty until a row has metadata, because all levels are zero until
-    /// then.
+    /// Repetition and definition levels. Empty until a row has metadata, as all are zero until then.
     levels: Vec<(u32, u32)>,
     keys: StringBuffer,
     values: StringBuffer,

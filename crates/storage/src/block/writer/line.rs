@@ -51,8 +51,7 @@ impl LineColumn {
         &self.lengths
     }
 
-    /// Returns `true` if a line of `len` bytes fits in the current page. An empty page accepts a line of any
-    /// length.
+    /// Returns `true` if a line of `len` bytes fits in the current page. Any line fits in an empty page.
     pub(super) fn has_capacity(&self, len: usize) -> bool {
         self.is_empty() || (self.data.len() + len <= self.page_bytes && self.lengths.len() < MAX_PAGE_ROWS)
     }

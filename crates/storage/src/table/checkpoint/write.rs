@@ -172,14 +172,12 @@ impl Column {
     }
 
     fn write(&self, writer: &mut SerializedColumnWriter<'_>) -> Result<()> {
-        let levels = (Some(&self.definition_levels[..]), Some(&self.repetition_levels[..]));
+        let (def, rep) = (Some(&self.definition_levels[..]), Some(&self.repetition_levels[..]));
         match &self.values {
-            Values::Bool(values) => writer.typed::<BoolType>().write_batch(values, levels.0, levels.1),
-            Values::Int32(values) => writer.typed::<Int32Type>().write_batch(values, levels.0, levels.1),
-            Values::Int64(values) => writer.typed::<Int64Type>().write_batch(values, levels.0, levels.1),
-            Values::ByteArray(values) => {
-                writer.typed::<ByteArrayType>().write_batch(values, levels.0, levels.1)
-            }
+            Values::Bool(values) => writer.typed::<BoolType>().write_batch(values, def, rep),
+            Values::Int32(values) => writer.typed::<Int32Type>().write_batch(values, def, rep),
+            Values::Int64(values) => writer.typed::<Int64Type>().write_batch(values, def, rep),
+            Values::ByteArray(values) => writer.typed::<ByteArrayType>().write_batch(values, def, rep),
         }
         .map(drop)
     }
@@ -207,7 +205,7 @@ struct Levels {
     depth: i16,
 }
 
-/// Shreds a JSON row into leaf columns. Each method writes to the columns starting at `column_index` and
+/// Shreds a JSON row into leaf columns. Each method writes to the columns starting at `idx` and
 /// returns the index of the next column.
 struct Shredder<'a> {
     columns: &'a mut [Column],
@@ -220,42 +218,34 @@ impl Shredder<'_> {
         &mut self,
         group: &Type,
         value: Option<Value>,
-        column_index: usize,
+        mut idx: usize,
         levels: Levels,
     ) -> Result<usize> {
         let mut fields = match value {
             Some(Value::Object(fields)) => Some(fields),
             Some(other) => {
-                return Err(ParquetError::General(format!(
-                    "invalid value for group {}: {other}",
-                    group.name()
-                )));
+                let name = group.name();
+                return Err(ParquetError::General(format!("invalid value for group {name}: {other}")));
             }
             None => None,
         };
-        let mut column_index = column_index;
+
         for field in group.get_fields() {
             let value = fields.as_mut().and_then(|f| f.remove(field.name())).filter(|v| !v.is_null());
-            column_index = match fields {
-                Some(_) => self.shred(field, value, column_index, levels)?,
-                None => self.shred_null(field, column_index, levels),
+            idx = match fields {
+                Some(_) => self.shred(field, value, idx, levels)?,
+                None => self.shred_null(field, idx, levels),
             };
         }
-        Ok(column_index)
+        Ok(idx)
     }
 
     /// Shreds one field of a non-null group.
-    fn shred(
-        &mut self,
-        field: &Type,
-        value: Option<Value>,
-        column_index: usize,
-        mut levels: Levels,
-    ) -> Result<usize> {
+    fn shred(&mut self, field: &Type, value: Option<Value>, idx: usize, mut levels: Levels) -> Result<usize> {
         let is_optional = field.get_basic_info().repetition() == Repetition::OPTIONAL;
         let value = match value {
             Some(value) => value,
-            None if is_optional => return Ok(self.shred_null(field, column_index, levels)),
+            None if is_optional => return Ok(self.shred_null(field, idx, levels)),
             None => return Err(ParquetError::General(format!("field {} is missing", field.name()))),
         };
         levels.definition += i16::from(is_optional);
@@ -263,18 +253,18 @@ impl Shredder<'_> {
             if let Value::String(string) = &value {
                 self.string_bytes += string.len();
             }
-            let column = &mut self.columns[column_index];
+            let column = &mut self.columns[idx];
             column.push(field.name(), value)?;
             column.definition_levels.push(levels.definition);
             column.repetition_levels.push(levels.repetition);
-            return Ok(column_index + 1);
+            return Ok(idx + 1);
         }
         // A list or map is a group with a single repeated field.
         match field.get_fields() {
             [elements] if elements.get_basic_info().repetition() == Repetition::REPEATED => {
-                self.shred_elements(elements, into_elements(value), column_index, levels)
+                self.shred_elements(elements, into_elements(value), idx, levels)
             }
-            _ => self.shred_fields(field, Some(value), column_index, levels),
+            _ => self.shred_fields(field, Some(value), idx, levels),
         }
     }
 
@@ -282,37 +272,29 @@ impl Shredder<'_> {
         &mut self,
         element: &Type,
         values: Vec<Value>,
-        column_index: usize,
+        idx: usize,
         levels: Levels,
     ) -> Result<usize> {
         if values.is_empty() {
-            return Ok(self.shred_null(element, column_index, levels));
+            return Ok(self.shred_null(element, idx, levels));
         }
         let (definition, depth) = (levels.definition + 1, levels.depth + 1);
-        let mut end = column_index;
+        let mut end = idx;
         for (n, value) in values.into_iter().enumerate() {
             let repetition = if n == 0 { levels.repetition } else { depth };
-            end = self.shred_fields(
-                element,
-                Some(value),
-                column_index,
-                Levels { definition, repetition, depth },
-            )?;
+            end = self.shred_fields(element, Some(value), idx, Levels { definition, repetition, depth })?;
         }
         Ok(end)
     }
 
     /// Writes a null to every leaf column under `field`.
-    fn shred_null(&mut self, field: &Type, column_index: usize, levels: Levels) -> usize {
+    fn shred_null(&mut self, field: &Type, idx: usize, levels: Levels) -> usize {
         if field.is_primitive() {
-            self.columns[column_index].definition_levels.push(levels.definition);
-            self.columns[column_index].repetition_levels.push(levels.repetition);
-            return column_index + 1;
+            self.columns[idx].definition_levels.push(levels.definition);
+            self.columns[idx].repetition_levels.push(levels.repetition);
+            return idx + 1;
         }
-        field
-            .get_fields()
-            .iter()
-            .fold(column_index, |column_index, field| self.shred_null(field, column_index, levels))
+        field.get_fields().iter().fold(idx, |idx, field| self.shred_null(field, idx, levels))
     }
 }
 

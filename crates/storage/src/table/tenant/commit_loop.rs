@@ -29,10 +29,8 @@ impl TenantTable {
         let timer = self.metrics.commit_seconds.start_timer();
         let mut last_error = "timed out waiting for other commits of this process".to_owned();
         let attempts = self.commit_with_retries(commit, &mut last_error);
-        let result = match tokio::time::timeout(self.config.commit_timeout, attempts).await {
-            Ok(result) => result,
-            Err(_) => Err(self.unconfirmed(last_error)),
-        };
+        let result = tokio::time::timeout(self.config.commit_timeout, attempts).await;
+        let result = result.unwrap_or_else(|_| Err(self.unconfirmed(last_error)));
         match &result {
             Ok(receipt) => {
                 timer.observe_duration();
@@ -63,8 +61,7 @@ impl TenantTable {
         let mut retries = RetryState::new(policy);
         let (mut is_retry, mut lost_race) = (false, false);
         loop {
-            let cached =
-                self.cached().filter(|snapshot| !is_retry && snapshot.version >= commit.base_version());
+            let cached = self.cached().filter(|s| !is_retry && s.version >= commit.base_version());
             let snapshot = match cached {
                 Some(cached) => Ok(cached),
                 None => self.refresh().await,
@@ -77,9 +74,7 @@ impl TenantTable {
                     CommitState::Committed => {
                         return Ok(CommitReceipt { snapshot, already_committed: !is_retry });
                     }
-                    CommitState::Conflict(reason) => {
-                        return Err(Error::Conflict { tenant: self.tenant.clone(), reason });
-                    }
+                    CommitState::Conflict(reason) => return Err(self.conflict(reason)),
                     CommitState::Pending => match self.try_commit(commit, &snapshot).await? {
                         Ok(snapshot) => return Ok(CommitReceipt { snapshot, already_committed: false }),
                         Err(e) if is_full(&e) => return Err(self.unconfirmed(e.to_string())),
@@ -142,18 +137,14 @@ impl TenantTable {
                 let metadata = metadata.with_fields(fields)?.unwrap_or(metadata);
                 actions
                     .splice(1..1, [Action::Protocol(Protocol::for_new_table()), Action::MetaData(metadata)]);
-            } else if let Some(metadata) =
-                current_metadata.map(|current| current.with_fields(fields)).transpose()?.flatten()
+            } else if let Some(current) = current_metadata
+                && let Some(metadata) = current.with_fields(fields)?
             {
                 actions.insert(1, Action::MetaData(metadata));
             }
             action::encode(actions, version)
         };
-        encode().map_err(|e: serde_json::Error| Error::Encode {
-            file: "a commit",
-            tenant: self.tenant.clone(),
-            reason: e.to_string(),
-        })
+        encode().map_err(|e: serde_json::Error| self.encode_error("a commit", e))
     }
 
     fn unconfirmed(&self, reason: String) -> Error {

@@ -156,8 +156,7 @@ impl TenantTable {
         });
         let versions = match versions {
             Ok(versions) => versions,
-            // Concurrent log cleanup can cause a gap in the listing, but only after a newer checkpoint was
-            // written.
+            // Concurrent log cleanup can leave a listing gap, but only after a newer checkpoint was written.
             Err(_) if self.read_checkpoint_hint().await? != hint => return Ok(None),
             Err(missing) => {
                 let missing = || self.corrupt(format!("commit {missing} is missing"));

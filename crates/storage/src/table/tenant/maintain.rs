@@ -109,12 +109,9 @@ impl TenantTable {
             let removes = removed.map(|(path, deleted_at)| {
                 Action::Remove(Remove { path, deletion_timestamp: Some(deleted_at), ..Remove::default() })
             });
-            let adds = state
-                .blocks
-                .iter()
-                .map(|block| NewBlock::from(&**block).to_add_action(false, now_ms).map(Action::Add));
+            let adds = state.blocks.iter().map(|b| NewBlock::from(&**b).to_add_action(false, now_ms));
             let others = protocol.into_iter().chain(metadata).chain(txns).chain(removes);
-            checkpoint::from_actions(others.map(Ok).chain(adds), since)
+            checkpoint::from_actions(others.map(Ok).chain(adds.map(|add| add.map(Action::Add))), since)
         };
         self.put_checkpoint(snapshot.version, self.encode_checkpoint(encode).await?).await
     }
@@ -124,17 +121,9 @@ impl TenantTable {
         let Checkpoint { file, actions, adds } = checkpoint;
         let mut file = Vec::from(file);
         checksum::seal(&mut file, version);
-        let last = LastCheckpoint {
-            version,
-            size: actions,
-            size_in_bytes: file.len() as i64,
-            num_of_add_files: adds,
-        };
-        let last = serde_json::to_vec(&last).map_err(|e| Error::Encode {
-            file: "_last_checkpoint",
-            tenant: self.tenant.clone(),
-            reason: e.to_string(),
-        })?;
+        let size_in_bytes = file.len() as i64;
+        let last = LastCheckpoint { version, size: actions, size_in_bytes, num_of_add_files: adds };
+        let last = serde_json::to_vec(&last).map_err(|e| self.encode_error("_last_checkpoint", e))?;
         let written = async {
             put_object(&self.store, &checkpoint_path(&self.path, version, 1, 1), &file.into()).await?;
             self.store.put(&last_checkpoint_path(&self.path), last.into()).await
@@ -146,8 +135,7 @@ impl TenantTable {
 
     /// Builds the checkpoint for `version` from the previous checkpoint and the commits after it.
     async fn build_checkpoint(&self, version: i64) -> Result<Checkpoint> {
-        let deleted_concurrently =
-            || self.corrupt(format!("log files were deleted while building checkpoint {version}"));
+        let deleted = || self.corrupt(format!("log files were deleted while building checkpoint {version}"));
         let mut files = self.list_log_files(None).await?;
         files.retain(|file| file.version() <= version);
         let previous = latest_checkpoint(&files, version);
@@ -155,16 +143,14 @@ impl TenantTable {
         let mut parts = Vec::new();
         if let Some(previous) = previous {
             for part in 1..=previous.parts {
-                parts.push(
-                    self.fetch_checkpoint_part(previous, part).await?.ok_or_else(deleted_concurrently)?,
-                );
+                parts.push(self.fetch_checkpoint_part(previous, part).await?.ok_or_else(deleted)?);
             }
         }
         let commits = commits_after(&files, base).unwrap_or_default();
         if commits.len() as i64 != version - base {
             return Err(self.corrupt(format!("missing commits between versions {base} and {version}")));
         }
-        let commits = self.fetch_commits(commits).await?.ok_or_else(deleted_concurrently)?;
+        let commits = self.fetch_commits(commits).await?.ok_or_else(deleted)?;
         // Verify the inputs, so that the new checksum does not mask existing corruption.
         for part in &parts {
             checksum::verify(part, base).map_err(|e| self.corrupt(format!("checkpoint {base}: {e}")))?;
@@ -182,11 +168,7 @@ impl TenantTable {
     ) -> Result<Checkpoint> {
         let since = unix_millis(now().1) - TOMBSTONE_RETENTION.as_millis() as i64;
         let encoded = skald_runtime::blocking(move || encode(since)).await;
-        let encoded = encoded.map_err(|e| Error::Encode {
-            file: "a checkpoint",
-            tenant: self.tenant.clone(),
-            reason: e.to_string(),
-        })?;
+        let encoded = encoded.map_err(|e| self.encode_error("a checkpoint", e))?;
         encoded.map_err(|e| self.log_error(e))
     }
 
@@ -252,11 +234,8 @@ mod tests {
         ];
         let check = |expiry, expected: &[&str]| {
             let expired = expired_log_files(log.iter().map(object).collect(), expiry);
-            assert_eq!(
-                expired.iter().map(|p| p.filename().unwrap()).collect::<Vec<_>>(),
-                expected,
-                "{expiry}"
-            );
+            let names: Vec<_> = expired.iter().map(|p| p.filename().unwrap()).collect();
+            assert_eq!(names, expected, "{expiry}");
         };
         check(9, &[]);
         check(10, &[]);

@@ -1,5 +1,4 @@
-//! Delta log recovery: detects lost commits, scans a partially corrupt log, and supersedes it with a
-//! checkpoint.
+//! Log recovery: detects lost commits, scans a partially corrupt log, and supersedes it with a checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,8 +24,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Running processes are assumed to lag behind the log by at most this many commits.
 const RECENT_COMMITS: i64 = 64;
 
-/// The files that Skald's commits have removed from a table, as a map from path to deletion timestamp (Unix
-/// milliseconds).
+/// The files that Skald's commits have removed from a table: path to deletion timestamp (Unix milliseconds).
 pub type Tombstones = BTreeMap<String, i64>;
 
 /// The result of scanning a possibly corrupt Delta log.
@@ -89,8 +87,7 @@ impl TenantTable {
         Ok(head.unwrap_or(Head { version: NO_VERSION, id: None, tenant: None }))
     }
 
-    /// Returns true if the directory is a copy of another tenant's table and this tenant has never committed
-    /// to it.
+    /// Returns true if the directory is a copy of another tenant's table that this tenant never committed to.
     pub(in crate::table) async fn is_copy(&self) -> Result<bool> {
         Ok(self.read_head().await?.tenant.is_some_and(|tenant| tenant != self.tenant.as_str()))
     }
@@ -99,10 +96,8 @@ impl TenantTable {
     /// still a lower bound.
     pub(super) async fn write_head(&self, snapshot: &Snapshot) {
         let (version, id) = (snapshot.version, snapshot.table_id().map(str::to_owned));
-        let Ok(file) = checksum::to_json(&Head { version, id, tenant: Some(self.tenant.to_string()) }, 0)
-        else {
-            return;
-        };
+        let head = Head { version, id, tenant: Some(self.tenant.to_string()) };
+        let Ok(file) = checksum::to_json(&head, 0) else { return };
         let written =
             tokio::time::timeout(HEAD_TIMEOUT, self.store.put(&head_path(&self.path), file.into())).await;
         if !matches!(written, Ok(Ok(_))) {
@@ -127,12 +122,10 @@ impl TenantTable {
         let hint = self.get(&last_checkpoint_path(&self.path)).await?;
         let objects = self.list_objects(None).await?;
         let files: Vec<LogFile> = objects.iter().filter_map(log_file).collect();
-        let conflict = || Error::Conflict {
-            tenant: self.tenant.clone(),
-            reason: "log files were deleted during the scan".into(),
-        };
+        let conflict = || self.conflict("log files were deleted during the scan".into());
         let (base, checkpoint_error) = self.load_base(&files).await?.ok_or_else(conflict)?;
         let first = commit_path(&self.path, base.version + 1);
+        let first = objects.iter().find(|o| o.location == first);
         let mut scan = LogScan {
             snapshot: base,
             tombstones: Tombstones::new(),
@@ -140,10 +133,7 @@ impl TenantTable {
             is_broken: false,
             intact_versions: 0,
             is_modified: false,
-            uncheckpointed_since: objects
-                .iter()
-                .find(|o| o.location == first)
-                .map(|o| o.last_modified.timestamp_millis()),
+            uncheckpointed_since: first.map(|o| o.last_modified.timestamp_millis()),
         };
         checkpoint_error.map(|error| scan.record_error(error)).transpose()?;
         // Skald can load the table without `_last_checkpoint`, but other engines fail if it is invalid.
@@ -217,10 +207,7 @@ impl TenantTable {
         metadata.id =
             self.read_head().await?.id.filter(|_| snapshot.table_id().is_none()).unwrap_or(metadata.id);
         if !self.put_reset(&metadata, version, PutMode::Create).await? {
-            return Err(Error::Conflict {
-                tenant: self.tenant.clone(),
-                reason: format!("version {version} already exists"),
-            });
+            return Err(self.conflict(format!("version {version} already exists")));
         }
         // Fill recent gaps with reset commits. A lagging process would mistake a gap for the end of the log
         // and commit into it.
@@ -245,9 +232,8 @@ impl TenantTable {
         self.write_head(snapshot).await;
         for object in self.list_objects(None).await? {
             if log_file(&object).is_some_and(|file| file.version() < snapshot.version) {
-                delete_if_exists(&self.store, &object.location)
-                    .await
-                    .map_err(|e| self.store_error("clean up the log", e))?;
+                let deleted = delete_if_exists(&self.store, &object.location).await;
+                deleted.map_err(|e| self.store_error("clean up the log", e))?;
             }
         }
         Ok(())

@@ -29,7 +29,7 @@ async fn count_adds(store: &InMemory) -> BTreeMap<String, usize> {
 async fn commits_exactly_once_after_lost_response() {
     for is_first_commit in [true, false] {
         let fixture = fixture(FaultConfig::default());
-        let catalog = new_catalog(fixture.store.clone());
+        let catalog = fixture.catalog();
         if !is_first_commit {
             catalog.commit_flush(&tenant(), &flush("i", 0)).await.unwrap();
         }
@@ -44,7 +44,7 @@ async fn commits_exactly_once_after_lost_response() {
 async fn timed_out_commit_can_be_retried() {
     for fault in [Fault::Error, Fault::Lost] {
         let fixture = fixture(FaultConfig::default());
-        let catalog = new_catalog(fixture.store.clone());
+        let catalog = fixture.catalog();
         catalog.snapshot(&tenant()).await.unwrap();
         for request in [Request::Put, Request::Get] {
             (0..10_000).for_each(|_| fixture.faults.arm(request, "fake/_delta_log", fault));
@@ -64,7 +64,7 @@ async fn canceled_commit_can_be_retried() {
     let slow = FaultConfig { slow: 1.0, max_delay: Duration::from_secs(10), ..Default::default() };
     for millis in [0, 1, 100, 1000, 5000, 9000, 15_000] {
         let fixture = fixture(slow.clone());
-        let catalog = new_catalog(fixture.store.clone());
+        let catalog = fixture.catalog();
         let (tenant, commit) = (tenant(), flush("i", 1));
         let canceled = catalog.commit_flush(&tenant, &commit);
         let _ = tokio::time::timeout(Duration::from_millis(millis), canceled).await;
@@ -76,17 +76,10 @@ async fn canceled_commit_can_be_retried() {
 /// Runs three flushing writers and one rewriting writer concurrently against a store with frequent faults.
 /// Like production callers, each retries after an error.
 async fn run_with_random_faults(seed: u64) {
-    let config = FaultConfig {
-        seed,
-        error: 0.15,
-        lost: 0.15,
-        torn: 0.05,
-        slow: 0.2,
-        max_delay: Duration::from_millis(50),
-    };
-    let fixture = fixture(config);
+    let max_delay = Duration::from_millis(50);
+    let fixture = fixture(FaultConfig { seed, error: 0.15, lost: 0.15, torn: 0.05, slow: 0.2, max_delay });
     let flushers = (0..3).map(|w| {
-        let catalog = new_catalog(fixture.store.clone());
+        let catalog = fixture.catalog();
         async move {
             for version in 0..15 {
                 let commit = flush(&format!("i-{w}"), version);
@@ -97,7 +90,7 @@ async fn run_with_random_faults(seed: u64) {
         }
     });
     let rewriter = async {
-        let catalog = new_catalog(fixture.store.clone());
+        let catalog = fixture.catalog();
         let mut removed = Vec::new();
         for n in 0..10 {
             loop {
@@ -108,13 +101,7 @@ async fn run_with_random_faults(seed: u64) {
                     continue;
                 }
                 let adds = vec![block(&format!("z-{n}"))];
-                let commit = RewriteCommit {
-                    base,
-                    removes: removes.clone(),
-                    adds,
-                    data_change: false,
-                    extra_txn: None,
-                };
+                let commit = RewriteCommit { base, removes, adds, data_change: false, extra_txn: None };
                 // Retry the same rewrite until its outcome is known.
                 let is_committed = loop {
                     match catalog.commit_rewrite(&tenant(), &commit).await {
@@ -124,7 +111,7 @@ async fn run_with_random_faults(seed: u64) {
                     }
                 };
                 assert!(is_committed, "the only rewriter must not conflict");
-                removed.extend(removes);
+                removed.extend(commit.removes);
                 break;
             }
         }

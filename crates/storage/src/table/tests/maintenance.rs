@@ -1,5 +1,4 @@
-//! Checkpoint and log cleanup tests. `cargo system-test table` verifies that other engines can read the
-//! results.
+//! Checkpoint and log cleanup tests. `cargo system-test table` verifies that other engines read the results.
 
 use std::time::SystemTime;
 
@@ -28,19 +27,19 @@ async fn checkpoint_preserves_snapshot_and_reduces_requests() {
         RewriteCommit { base, removes, adds: vec![block("merged")], data_change: false, extra_txn: None };
     catalog.commit_rewrite(&tenant(), &rewrite).await.unwrap();
 
-    let before = new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap();
+    let before = fixture.catalog().snapshot(&tenant()).await.unwrap();
     let report = catalog.maintain(&tenant()).await.unwrap();
     assert_eq!(report, MaintenanceReport { checkpoint: Some(23), log_files_removed: 0 });
     assert_eq!(catalog.maintain(&tenant()).await.unwrap(), MaintenanceReport::default());
 
     let requests = fixture.metrics.requests_total();
-    let after = new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap();
+    let after = fixture.catalog().snapshot(&tenant()).await.unwrap();
     assert_eq!(after, before);
     // `_last_checkpoint`, the head file, the listing and the checkpoint.
     assert_eq!(fixture.metrics.requests_total() - requests, 4);
 
     catalog.commit_flush(&tenant(), &flush("i", 99)).await.unwrap();
-    let latest = new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap();
+    let latest = fixture.catalog().snapshot(&tenant()).await.unwrap();
     assert_eq!(latest, catalog.cached(&tenant()).unwrap());
     assert_eq!(latest.txn("i"), Some(99));
 }
@@ -61,7 +60,7 @@ async fn checkpoint_preserves_delete_generation() {
     assert!(matches!(stale, Err(Error::Conflict { .. })), "{stale:?}");
     catalog.commit_deletes(&tenant(), 1, 2).await.unwrap();
     assert_eq!(catalog.maintain(&tenant()).await.unwrap().checkpoint, Some(2));
-    let reloaded = new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap();
+    let reloaded = fixture.catalog().snapshot(&tenant()).await.unwrap();
     assert_eq!((reloaded.delete_generation(), reloaded.version), (2, 2));
 }
 
@@ -79,8 +78,7 @@ async fn failed_checkpoints_leave_table_intact() {
                 usize::from(catalog.maintain(&tenant()).await.is_ok_and(|m| m.checkpoint.is_some()));
         }
         assert!(checkpoints > 0);
-        let healthy: Arc<dyn ObjectStore> = fixture.memory.clone();
-        let fresh = new_catalog(healthy.clone()).snapshot(&tenant()).await.unwrap();
+        let fresh = new_catalog(fixture.memory.clone()).snapshot(&tenant()).await.unwrap();
         assert_eq!((fresh.version, fresh.blocks.len(), fresh.txn("i")), (19, 20, Some(19)));
     }
 }
@@ -93,18 +91,14 @@ async fn checkpoints_tenant_with_special_characters() {
     let committed = catalog.commit_flush(&tenant, &flush("i", 0)).await.unwrap();
     assert_eq!(catalog.maintain(&tenant).await.unwrap().checkpoint, Some(0));
     let lists = fixture.metrics.requests(Operation::Iter);
-    assert_eq!(new_catalog(fixture.store.clone()).snapshot(&tenant).await.unwrap(), committed.snapshot);
+    assert_eq!(fixture.catalog().snapshot(&tenant).await.unwrap(), committed.snapshot);
     assert_eq!(fixture.metrics.requests(Operation::Iter) - lists, 1);
 }
 
 #[tokio::test]
 async fn deletes_expired_log_before_checkpoint() {
     let temp = tempfile::tempdir().unwrap();
-    let config = crate::store::StoreConfig {
-        filesystem: Some(crate::store::FilesystemConfig { directory: temp.path().into() }),
-        ..Default::default()
-    };
-    let store = crate::store::open(&config, &Registry::new()).await.unwrap();
+    let store = open_directory(temp.path()).await;
     let catalog = catalog_with_config(&checkpoint_every(5), store.clone());
     let log = temp.path().join("tables/fake/_delta_log");
     let mut maintained = Vec::new();
@@ -119,13 +113,8 @@ async fn deletes_expired_log_before_checkpoint() {
         maintained.push(catalog.maintain(&tenant()).await.unwrap());
     }
     let expected = [(4, 4), (9, 6), (14, 6)];
-    assert_eq!(
-        maintained,
-        expected.map(|(version, log_files_removed)| MaintenanceReport {
-            checkpoint: Some(version),
-            log_files_removed
-        })
-    );
+    let report = |(version, count)| MaintenanceReport { checkpoint: Some(version), log_files_removed: count };
+    assert_eq!(maintained, expected.map(report));
     assert!(!log.join("00000000000000000000.json").exists());
     let fresh = new_catalog(store.clone()).snapshot(&tenant()).await.unwrap();
     assert_eq!(fresh, catalog.cached(&tenant()).unwrap());

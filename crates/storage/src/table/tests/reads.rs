@@ -10,7 +10,7 @@ use crate::store::instrumented::Operation;
 #[tokio::test]
 async fn unchanged_snapshot_costs_one_request() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store.clone());
+    let catalog = fixture.catalog();
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     for _ in 0..3 {
         let before = fixture.metrics.requests_total();
@@ -27,7 +27,7 @@ async fn unchanged_snapshot_costs_one_request() {
 #[tokio::test]
 async fn missing_table_refresh_costs_one_request() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store.clone());
+    let catalog = fixture.catalog();
     catalog.snapshot(&tenant()).await.unwrap();
     let before = fixture.metrics.requests_total();
     assert_eq!(catalog.snapshot(&tenant()).await.unwrap().version, NO_VERSION);
@@ -37,7 +37,7 @@ async fn missing_table_refresh_costs_one_request() {
 #[tokio::test]
 async fn catch_up_fetches_each_commit_once() {
     let fixture = fixture(FaultConfig::default());
-    let (reader, writer) = (new_catalog(fixture.store.clone()), new_catalog(fixture.store.clone()));
+    let (reader, writer) = (fixture.catalog(), fixture.catalog());
     reader.snapshot(&tenant()).await.unwrap();
     for version in 0..30 {
         writer.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
@@ -52,7 +52,7 @@ async fn catch_up_fetches_each_commit_once() {
 async fn coalesces_concurrent_refreshes() {
     // Add latency so that the calls overlap.
     let fixture = fixture(FaultConfig { slow: 1.0, ..Default::default() });
-    let catalog = new_catalog(fixture.store.clone());
+    let catalog = fixture.catalog();
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = fixture.metrics.requests_total();
     let tenant = tenant();
@@ -64,7 +64,7 @@ async fn coalesces_concurrent_refreshes() {
 #[tokio::test(start_paused = true)]
 async fn reloads_stale_snapshot_after_log_cleanup() {
     let fixture = fixture(FaultConfig::default());
-    let (writer, reader) = (new_catalog(fixture.store.clone()), new_catalog(fixture.store.clone()));
+    let (writer, reader) = (fixture.catalog(), fixture.catalog());
     writer.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     reader.snapshot(&tenant()).await.unwrap();
     for version in 2..=4 {
@@ -90,7 +90,7 @@ async fn reloads_stale_snapshot_after_log_cleanup() {
 #[tokio::test]
 async fn prunes_blocks_by_time_and_labels() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store);
+    let catalog = fixture.catalog();
     let snapshot = catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap().snapshot;
     let found = |start, end, app| {
         let selector = |app| Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, app).unwrap()] };
@@ -108,7 +108,7 @@ async fn prunes_blocks_by_time_and_labels() {
 #[tokio::test]
 async fn lists_tenant_directories() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store);
+    let catalog = fixture.catalog();
     assert!(catalog.tenants().await.unwrap().is_empty());
     let names = ["!*'()-_.", "a.b", "fake"];
     for name in names {
@@ -144,7 +144,7 @@ fn assert_rejected(lines: &[&str], message: &str) {
         let fixture = fixture(FaultConfig::default());
         let path = Path::from(format!("tables/fake/_delta_log/{:020}.json", 0));
         fixture.memory.put(&path, PutPayload::from(lines.join("\n"))).await.unwrap();
-        let catalog = new_catalog(fixture.store.clone());
+        let catalog = fixture.catalog();
         let block = block("i-1");
         for _ in 0..2 {
             let errors = [
@@ -192,7 +192,7 @@ fn rejects_foreign_tables() {
 #[tokio::test]
 async fn reports_file_added_by_other_writer() {
     let fixture = fixture(FaultConfig::default());
-    let (writer, reader) = (new_catalog(fixture.store.clone()), new_catalog(fixture.store.clone()));
+    let (writer, reader) = (fixture.catalog(), fixture.catalog());
     writer.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     reader.snapshot(&tenant()).await.unwrap();
     let path = Path::from(format!("tables/fake/_delta_log/{:020}.json", 1));
@@ -205,22 +205,22 @@ async fn reports_file_added_by_other_writer() {
 #[tokio::test]
 async fn reports_missing_commit() {
     let fixture = fixture(FaultConfig::default());
-    let writer = new_catalog(fixture.store.clone());
+    let writer = fixture.catalog();
     for version in 0..3 {
         writer.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
     let path = Path::from(format!("tables/fake/_delta_log/{:020}.json", 1));
     fixture.memory.delete(&path).await.unwrap();
-    let error = new_catalog(fixture.store).snapshot(&tenant()).await.unwrap_err();
+    let error = fixture.catalog().snapshot(&tenant()).await.unwrap_err();
     assert!(error.to_string().contains("commit 1 is missing"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn standalone_queries_share_concurrent_load() {
     let fixture = fixture(FaultConfig { slow: 1.0, ..Default::default() });
-    new_catalog(fixture.store.clone()).commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
+    fixture.catalog().commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let count_requests = async |queries: usize| {
-        let (standalone, tenant) = (new_catalog(fixture.store.clone()).into_standalone(CODEC), tenant());
+        let (standalone, tenant) = (fixture.catalog().into_standalone(CODEC), tenant());
         let before = fixture.metrics.requests_total();
         let queries = futures::future::join_all((0..queries).map(|_| standalone.snapshot_for_query(&tenant)));
         let (first, others) = tokio::join!(standalone.snapshot(&tenant), queries);
@@ -233,8 +233,7 @@ async fn standalone_queries_share_concurrent_load() {
 #[tokio::test(start_paused = true)]
 async fn standalone_queries_use_cached_snapshot() {
     let fixture = fixture(FaultConfig::default());
-    let (standalone, tool) =
-        (new_catalog(fixture.store.clone()).into_standalone(CODEC), new_catalog(fixture.store.clone()));
+    let (standalone, tool) = (fixture.catalog().into_standalone(CODEC), fixture.catalog());
     standalone.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = fixture.metrics.requests_total();
     assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 0);
@@ -243,9 +242,6 @@ async fn standalone_queries_use_cached_snapshot() {
     tokio::time::advance(Duration::from_secs(31)).await;
     assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 1);
     standalone.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
-    assert_eq!(
-        standalone.snapshot_for_query(&tenant()).await.unwrap().version,
-        2,
-        "own commits must be visible immediately"
-    );
+    let snapshot = standalone.snapshot_for_query(&tenant()).await.unwrap();
+    assert_eq!(snapshot.version, 2, "own commits must be visible immediately");
 }

@@ -16,7 +16,7 @@ fn commit_file(version: i64) -> Path {
 }
 
 fn standalone_catalog(fixture: &Fixture) -> Catalog {
-    new_catalog(fixture.store.clone()).into_standalone(CODEC)
+    fixture.catalog().into_standalone(CODEC)
 }
 
 /// Flushes a real block with one row.
@@ -37,7 +37,7 @@ async fn flush_row(catalog: &Catalog, number: i64) {
 /// Creates a table with `count` blocks, one per commit.
 async fn table_with_blocks(count: i64) -> Fixture {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store.clone());
+    let catalog = fixture.catalog();
     for number in 0..count {
         flush_row(&catalog, number).await;
     }
@@ -58,13 +58,13 @@ async fn corrupt_commit_is_repaired_only_in_standalone_mode() {
     ] {
         let fixture = table_with_blocks(3).await;
         fixture.memory.put(&commit_file(2), corrupted.clone().into()).await.unwrap();
-        let error = new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap_err();
+        let error = fixture.catalog().snapshot(&tenant()).await.unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
         let repaired = standalone_catalog(&fixture).snapshot(&tenant()).await.unwrap();
         assert_eq!((repaired.version, repaired.blocks.len()), (3, 3), "{reason}");
         // The corrupt commit's `txn` action is lost, so the ingester will replay that part of its WAL.
         assert_eq!(repaired.txn("i"), Some(1));
-        assert_eq!(new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap(), repaired);
+        assert_eq!(fixture.catalog().snapshot(&tenant()).await.unwrap(), repaired);
         assert_eq!(fixture.memory.get(&commit_file(2)).await.unwrap().bytes().await.unwrap(), corrupted);
     }
 }
@@ -72,7 +72,7 @@ async fn corrupt_commit_is_repaired_only_in_standalone_mode() {
 #[tokio::test]
 async fn recovers_lost_commits_from_blocks() {
     let fixture = table_with_blocks(5).await;
-    let base = new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap();
+    let base = fixture.catalog().snapshot(&tenant()).await.unwrap();
     for version in [0, 2, 3] {
         fixture.memory.put(&commit_file(version), "".into()).await.unwrap();
     }
@@ -80,7 +80,7 @@ async fn recovers_lost_commits_from_blocks() {
     assert_eq!(paths(&repaired), paths(&base));
     let fixture = table_with_blocks(5).await;
     fixture.memory.delete(&commit_file(4)).await.unwrap();
-    let error = new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap_err();
+    let error = fixture.catalog().snapshot(&tenant()).await.unwrap_err();
     assert!(error.to_string().contains("commit 4 is missing"), "{error}");
     let catalog = standalone_catalog(&fixture);
     assert_eq!(paths(&catalog.snapshot(&tenant()).await.unwrap()), paths(&base));
@@ -94,7 +94,7 @@ async fn rebuilds_lost_log_with_delete_requests() {
     }
     let list = Path::from("tables/fake/_skald/deletes/0000000007.json");
     fixture.memory.put(&list, "{}".into()).await.unwrap();
-    assert!(new_catalog(fixture.store.clone()).snapshot(&tenant()).await.is_err());
+    assert!(fixture.catalog().snapshot(&tenant()).await.is_err());
     let repaired = standalone_catalog(&fixture).snapshot(&tenant()).await.unwrap();
     assert_eq!((repaired.blocks.len(), repaired.delete_generation()), (2, 7));
 }
@@ -110,19 +110,16 @@ async fn falls_back_to_older_checkpoint() {
     }
     let intact = catalog.snapshot(&tenant()).await.unwrap();
     for corrupted in ["", "garbage"] {
-        fixture
-            .memory
-            .put(&log_file("00000000000000000004.checkpoint.parquet"), corrupted.into())
-            .await
-            .unwrap();
-        assert_eq!(new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap(), intact);
+        let checkpoint = log_file("00000000000000000004.checkpoint.parquet");
+        fixture.memory.put(&checkpoint, corrupted.into()).await.unwrap();
+        assert_eq!(fixture.catalog().snapshot(&tenant()).await.unwrap(), intact);
     }
     for hint in ["", "garbage", r#"{"version":99,"size":1}"#] {
         fixture.memory.put(&log_file("_last_checkpoint"), hint.into()).await.unwrap();
-        assert_eq!(new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap(), intact);
+        assert_eq!(fixture.catalog().snapshot(&tenant()).await.unwrap(), intact);
     }
     fixture.memory.delete(&log_file("_last_checkpoint")).await.unwrap();
-    assert_eq!(new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap(), intact);
+    assert_eq!(fixture.catalog().snapshot(&tenant()).await.unwrap(), intact);
 }
 
 #[tokio::test]
@@ -137,7 +134,7 @@ async fn checkpointing_continues_after_corrupt_checkpoint() {
     flush_row(&catalog, 2).await;
     assert_eq!(catalog.maintain(&tenant()).await.unwrap().checkpoint, Some(2));
     fixture.memory.delete(&commit_file(0)).await.unwrap();
-    assert_eq!(new_catalog(fixture.store.clone()).snapshot(&tenant()).await.unwrap().blocks.len(), 3);
+    assert_eq!(fixture.catalog().snapshot(&tenant()).await.unwrap().blocks.len(), 3);
 }
 
 #[tokio::test]
@@ -150,7 +147,7 @@ async fn rejects_external_changes_until_repaired() {
         fixture.memory.put(&commit_file(2), external.into()).await.unwrap();
         assert!(matches!(running.snapshot(&tenant()).await, Err(Error::Modified { .. })));
 
-        let tool = new_catalog(fixture.store.clone());
+        let tool = fixture.catalog();
         let report = tool.check(&tenant(), VerifyDepth::Checksum, CODEC).await.unwrap().unwrap();
         tool.repair(&tenant(), &report, &RepairOptions { fields: None, memory_bytes: 32 << 20, now: 0 })
             .await

@@ -10,7 +10,7 @@ use crate::store::instrumented::Operation;
 #[tokio::test]
 async fn first_flush_creates_table() {
     let fixture = fixture(FaultConfig::default());
-    let (writer, reader) = (new_catalog(fixture.store.clone()), new_catalog(fixture.store.clone()));
+    let (writer, reader) = (fixture.catalog(), fixture.catalog());
     assert_eq!(*reader.snapshot(&tenant()).await.unwrap(), Snapshot::empty());
 
     let committed = writer.commit_flush(&tenant(), &flush("i-1", 5)).await.unwrap();
@@ -24,16 +24,16 @@ async fn first_flush_creates_table() {
     assert_eq!(seen, committed.snapshot);
     let (entry, new) = (seen.block(&block("i-1-5").path).unwrap(), block("i-1-5"));
     assert_eq!((&entry.summary, &entry.origin, entry.date), (&new.summary, &new.origin, DATE));
-    assert_eq!(*new_catalog(fixture.store).snapshot(&tenant()).await.unwrap(), *seen);
+    assert_eq!(*fixture.catalog().snapshot(&tenant()).await.unwrap(), *seen);
 }
 
 #[tokio::test]
 async fn flush_is_idempotent() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store.clone());
+    let catalog = fixture.catalog();
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     catalog.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
-    for other in [catalog, new_catalog(fixture.store.clone())] {
+    for other in [catalog, fixture.catalog()] {
         for version in [1, 2] {
             let retried = other.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
             assert!(retried.already_committed);
@@ -41,7 +41,7 @@ async fn flush_is_idempotent() {
         }
     }
     let empty = FlushCommit { blocks: vec![], app_id: "j".into(), app_version: 9 };
-    let committed = new_catalog(fixture.store).commit_flush(&tenant(), &empty).await.unwrap();
+    let committed = fixture.catalog().commit_flush(&tenant(), &empty).await.unwrap();
     assert_eq!((committed.snapshot.version, committed.snapshot.txn("j")), (2, Some(9)));
     assert_eq!(paths(&committed.snapshot).len(), 2);
 }
@@ -49,7 +49,7 @@ async fn flush_is_idempotent() {
 #[tokio::test]
 async fn uncontended_commit_writes_only_commit_and_head_files() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store.clone());
+    let catalog = fixture.catalog();
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = fixture.metrics.requests_total();
     catalog.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
@@ -86,17 +86,13 @@ async fn concurrent_writers_in_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn concurrent_writers_on_filesystem() {
     let temp = tempfile::tempdir().unwrap();
-    let config = crate::store::StoreConfig {
-        filesystem: Some(crate::store::FilesystemConfig { directory: temp.path().into() }),
-        ..Default::default()
-    };
-    run_concurrent_writers(crate::store::open(&config, &Registry::new()).await.unwrap()).await;
+    run_concurrent_writers(open_directory(temp.path()).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn serializes_commits_within_process() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = Arc::new(new_catalog(fixture.store.clone()));
+    let catalog = Arc::new(fixture.catalog());
     let commits = (0..20).map(|n| {
         let catalog = Arc::clone(&catalog);
         tokio::spawn(async move { catalog.commit_flush(&tenant(), &flush(&format!("i-{n}"), 0)).await })
@@ -113,7 +109,7 @@ async fn rejects_invalid_block_before_writing() {
     let fixture = fixture(FaultConfig::default());
     let mut commit = flush("i", 1);
     commit.blocks[0].date += 1;
-    let result = new_catalog(fixture.store).commit_flush(&tenant(), &commit).await;
+    let result = fixture.catalog().commit_flush(&tenant(), &commit).await;
     assert!(matches!(result, Err(Error::InvalidBlock { .. })));
     assert_eq!(fixture.metrics.requests_total(), 0);
 }
@@ -140,7 +136,7 @@ async fn exactly_one_concurrent_rewrite_succeeds() {
     for _ in 0..10 {
         let fixture = fixture(FaultConfig::default());
         let (a, base) = table_with_two_blocks(&fixture.store).await;
-        let b = new_catalog(fixture.store.clone());
+        let b = fixture.catalog();
         let (x, y) = (rewrite(&base, &["i-1", "i-2"], &["x"]), rewrite(&base, &["i-1", "i-2"], &["y"]));
         let tenant = tenant();
         let (x, y) = tokio::join!(a.commit_rewrite(&tenant, &x), b.commit_rewrite(&tenant, &y));
@@ -149,7 +145,7 @@ async fn exactly_one_concurrent_rewrite_succeeds() {
             (Err(Error::Conflict { .. }), Ok(_)) => "y",
             _ => panic!("{x:?} {y:?}"),
         };
-        let snapshot = new_catalog(fixture.store).snapshot(&tenant).await.unwrap();
+        let snapshot = fixture.catalog().snapshot(&tenant).await.unwrap();
         assert_eq!(paths(&snapshot), [block(winner).path]);
         assert_eq!(snapshot.version, 2);
     }
@@ -159,7 +155,7 @@ async fn exactly_one_concurrent_rewrite_succeeds() {
 async fn rewrites_conflict_with_rewrites_but_not_flushes() {
     let fixture = fixture(FaultConfig::default());
     let (catalog, base) = table_with_two_blocks(&fixture.store).await;
-    let other = new_catalog(fixture.store.clone());
+    let other = fixture.catalog();
     other.commit_flush(&tenant(), &flush("j", 1)).await.unwrap();
     let first = rewrite(&base, &["i-1"], &["x"]);
     assert!(!catalog.commit_rewrite(&tenant(), &first).await.unwrap().already_committed);
@@ -177,7 +173,7 @@ async fn rewrites_conflict_with_rewrites_but_not_flushes() {
 #[tokio::test]
 async fn rewrite_refreshes_snapshot_older_than_base() {
     let fixture = fixture(FaultConfig::default());
-    let other = new_catalog(fixture.store.clone());
+    let other = fixture.catalog();
     other.snapshot(&tenant()).await.unwrap();
     let (_, base) = table_with_two_blocks(&fixture.store).await;
     let receipt = other.commit_rewrite(&tenant(), &rewrite(&base, &["i-1"], &["x"])).await.unwrap();
@@ -197,7 +193,7 @@ async fn rewrite_succeeds_after_lost_response() {
 #[tokio::test]
 async fn put_block_retries_and_skips_committed_blocks() {
     let fixture = fixture(FaultConfig::default());
-    let catalog = new_catalog(fixture.store.clone());
+    let catalog = fixture.catalog();
     let path = block("i-1").path;
     let location = catalog.location(&tenant(), &path);
     assert_eq!(location.as_ref(), format!("tables/fake/{path}"));

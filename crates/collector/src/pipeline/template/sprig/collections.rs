@@ -18,10 +18,8 @@ pub(in super::super) const COLLECTIONS: &[Function] = &[
     }),
     Function::new("without", 1, VARIADIC, &[Any], |call, a| {
         let excluded: Vec<_> = a.iter().skip(1).map(to_json).collect();
-        list(
-            call,
-            to_items(&a[0]).into_iter().filter(|item| !excluded.contains(&to_json(item))).collect::<Vec<_>>(),
-        )
+        let items = to_items(&a[0]).into_iter().filter(|item| !excluded.contains(&to_json(item)));
+        list(call, items.collect::<Vec<_>>())
     }),
     Function::new("all", 0, VARIADIC, &[Any], |_, a| Ok(Value::Bool(a.iter().all(Value::is_truthy)))),
     Function::new("any", 0, VARIADIC, &[Any], |_, a| Ok(Value::Bool(a.iter().any(Value::is_truthy)))),
@@ -51,8 +49,7 @@ fn int_range<'a>(call: &mut Call<'_>, start: i64, stop: i64, step: i64) -> Funct
     Value::list((0..count as i64).map(|index| Value::Int(start + index * step)))
 }
 
-/// Returns the map entries whose keys are in `names` if `keep_listed` is set, otherwise the remaining
-/// entries.
+/// Returns the map entries whose keys are in `names` if `keep_listed` is set, and otherwise the rest.
 fn filter_keys<'a>(
     call: &mut Call<'_>,
     map: &Value<'a>,

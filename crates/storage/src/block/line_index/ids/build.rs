@@ -288,8 +288,7 @@ impl IdFilterBuilder {
     }
 }
 
-/// Appends the hashes of the anchors in `data` to `hashes`. Returns the lengths of its ID-like tokens as a
-/// bitset.
+/// Appends the anchor hashes of `data` to `hashes`. Returns the lengths of its ID-like tokens as a bitset.
 fn add_anchors(data: &[u8], masks: &PageMasks, hashes: &mut Vec<u64>) -> u64 {
     let mut token_lengths = 0;
     masks.for_each_id(|start, end| {

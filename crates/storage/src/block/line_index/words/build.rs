@@ -133,8 +133,7 @@ impl WordIndexBuilder {
         self.insert(&data[start..start + len], prefix, hash, &[self.pages - 1]);
     }
 
-    /// Appends `pages` to the word's posting list. They must be sorted, and none may precede a page that is
-    /// already in the list.
+    /// Appends `pages` to the word's posting list. They must be sorted and not precede any page in the list.
     fn insert(&mut self, word: &[u8], prefix: (u64, u64), hash: u64, pages: &[u32]) {
         let (len, last) = (word.len(), pages.last().map_or(0, |p| p + 1));
         let mask = self.table.len() - 1;

@@ -85,24 +85,15 @@ fn arb_rows() -> impl Strategy<Value = Vec<Row>> {
 }
 
 fn open_for_copy(file: &Bytes, max_index_bytes: u64) -> BlockMeta {
-    BlockMeta::parse_for_copy(&FetchedBytes::from_file(file.clone()), file.len() as u64, max_index_bytes)
-        .unwrap()
+    let fetched = FetchedBytes::from_file(file.clone());
+    BlockMeta::parse_for_copy(&fetched, file.len() as u64, max_index_bytes).unwrap()
 }
 
-fn new_purge(
-    file: &Bytes,
-    spec: &RemovalSpec,
-    skip_if_unchanged: bool,
-    options: &MergeOptions,
-) -> Box<Purge> {
-    Purge::new(open_for_copy(file, u64::MAX), spec.stream_filter(), skip_if_unchanged, options).unwrap()
+fn new_purge(file: &Bytes, spec: &RemovalSpec, skip_unchanged: bool, options: &MergeOptions) -> Box<Purge> {
+    Purge::new(open_for_copy(file, u64::MAX), spec.stream_filter(), skip_unchanged, options).unwrap()
 }
 
-fn purge(
-    file: &Bytes,
-    spec: &RemovalSpec,
-    options: &MergeOptions,
-) -> (Vec<Bytes>, Vec<MergedBlock>, MergeStats) {
+fn purge(file: &Bytes, spec: &RemovalSpec, options: &MergeOptions) -> Rewritten {
     drive(&mut *new_purge(file, spec, false, options), std::slice::from_ref(file))
 }
 
@@ -125,9 +116,7 @@ fn assert_no_false_negatives(file: &Bytes) {
     let meta = parse_meta(file);
     let rows = read_rows(file);
     for (row, (_, _, line, _)) in rows.iter().enumerate() {
-        let keys = LineIndexKeys::new(&LinePredicate {
-            all: vec![LineFilter::Contains(Needle::new(line.as_bytes()))],
-        });
+        let keys = contains_keys(line);
         let page = meta.pages.line.page_for_row(row as u32);
         assert!(meta.probe(&keys, None).may_match(page), "page {page} was pruned but contains {line:?}");
     }
@@ -184,16 +173,9 @@ proptest! {
 fn four_groups() -> (Bytes, Vec<Row>, MergeOptions) {
     let block =
         BlockOptions { row_group_rows: 100, line_page_bytes: 500, page_rows: 30, ..BlockOptions::default() };
-    let rows: Vec<Row> = (0..400)
-        .map(|n: i64| {
-            (
-                if n < 200 { 0 } else { (n / 100) as u8 },
-                n * 1000,
-                format!("line id{n:08} end"),
-                Labels::empty(),
-            )
-        })
-        .collect();
+    let stream = |n: i64| if n < 200 { 0 } else { (n / 100) as u8 };
+    let row = |n: i64| (stream(n), n * 1000, format!("line id{n:08} end"), Labels::empty());
+    let rows: Vec<Row> = (0..400).map(row).collect();
     let options = MergeOptions { block, ..MergeOptions::default() };
     (write_block(&rows, &block).0, rows, options)
 }
@@ -209,10 +191,8 @@ fn reencodes_only_affected_row_groups() {
     // An entire row group is dropped without reading any rows.
     assert_eq!(row_counts(RemovalSpec { dropped_stream: 2, ..RemovalSpec::KEEP_ALL }), (300, 300, 0));
     // The second of a stream's two row groups is dropped. The first is read to recompute the stream's totals.
-    assert_eq!(
-        row_counts(RemovalSpec { truncated_stream: 0, cutoff: 100_000, ..RemovalSpec::KEEP_ALL }),
-        (300, 300, 100)
-    );
+    let truncated = RemovalSpec { truncated_stream: 0, cutoff: 100_000, ..RemovalSpec::KEEP_ALL };
+    assert_eq!(row_counts(truncated), (300, 300, 100));
     // A row filter on the lines.
     let with_needle = |needle| RemovalSpec { filtered_stream: 0, needle, ..RemovalSpec::KEEP_ALL };
     assert_eq!(row_counts(with_needle("nowhere")), (400, 400, 200));
@@ -225,8 +205,7 @@ fn reencodes_only_affected_row_groups() {
     // The same filter, with page pruning by the line index.
     let indexed = |needle| RemovalSpec { use_line_index: true, ..with_needle(needle) };
     assert_eq!(row_counts(indexed("nowhere")), (400, 400, 0));
-    // The stream's totals are not recomputed. Only the first and last row of each row group are read, for
-    // their timestamps.
+    // The stream's totals are not recomputed. Only each row group's first and last timestamps are read.
     let (copied, written, read) = row_counts(indexed("id00000150"));
     assert_eq!((copied, written), (300, 399));
     assert!(
@@ -249,18 +228,12 @@ fn preserves_duplicates_when_reusing_totals() {
     rows[150] = rows[149].clone();
     rows.extend((180..250).map(|n| (2, n * 1000, "goes".to_owned(), Labels::empty())));
     let file = write_block(&rows, &options.block).0;
-    let (files, blocks, stats) =
-        purge(&file, &RemovalSpec { dropped_stream: 2, ..RemovalSpec::KEEP_ALL }, &options);
+    let spec = RemovalSpec { dropped_stream: 2, ..RemovalSpec::KEEP_ALL };
+    let (files, blocks, stats) = purge(&file, &spec, &options);
     assert_eq!(read_rows(&files[0]), rows[..180]);
     assert_eq!((stats.rows_copied, blocks[0].summary.digest.count), (100, 180));
     // The duplicates are also kept if other rows of the stream are removed.
-    let spec = RemovalSpec {
-        dropped_stream: 2,
-        filtered_stream: 0,
-        needle: "id00000160",
-        use_line_index: true,
-        ..RemovalSpec::KEEP_ALL
-    };
+    let spec = RemovalSpec { filtered_stream: 0, needle: "id00000160", use_line_index: true, ..spec };
     let (files, blocks, stats) = purge(&file, &spec, &options);
     rows.remove(160);
     assert_eq!(read_rows(&files[0]), rows[..179]);
@@ -272,13 +245,8 @@ fn requires_matching_line_index() {
     let (file, _, options) = four_groups();
     let can_purge = |max_index_bytes, block| {
         let options = MergeOptions { block, ..options.clone() };
-        Purge::new(
-            open_for_copy(&file, max_index_bytes),
-            RemovalSpec::KEEP_ALL.stream_filter(),
-            false,
-            &options,
-        )
-        .is_some()
+        let meta = open_for_copy(&file, max_index_bytes);
+        Purge::new(meta, RemovalSpec::KEEP_ALL.stream_filter(), false, &options).is_some()
     };
     assert!(can_purge(u64::MAX, options.block));
     assert!(!can_purge(10, options.block), "line index is too large to load");
