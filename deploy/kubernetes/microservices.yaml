@@ -4014,9 +4014,9 @@ spec:
       expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
       labels:
         severity: critical
-    - alert: SkaldCompactorDoesNotRun
+    - alert: SkaldCompactorNotRunning
       annotations:
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactornotrunning
         summary: Compaction has not succeeded for 3 hours; queries slow down and retention
           is not applied
       expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds)
@@ -4024,18 +4024,18 @@ spec:
       for: 1h
       labels:
         severity: critical
-    - alert: SkaldEntriesRefused
+    - alert: SkaldEntriesRejected
       annotations:
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrejected
         summary: 'tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
           }}'
       expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
       for: 15m
       labels:
         severity: warning
-    - alert: SkaldMemoryRefusals
+    - alert: SkaldMemoryRejections
       annotations:
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrejections
         summary: '{{ $labels.job }}: pushes are being rejected because ingester.memory_budget
           is exhausted'
       expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m]))
@@ -4062,9 +4062,9 @@ spec:
         > 0
       labels:
         severity: warning
-    - alert: SkaldAlertsDoNotArrive
+    - alert: SkaldAlertDeliveryFailing
       annotations:
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertdeliveryfailing
         summary: '{{ $labels.alertmanager }}: sending alerts to this Alertmanager is
           failing'
       expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m]))

@@ -51,28 +51,28 @@ tests:
       exp_annotations:
         summary: "skald: Skald panicked; search its log for panic"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
-  - {eval_time: 2h, alertname: SkaldCompactorDoesNotRun}
+  - {eval_time: 2h, alertname: SkaldCompactorNotRunning}
   - eval_time: 5h
-    alertname: SkaldCompactorDoesNotRun
+    alertname: SkaldCompactorNotRunning
     exp_alerts:
     - exp_labels: {severity: critical}
       exp_annotations:
         summary: Compaction has not succeeded for 3 hours; queries slow down and retention is not applied
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactornotrunning
   - eval_time: 30m
-    alertname: SkaldEntriesRefused
+    alertname: SkaldEntriesRejected
     exp_alerts:
     - exp_labels: {severity: warning, tenant: t, reason: rate_limited}
       exp_annotations:
         summary: "tenant t: entries are being rejected: rate_limited"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrejected
   - eval_time: 30m
-    alertname: SkaldMemoryRefusals
+    alertname: SkaldMemoryRejections
     exp_alerts:
     - exp_labels: {severity: warning, job: skald}
       exp_annotations:
         summary: "skald: pushes are being rejected because ingester.memory_budget is exhausted"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrejections
   - eval_time: 30m
     alertname: SkaldRulesFail
     exp_alerts:
@@ -88,12 +88,12 @@ tests:
         summary: "g: rule evaluations were missed, so alerts may not have fired"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
   - eval_time: 30m
-    alertname: SkaldAlertsDoNotArrive
+    alertname: SkaldAlertDeliveryFailing
     exp_alerts:
     - exp_labels: {severity: critical, user: t, alertmanager: "http://a"}
       exp_annotations:
         summary: "http://a: sending alerts to this Alertmanager is failing"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertdeliveryfailing
 - interval: 1m
   input_series:
   - series: 'skald_storage_corruptions_total{job="skald"}'

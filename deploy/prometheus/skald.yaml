@@ -27,27 +27,27 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: Skald panicked; search its log for panic"
       runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
-  - alert: SkaldCompactorDoesNotRun
+  - alert: SkaldCompactorNotRunning
     expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds) > 3 * 3600
     for: 1h
     labels: {severity: critical}
     annotations:
       summary: Compaction has not succeeded for 3 hours; queries slow down and retention is not applied
-      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
-  - alert: SkaldEntriesRefused
+      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactornotrunning
+  - alert: SkaldEntriesRejected
     expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
       summary: "tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason }}"
-      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
-  - alert: SkaldMemoryRefusals
+      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrejected
+  - alert: SkaldMemoryRejections
     expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m])) > 0
     for: 10m
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.job }}: pushes are being rejected because ingester.memory_budget is exhausted"
-      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
+      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrejections
   - alert: SkaldRulesFail
     expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m])) > 0
     for: 10m
@@ -61,13 +61,13 @@ groups:
     annotations:
       summary: "{{ $labels.rule_group }}: rule evaluations were missed, so alerts may not have fired"
       runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
-  - alert: SkaldAlertsDoNotArrive
+  - alert: SkaldAlertDeliveryFailing
     expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m])) > 0
     for: 5m
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.alertmanager }}: sending alerts to this Alertmanager is failing"
-      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
+      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertdeliveryfailing
   - alert: SkaldCorruptObjects
     expr: sum by (namespace, job) (increase(skald_storage_corruptions_total[1h])) > 0
     labels: {severity: critical}

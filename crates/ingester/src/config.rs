@@ -33,7 +33,7 @@ pub struct Config {
     /// tiny blocks.
     #[serde(with = "skald_runtime::units::bytes")]
     pub min_flush_bytes: u64,
-    /// How long a tenant below `min_flush_bytes` stays unflushed. Higher values retain more WAL on disk.
+    /// Maximum time that a tenant below `min_flush_bytes` stays unflushed. Higher values retain more WAL.
     #[serde(with = "skald_runtime::units::duration")]
     pub max_flush_delay: Duration,
     /// Segment size that triggers a flush before the epoch ends. Capped at a third of `memory_budget`, or a

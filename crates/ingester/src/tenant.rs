@@ -235,7 +235,7 @@ impl TenantState {
         self.sealed.last_lsn()
     }
 
-    /// Records a successful flush. Delays the next one until `next`, unless a write-through is pending.
+    /// Records a successful flush step. Delays the next one until `next`, unless a write-through is pending.
     pub(crate) fn flush_succeeded(&mut self, next: Option<Instant>) {
         self.is_scheduled = false;
         self.consecutive_failures = 0;

@@ -1,65 +1,134 @@
-//! Client construction and request helpers.
+//! Client construction and request errors.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use http::{Request, Response, StatusCode};
+use kube::client::Body;
 use kube::config::Kubeconfig;
-use kube::{Client, Config, Error};
+use kube::{Client, Config};
 use skald_runtime::format_error_chain;
+use tokio::sync::Mutex;
+use tower::BoxError;
 
 /// Timeout of a request that is not a watch.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The client configuration is missing or invalid.
+/// A failure to load the client configuration, or a failed request.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to load {origin}: {reason}")]
-pub struct ConfigError {
-    origin: String,
-    reason: String,
+#[error("{message}")]
+pub struct Error {
+    /// The HTTP status code, if the API server responded.
+    pub status: Option<u16>,
+    message: String,
+}
+
+impl Error {
+    fn new(message: String) -> Self {
+        Self { status: None, message }
+    }
+}
+
+impl From<kube::Error> for Error {
+    /// Avoids the `Display` of `kube`'s errors where it prints debug output or omits the cause.
+    fn from(error: kube::Error) -> Self {
+        use kube::client::AuthError::AuthExecRun;
+        match error {
+            kube::Error::Api(status) => Self {
+                status: Some(status.code),
+                message: format!("API server returned {}: {}", status.code, status.message),
+            },
+            kube::Error::Auth(AuthExecRun { out, .. }) => {
+                Self::new(format!("{}: {}", out.status, String::from_utf8_lossy(&out.stderr).trim()))
+            }
+            kube::Error::Service(error) => Self::new(format_error_chain(error.as_ref())),
+            error => Self::new(format_error_chain(&error)),
+        }
+    }
 }
 
 /// Creates a client for the current context of `kubeconfig`, or for the pod's service account if it is `None`.
 /// Must be called within a Tokio runtime.
 ///
+/// An `exec` credential plugin first runs with the first request, so a failing plugin is retried like an
+/// unreachable server.
+///
 /// # Errors
-/// Fails if the file is invalid, its `exec` credential plugin fails, or the process does not run in a pod.
-pub fn connect(kubeconfig: Option<&Path>) -> Result<Client, ConfigError> {
-    let build = || -> Result<Client, Box<dyn std::error::Error>> {
+/// Fails if the file is invalid, or if there is none and the process does not run in a pod.
+pub fn connect(kubeconfig: Option<&Path>) -> Result<Client, Error> {
+    let load = || -> Result<Connection, BoxError> {
         let mut config = match kubeconfig {
             Some(path) => Config::try_from(Kubeconfig::read_from(path)?)?,
             None => Config::incluster()?,
         };
-        // kube rejects a token file that ends in a newline. Files that rotate, such as the kubelet's, have none.
-        if let Some(Ok(token)) = config.auth_info.token_file.as_ref().map(std::fs::read_to_string)
-            && token.trim() != token
-        {
-            config.auth_info.token_file = None;
-            config.auth_info.token = Some(token.trim().into());
-        }
         // Callers retry with their own backoff.
         config.default_retry = false;
-        Ok(Client::try_from(config)?)
+        let client = config.auth_info.exec.is_none().then(|| authenticate(config.clone())).transpose()?;
+        Ok(Connection { config, client: Mutex::new(client) })
     };
-    build().map_err(|error| ConfigError {
-        origin: match kubeconfig {
+    let connection = Arc::new(load().map_err(|error| {
+        let origin = match kubeconfig {
             Some(path) => format!("kubeconfig {}", path.display()),
             None => "the in-cluster configuration (outside a pod, set a kubeconfig file)".to_owned(),
-        },
-        reason: format_error_chain(error.as_ref()),
+        };
+        Error::new(format!("failed to load {origin}: {}", format_error_chain(error.as_ref())))
+    })?);
+    let namespace = connection.config.default_namespace.clone();
+    Ok(Client::new(tower::service_fn(move |request| connection.clone().send(request)), namespace))
+}
+
+/// Reloads credentials after a 401, as client-go does. `kube` would use them until they expire.
+struct Connection {
+    config: Config,
+    client: Mutex<Option<Client>>,
+}
+
+impl Connection {
+    async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        let client = {
+            let mut cached = self.client.lock().await;
+            let config = self.config.clone();
+            match &*cached {
+                Some(client) => client.clone(),
+                None => cached.insert(skald_runtime::blocking(|| authenticate(config)).await??).clone(),
+            }
+        };
+        let response = client.send(request).await;
+        let response = response
+            .map_err(|e| format!("request to {} failed: {}", self.config.cluster_url, Error::from(e)))?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            *self.client.lock().await = None;
+        }
+        Ok(response)
+    }
+}
+
+/// Loads the credentials and builds a client. Blocks while an `exec` plugin runs.
+fn authenticate(mut config: Config) -> Result<Client, Error> {
+    // `kube` rejects a token file that ends in a newline.
+    if let Some(Ok(token)) = config.auth_info.token_file.as_ref().map(std::fs::read_to_string)
+        && token.trim() != token
+    {
+        config.auth_info.token_file = None;
+        config.auth_info.token = Some(token.trim().into());
+    }
+    let plugin = config.auth_info.exec.as_ref().and_then(|exec| exec.command.clone());
+    Client::try_from(config).map_err(Error::from).map_err(|error| match plugin {
+        Some(plugin) => {
+            Error::new(format!("failed to authenticate with credential plugin {plugin}: {error}"))
+        }
+        None => error,
     })
 }
 
 /// Awaits a request for at most 60 seconds. `kube` has no response timeout of its own.
 ///
 /// # Errors
-/// Returns the request's error, or [`Error::Service`] on timeout.
-pub async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
-    tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(|elapsed| Error::Service(elapsed.into()))?
-}
-
-/// Returns `true` if the API server responded with the HTTP status `code`.
-pub fn has_status(error: &Error, code: u16) -> bool {
-    matches!(error, Error::Api(status) if status.code == code)
+/// Fails if the request fails or times out.
+pub async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, Error> {
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+    Ok(response.map_err(|_| Error::new(format!("request timed out after {REQUEST_TIMEOUT:?}")))??)
 }
 
 #[cfg(test)]
@@ -70,30 +139,40 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn authenticates_with_exec_plugin_or_token_file() {
-        let echo_token = async |headers: HeaderMap| headers["authorization"].to_str().unwrap().to_owned();
+    async fn reloads_credentials_after_401() {
+        let accept_new_token = async |headers: HeaderMap| {
+            if headers["authorization"] == "Bearer new" { StatusCode::OK } else { StatusCode::UNAUTHORIZED }
+        };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = format!("http://{}", listener.local_addr().unwrap());
-        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(echo_token)).into_future());
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(accept_new_token)).into_future());
 
-        let api_version = "client.authentication.k8s.io/v1beta1";
-        let credential =
-            json!({"apiVersion": api_version, "kind": "ExecCredential", "status": {"token": "t"}});
-        let exec = json!({"apiVersion": api_version, "command": "echo", "args": [credential.to_string()]});
         let directory = tempfile::tempdir().unwrap();
-        std::fs::write(directory.path().join("token"), "t\n").unwrap();
-        for user in [json!({"exec": exec}), json!({"tokenFile": "token"})] {
+        let [config, token, credential] =
+            ["config", "token", "credential"].map(|name| directory.path().join(name));
+        let api_version = "client.authentication.k8s.io/v1beta1";
+        let issue = |value: &str| {
+            let output =
+                json!({"apiVersion": api_version, "kind": "ExecCredential", "status": {"token": value}});
+            std::fs::write(&credential, output.to_string()).unwrap();
+            std::fs::write(&token, value.to_owned() + "\n").unwrap();
+        };
+        let exec = json!({"apiVersion": api_version, "command": "cat", "args": [credential]});
+        for user in [json!({"exec": exec}), json!({"tokenFile": token})] {
             let kubeconfig = json!({
                 "current-context": "c",
                 "contexts": [{"name": "c", "context": {"cluster": "k", "user": "u", "namespace": "n"}}],
                 "clusters": [{"name": "k", "cluster": {"server": server}}],
                 "users": [{"name": "u", "user": user}],
             });
-            let path = directory.path().join("config");
-            std::fs::write(&path, kubeconfig.to_string()).unwrap();
-            let client = connect(Some(&path)).unwrap();
+            std::fs::write(&config, kubeconfig.to_string()).unwrap();
+            issue("revoked");
+            let client = connect(Some(&config)).unwrap();
             assert_eq!(client.default_namespace(), "n");
-            assert_eq!(client.request_text(axum::http::Request::new(vec![])).await.unwrap(), "Bearer t");
+            let get = || with_timeout(client.request_text(Request::new(vec![])));
+            assert_eq!(get().await.unwrap_err().status, Some(401));
+            issue("new");
+            get().await.unwrap();
         }
     }
 

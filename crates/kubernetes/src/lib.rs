@@ -17,7 +17,7 @@
 //!     }
 //! }
 //!
-//! # async fn example() -> Result<(), skald_kubernetes::ConfigError> {
+//! # async fn example() -> Result<(), skald_kubernetes::Error> {
 //! let client = skald_kubernetes::connect(None)?;
 //! let mut pods = Watch::<Pod>::new(client, &Selection::new("v1", "pods"));
 //! if let Change::All(pods) = pods.next().await {
@@ -35,6 +35,6 @@ mod object;
 pub mod test_server;
 mod watch;
 
-pub use client::{ConfigError, connect, has_status, with_timeout};
+pub use client::{Error, connect, with_timeout};
 pub use object::{Metadata, Object, Owner, or_default};
 pub use watch::{Change, Selection, Watch};

@@ -10,7 +10,7 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
 use skald_runtime::Backoff;
 
-use crate::client::{REQUEST_TIMEOUT, with_timeout};
+use crate::client::{Error, REQUEST_TIMEOUT, with_timeout};
 use crate::object::{Object, Versioned};
 
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
@@ -49,7 +49,7 @@ impl Selection {
     ///
     /// # Errors
     /// Fails if the request fails or times out.
-    pub async fn get<T: Object>(&self, client: Client, name: &str) -> kube::Result<Option<T>> {
+    pub async fn get<T: Object>(&self, client: Client, name: &str) -> Result<Option<T>, Error> {
         let found = with_timeout(self.api::<Versioned<T>>(client).get_opt(name)).await?;
         Ok(found.map(|versioned| versioned.object))
     }
@@ -148,7 +148,9 @@ impl<T> Watcher<T> {
                 Ok(Event::Delete(versioned)) => return Some(Change::Deleted(versioned.object)),
                 Err(error) => {
                     failures += 1;
-                    if is_expired(&error) {
+                    let error = to_error(error);
+                    // `410 Gone` arrives either as an event or as the status of the watch request.
+                    if error.status == Some(410) {
                         self.events = (self.relist)();
                         if failures == 1 {
                             tracing::info!(resource, "resource version expired, listing again");
@@ -164,11 +166,13 @@ impl<T> Watcher<T> {
     }
 }
 
-/// Returns `true` for `410 Gone`, which arrives either as an event or as the status of the watch request.
-fn is_expired(error: &watcher::Error) -> bool {
-    matches!(error,
-        watcher::Error::WatchError(status) | watcher::Error::WatchStartFailed(kube::Error::Api(status))
-        if status.code == 410)
+fn to_error(error: watcher::Error) -> Error {
+    use watcher::Error::{InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed};
+    Error::from(match error {
+        InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error) => error,
+        WatchError(status) => kube::Error::Api(status),
+        NoResourceVersion => kube::Error::Service(error.into()),
+    })
 }
 
 #[cfg(test)]

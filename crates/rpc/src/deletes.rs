@@ -65,7 +65,7 @@ pub trait DeleteRequests: Send + Sync + 'static {
     /// Cancels a request. A partially applied request is cancelled only with `force`.
     ///
     /// # Errors
-    /// `Kind::NotFound` if the ID is unknown, `Kind::InvalidArgument` if it has already been applied.
+    /// `Kind::NotFound` if the ID is unknown, `Kind::InvalidArgument` if the request was applied.
     async fn cancel(&self, tenant: &TenantId, id: &str, force: bool) -> Result<()>;
 
     /// Returns the tenant's delete generation, which increases whenever its list of requests changes.

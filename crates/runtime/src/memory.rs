@@ -1,4 +1,4 @@
-//! Memory budgets with backpressure. Callers reserve bytes before allocating; dropping releases them.
+//! Memory budgets with backpressure. Callers hold a [`Reservation`] for the bytes that they allocate.
 
 use std::sync::Arc;
 use std::time::Duration;

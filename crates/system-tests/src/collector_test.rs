@@ -195,7 +195,7 @@ struct FileReport {
 fn verify_file(client: &Client, file: &LogFile, run_start: i64) -> Result<FileReport> {
     let query = format!("{{job=\"chaos\", file=\"{}\"}}", file.name);
     let mut timestamps: Vec<Vec<i64>> = vec![vec![]; file.lines as usize + 1];
-    // Use a wide range: lines without a timestamp are stamped by the collector's skewed clock.
+    // Use a wide range: lines without a timestamp use the collector's clock, which may be skewed.
     let (mut start, end) = (run_start - 3_600_000_000_000, clock::now() + 7_200_000_000_000);
     loop {
         let (from, to, limit) = (start.to_string(), end.to_string(), QUERY_LIMIT.to_string());

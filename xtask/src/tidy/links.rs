@@ -84,9 +84,6 @@ mod tests {
         assert_eq!(check("README.md", "[a](ARCHITECTURE.md)\n```\n[b](nowhere.md)\n```\n"), [""; 0]);
         assert_eq!(check("README.md", text).len(), 3);
         assert_eq!(check("README.md", "`crates/skald` `crates/*/src` `crates/nowhere`").len(), 1);
-        assert_eq!(
-            anchor("Limits of single tenants: `runtime_config`"),
-            "limits-of-single-tenants-runtime_config"
-        );
+        assert_eq!(anchor("Per-tenant limits: `runtime_config`"), "per-tenant-limits-runtime_config");
     }
 }

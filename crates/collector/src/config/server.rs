@@ -8,7 +8,7 @@ use super::values::Period;
 
 macro_rules! server_config {
     ($($unused:ident)*) => {
-/// Settings of an HTTP server. Private fields are accepted for Promtail compatibility but ignored.
+        /// Settings of an HTTP server. Private fields are accepted for Promtail compatibility but ignored.
         #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
         #[serde(default, deny_unknown_fields)]
         pub(crate) struct ServerConfig {

@@ -1,4 +1,4 @@
-//! Cache of directory listings, validated by mtime, so that glob matching skips unchanged directories.
+//! Cache of directory listings, validated by mtime, so that globs do not relist unchanged directories.
 
 use std::collections::HashMap;
 use std::ffi::OsString;

@@ -67,7 +67,7 @@ pub(crate) fn mtime(metadata: &fs::Metadata) -> SystemTime {
     metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH).max(SystemTime::UNIX_EPOCH)
 }
 
-/// Like [`list_rotated`], but omits copies of `current` that `copytruncate` has made but not yet truncated.
+/// Like [`list_rotated`], but omits copies of `current` if `copytruncate` has not truncated it yet.
 pub(crate) fn list_rotated_before(path: &Path, current: &File, dir_cache: &mut DirCache) -> Vec<RotatedFile> {
     let mut rotated = list_rotated(path, dir_cache);
     while rotated.pop_if(|file| file.is_copy_of(current)).is_some() {}

@@ -6,8 +6,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff;
 use kube::api::PostParams;
-use kube::{Api, Error, ResourceExt as _};
-use skald_kubernetes::{has_status, with_timeout};
+use kube::{Api, ResourceExt as _};
+use skald_kubernetes::{Error, with_timeout};
 use skald_model::Timestamp;
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::time::Instant;
@@ -84,7 +84,7 @@ impl LeaderElector {
 
     fn log_error(&self, error: &Error) {
         // A conflict is expected: another candidate won the race.
-        if !has_status(error, 409) {
+        if error.status != Some(409) {
             tracing::warn!(lease = self.lease_name, %error, "failed to acquire or renew lease, will retry");
         }
     }

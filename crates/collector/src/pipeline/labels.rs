@@ -362,7 +362,7 @@ struct EventLogMessageConfig {
     drop_invalid_labels: bool,
 }
 
-/// Extraction stops once the job has interned this many names, because names are never evicted.
+/// Extraction stops at this many interned names per job, to bound memory: names are never evicted.
 const MAX_INTERNED_NAMES: usize = 10_000;
 
 impl EventLogMessageStage {

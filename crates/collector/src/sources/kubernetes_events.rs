@@ -209,14 +209,16 @@ impl EventSource {
         let object = &event.involved_object;
         let mut labels = TargetLabels::new();
         if object.kind == "Pod" {
-            if !pod_cache.contains_key(&object.uid) {
+            // The UID is optional in an event.
+            let key = format!("{}/{}/{}", object.namespace, object.name, object.uid);
+            if !pod_cache.contains_key(&key) {
                 if pod_cache.len() >= MAX_CACHED_PODS {
                     pod_cache.clear();
                 }
                 let labels = self.fetch_pod_labels(&object.namespace, &object.name, &object.uid).await;
-                pod_cache.insert(object.uid.clone(), labels);
+                pod_cache.insert(key.clone(), labels);
             }
-            labels = pod_cache[&object.uid].clone();
+            labels = pod_cache[&key].clone();
         }
         labels.extend(lines::event_labels(event));
         self.relabel(labels)
@@ -227,10 +229,14 @@ impl EventSource {
         let pods = Selection::new("v1", "pods").in_namespace(namespace);
         let response = pods.get::<Pod>(self.client.clone(), name).await;
         let response = response.inspect_err(|error| tracing::warn!(%error, "failed to get pod for event"));
-        let pod = response.ok().flatten().filter(|pod| pod.metadata.uid == uid).unwrap_or_else(|| {
-            let (namespace, name, uid) = (namespace.to_owned(), name.to_owned(), uid.to_owned());
-            Pod { metadata: Metadata { namespace, name, uid, ..Metadata::default() }, ..Pod::default() }
-        });
+        let pod = response
+            .ok()
+            .flatten()
+            .filter(|pod| uid.is_empty() || pod.metadata.uid == uid)
+            .unwrap_or_else(|| {
+                let (namespace, name, uid) = (namespace.to_owned(), name.to_owned(), uid.to_owned());
+                Pod { metadata: Metadata { namespace, name, uid, ..Metadata::default() }, ..Pod::default() }
+            });
         pod_labels(&pod, "")
     }
 

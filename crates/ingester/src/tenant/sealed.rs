@@ -282,7 +282,7 @@ impl SealedSegments {
         self.release(TableWatermark { version, flushed_lsn: None })
     }
 
-    /// Dequeues the fully flushed segments at the front, and hides the flushed streams of the others.
+    /// Dequeues the fully flushed segments at the front. Hides other segments' flushed streams from queries.
     fn release(&mut self, table: TableWatermark) -> ReleasedSegments {
         let previous = self.flushed_lsn;
         self.flushed_lsn = previous.max(table.flushed_lsn);

@@ -70,7 +70,7 @@ enum NodeValue {
     Series(Vec<DenseSeries>),
 }
 
-/// Maximum bytes that `label_replace` may produce per query. Nested calls grow labels exponentially.
+/// Maximum bytes that `label_replace` may produce per query. Nested calls can grow labels exponentially.
 const MAX_REPLACED_BYTES: usize = 16 << 20;
 /// A binary operation may produce four times the number of its input series, plus this many.
 const JOIN_SERIES_SLACK: usize = 1000;

@@ -15,7 +15,7 @@ use kube::Client;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skald_kubernetes::{Change, Metadata, Object, Selection, Watch, has_status, with_timeout};
+use skald_kubernetes::{Change, Metadata, Object, Selection, Watch, with_timeout};
 use skald_model::{Result, TenantId};
 use skald_runtime::Clock;
 
@@ -163,7 +163,7 @@ impl KubernetesRuleWatcher {
         match with_timeout(self.client.list_api_group_resources(kind.api_version)).await {
             Ok(response) => response.resources.iter().any(|resource| resource.name == kind.plural),
             Err(error) => {
-                if !has_status(&error, 404) {
+                if error.status != Some(404) {
                     tracing::warn!(api_version = kind.api_version, %error, "failed to discover Kubernetes API resources");
                 }
                 false

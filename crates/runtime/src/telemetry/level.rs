@@ -21,19 +21,21 @@ const LEVELS: [(&str, Level); 5] = [
 
 /// Target prefixes of libraries that log every request or file, with the level they are capped at unless the
 /// log level is `trace`.
-const NOISY_TARGETS: [(&str, Level); 12] = [
-    ("delta", Level::WARN),
-    ("buoyant", Level::WARN),
-    ("object_store", Level::WARN),
-    ("hyper", Level::WARN),
-    ("h2", Level::WARN),
-    ("tonic", Level::WARN),
-    ("tower", Level::WARN),
-    ("rustls", Level::WARN),
-    ("reqwest", Level::WARN),
-    ("opentelemetry", Level::WARN),
-    ("mio", Level::WARN),
-    ("tokio", Level::WARN),
+const NOISY_TARGETS: [(&str, LevelFilter); 13] = [
+    ("delta", LevelFilter::WARN),
+    ("buoyant", LevelFilter::WARN),
+    ("object_store", LevelFilter::WARN),
+    ("hyper", LevelFilter::WARN),
+    ("h2", LevelFilter::WARN),
+    ("tonic", LevelFilter::WARN),
+    ("tower", LevelFilter::WARN),
+    ("rustls", LevelFilter::WARN),
+    ("reqwest", LevelFilter::WARN),
+    ("opentelemetry", LevelFilter::WARN),
+    ("mio", LevelFilter::WARN),
+    ("tokio", LevelFilter::WARN),
+    // Its errors are also returned, and logged by the caller.
+    ("kube_", LevelFilter::OFF),
 ];
 
 /// The minimum level to log. Clones share the same value.
@@ -96,7 +98,7 @@ impl LogFilter {
         }
         let cap = NOISY_TARGETS.iter().find(|(t, _)| metadata.target().starts_with(t)).map(|(_, l)| *l);
         match cap {
-            Some(max_level) if level < Level::TRACE => *metadata.level() <= level.min(max_level),
+            Some(max_level) if level < Level::TRACE => *metadata.level() <= max_level.min(level.into()),
             _ => *metadata.level() <= level,
         }
     }

@@ -48,7 +48,7 @@ pub struct BlockOptions {
     pub filter_bits_per_key: f64,
     /// Whether to build a word index, which takes a few hundredths of a percent of the line bytes.
     pub word_index: bool,
-    /// Maximum rows per row group. It hardly affects the file size, but other engines parallelize by it.
+    /// Maximum rows per row group. It hardly affects file size, but other engines parallelize by row group.
     pub row_group_rows: usize,
     /// Rows per page in all fixed columns except `line`. More rows slow down single-row reads; fewer rows
     /// enlarge the page index.

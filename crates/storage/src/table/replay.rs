@@ -30,7 +30,7 @@ impl Replay {
         let corrupt = |reason| LogError::Corrupt(format!("commit {version}: {reason}"));
         let has_checksum = checksum::verify(commit, version).map_err(corrupt)?;
         let actions = action::decode_complete(commit).map_err(corrupt)?;
-        // Commit 0 determines ownership: an incompatibility there means a foreign table, not a modified one.
+        // Commit 0 determines ownership: if it is incompatible, the table was never Skald's.
         let may_be_external = version > 0 && !has_checksum;
         let modified = |reason: &str| LogError::Modified(format!("commit {version}: {reason}"));
         match actions.into_iter().try_for_each(|action| replay.apply(action)) {

@@ -3,7 +3,7 @@
 
 use kube::api::{DynamicObject, ObjectMeta, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
-use skald_kubernetes::{Metadata, Selection, has_status, with_timeout};
+use skald_kubernetes::{Metadata, Selection, with_timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{KubernetesRuleWatcher, ObjectKind, RuleObject};
@@ -24,7 +24,7 @@ impl KubernetesRuleWatcher {
         let result = with_timeout(api.patch_status(name, &PatchParams::default(), &patch)).await;
         // The object may have been deleted.
         if let Err(error) = result.map(drop)
-            && !has_status(&error, 404)
+            && error.status != Some(404)
         {
             tracing::warn!(namespace, name, %error, "failed to update status of rule object");
         }
@@ -54,7 +54,7 @@ impl KubernetesRuleWatcher {
         let api = Selection::new("v1", "events").in_namespace(namespace).dynamic_api(self.client.clone());
         let result = with_timeout(api.create(&PostParams::default(), &event)).await;
         if let Err(error) = result.map(drop)
-            && !has_status(&error, 409)
+            && error.status != Some(409)
         {
             tracing::warn!(namespace, name, %error, "failed to create event for invalid rules");
         }
