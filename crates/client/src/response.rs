@@ -246,7 +246,7 @@ pub(crate) mod tests {
         Arc::new(label_map(pairs))
     }
 
-    pub(crate) fn entry(timestamp: Timestamp, line: impl ToString) -> Entry {
+    pub(crate) fn entry(timestamp: Timestamp, line: impl std::fmt::Display) -> Entry {
         let (metadata, parsed) = Default::default();
         Entry { timestamp, line: line.to_string(), labels: stream(&[]), metadata, parsed }
     }

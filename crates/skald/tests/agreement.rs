@@ -3,7 +3,6 @@
 //!
 //! The same random pushes, including duplicates, are sent to servers with different flush schedules. All
 //! servers must return the same results.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod support;
 

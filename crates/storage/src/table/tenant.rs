@@ -193,7 +193,7 @@ impl TenantTable {
         self.config.log_retention / 2
     }
 
-    fn encode_error(&self, file: &'static str, error: impl ToString) -> Error {
+    fn encode_error(&self, file: &'static str, error: impl std::fmt::Display) -> Error {
         Error::Encode { file, tenant: self.tenant.clone(), reason: error.to_string() }
     }
 
