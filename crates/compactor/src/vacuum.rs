@@ -1,13 +1,17 @@
 //! Vacuum: mark-and-sweep garbage collection of a table's obsolete files.
 //!
-//! A file is deleted only with proof that it is obsolete. Either a *tombstone* shows that one of Skald's
-//! commits removed it, or it is an *orphan* (a block that the Delta log does not mention) and the table
-//! contains all its entries. Any other orphan is *quarantined*: it stays in place until `skald table repair`
-//! adds it to the table. Files whose names Skald did not generate are ignored.
+//! Vacuum deletes an unreferenced file in two cases:
 //!
-//! Vacuum first *marks* an unreferenced file, and deletes it only after `retention_delete_delay`. The delay
-//! lets running queries finish, `skald table restore` undo a rewrite, and uploads be committed: writers abort
-//! after a quarter of it.
+//! - It has a *tombstone*: one of Skald's commits removed it.
+//! - It is an *orphan* (a block that the Delta log does not mention) and the table contains all its entries.
+//!
+//! Any other orphan is *quarantined*: it stays in place until `skald table repair` adds it to the table.
+//! Files whose names Skald did not generate are ignored.
+//!
+//! Vacuum first *marks* an unreferenced file, and deletes it only after `retention_delete_delay`. During the
+//! delay, running queries can finish and `skald table restore` can undo a rewrite. The delay also protects
+//! uploaded files that are not yet committed, because writers must commit within a quarter of it. When the
+//! disk is nearly full, files with a tombstone are deleted without the delay.
 //!
 //! Files are listed before the snapshot is read, so a file that is committed in between counts as referenced.
 
@@ -114,11 +118,14 @@ impl Compactor {
         });
         let snapshot = catalog.snapshot(tenant).await?;
         let cutoff = self.now_seconds() - self.delay_seconds();
-        let trusted_now = self.deps.removal_policy.trusted_time(self.deps.clock.now());
-        catalog.vacuum_quarantine(tenant, trusted_now / SECOND).await?;
+        // Expire the corrupt files that a repair moved to `_skald/quarantine`. This does not affect
+        // quarantined orphans. Use retention's clock, which guards against jumps of the wall clock.
+        let retention_now = self.deps.removal_policy.trusted_time(self.deps.clock.now());
+        catalog.vacuum_quarantine(tenant, retention_now / SECOND).await?;
+        // Delete superseded versions of the tenant's list of delete requests.
         catalog.vacuum_delete_lists(tenant, snapshot.delete_generation(), cutoff).await?;
         if let Some(archive) = &self.deps.archive {
-            // Publish staged files first. Until then they are unreferenced in the archive.
+            // Commit pending uploads to the archive table first, or vacuum would treat them as orphans.
             self.publish_to_archive(tenant, &snapshot).await?;
 
             archive.maintain(tenant).await?;
@@ -150,7 +157,8 @@ impl Compactor {
         let mut state = previous.clone();
         let mut due = state.mark(&files, |path| snapshot.block(path).is_some(), now, self.delay_seconds());
         if self.has_disk_pressure() {
-            // A file that is newer than its tombstone was uploaded again for an in-flight commit.
+            // Skip the delay for files with a tombstone, except those that are newer than it: they were
+            // uploaded again for an in-flight commit.
             let is_removed =
                 |f: &&DataFile| tombstones.get(&f.path).is_some_and(|ms| f.modified <= ms / 1000);
             due.extend(files.iter().filter(is_removed));
@@ -158,13 +166,15 @@ impl Compactor {
         let mut obsolete = BTreeMap::new();
         for file in due {
             let has_tombstone = tombstones.contains_key(&file.path);
-            // If the day has a lost block, a removed block may hold the last copy of its entries.
-            let is_trusted =
+            // A tombstone is not enough if a block of the same day is missing or truncated: this file may
+            // hold the last copy of that block's entries.
+            let is_obsolete =
                 has_tombstone && partition_date(&file.path).is_none_or(|day| !incomplete_days.contains(&day));
-            if is_trusted || Box::pin(is_redundant(catalog, tenant, file, &snapshot, removal)).await? {
+            if is_obsolete || Box::pin(is_redundant(catalog, tenant, file, &snapshot, removal)).await? {
                 obsolete.insert(&file.path, file.size);
                 continue;
             }
+            // Restart the delay, so that the file is not checked on every run.
             state.files.insert(file.path.clone(), now);
             if state.quarantined.insert(file.path.clone()) {
                 tracing::error!(%tenant, path = file.path, "quarantined an unreferenced block that may contain entries missing from the table; see `skald table check`");

@@ -57,6 +57,7 @@ async fn analyze_entries<T: Send + 'static>(
         tags: String::new(),
     };
     let response = frontend.query_range(query).await?;
+    // Hold the memory reservation until the blocking task finishes, even if this future is dropped.
     let memory = response.memory;
     let analyze = |entries| {
         let result = analyze(entries);

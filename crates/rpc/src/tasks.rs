@@ -1,7 +1,8 @@
 //! Query tasks: the units of work that queriers and ingesters execute.
 //!
-//! Both services accept the same tasks, and take the data source as a separate argument. A [`crate::Querier`]
-//! gets a list of blocks. An [`crate::Ingester`] gets a table version and the streams or entries to skip.
+//! Both services accept the same tasks. A separate argument says which data to read: a [`crate::Querier`]
+//! gets a list of blocks, and an [`crate::Ingester`] gets the query's table version and the streams or
+//! entries to skip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,12 +41,12 @@ pub struct LogResult {
     pub stats: QueryStats,
 }
 
-/// The fields that have field columns in a set of blocks.
+/// Which extracted fields (`json`, `logfmt`) a set of blocks stores in their own Parquet columns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldColumnStats {
     /// The number of entries in the blocks.
     pub entries: u64,
-    /// For each field, the total number of entries in the blocks that have a column for it.
+    /// For each field, the sum of the entry counts of those blocks that have a column for it.
     pub fields: BTreeMap<String, u64>,
 }
 
@@ -141,7 +142,10 @@ pub struct VolumesTask {
     pub spec: VolumeSpec,
 }
 
-/// Collects entry identities, for deduplication across sources.
+/// Collects entry identities, to deduplicate entries that several ingesters or blocks hold.
+///
+/// An entry's *identity* is the hash of its timestamp, line and structured metadata
+/// ([`skald_model::EntryHash`]).
 #[derive(Clone, Debug)]
 pub struct IdentitiesTask {
     /// The tenant to query.

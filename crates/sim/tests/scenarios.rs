@@ -1,6 +1,15 @@
 //! Hand-written simulation scenarios, each targeting one safety mechanism.
 //!
 //! A "Mutation" note names a code change that was verified to make the scenario fail.
+//!
+//! The default cluster has the ingesters `a`, `b` and `c`, and a replication factor of 3. `entry_per_app`
+//! creates 6 entries, one per stream. A crash becomes known to every process within 6 seconds, and a delete
+//! request can be cancelled for 30 seconds. The sleeps of 7 and 31 seconds wait for these.
+//!
+//! The distributor gives each push a *stamp*: an ID and the receive time. One replica of a stream, its
+//! *writer*, flushes first, and the others take over after a delay. Each block has a *push list* with the
+//! stamps that it contains, so that the other replicas can skip those pushes. See
+//! `docs/internals/replication.md`.
 
 use std::time::Duration;
 
@@ -105,7 +114,8 @@ fn flush_detects_commit_with_lost_response() {
 
 /// Queries must reach every ingester that may hold unflushed entries.
 ///
-/// Mutation: omit ingesters without tokens from the view (`View::new` in `cluster/src/topology.rs`).
+/// Mutation: omit ingesters without ring tokens from the membership (`View::new` in
+/// `cluster/src/topology.rs`).
 #[test]
 fn queries_include_ingesters_without_tokens() {
     scenario(3, || async {
@@ -179,6 +189,8 @@ fn rejects_stale_snapshot_version() {
     });
 }
 
+/// An ingester rejects a push whose receive time is more than one flush interval (30 seconds) off its clock.
+///
 /// Mutation: accept any stamp (`check_stamp` in `ingester/src/service.rs`).
 #[test]
 fn rejects_stamp_from_skewed_clock() {
@@ -189,7 +201,7 @@ fn rejects_stamp_from_skewed_clock() {
         let error = cluster.push(0, &entries).await.expect_err("stamp should be too old");
         assert_eq!(error.kind, Kind::Unavailable, "error should be retryable");
         assert_eq!(query_and_check(&cluster).await, 0);
-        // Skew of less than one epoch is tolerated.
+        // Skew of less than one flush interval is tolerated.
         cluster.distributor_clock().set_skew(-20 * SECOND);
         cluster.push(0, &entries).await.expect("push failed");
         flush_all(&cluster).await;
@@ -405,7 +417,7 @@ fn replicas_wait_for_slow_writer() {
             cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
             sleep(4.0).await;
         }
-        // Let the epoch run to its end instead of forcing a flush.
+        // Wait for the periodic flush instead of forcing one.
         cluster.set_network_faults(NetworkFaults { slow_calls: 0.3, ..NetworkFaults::default() });
         sleep(90.0).await;
         assert_stored_once(&cluster).await;
@@ -413,7 +425,7 @@ fn replicas_wait_for_slow_writer() {
     });
 }
 
-/// Mutation: let only the rank 0 replica flush (`is_due` in `next_part`, `ingester/src/tenant/sealed.rs`).
+/// Mutation: let only the writer flush (`is_due` in `next_part`, `ingester/src/tenant/sealed.rs`).
 #[test]
 fn replicas_flush_pushes_missed_by_writer() {
     scenario(12, || async {
@@ -462,6 +474,8 @@ fn replica_retains_entries_missing_from_push_list() {
     });
 }
 
+/// An ingester that has flushed only some streams of a segment replays the others from its WAL after a crash.
+///
 /// Mutation: advance the watermark to the last written entry after a partial flush (`PartWatermark::Partial`
 /// in `next_part`, `ingester/src/tenant/sealed.rs`).
 #[test]
@@ -482,8 +496,8 @@ fn replays_unflushed_entries_after_partial_flush() {
     });
 }
 
-/// With one of two replicas down, the table provides the durability. The remaining replica can then lose its
-/// disk too.
+/// With one of two replicas down, a push is committed to the table before it is acknowledged (write-through).
+/// It therefore survives the loss of the remaining replica's disk.
 ///
 /// Mutation: acknowledge before the flush (remove the call to `wait_until_flushed` in
 /// `ingester/src/service.rs`).
@@ -644,6 +658,9 @@ async fn push_and_flush(cluster: &Cluster, pushes: usize) {
     query_and_check(cluster).await;
 }
 
+/// A volume restored from a snapshot reuses LSNs that are already flushed. Each process start (*incarnation*)
+/// has a random ID, so that new pushes are not mistaken for flushed ones.
+///
 /// Mutation: give all incarnations the same ID (`Lineage::start_incarnation` in `ingester/src/lineage.rs`).
 #[test]
 fn restored_volume_keeps_later_pushes() {

@@ -1,4 +1,6 @@
 //! End-to-end ingestion and query benchmarks, driven by `bench/bench.py`.
+//!
+//! The load generator `bench/lbench` generates the corpus and pushes it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -113,7 +115,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     command.arg("--corpus").arg(&corpus).arg("--work").arg(cache.join("work"));
     command.args(["--new", "skald", "--new-cmd", &server_command(&binary, &config)?]);
     if options.size.eq_ignore_ascii_case("1G") {
-        // Loki's and VictoriaLogs' figures are those of this corpus.
+        // The baseline results of Loki and VictoriaLogs were measured on the 1G corpus.
         command.arg("--baseline").arg(bench_dir.join("baseline-1g.json"));
     }
     command.arg("--out").arg(options.out.clone().unwrap_or_else(|| cache.join("results.json")));

@@ -3,6 +3,10 @@
 //! Every collector reports the container exits on its own node. Cluster events are reported by a single
 //! collector, chosen by leader election. Entries carry the time of the occurrence, so the store deduplicates
 //! those that are sent twice.
+//!
+//! Both watches resume from a *watermark*: the timestamp up to which their entries are acknowledged. The
+//! watermark of container exits is saved in the positions file, and that of cluster events in the leader
+//! election lease.
 
 mod lines;
 
@@ -35,8 +39,8 @@ const MAX_OUT_OF_ORDER_NANOS: i64 = 300_000_000_000;
 /// The pod label cache is cleared when it reaches this size.
 const MAX_CACHED_PODS: usize = 10_000;
 
-/// Idle time after which the cursor is updated.
-const CURSOR_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
+/// The watermark of container exits is saved after this long without a pod change.
+const WATERMARK_SAVE_DELAY: Duration = Duration::from_secs(5);
 
 /// Source IDs for [`AckPosition`].
 const EXITS_SOURCE_ID: u32 = 1;
@@ -50,7 +54,7 @@ pub(crate) struct EventSource {
     relabeling: Relabeling,
     outbox: Outbox,
     positions: Arc<Positions>,
-    /// The positions file key of the watermark: the timestamp up to which container exits are acknowledged.
+    /// The key under which the positions file stores the watermark of container exits.
     cursor_key: String,
 }
 
@@ -98,7 +102,7 @@ impl EventSource {
         loop {
             let change = tokio::select! {
                 change = watch.next() => change,
-                () = tokio::time::sleep(CURSOR_UPDATE_INTERVAL) => {
+                () = tokio::time::sleep(WATERMARK_SAVE_DELAY) => {
                     if let Some(timestamp) = emitter.watermark() {
                         self.positions.set_cursor(&self.cursor_key, &timestamp.to_string());
                     }
@@ -162,7 +166,7 @@ impl EventSource {
                 .map_or(SystemClock.now() - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
             let mut emitter = Emitter::new(EVENTS_SOURCE_ID, since);
             let checkpoint = emitter.checkpoint.clone();
-            let current_watermark = || checkpoint_timestamp(&checkpoint).or(watermark);
+            let current_watermark = || read_watermark(&checkpoint).or(watermark);
             tokio::select! {
                 () = self.watch_events(&mut emitter) => {}
                 () = elector.renew_until_lost(current_watermark) => {}
@@ -273,9 +277,11 @@ fn default_relabel_configs() -> Vec<RelabelConfig> {
 /// Sends lines and tracks the watermark up to which they are acknowledged.
 struct Emitter {
     source_id: u32,
+    /// Holds the watermark as its position; 0 until the first acknowledgement.
     checkpoint: Arc<Checkpoint>,
     /// Earlier entries are skipped, because they were already sent or are too old.
     since: Timestamp,
+    /// The newest timestamp sent. Used as the ack position, which must not decrease.
     max_timestamp: u64,
 }
 
@@ -303,10 +309,10 @@ impl Emitter {
     }
 
     fn watermark(&self) -> Option<Timestamp> {
-        checkpoint_timestamp(&self.checkpoint)
+        read_watermark(&self.checkpoint)
     }
 }
 
-fn checkpoint_timestamp(checkpoint: &Checkpoint) -> Option<Timestamp> {
+fn read_watermark(checkpoint: &Checkpoint) -> Option<Timestamp> {
     i64::try_from(checkpoint.position()).ok().filter(|timestamp| *timestamp > 0)
 }

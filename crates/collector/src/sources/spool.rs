@@ -67,7 +67,9 @@ pub(crate) struct SpoolReader {
 struct SegmentReader {
     segment_id: u32,
     file: File,
+    /// The byte offset of the next batch to read.
     offset: u64,
+    /// The byte offset up to which all lines are acknowledged.
     checkpoint: Arc<Checkpoint>,
 }
 

@@ -196,6 +196,7 @@ impl Alertmanager {
         let posts = urls.into_iter().map(|url| self.post(url, body.clone()));
         let results = futures::future::join_all(posts).await;
         let any_succeeded = results.iter().any(Result::is_ok);
+        // Return a success if there is one, and otherwise the first error.
         results.into_iter().find(|result| result.is_ok() == any_succeeded).unwrap_or(Ok(()))
     }
 

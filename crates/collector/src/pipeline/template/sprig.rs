@@ -14,6 +14,8 @@ use skald_gotext::{Arguments, Call, Function, FunctionResult, Value, functions::
 pub(super) use collections::COLLECTIONS;
 
 /// The functions that Promtail adds to the Sprig subset of LogQL templates.
+///
+/// Each entry gives the name, the minimum and maximum argument count, the argument types, and the body.
 pub(super) const SPRIG: &[Function] = &[
     // Strings.
     Function::new("quote", 0, VARIADIC, &[Any], |call, a| {

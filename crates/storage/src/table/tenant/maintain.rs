@@ -21,7 +21,7 @@ use crate::table::snapshot::{NO_VERSION, Snapshot};
 
 /// A commit of this age triggers a checkpoint even before the checkpoint interval is reached. Old commits
 /// contain label values of deleted streams, and can only expire after a checkpoint.
-const MAX_CHECKPOINT_AGE: Duration = Duration::from_secs(3600);
+const MAX_UNCHECKPOINTED_AGE: Duration = Duration::from_secs(3600);
 
 /// How long checkpoints retain tombstones. This is the default of `delta.deletedFileRetentionDuration`, which
 /// Skald does not override and which other engines' vacuum relies on.
@@ -52,10 +52,13 @@ impl TenantTable {
         Ok(MaintenanceReport { checkpoint: Some(version), log_files_removed })
     }
 
-    /// See [`Catalog::vacuum_log`](crate::table::Catalog::vacuum_log).
+    /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has an old uncheckpointed commit,
+    /// and deletes expired log files. Returns the tombstones.
     pub(in crate::table) async fn vacuum_log(&self) -> Result<Tombstones> {
         let scan = self.scan_log().await?;
         let snapshot = self.refresh().await?;
+        // The scan skips missing commits, but a refresh stops at the first one. The head file, which is
+        // stored outside the log, records the latest known version so that other processes detect the loss.
         if scan.snapshot.version > snapshot.version {
             self.advance_head(&snapshot, scan.snapshot.version).await;
             return Err(self.corrupt(format!("commit {} is missing", snapshot.version + 1)));
@@ -63,13 +66,13 @@ impl TenantTable {
         if self.read_head().await?.version < snapshot.version {
             self.write_head(&snapshot).await;
         }
-        let idle_since = unix_millis(now().1) - MAX_CHECKPOINT_AGE.as_millis() as i64;
+        let cutoff_ms = unix_millis(now().1) - MAX_UNCHECKPOINTED_AGE.as_millis() as i64;
         let cleaned = async {
             if let Some(error) = scan.errors.first() {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
                 tracing::error!(tenant = %self.tenant, error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
                 self.checkpoint_snapshot(&snapshot, scan.tombstones.clone()).await?;
-            } else if scan.uncheckpointed_since.is_some_and(|since| since <= idle_since) {
+            } else if scan.uncheckpointed_since.is_some_and(|since| since <= cutoff_ms) {
                 self.write_checkpoint(&snapshot).await?;
             }
             self.remove_expired_log().await
@@ -81,8 +84,8 @@ impl TenantTable {
         Ok(scan.tombstones)
     }
 
-    /// Writes a checkpoint built from the log, which preserves more file statistics. Falls back to `snapshot`
-    /// if the log is corrupt.
+    /// Writes a checkpoint of `snapshot`'s version. Builds it from the log, which has more file statistics
+    /// than `snapshot`, unless the log is corrupt.
     async fn write_checkpoint(&self, snapshot: &Arc<Snapshot>) -> Result<()> {
         match self.build_checkpoint(snapshot.version).await {
             Err(error @ Error::Corrupt { .. }) => {
@@ -101,7 +104,7 @@ impl TenantTable {
         tombstones: Tombstones,
     ) -> Result<()> {
         let (state, now_ms) = (snapshot.clone(), unix_millis(now().1));
-        let encode = move |since| {
+        let encode = move |tombstones_since| {
             let protocol = [Action::Protocol(Protocol::for_new_table())];
             let metadata = state.metadata.as_deref().cloned().map(Action::MetaData);
             let txns = state.txns.iter().map(|(id, version)| txn(id, *version, now_ms));
@@ -111,7 +114,10 @@ impl TenantTable {
             });
             let adds = state.blocks.iter().map(|b| NewBlock::from(&**b).to_add_action(false, now_ms));
             let others = protocol.into_iter().chain(metadata).chain(txns).chain(removes);
-            checkpoint::from_actions(others.map(Ok).chain(adds.map(|add| add.map(Action::Add))), since)
+            checkpoint::from_actions(
+                others.map(Ok).chain(adds.map(|add| add.map(Action::Add))),
+                tombstones_since,
+            )
         };
         self.put_checkpoint(snapshot.version, self.encode_checkpoint(encode).await?).await
     }
