@@ -2,7 +2,9 @@
 //! expressions are parsed on the work pool and reserve memory for the compiled expressions.
 
 use skald_logql::ast::Expr;
-use skald_logql::{ParseError, ParseOptions, parse_selector_with_budget, parse_with_budget};
+use skald_logql::{
+    ParseError, ParseOptions, emulate_loki_bugs, parse_selector_with_budget, parse_with_budget,
+};
 use skald_model::regex::RegexBudget;
 use skald_model::{Limits, Result, Selector, TenantId};
 use skald_rpc::memory::QueryReservation;
@@ -17,11 +19,15 @@ pub(crate) struct ParsedQuery {
 }
 
 impl Frontend {
-    /// Parses a query with the tenant's parser options.
+    /// Parses a query with the tenant's parser options. With `loki_strict`, also rewrites it to reproduce
+    /// Loki's bugs.
     pub(crate) async fn parse(&self, tenant: &TenantId, query: &str, limits: &Limits) -> Result<ParsedQuery> {
         let options = ParseOptions { loki_strict: limits.loki_strict };
         let text = query.to_owned();
-        let parse = move |budget: &mut RegexBudget| parse_with_budget(&text, options, budget);
+        let parse = move |budget: &mut RegexBudget| {
+            let expr = parse_with_budget(&text, options, budget)?;
+            if options.loki_strict { emulate_loki_bugs(expr, budget) } else { Ok(expr) }
+        };
         let (expr, memory) = self.parse_within_budget(tenant, parse).await?;
         Ok(ParsedQuery { expr, memory })
     }

@@ -5,8 +5,8 @@
 //! [`MetricQuery::compile`] plans a metric query as a two-phase aggregation over mergeable
 //! [`PartialAggregate`]s.
 //!
-//! Results and error messages match Loki's. [`ParseOptions::loki_strict`] disables Skald's language
-//! extensions.
+//! Results and error messages match Loki's, except for Loki's bugs, which [`emulate_loki_bugs`] reproduces.
+//! [`ParseOptions::loki_strict`] disables Skald's language extensions.
 //!
 //! The crate performs no I/O, spawns no tasks, and is independent of HTTP and the block format. Only the
 //! template function `now` reads the clock.
@@ -30,6 +30,7 @@ pub mod error;
 pub mod fields;
 pub mod functions;
 pub mod limits;
+mod loki_bugs;
 pub mod metric;
 pub mod pipeline;
 pub mod plan;
@@ -42,6 +43,7 @@ mod used_fields;
 
 pub use ast::{Expr, LogExpr, MetricExpr};
 pub use error::ParseError;
+pub use loki_bugs::emulate_loki_bugs;
 pub use metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, RangeObserver, Steps};
 pub use pipeline::{
     FieldFilter, FieldFilterTask, Pipeline, PipelineTask, PlainLabels, ProcessedEntry, field_readers,

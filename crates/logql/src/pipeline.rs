@@ -21,7 +21,6 @@ mod parsers;
 mod path;
 pub(crate) mod pattern;
 mod prefilter;
-mod simplify;
 
 use std::sync::Arc;
 
@@ -33,7 +32,7 @@ use skald_model::{
     QueryBounds, Timestamp,
 };
 
-pub(crate) use compile::{RequiredLabels, unwrap_labels};
+pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
 pub(crate) use field_filter::write_synthetic_line;
 pub use field_filter::{FieldFilter, FieldFilterTask};
 pub use field_reader::field_readers;
@@ -63,8 +62,6 @@ pub struct Pipeline {
     input_labels: RequiredLabels,
     /// Whether any stage reads or rewrites the line, or reads the timestamp.
     reads_line: bool,
-    /// Whether a filter references `__error__`. See [`EntryState::template_errors`].
-    filters_errors: bool,
 }
 
 /// A compiled stage.
@@ -119,7 +116,8 @@ struct NamedMatcher {
 pub(crate) struct ParserHints {
     /// The labels that later stages or the result read; `None` means all.
     required: Option<Vec<NameId>>,
-    /// Single-label filters from later stages. The parser drops the line as soon as a label fails one.
+    /// Single-label filters from later stages that see the value that this parser extracts. The parser drops
+    /// the line as soon as a value fails one. It never sets their errors.
     filters: Vec<(NameId, Filter)>,
 }
 
@@ -240,7 +238,6 @@ pub(crate) fn metadata_projection(labels: &RequiredLabels) -> MetadataProjection
 impl PipelineTask {
     fn reset(&mut self) {
         self.state = self.state.next_epoch();
-        self.state.always_expose_errors = self.pipeline.filters_errors;
         for name in &self.pipeline.names {
             self.state.names.intern(name);
         }
@@ -346,11 +343,7 @@ impl PipelineTask {
                     let stats = &mut probe_stats[parser_index];
                     parser_index += 1;
                     let is_unset = |label| !state.is_touched(label) && !state.has_stream_label(label);
-                    if !prefilters.is_empty()
-                        && !state.has_error()
-                        && state.error_details().is_empty()
-                        && prefilters.iter().any(|p| is_unset(p.label) && p.rejects(line))
-                    {
+                    if prefilters.iter().any(|p| is_unset(p.label) && p.rejects(line)) {
                         return None;
                     }
                     if let Some(probe) = probe

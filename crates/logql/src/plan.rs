@@ -88,8 +88,6 @@ impl PushdownFilters {
         let mut predicate = LinePredicate::default();
         let mut residual = vec![];
         let mut line_is_unmodified = true;
-        // Position of the first `decolorize` since the last stage that rewrote the line.
-        let mut decolorize_index = None;
         let mut deferred_error = None;
         for stage in stages {
             match stage {
@@ -100,19 +98,9 @@ impl PushdownFilters {
                         deferred_error.get_or_insert_with(|| ParseError::invalid_stage(stage, reason));
                     }
                 },
-                // As in Loki, line filters move ahead of `decolorize` and therefore see the color codes.
-                Stage::LineFilter(_) => match &mut decolorize_index {
-                    Some(index) => {
-                        residual.insert(*index, stage.clone());
-                        *index += 1;
-                    }
-                    None => residual.push(stage.clone()),
-                },
                 stage => {
-                    if let Stage::Decolorize = stage {
-                        decolorize_index.get_or_insert(residual.len());
-                    } else if let Stage::LineFormat(_) | Stage::Unpack = stage {
-                        (line_is_unmodified, decolorize_index) = (false, None);
+                    if let Stage::LineFormat(_) | Stage::Unpack | Stage::Decolorize = stage {
+                        line_is_unmodified = false;
                     }
                     residual.push(stage.clone());
                 }

@@ -7,6 +7,7 @@
 mod entries;
 mod queries;
 
+use skald_model::regex::RegexBudget;
 use skald_model::{Cancellation, Error, Kind, Labels, LabelsRef, QueryBounds, Result, Timestamp};
 
 use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, Steps};
@@ -61,6 +62,12 @@ pub fn check(seed: u64) -> std::result::Result<(), String> {
     let text = queries::query(&mut rng);
     let options = ParseOptions { loki_strict: rng.one_in(2) };
     let Ok(expr) = parse_with(&text, options) else { return Ok(()) };
+    let expr = if options.loki_strict {
+        let Ok(expr) = crate::emulate_loki_bugs(expr, &mut RegexBudget::standalone()) else { return Ok(()) };
+        expr
+    } else {
+        expr
+    };
     let printed = canonical(&expr);
     match parse_with(&printed, ParseOptions::default()) {
         Ok(reparsed) if canonical(&reparsed) == printed => {}

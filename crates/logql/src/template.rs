@@ -43,8 +43,8 @@ pub(crate) struct TemplateEntry<'e> {
 impl Record for EntryState {
     fn field(&self, name: &str) -> Option<Value<'_>> {
         Some(Value::text(match name {
-            ERROR => self.template_errors().0,
-            ERROR_DETAILS => self.template_errors().1,
+            ERROR => self.error(),
+            ERROR_DETAILS => self.error_details(),
             _ => self.get_by_name(name).unwrap_or_default(),
         }))
     }

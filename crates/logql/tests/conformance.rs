@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use skald_logql::metric::{QueryLimits, QueryValue};
 use skald_logql::units::format_float;
 use skald_logql::*;
+use skald_model::regex::RegexBudget;
 use skald_model::{EntryLabels, Error, Kind, Labels, Limits, TenantId};
 
 /// Categories that test other endpoints or the HTTP layer.
@@ -154,6 +155,9 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
     if path.ends_with("/format_query") {
         return Response::Body(json!({"status": "success", "data": format_query(&expr)}));
     }
+    let expr = if strict { emulate_loki_bugs(expr, &mut RegexBudget::standalone()).unwrap() } else { expr };
+    // Queriers receive the canonical text.
+    let expr = parse(&canonical(&expr)).unwrap();
     let categorize = case["headers"].as_object().is_some_and(|h| {
         h.iter().any(|(k, v)| {
             k.eq_ignore_ascii_case("X-Loki-Response-Encoding-Flags") && v == "categorize-labels"

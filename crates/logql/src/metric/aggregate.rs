@@ -58,7 +58,7 @@ impl Accumulator {
             Accumulator::Moments(n, mean, m2) => {
                 *n += 1.0;
                 let delta = value - *mean;
-                *mean += delta / *n;
+                *mean = merge_means(*mean, value, 1.0, *n);
                 *m2 += delta * (value - *mean);
             }
             Accumulator::First(t, v) => {
@@ -86,7 +86,7 @@ impl Accumulator {
                 let total = *n + other_n;
                 let delta = other_mean - *mean;
                 *m2 += other_m2 + delta * delta * *n * other_n / total;
-                *mean += delta * other_n / total;
+                *mean = merge_means(*mean, *other_mean, *other_n, total);
                 *n = total;
             }
             (first @ Accumulator::First(..), Accumulator::First(t, v)) => first.add(*t, *v),
@@ -127,6 +127,16 @@ impl Accumulator {
             | Accumulator::Last(..) => 0,
         }
     }
+}
+
+/// Returns the mean of `total` values, of which `other_count` have the mean `other` and the rest `mean`.
+pub(super) fn merge_means(mean: f64, other: f64, other_count: f64, total: f64) -> f64 {
+    let step = (other - mean) * other_count / total;
+    if step.is_finite() {
+        return mean + step;
+    }
+    // The incremental form would subtract an infinity from itself.
+    mean * ((total - other_count) / total) + other * (other_count / total)
 }
 
 /// Returns the minimum, which is NaN only if both values are.

@@ -367,7 +367,9 @@ fn compare_values(a: f64, b: f64, descending: bool) -> Ordering {
 fn sort_by_value(descending: bool, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     if rows.first().is_some_and(|r| r.values.len() == 1) {
         let value = |row: &DenseSeries| row.values[0].unwrap_or(f64::NAN);
-        rows.sort_by(|a, b| compare_values(value(a), value(b), descending));
+        rows.sort_by(|a, b| {
+            compare_values(value(a), value(b), descending).then_with(|| a.labels.cmp(&b.labels))
+        });
     }
     rows
 }
@@ -376,7 +378,8 @@ fn sort_by_value(descending: bool, mut rows: Vec<DenseSeries>) -> Vec<DenseSerie
 fn top_k(descending: bool, k: usize, grouping: &Grouping, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     let steps = rows.first().map_or(0, |r| r.values.len());
     let mut order: Vec<usize> = vec![];
-    // Ties are broken by series order.
+    // Ties are broken by labels, because the order of the series depends on how partials were merged.
+    rows.sort_by(|a, b| a.labels.cmp(&b.labels));
     let by_value =
         |&(a, i): &(f64, usize), &(b, j): &(f64, usize)| compare_values(a, b, descending).then(i.cmp(&j));
     let mut present: Vec<(f64, usize)> = vec![];

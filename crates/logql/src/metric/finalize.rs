@@ -1,7 +1,7 @@
 //! Finalizers, which compute a result value from an accumulator. The tables in [`crate::functions`] assign
 //! one to each aggregation.
 
-use super::aggregate::{Accumulator, max_ignoring_nan, min_ignoring_nan};
+use super::aggregate::{Accumulator, max_ignoring_nan, merge_means, min_ignoring_nan};
 use super::sketch::Distribution;
 
 /// The window of a range aggregation at one step, and the aggregation's parameter.
@@ -33,7 +33,10 @@ pub(crate) fn mean(accumulator: &Accumulator, _: &Window) -> f64 {
 }
 
 pub(crate) fn variance(accumulator: &Accumulator, _: &Window) -> f64 {
-    if let Accumulator::Moments(n, _, m2) = accumulator { m2 / n } else { f64::NAN }
+    match accumulator {
+        Accumulator::Moments(n, mean, m2) if mean.is_finite() => m2 / n,
+        _ => f64::NAN,
+    }
 }
 
 pub(crate) fn stddev(accumulator: &Accumulator, window: &Window) -> f64 {
@@ -64,7 +67,8 @@ pub(crate) fn counter_rate(accumulator: &Accumulator, window: &Window) -> f64 {
     extrapolated_rate(&samples, window)
 }
 
-/// Computes a quantile by linear interpolation between the two nearest ranks, as Prometheus does.
+/// Computes a quantile by linear interpolation between the two nearest ranks, as Prometheus does. NaN ranks
+/// lowest.
 fn exact_quantile(q: f64, values: &mut [f64]) -> f64 {
     if values.is_empty() || q.is_nan() {
         return f64::NAN;
@@ -82,7 +86,8 @@ fn exact_quantile(q: f64, values: &mut [f64]) -> f64 {
     let low = *low;
     let high = above.iter().copied().min_by(order).unwrap_or(low);
     let weight = rank - rank.floor();
-    low * (1.0 - weight) + high * weight
+    // An infinite neighbor with a weight of zero must not turn the result into NaN.
+    if weight == 0.0 { low } else { low * (1.0 - weight) + high * weight }
 }
 
 /// Computes the per-second rate of a counter, handling resets and extrapolating to the window bounds as
@@ -136,7 +141,7 @@ impl GroupStats {
     fn with_value(self, value: f64) -> Self {
         let count = self.count + 1.0;
         let delta = value - self.mean;
-        let mean = self.mean + delta / count;
+        let mean = merge_means(self.mean, value, 1.0, count);
         Self {
             count,
             sum: self.sum + value,
@@ -148,6 +153,6 @@ impl GroupStats {
     }
 
     pub(crate) fn variance(&self) -> f64 {
-        self.m2 / self.count
+        if self.mean.is_finite() { self.m2 / self.count } else { f64::NAN }
     }
 }

@@ -62,23 +62,30 @@ pub(crate) struct Sketch {
     pub(crate) bins: BTreeMap<i32, u64>,
 }
 
-/// Bias added to the logarithm so that it is always positive. Bin 0 is reserved for zero and NaN.
+/// Bias added to the logarithm so that it is always positive. Bin 0 is reserved for zero.
 const BIN_OFFSET: i32 = 1 << 20;
+/// NaN ranks lowest, as in an exact quantile.
+const NAN_BIN: i32 = i32::MIN;
+const INFINITY_BIN: i32 = i32::MAX;
 
 fn bin_index(value: f64) -> i32 {
-    if value.abs() < MIN_MAGNITUDE || value.is_nan() {
-        return 0;
-    }
-    let index = (value.abs().min(f64::MAX).ln() / GAMMA.ln()).ceil() as i32 + BIN_OFFSET;
+    let index = match value.abs() {
+        magnitude if magnitude.is_nan() => return NAN_BIN,
+        ..MIN_MAGNITUDE => 0,
+        f64::INFINITY => INFINITY_BIN,
+        magnitude => (magnitude.ln() / GAMMA.ln()).ceil() as i32 + BIN_OFFSET,
+    };
     if value < 0.0 { -index } else { index }
 }
 
 fn bin_value(bin: i32) -> f64 {
-    if bin == 0 {
-        return 0.0;
-    }
-    // This representative minimizes the relative error within the bin.
-    let magnitude = GAMMA.powi(bin.abs() - BIN_OFFSET) * 2.0 / (1.0 + GAMMA);
+    let magnitude = match bin.checked_abs() {
+        None => f64::NAN,
+        Some(0) => 0.0,
+        Some(INFINITY_BIN) => f64::INFINITY,
+        // This representative minimizes the relative error within the bin.
+        Some(index) => GAMMA.powi(index - BIN_OFFSET) * 2.0 / (1.0 + GAMMA),
+    };
     if bin < 0 { -magnitude } else { magnitude }
 }
 
@@ -122,6 +129,13 @@ impl Sketch {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn preserves_non_finite_values() {
+        let mut sketch = Sketch::default();
+        [f64::INFINITY, f64::NAN, f64::NEG_INFINITY].into_iter().for_each(|v| sketch.add(v, 1));
+        assert_eq!([0.0, 0.5, 1.0].map(|q| sketch.quantile(q).to_string()), ["NaN", "-inf", "inf"]);
+    }
 
     proptest! {
         #[test]

@@ -290,3 +290,50 @@ proptest! {
         prop_assert_eq!(value(by_column), value(by_entry));
     }
 }
+
+/// Evaluates an instant query over one line `v=<value>` per value, each in its own stream. The first `split`
+/// lines go to another partial aggregate than the rest.
+fn run_split(query: &str, values: &[&str], split: usize) -> String {
+    let (query, steps) = (compile(query), Steps::instant(SECOND));
+    let leaf = &query.leaves()[0];
+    let mut merged = leaf.empty_aggregate();
+    for part in [0..split, split..values.len()] {
+        let mut observer = leaf.observer(steps).unwrap();
+        for i in part {
+            let stream = Labels::from_pairs([("pod", i.to_string().as_str())]);
+            observer
+                .observe(SECOND, format!("v={}", values[i]).as_bytes(), &stream, LabelsRef::EMPTY)
+                .unwrap();
+        }
+        merged.merge(PartialAggregate::decode(&observer.finish().encode()).unwrap());
+    }
+    format_value(&query.evaluate(&[merged], steps, LIMITS).unwrap())
+}
+
+#[test]
+fn non_finite_values_aggregate_in_any_order() {
+    for (query, mut values, expected) in [
+        ("avg_over_time(RANGE) by ()", ["inf", "2", "3"], "inf"),
+        ("avg_over_time(RANGE) by ()", ["-Infinity", "-inf", "3"], "-inf"),
+        ("avg_over_time(RANGE) by ()", ["inf", "-inf", "3"], "NaN"),
+        ("avg(sum_over_time(RANGE))", ["inf", "2", "3"], "inf"),
+        ("sum(sum_over_time(RANGE))", ["inf", "2", "3"], "inf"),
+        ("stddev_over_time(RANGE) by ()", ["inf", "2", "3"], "NaN"),
+        ("stdvar(sum_over_time(RANGE))", ["inf", "2", "3"], "NaN"),
+        ("max_over_time(RANGE) by ()", ["NaN", "2", "3"], "3"),
+        ("quantile_over_time(0.5, RANGE) by ()", ["inf", "2", "3"], "3"),
+        ("quantile_over_time(1, RANGE) by ()", ["inf", "NaN", "3"], "inf"),
+        ("sum(topk(1, sum_over_time(RANGE)))", ["NaN", "-inf", "3"], "3"),
+        ("sum(bottomk(1, sum_over_time(RANGE)))", ["NaN", "inf", "3"], "3"),
+    ] {
+        let query = query.replace("RANGE", r#"{a="b"} | logfmt | unwrap v [1m]"#);
+        for case in 0..9 {
+            values.rotate_left(1);
+            assert_eq!(
+                run_split(&query, &values, case / 3),
+                format!("{{}} {expected}\n"),
+                "{query} {values:?}"
+            );
+        }
+    }
+}

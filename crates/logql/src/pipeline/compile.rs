@@ -8,7 +8,7 @@ use super::path::{parse_json_path, parse_logfmt_key};
 use super::prefilter::Prefilter;
 use super::{
     Assignment, ERROR, NameId, NamedMatcher, Op, ParserHints, ParserStage, Pipeline, Probe, check_pattern,
-    check_regexp, line, sanitize,
+    check_regexp, line, sanitize, source_names,
 };
 use crate::ast::{Extraction, LabelFormatValue, NameOrMatcher, Stage, Unwrap};
 use crate::error::ParseError;
@@ -53,22 +53,21 @@ impl Pipeline {
             compiler.intern(name);
         }
         let mut ops = Vec::with_capacity(stages.len());
+        // The stage that each of `ops` was compiled from.
+        let mut sources = Vec::with_capacity(stages.len());
         for stage in stages {
             compiler
                 .compile_stage(stage, &mut ops)
                 .map_err(|reason| ParseError::invalid_stage(stage, reason))?;
+            sources.resize(ops.len(), stage);
         }
-        let input_labels = compiler.push_down(&mut ops, required);
+        let input_labels = compiler.push_down(&mut ops, &sources, required);
         let decolorize = ops.iter().any(|op| matches!(op, Op::Decolorize)).then(|| {
             skald_model::regex::Regex::new(ANSI_ESCAPE_PATTERN, skald_model::regex::Mode::Search)
                 .expect("ANSI escape pattern is valid")
         });
         let has_filters = ops.iter().any(|op| matches!(op, Op::Line(_) | Op::Filter(_)));
         let reads_line = ops.iter().any(Op::reads_line);
-        let filters_errors = stages.iter().any(|stage| match stage {
-            Stage::LabelFilter(filter) => filter.label_names().contains(&ERROR),
-            _ => false,
-        });
         let Compiler { names, parser_count } = compiler;
         let input_labels = input_labels.map(|ids| ids.iter().map(|id| names[*id as usize].clone()).collect());
         Ok(Arc::new(Pipeline {
@@ -79,7 +78,6 @@ impl Pipeline {
             has_filters,
             input_labels,
             reads_line,
-            filters_errors,
         }))
     }
 }
@@ -203,13 +201,22 @@ impl Compiler {
 
     /// Walks the stages backward to compute the projection and filters of each parser. Returns the labels
     /// that are required as input to the first stage; `None` means all.
-    fn push_down(&mut self, ops: &mut [Op], required: &RequiredLabels) -> Option<Vec<NameId>> {
+    fn push_down(
+        &mut self,
+        ops: &mut [Op],
+        sources: &[&Stage],
+        required: &RequiredLabels,
+    ) -> Option<Vec<NameId>> {
         let mut required: Option<Vec<NameId>> =
             required.as_ref().map(|names| names.iter().map(|n| self.intern(n)).collect());
         let mut filters: Vec<(NameId, Filter)> = vec![];
         // The `filters` that can become prefilters: no label-changing stage separates them from the parser.
         let mut adjacent: Vec<Filter> = vec![];
-        for op in ops.iter_mut().rev() {
+        for (op, stage) in ops.iter_mut().zip(sources).rev() {
+            if !matches!(op, Op::Line(_) | Op::Filter(_)) {
+                filters.drain(..filters.len().saturating_sub(MAX_PUSHDOWN_FILTERS));
+                filters.retain(|(id, _)| !may_change_label(stage, &self.names[*id as usize]));
+            }
             if !matches!(op, Op::Line(_) | Op::Filter(_) | Op::Parse(_)) {
                 adjacent.clear();
             }
@@ -228,8 +235,7 @@ impl Compiler {
                         projection.sort_unstable();
                         projection.dedup();
                     }
-                    // Restore pipeline order, because the parser applies only the first filter on each label.
-                    let filters: Vec<_> = filters.iter().rev().take(MAX_PUSHDOWN_FILTERS).cloned().collect();
+                    let filters: Vec<_> = filters.iter().rev().cloned().collect();
                     let mut labels: Vec<NameId> = filters.iter().map(|(id, _)| *id).collect();
                     labels.sort_unstable();
                     labels.dedup();
@@ -248,9 +254,6 @@ impl Compiler {
                     let mut ids = vec![];
                     filter.collect_labels(&mut ids);
                     require(&mut ids.into_iter());
-                    if filter.can_set_error() {
-                        adjacent.retain(|later| !later.passes_on_error());
-                    }
                     if let Some(id) = filter.single_label() {
                         filters.push((id, filter.clone()));
                         adjacent.push(filter.clone());
@@ -300,6 +303,28 @@ impl Compiler {
             }
         }
         required
+    }
+}
+
+/// Returns `true` if `stage` may overwrite or remove the label `name` once a parser has extracted it.
+pub(crate) fn may_change_label(stage: &Stage, name: &str) -> bool {
+    match stage {
+        Stage::LabelFormat(formats) => formats.iter().any(|format| {
+            format.name == name || matches!(&format.value, LabelFormatValue::Rename(source) if source == name)
+        }),
+        Stage::Drop(targets) => targets.iter().any(|target| match target {
+            NameOrMatcher::Name(dropped) => dropped == name,
+            NameOrMatcher::Matcher(matcher) => &*matcher.name == name,
+        }),
+        Stage::Keep(targets) => {
+            !targets.iter().any(|target| matches!(target, NameOrMatcher::Name(kept) if kept == name))
+        }
+        // Explicit extractions overwrite their labels. All other parsers keep the first extracted value.
+        Stage::Json(extractions) | Stage::Logfmt { extractions, .. } => {
+            extractions.iter().any(|e| source_names(name).any(|source| source == e.name))
+        }
+        Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => false,
+        Stage::LineFilter(_) | Stage::LabelFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => false,
     }
 }
 

@@ -60,10 +60,10 @@ impl<'a> Extractor<'a> {
         self.missing == 0
     }
 
-    /// Returns `false` if the first pushed-down filter on this label fails.
-    pub(super) fn passes_filter(&mut self, id: NameId) -> bool {
-        let filter: Option<&Filter> = self.hints.filters.iter().find(|(n, _)| *n == id).map(|(_, f)| f);
-        filter.is_none_or(|f| f.matches(self.state))
+    /// Returns `true` if a pushed-down filter rejects the value of this label.
+    fn is_rejected(&self, id: NameId) -> bool {
+        let rejects = |filter: &Filter| self.state.get(id).is_some_and(|value| filter.rejects_value(value));
+        self.hints.filters.iter().any(|(label, filter)| *label == id && rejects(filter))
     }
 }
 
@@ -100,7 +100,7 @@ impl LabelSink for Extractor<'_> {
 
     fn set(&mut self, id: NameId, value: &[u8]) -> Result<(), Stop> {
         self.state.set(Category::Parsed, id, value);
-        if !self.passes_filter(id) {
+        if self.is_rejected(id) {
             return Err(Stop::Drop);
         }
         if self.hints.required.is_some() {

@@ -140,21 +140,6 @@ impl Pipeline {
             Parser::Logfmt { strict: false, keep_empty: false } => LineFormat::Logfmt,
             _ => return None,
         };
-        // Parsers evaluate filters in field order, and an error on one field makes typed filters on later
-        // fields pass.
-        let fallible: Vec<_> = hints.filters.iter().filter(|(_, filter)| filter.can_set_error()).collect();
-        let is_order_sensitive = fallible.iter().any(|(label, _)| *label != fallible[0].0);
-        let mut order_guards = Vec::new();
-        for (label, filter) in fallible.into_iter().filter(|_| is_order_sensitive) {
-            for name in source_names(self.names.get(*label as usize)?) {
-                let filter = filter.clone();
-                order_guards.push(LabelCondition::new(name, move |value| !filter.sets_error_on(value)));
-            }
-        }
-        // An error set before the parser makes later typed filters pass, so no condition can be pushed down.
-        let before = self.stages.iter().take_while(|stage| !stage.reads_line());
-        let may_have_error =
-            before.into_iter().any(|op| matches!(op, Op::Filter(filter) if filter.can_set_error()));
         let mut names: Vec<ProjectedField> = Vec::new();
         for id in hints.required.as_ref()? {
             for (suffix_count, name) in source_names(self.names.get(*id as usize)?).enumerate() {
@@ -163,7 +148,7 @@ impl Pipeline {
                     Some(existing) => existing.read_if_shadowed |= read_if_shadowed,
                     None => {
                         let filter = hints.filters.iter().find(|(label, _)| label == id && !read_if_shadowed);
-                        let condition = filter.filter(|_| !may_have_error).map(|(_, filter)| {
+                        let condition = filter.map(|(_, filter)| {
                             let filter = filter.clone();
                             LabelCondition::new(name, move |value| !filter.rejects_value(value))
                         });
@@ -172,8 +157,7 @@ impl Pipeline {
                 }
             }
         }
-        let order_guards = order_guards.into();
-        Some(FieldProjection { format, names: names.into(), sample: None, order_guards })
+        Some(FieldProjection { format, names: names.into(), sample: None, order_guards: [].into() })
     }
 }
 
@@ -399,7 +383,6 @@ mod tests {
             "| json | line_format \"x\"",
             "|= `x` | json",
             "| json | json",
-            "| json | status > 5 | x > 2",
             "| logfmt --strict",
             "| json | label_format a=`{{__line__}}`",
             "| json x=\"y\"",

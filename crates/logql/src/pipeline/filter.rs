@@ -1,24 +1,26 @@
 //! Label filter compilation and evaluation.
 
-use skald_model::{MatchOp, Matcher};
+use skald_model::Matcher;
 
 use super::ip::IpMatcher;
-use super::labels::{ERROR, EntryState, NameId};
-use super::simplify::SimplifiedRegex;
+use super::labels::{ERROR, ERROR_DETAILS, EntryState, NameId};
 use crate::ast::{Comparison, LabelFilter};
 use crate::units;
 
 /// The value of `__error__` when a label value fails to parse.
 const LABEL_FILTER_ERROR: &str = "LabelFilterErr";
 
-/// A compiled label filter. The `bool` fields negate the condition.
+/// A compiled label filter. The `bool` field negates the condition.
+///
+/// Whether a single-label filter passes depends only on the label's value, so filters can be pushed down and
+/// evaluated in any order.
 #[derive(Clone, Debug)]
 pub(crate) enum Filter {
     Matcher(NameId, Matcher),
-    /// A regex matcher that Loki simplifies to string comparisons.
-    Simplified(NameId, bool, SimplifiedRegex),
     /// A matcher on `__error__`, which is stored separately from ordinary labels.
     Error(NameId, Matcher),
+    /// A matcher on `__error_details__`.
+    ErrorDetails(NameId, Matcher),
     Number(NameId, Comparison, f64),
     /// The duration is in nanoseconds.
     Duration(NameId, Comparison, i64),
@@ -36,14 +38,10 @@ impl Filter {
     ) -> Result<Self, String> {
         Ok(match filter {
             LabelFilter::Matcher(m) if &*m.name == ERROR => Filter::Error(intern(ERROR), m.clone()),
-            LabelFilter::Matcher(m) => {
-                let negated = m.op == MatchOp::NotMatch;
-                let is_regex = negated || m.op == MatchOp::Match;
-                match SimplifiedRegex::parse(&m.value).filter(|_| is_regex) {
-                    Some(simplified) => Filter::Simplified(intern(&m.name), negated, simplified),
-                    None => Filter::Matcher(intern(&m.name), m.clone()),
-                }
+            LabelFilter::Matcher(m) if &*m.name == ERROR_DETAILS => {
+                Filter::ErrorDetails(intern(ERROR_DETAILS), m.clone())
             }
+            LabelFilter::Matcher(m) => Filter::Matcher(intern(&m.name), m.clone()),
             LabelFilter::Number(name, op, v) => Filter::Number(intern(name), *op, *v),
             LabelFilter::Duration(name, op, v) => Filter::Duration(intern(name), *op, *v),
             LabelFilter::Bytes(name, op, v) => Filter::Bytes(intern(name), *op, *v),
@@ -59,44 +57,28 @@ impl Filter {
         })
     }
 
-    /// Returns the filter's label, or `None` for `and`, `or` and `__error__` filters.
+    /// Returns the filter's label, or `None` for `and`, `or` and filters on the error labels.
     pub(crate) fn single_label(&self) -> Option<NameId> {
         match self {
             Filter::Matcher(id, _)
-            | Filter::Simplified(id, ..)
             | Filter::Number(id, ..)
             | Filter::Duration(id, ..)
             | Filter::Bytes(id, ..)
             | Filter::Ip(id, ..) => Some(*id),
-            Filter::Error(..) | Filter::And(..) | Filter::Or(..) => None,
+            Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,
         }
     }
 
     /// Returns `true` for a single-label filter that is known to reject all entries without its label.
     pub(crate) fn requires_label(&self) -> bool {
         match self {
-            Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..) => true,
+            Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..) | Filter::Ip(..) => true,
             Filter::Matcher(_, m) => !m.matches_empty(),
-            Filter::Simplified(_, negated, simplified) => simplified.matches("") == *negated,
-            Filter::Error(..) | Filter::Ip(..) | Filter::And(..) | Filter::Or(..) => false,
+            Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => false,
         }
     }
 
-    /// Returns `true` if the filter may set `__error__`, for example on a non-numeric value.
-    pub(crate) fn can_set_error(&self) -> bool {
-        match self {
-            Filter::Matcher(..) | Filter::Simplified(..) | Filter::Error(..) => false,
-            Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..) => true,
-            Filter::Ip(..) | Filter::And(..) | Filter::Or(..) => true,
-        }
-    }
-
-    /// Returns `true` if an entry with an error passes the filter regardless of the label's value.
-    pub(crate) fn passes_on_error(&self) -> bool {
-        matches!(self, Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..))
-    }
-
-    /// Returns `true` if this single-label filter rejects `value`. Unparsable values pass and set an error.
+    /// Returns `true` if this single-label filter rejects `value`. Typed comparisons pass unparsable values.
     pub(crate) fn rejects_value(&self, value: &str) -> bool {
         match self {
             Filter::Number(_, op, operand) => {
@@ -109,19 +91,8 @@ impl Filter {
                 units::parse_bytes(value).is_ok_and(|v| !op.compare(&v, operand))
             }
             Filter::Matcher(_, m) => !m.matches(value),
-            Filter::Simplified(_, negated, simplified) => simplified.matches(value) == *negated,
-            Filter::Error(..) | Filter::Ip(..) | Filter::And(..) | Filter::Or(..) => false,
-        }
-    }
-
-    /// Returns `true` if this single-label filter sets an error for `value`.
-    pub(crate) fn sets_error_on(&self, value: &str) -> bool {
-        match self {
-            Filter::Number(..) => units::parse_go_float(value).is_err(),
-            Filter::Duration(..) => units::parse_go_duration(value).is_err(),
-            Filter::Bytes(..) => units::parse_bytes(value).is_err(),
-            Filter::Matcher(..) | Filter::Simplified(..) | Filter::Ip(..) => false,
-            Filter::Error(..) | Filter::And(..) | Filter::Or(..) => true,
+            Filter::Ip(_, negated, ip) => ip.is_match(value.as_bytes()) == *negated,
+            Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => false,
         }
     }
 
@@ -133,35 +104,28 @@ impl Filter {
                 b.collect_labels(out);
             }
             // No parser extracts this label, so requiring it makes parsers scan the whole line for errors.
-            Filter::Error(id, _) => out.push(*id),
+            Filter::Error(id, _) | Filter::ErrorDetails(id, _) => out.push(*id),
             other => out.extend(other.single_label()),
         }
     }
 
-    /// Returns `true` if the entry passes. An unparsable label value passes and sets `__error__`.
+    /// Returns `true` if the entry passes. An unparsable label value passes, and sets `__error__` unless the
+    /// entry already has an error.
     pub(crate) fn matches(&self, state: &mut EntryState) -> bool {
         match self {
             Filter::Matcher(id, m) => m.matches(state.get(*id).unwrap_or_default()),
-            Filter::Simplified(id, negated, simplified) => {
-                simplified.matches(state.get(*id).unwrap_or_default()) != *negated
-            }
             Filter::Error(_, m) => m.matches(state.error()),
+            Filter::ErrorDetails(_, m) => m.matches(state.error_details()),
             Filter::And(a, b) => {
                 // No short circuit: the right side may set an error that a later filter observes.
                 let left = a.matches(state);
                 b.matches(state) && left
             }
             Filter::Or(a, b) => a.matches(state) || b.matches(state),
-            // Typed filters reject an entry without the label, but otherwise pass an entry that has an error.
-            other if other.single_label().is_some_and(|id| state.get(id).is_none()) => false,
-            _ if state.has_error() => true,
             Filter::Number(id, op, operand) => compare(state, *id, *op, operand, units::parse_go_float),
             Filter::Duration(id, op, operand) => compare(state, *id, *op, operand, units::parse_go_duration),
             Filter::Bytes(id, op, operand) => compare(state, *id, *op, operand, units::parse_bytes),
-            Filter::Ip(id, negated, ip) => match state.get(*id) {
-                Some(text) => ip.is_match(text.as_bytes()) != *negated,
-                None => false,
-            },
+            Filter::Ip(id, ..) => state.get(*id).is_some_and(|value| !self.rejects_value(value)),
         }
     }
 }
@@ -176,6 +140,7 @@ fn compare<T: PartialOrd>(
     let Some(text) = state.get(id) else { return false };
     match parse(text) {
         Ok(value) => op.compare(&value, operand),
+        Err(_) if state.has_error() => true,
         Err(reason) => {
             state.set_error(LABEL_FILTER_ERROR, Some(&reason));
             true

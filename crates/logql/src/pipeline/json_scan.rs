@@ -2,6 +2,7 @@
 //!
 //! That library validates lazily: it ignores input after the first object, does not check numbers, and picks
 //! its error from a value's first character. Users see the error messages in `__error_details__`.
+//! Unlike that library, the scanner accepts `NaN` and `Infinity`, which Python's `json.dumps` writes.
 
 /// The type of a JSON value, determined by its first character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +106,7 @@ pub(crate) fn scan_value(data: &[u8], pos: usize) -> Result<(&[u8], Kind, usize)
                 b't' | b'f' if text == b"true" || text == b"false" => Kind::Boolean,
                 b'n' | b'u' if text == b"null" => Kind::Null,
                 b'0'..=b'9' | b'-' => Kind::Number,
+                b'N' | b'I' if text == b"NaN" || text == b"Infinity" => Kind::Number,
                 _ => return Err(UNKNOWN_VALUE_TYPE),
             };
             Ok((text, kind, pos + len))

@@ -187,8 +187,6 @@ pub(crate) struct EntryState {
 
     error: Option<&'static str>,
     error_details: String,
-    /// Whether templates see the error even if no label was touched.
-    pub(crate) always_expose_errors: bool,
     key: Vec<u8>,
 }
 
@@ -439,16 +437,6 @@ impl EntryState {
         if self.error.is_none() && self.touched.is_empty() { "" } else { &self.error_details }
     }
 
-    /// Returns the error and its details as exposed to templates. As in Loki, both are empty if the entry has
-    /// no touched labels, unless the query filters on `__error__`.
-    pub(crate) fn template_errors(&self) -> (&str, &str) {
-        if self.always_expose_errors || !self.touched.is_empty() {
-            (self.error(), &self.error_details)
-        } else {
-            ("", "")
-        }
-    }
-
     pub(crate) fn has_error(&self) -> bool {
         self.error.is_some()
     }
@@ -476,8 +464,7 @@ impl EntryState {
 
     /// Returns all labels as exposed to templates, unsorted.
     pub(crate) fn template_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        let (error, details) = self.template_errors();
-        self.pairs_with(error, details)
+        self.pairs_with(self.error(), self.error_details())
     }
 
     fn pairs_with<'s>(

@@ -71,7 +71,7 @@ impl Parser {
         new_line: &mut Vec<u8>,
     ) -> Outcome {
         let mut extractor = Extractor::new(state, hints);
-        if extractor.is_complete() && !matches!(self, Parser::Unpack) {
+        if extractor.is_complete() && !self.overwrites(hints) {
             return Outcome::Done;
         }
         let result = match self {
@@ -89,7 +89,8 @@ impl Parser {
                 result
             }
             Parser::LogfmtKeys { strict, keys } => {
-                parse_logfmt_keys(line, *strict, keys, &mut extractor, cache)
+                parse_logfmt_keys(line, *strict, keys, &mut extractor, cache);
+                Ok(())
             }
             Parser::Regexp(regex, groups) => parse_regexp(line, regex, groups, &mut extractor, cache),
             Parser::Pattern(pattern, names) => {
@@ -111,6 +112,17 @@ impl Parser {
                 state.set_error(JSON_ERROR, Some(e));
                 Outcome::Done
             }
+        }
+    }
+
+    /// Returns `true` if the parser may replace the line or the existing value of a required label.
+    fn overwrites(&self, hints: &ParserHints) -> bool {
+        let is_required = |id: &NameId| hints.required.as_ref().is_none_or(|required| required.contains(id));
+        match self {
+            Parser::JsonPaths(paths) => paths.iter().any(|(id, _)| is_required(id)),
+            Parser::LogfmtKeys { keys, .. } => keys.iter().any(|(id, _)| is_required(id)),
+            Parser::Unpack => true,
+            Parser::Json | Parser::Logfmt { .. } | Parser::Regexp(..) | Parser::Pattern(..) => false,
         }
     }
 }
@@ -365,7 +377,7 @@ fn parse_logfmt_keys(
     keys: &[(NameId, String)],
     extractor: &mut Extractor<'_>,
     cache: &mut ParserCache,
-) -> Result<(), Stop> {
+) {
     for (name, _) in keys {
         if !extractor.state.has_stream_label(*name)
             && extractor.state.category(*name) != Some(Category::Metadata)
@@ -375,9 +387,8 @@ fn parse_logfmt_keys(
     }
     let mut scanner = Scanner::new(line);
     let mut scratch = std::mem::take(&mut cache.scratch);
-    let mut result = Ok(());
     let mut key_position = 0;
-    while !scanner.is_done() && result.is_ok() {
+    while !scanner.is_done() {
         let Some((raw, value)) = scanner.next_pair() else {
             if strict && scanner.error().is_some() {
                 break;
@@ -393,17 +404,13 @@ fn parse_logfmt_keys(
             if *name == key || extractor.state.names.name(key) == source {
                 let id = extractor.state.parsed_name(*name);
                 extractor.state.set(Category::Parsed, id, text);
-                if !extractor.passes_filter(id) {
-                    result = Err(Stop::Drop);
-                }
             }
         }
     }
     cache.scratch = scratch;
-    if strict && result.is_ok() {
+    if strict {
         record_logfmt_error(&scanner, extractor);
     }
-    result
 }
 
 fn parse_regexp(

@@ -1,9 +1,9 @@
 //! Prefilters that reject lines before parsing by evaluating a label filter on the raw bytes.
 //!
-//! In `| json | status >= 500`, most lines fail the filter. The label `status` can only come from an
-//! occurrence of `status"` followed by a colon (`status=` in logfmt). The prefilter checks every occurrence,
-//! including those in nested objects, strings and longer keys. It rejects the line if all candidate values
-//! fail the filter, or if there are none and the filter requires the label. All other lines go to the parser.
+//! In `| json | status >= 500`, most lines fail the filter. The label `status` can only come from a key that
+//! ends in `status`, apart from whitespace. The prefilter checks every such occurrence, including those in
+//! nested objects, strings and longer keys. It rejects the line if all candidate values fail the filter, or if
+//! there are none and the filter requires the label. All other lines go to the parser.
 
 use memchr::memmem::Finder;
 
@@ -20,7 +20,7 @@ pub(crate) struct Prefilter {
     pub(crate) label: NameId,
     filter: Filter,
     syntax: Syntax,
-    /// Finds the bytes that precede every candidate value. May yield false positives.
+    /// Finds the end of every candidate key. May yield false positives.
     key_finder: Finder<'static>,
 }
 
@@ -34,9 +34,9 @@ impl Prefilter {
     /// Creates a prefilter for `filter` on the label `name`, or returns `None` if unsupported. No stage
     /// between the parser and the filter may change labels.
     pub(crate) fn new(parser: &Parser, filter: &Filter, name: &str) -> Option<Self> {
-        let (syntax, terminator) = match parser {
-            Parser::Json => (Syntax::Json, '"'),
-            Parser::Logfmt { .. } => (Syntax::Logfmt, '='),
+        let syntax = match parser {
+            Parser::Json => Syntax::Json,
+            Parser::Logfmt { .. } => Syntax::Logfmt,
             _ => return None,
         };
         // Sanitizing and flattening both introduce `_`, so only the part after the last `_` is certain to
@@ -47,7 +47,7 @@ impl Prefilter {
             label: filter.single_label().unwrap_or_default(),
             filter: filter.clone(),
             syntax,
-            key_finder: Finder::new(format!("{key_suffix}{terminator}").as_bytes()).into_owned(),
+            key_finder: Finder::new(key_suffix.as_bytes()).into_owned(),
         })
     }
 
@@ -61,7 +61,16 @@ impl Prefilter {
 
     fn rejects_json(&self, line: &[u8]) -> bool {
         for offset in self.key_finder.find_iter(line) {
-            let Some(colon) = skip_whitespace(line, offset + self.key_finder.needle().len()) else { break };
+            // The parser trims keys, also of non-ASCII whitespace.
+            let is_trimmed = |byte: u8| matches!(byte, b' ' | b'\t'..=b'\r');
+            let key_end = offset + self.key_finder.needle().len();
+            let Some(quote) = (key_end..line.len()).find(|i| !is_trimmed(line[*i])) else { break };
+            match line[quote] {
+                b'"' => {}
+                0x80.. => return false,
+                _ => continue,
+            }
+            let Some(colon) = skip_whitespace(line, quote + 1) else { break };
             if line[colon] != b':' {
                 // The end of a string value, not a key.
                 continue;
@@ -79,7 +88,12 @@ impl Prefilter {
 
     fn rejects_logfmt(&self, line: &[u8]) -> bool {
         self.key_finder.find_iter(line).all(|offset| {
-            let start = offset + self.key_finder.needle().len();
+            let key_end = offset + self.key_finder.needle().len();
+            let start = match line.get(key_end) {
+                Some(b'=') => key_end + 1,
+                // The parser trims non-ASCII whitespace from keys.
+                next => return next.is_none_or(u8::is_ascii),
+            };
             if line.get(start) == Some(&b'"') {
                 let text = &line[start + 1..];
                 let Some(end) = memchr::memchr2(b'"', b'\\', text) else { return false };
@@ -141,6 +155,8 @@ mod tests {
         assert!(is_prefiltered(json, r#"{"msg":"the status","status":[500]}"#));
         assert!(is_prefiltered(json, "no json"));
         assert!(!is_prefiltered(json, r#"{"status":500}"#));
+        assert!(!is_prefiltered(json, r#"{"status ":500}"#), "keys are trimmed");
+        assert!(!is_prefiltered(json, "{\"status\u{a0}\":500}"), "keys are trimmed");
         assert!(!is_prefiltered(json, r#"{"x":{"status":500}}"#), "nested candidate passes");
         assert!(!is_prefiltered(json, r#"{"status":"many"}"#), "unparsable value passes with an error");
         assert!(!is_prefiltered(json, r#"{"msg":"\n","status":200}"#), "keys may contain escapes");
@@ -157,7 +173,7 @@ mod tests {
         );
         assert!(!is_prefiltered("| logfmt | json | d > 1s", "d=1ms"));
         let json = "| json | x > 2 | status < 7";
-        assert!(!is_prefiltered(json, r#"{"x":"0ms","status":7}"#), "earlier error bypasses second filter");
+        assert!(is_prefiltered(json, r#"{"x":"0ms","status":7}"#), "earlier error does not matter");
         assert!(is_prefiltered(r#"| json | x > 2 | level="error""#, r#"{"x":"0ms","level":"info"}"#));
     }
 

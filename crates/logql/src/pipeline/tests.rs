@@ -45,8 +45,6 @@ fn keep_restricts_extracted_labels() {
 fn pushed_down_filter_stops_parser() {
     let output = run(r#"{a="b"} | json | level="info""#, r#"{"level":"error","x":broken"#, &[]);
     assert_eq!(output, None);
-    // Loki's parsers apply later filters to newly extracted labels, regardless of intervening stages.
-    assert_eq!(run(r#"{a="b"} | json | drop level="error" | level="""#, r#"{"level":"error"}"#, &[]), None);
 }
 
 #[test]
@@ -220,27 +218,49 @@ fn cancellation_aborts_task() {
 }
 
 #[test]
-fn line_filters_run_before_decolorize() {
+fn line_filters_see_decolorized_line() {
     let red = "\u{1b}[31mred\u{1b}[0m";
-    assert_eq!(run(r#"{a="b"} | decolorize | drop app, pod |= "31mred""#, red, &[]).unwrap(), "red {} {}");
-    assert_eq!(run(r#"{a="b"} | decolorize |~ "^red$""#, red, &[]), None);
-    // Line filters are never moved ahead of a stage that rewrites the line.
-    let query = r#"{a="b"} | drop app, pod | line_format "{{ __line__ }}!" | decolorize |= "0m!""#;
-    assert_eq!(run(query, red, &[]).unwrap(), "red! {} {}");
-    assert_eq!(run(r#"{a="b"} | decolorize | line_format "<{{ __line__ }}>" |= "31m""#, red, &[]), None);
+    assert_eq!(run(r#"{a="b"} | decolorize | drop app, pod |~ "^red$""#, red, &[]).unwrap(), "red {} {}");
+    assert_eq!(run(r#"{a="b"} | decolorize |= "31m""#, red, &[]), None);
+}
+
+#[track_caller]
+fn assert_passes(stages: &str, line: &str, expected: bool) {
+    assert_eq!(run(&format!(r#"{{a="b"}} {stages}"#), line, &[]).is_some(), expected, "{stages} over {line}");
 }
 
 #[test]
-fn hides_errors_from_templates_on_untouched_entries() {
-    let render_error = |query: &str, line: &str, metadata: &[(&str, &str)]| {
-        let output =
-            run(&format!(r#"{{a="b"}} {query} | line_format "<{{{{ .__error__ }}}}>""#), line, metadata);
-        output.unwrap().split(' ').next().unwrap().to_owned()
-    };
-    assert_eq!(render_error("| json", "no json", &[]), "<>");
-    assert_eq!(render_error("| json", r#"{"a":"b","c"#, &[]), "<JSONParserErr>");
-    assert_eq!(render_error("| json", "no json", &[("trace", "t")]), "<JSONParserErr>");
-    assert_eq!(render_error(r#"| json | __error__!="""#, "no json", &[]), "<JSONParserErr>");
+fn label_filter_regexes_are_anchored() {
+    assert_passes(r#"| logfmt | status!~"2.*""#, "status=502", true);
+    assert_passes(r#"| logfmt | status=~"5.*""#, "status=405", false);
+    assert_passes(r#"| logfmt | level=~"warn|write""#, "level=unwarned", false);
+    assert_passes(r#"| logfmt | level=~"""#, "level=info", false);
+}
+
+#[test]
+fn label_filters_see_output_of_earlier_stages() {
+    assert_passes(r#"| logfmt | label_format a="{{lower .a}}" | a="x""#, "a=X", true);
+    assert_passes(r#"| logfmt | label_format b=a | a="""#, "a=1", true);
+    assert_passes(r#"| logfmt | drop a="1" | a="""#, "a=1", true);
+    assert_passes(r#"| logfmt | keep b | a!="1""#, "a=1", true);
+    assert_passes(r#"| json | json a="b" | a=2"#, r#"{"a":1,"b":2}"#, true);
+    assert_passes(r#"| json | __error_details__=~".*closing.*""#, "no json", true);
+}
+
+#[test]
+fn typed_filters_compare_entries_with_errors() {
+    assert_passes("| logfmt | wait > 2s and rows < 10", "wait=never rows=900", false);
+    assert_passes("| logfmt | wait > 2s | rows < 10", "wait=never rows=5", true);
+    assert_passes(r#"| json | addr=ip("10.0.0.0/8")"#, r#"{"addr":"1.1.1.1","x"#, false);
+    assert_passes(r#"| json | n > 1 | __error__="JSONParserErr""#, r#"{"n":"many","x"#, true);
+}
+
+#[test]
+fn json_accepts_non_finite_numbers() {
+    let line = r#"{"a":NaN,"b":Infinity,"c":-Infinity,"d":1}"#;
+    let expected = format!(r#"{line} {{}} {{a="NaN", b="Infinity", c="-Infinity", d="1"}}"#);
+    check(r#"{a="b"} | json | drop app, pod"#, line, &expected);
+    check(r#"{a="b"} | json a, b, c, d | drop app, pod"#, line, &expected);
 }
 
 #[test]
@@ -261,4 +281,43 @@ fn pattern_captures_preserve_whitespace() {
         " x\t: y\n z ",
         " x\t: y\n z  {} {a=\" x\\t\", b=\" y\\n z \"}",
     );
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(2000))]
+
+    #[test]
+    fn pushdown_does_not_change_results(
+        is_json: bool,
+        stages in proptest::collection::vec(proptest::sample::select(vec![
+            "a > 1", "b < 2", "a > 1s", r#"a="1""#, r#"a!="1""#, r#"b="""#, r#"b=~"x|2""#, "a_extracted > 1",
+            r#"a=ip("10.0.0.0/8")"#, "a > 1 or b > 1", r#"__error__="""#, "drop a", r#"drop b="1""#, "keep a",
+            r#"keep a="2", b"#, "label_format a=b", r#"label_format b="{{.a}}""#, "PARSER", r#"PARSER a="b""#,
+            r#"regexp "(?P<a>[0-9])""#, "unpack",
+        ]), 1..5),
+        pairs in proptest::collection::vec(("[abc][ \u{a0}]?", "[12x]|2s|10\\.0\\.0\\.1"), 0..4),
+        metadata in "[ac]",
+    ) {
+        let pairs = pairs.iter();
+        let (parser, line) = if is_json {
+            let pairs: String = pairs.map(|(k, v)| format!(r#""{k}":"{v}","#)).collect();
+            ("json", format!(r#"{{{pairs}"_entry":"{{}}"}}"#))
+        } else {
+            ("logfmt", pairs.map(|(k, v)| format!("{k}={v} ")).collect())
+        };
+        let query = format!(r#"{{a="b"}} | PARSER | {}"#, stages.join(" | ")).replace("PARSER", parser);
+        let Expr::Log(log) = crate::parse(&query).unwrap() else { panic!("expected a log query") };
+        let (line, metadata) = (Bytes::from(line), Labels::from_pairs([(&*metadata, "2")]));
+        let [optimized, plain] = [true, false].map(|pushdown| {
+            let mut pipeline = Arc::into_inner(Pipeline::compile(&log.stages, &None).unwrap()).unwrap();
+            for op in &mut pipeline.stages {
+                if let (Op::Parse(stage), false) = (op, pushdown) {
+                    (stage.hints, stage.probe, stage.prefilters) = (ParserHints::default(), None, vec![]);
+                }
+            }
+            let entry = Arc::new(pipeline).task().process(0, &line, &Labels::empty(), metadata.as_ref());
+            format!("{:?}", entry.unwrap())
+        });
+        proptest::prop_assert_eq!(optimized, plain, "{} over {:?}", query, line);
+    }
 }

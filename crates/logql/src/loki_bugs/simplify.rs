@@ -1,9 +1,9 @@
-//! Loki-compatible simplification of label filter regexes to string comparisons.
+//! Loki's simplification of label filter regexes to string comparisons.
 //!
 //! Loki reuses its line filter simplifier, which treats regexes as unanchored. As a result, `=~ "err.*"`
 //! matches any value that *contains* `err`, while `=~ "err[a-z]*"` must match the entire value. Alternatives
-//! with a common prefix also become substring searches, because Go parses `warn|write` as `w(arn|rite)`. This
-//! affects query results, so Skald reproduces it. See the conformance case `label-filters-075`.
+//! with a common prefix also become substring searches, because Go parses `warn|write` as `w(arn|rite)`. See
+//! the conformance case `label-filters-075`.
 
 use regex_syntax::ast::{self, Ast, GroupKind, RepetitionKind};
 
@@ -42,13 +42,15 @@ impl SimplifiedRegex {
         simplify(&to_node(&ast)).map(Self)
     }
 
-    pub(crate) fn matches(&self, value: &str) -> bool {
-        self.0.iter().any(|c| match c {
-            Condition::Always => true,
-            Condition::NotEmpty => !value.is_empty(),
-            Condition::Equals(text) => value == text,
-            Condition::Contains(text) => value.contains(text.as_str()),
-        })
+    /// Returns an equivalent regex for a label matcher, which is anchored and whose `.` matches newlines.
+    pub(crate) fn to_anchored(&self) -> String {
+        let branches = self.0.iter().map(|condition| match condition {
+            Condition::Always => ".*".to_owned(),
+            Condition::NotEmpty => ".+".to_owned(),
+            Condition::Equals(text) => regex_syntax::escape(text),
+            Condition::Contains(text) => format!(".*{}.*", regex_syntax::escape(text)),
+        });
+        branches.collect::<Vec<_>>().join("|")
     }
 }
 
@@ -206,12 +208,15 @@ fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::{MatchOp, Matcher};
+
     use super::*;
 
     #[track_caller]
     fn check(expression: &str, value: &str, expected: Option<bool>) {
+        let matcher = |r: SimplifiedRegex| Matcher::new("a", MatchOp::Match, &r.to_anchored()).unwrap();
         assert_eq!(
-            SimplifiedRegex::parse(expression).map(|r| r.matches(value)),
+            SimplifiedRegex::parse(expression).map(|r| matcher(r).matches(value)),
             expected,
             "{expression} on {value}"
         );
@@ -226,6 +231,7 @@ mod tests {
         check("warn|error", "errors", Some(false));
         check("warn|write", "unwarned", Some(true));
         check(".*a.*", "bab", Some(true));
+        check("a-#&~].*", "\na-#&~]\n", Some(true));
         check(".*", "", Some(true));
         check(".+", "", Some(false));
         check("a[0-9]", "a1", None);
