@@ -1,10 +1,14 @@
-//! Base64 with the behavior and error message of Go's `base64.StdEncoding`.
+//! Base64 with the behavior and error message of Go's `base64.StdEncoding`, except that padding is optional when
+//! decoding.
 
+use base64::engine::DecodePaddingMode;
 use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use base64::{DecodeError, Engine as _, alphabet};
 
-const ENGINE: GeneralPurpose =
-    GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+const ENGINE: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    PAD.with_decode_allow_trailing_bits(true).with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
 
 pub(crate) fn encode(bytes: &[u8]) -> String {
     ENGINE.encode(bytes)
@@ -39,6 +43,7 @@ mod tests {
     fn matches_known_vectors() {
         assert_eq!(encode("päss/wörd?".as_bytes()), "cMOkc3Mvd8O2cmQ/");
         assert_eq!(decode(b"eCt5"), Ok(b"x+y".to_vec()));
+        assert_eq!(decode(b"eA"), Ok(b"x".to_vec()));
         assert_eq!(decode(b"e!t5"), Err("illegal base64 data at input byte 1".into()));
     }
 }

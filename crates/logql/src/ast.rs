@@ -262,6 +262,8 @@ pub enum Conversion {
     DurationSeconds,
     /// `bytes()`: parses a byte size.
     Bytes,
+    /// Hashes the value, for the label argument of `approx_count_distinct`. It has no `unwrap` syntax.
+    Hash,
 }
 
 /// A metric query or one of its subexpressions.

@@ -3,7 +3,7 @@
 //! The lexer, grammar, semantic checks, printer and evaluator are all driven by these tables. To add an
 //! aggregation, add a row and, if none of the existing ones fits, a finalizer.
 
-use self::SampleSource::{Entries, EntriesOrUnwrapped, LineLengths, Unwrapped};
+use self::SampleSource::{Entries, EntriesOrUnwrapped, LabelHashes, LineLengths, Unwrapped};
 use crate::metric::aggregate::{Accumulator, AccumulatorKind};
 use crate::metric::finalize::{self, GroupStats, Window};
 
@@ -47,6 +47,14 @@ pub(crate) const RANGE_FUNCTIONS: &[RangeFunction] = &[
         finalize::identity,
     )
     .absent(),
+    range(
+        "approx_count_distinct",
+        "APPROX_COUNT_DISTINCT",
+        LabelHashes,
+        AccumulatorKind::Distinct,
+        finalize::distinct_count,
+    )
+    .with_grouping(),
 ];
 
 /// All vector aggregation functions.
@@ -96,6 +104,8 @@ pub(crate) enum SampleSource {
     Unwrapped,
     /// The value produced by `unwrap` if there is one, otherwise 1 per entry.
     EntriesOrUnwrapped,
+    /// The hash of the label that the first argument names.
+    LabelHashes,
 }
 
 impl SampleSource {
@@ -103,7 +113,7 @@ impl SampleSource {
     pub(crate) fn allows_unwrap(self) -> bool {
         match self {
             SampleSource::Unwrapped | SampleSource::EntriesOrUnwrapped => true,
-            SampleSource::Entries | SampleSource::LineLengths => false,
+            SampleSource::Entries | SampleSource::LineLengths | SampleSource::LabelHashes => false,
         }
     }
 }
@@ -134,7 +144,8 @@ pub struct VectorFunction {
 pub(crate) enum VectorKind {
     /// Reduces each group to one series.
     Reduce(fn(&GroupStats) -> f64),
-    /// Keeps the `k` largest (`descending`) or smallest samples of each group.
+    /// Keeps the `k` largest (`descending`) or smallest samples of each group. The result is always exact;
+    /// `approximate` only disallows grouping.
     TopK { descending: bool, approximate: bool },
     /// Sorts all series by value.
     Sort { descending: bool },

@@ -2,7 +2,7 @@
 
 use skald_model::{Error, Limits, Result, Selector};
 
-use crate::ast::Expr;
+use crate::ast::{Expr, MetricExpr};
 use crate::syntax::{try_for_each_range, try_for_each_selector};
 use crate::units::format_prometheus_duration;
 
@@ -10,10 +10,14 @@ use crate::units::format_prometheus_duration;
 ///
 /// # Errors
 /// Returns `InvalidArgument` with Loki's message if the query violates `max_streams_matchers_per_query`,
-/// `required_labels`, `minimum_labels_number` or `max_query_range`.
+/// `required_labels`, `minimum_labels_number` or `max_query_range`. With `loki_strict`, returns `Internal` for
+/// an approximate aggregation that is not in `shard_aggregations`, as Loki does.
 pub fn check(expr: &Expr, limits: &Limits) -> Result<()> {
     try_for_each_selector(expr, &mut |selector| check_selector(selector, limits))?;
     let Expr::Metric(metric) = expr else { return Ok(()) };
+    if limits.loki_strict {
+        check_approximations(metric, &limits.shard_aggregations)?;
+    }
     try_for_each_range(metric, &mut |range| {
         if limits.max_query_range > 0 && range.interval > limits.max_query_range {
             return Err(Error::invalid(format!(
@@ -24,6 +28,26 @@ pub fn check(expr: &Expr, limits: &Limits) -> Result<()> {
         }
         Ok(())
     })
+}
+
+fn check_approximations(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
+    let check = |name: &str| {
+        if name.starts_with("approx_") && !enabled.iter().any(|enabled| enabled == name) {
+            return Err(Error::internal(format!("{name} is not enabled. See -limits.shard_aggregations")));
+        }
+        Ok(())
+    };
+    match expr {
+        MetricExpr::Range(range) => check(range.function.name),
+        MetricExpr::Vector(v) => {
+            check(v.function.name).and_then(|()| check_approximations(&v.inner, enabled))
+        }
+        MetricExpr::Binary(b) => {
+            check_approximations(&b.left, enabled).and_then(|()| check_approximations(&b.right, enabled))
+        }
+        MetricExpr::LabelReplace(r) => check_approximations(&r.inner, enabled),
+        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
+    }
 }
 
 fn check_selector(selector: &Selector, limits: &Limits) -> Result<()> {
@@ -69,6 +93,16 @@ mod tests {
     fn assert_rejected(query: &str, limits: &Limits, expected: &str) {
         let error = check(&crate::parse(query).unwrap(), limits).unwrap_err();
         assert_eq!(error.message, expected);
+    }
+
+    #[test]
+    fn strict_mode_requires_enabling_approximations() {
+        let expr = crate::parse(r#"approx_topk(1, rate({a="b"}[1m]))"#).unwrap();
+        let strict = Limits { loki_strict: true, ..Limits::default() };
+        assert!(super::check(&expr, &Limits::default()).is_ok() && super::check(&expr, &strict).is_err());
+        assert!(
+            super::check(&expr, &Limits { shard_aggregations: vec!["approx_topk".into()], ..strict }).is_ok()
+        );
     }
 
     #[test]

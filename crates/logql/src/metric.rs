@@ -11,6 +11,7 @@
 
 pub(crate) mod aggregate;
 mod alignment;
+mod distinct;
 mod encode;
 mod evaluate;
 pub(crate) mod finalize;

@@ -156,6 +156,9 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
         return Response::Body(json!({"status": "success", "data": format_query(&expr)}));
     }
     let expr = if strict { emulate_loki_bugs(expr, &mut RegexBudget::standalone()).unwrap() } else { expr };
+    if let Err(e) = limits::check(&expr, &Limits { loki_strict: strict, ..Limits::default() }) {
+        return error_response(&e);
+    }
     // Queriers receive the canonical text.
     let expr = parse(&canonical(&expr)).unwrap();
     let categorize = case["headers"].as_object().is_some_and(|h| {

@@ -153,9 +153,12 @@ pub struct Limits {
     /// Names of the limits that the `drilldown-limits` endpoint exposes.
     pub tenant_limits_allow_publish: Vec<String>,
 
+    /// The approximate aggregations that are enabled with `loki_strict`. Otherwise all are.
+    pub shard_aggregations: Vec<String>,
+
     /// Strict Loki compatibility. Rejects the queries that Loki rejects (match-all selectors, log queries
-    /// with a trailing range) with Loki's messages. Also rounds volumes to KiB per stream and block or
-    /// segment, so small streams report zero bytes.
+    /// with a trailing range) with Loki's messages, and reproduces Loki's bugs in query results. Also rounds
+    /// volumes to KiB per stream and block or segment, so small streams report zero bytes.
     pub loki_strict: bool,
 }
 
@@ -278,6 +281,7 @@ impl Default for Limits {
             ]
             .map(String::from)
             .to_vec(),
+            shard_aggregations: Vec::new(),
             loki_strict: false,
         }
     }
@@ -318,6 +322,7 @@ impl Limits {
         }
         self.blocked_queries.extend(other.blocked_queries.iter().cloned());
         self.query_partial_data &= other.query_partial_data;
+        self.shard_aggregations.retain(|name| other.shard_aggregations.contains(name));
         self.loki_strict |= other.loki_strict;
         self.volume_enabled &= other.volume_enabled;
         self

@@ -4,6 +4,7 @@ use rustc_hash::FxHashMap;
 use skald_model::Labels;
 
 use super::alignment::StepAlignment;
+use super::distinct::DistinctSet;
 use super::sketch::Distribution;
 
 /// Selects the [`Accumulator`] variant that an aggregation uses.
@@ -17,6 +18,7 @@ pub(crate) enum AccumulatorKind {
     Last,
     Values,
     Samples,
+    Distinct,
 }
 
 /// The running aggregate of the samples in one bucket.
@@ -34,6 +36,8 @@ pub(crate) enum Accumulator {
     Values(Distribution),
     /// All samples with their timestamps.
     Samples(Vec<(i64, f64)>),
+    /// The distinct sample values, which are hashes.
+    Distinct(DistinctSet),
 }
 
 impl Accumulator {
@@ -47,6 +51,7 @@ impl Accumulator {
             AccumulatorKind::Last => Accumulator::Last(timestamp, value),
             AccumulatorKind::Values => Accumulator::Values(Distribution::Exact(vec![value])),
             AccumulatorKind::Samples => Accumulator::Samples(vec![(timestamp, value)]),
+            AccumulatorKind::Distinct => Accumulator::Distinct(DistinctSet::Exact(vec![value as u64])),
         }
     }
 
@@ -73,6 +78,7 @@ impl Accumulator {
             }
             Accumulator::Values(values) => values.add(&[value]),
             Accumulator::Samples(samples) => samples.push((timestamp, value)),
+            Accumulator::Distinct(set) => set.insert(value as u64),
         }
     }
 
@@ -93,6 +99,7 @@ impl Accumulator {
             (last @ Accumulator::Last(..), Accumulator::Last(t, v)) => last.add(*t, *v),
             (Accumulator::Values(a), Accumulator::Values(b)) => a.merge(b),
             (Accumulator::Samples(a), Accumulator::Samples(b)) => a.extend_from_slice(b),
+            (Accumulator::Distinct(a), Accumulator::Distinct(b)) => a.merge(b),
             // Accumulators of one aggregation always have the same kind.
             (
                 Accumulator::Sum(_)
@@ -102,7 +109,8 @@ impl Accumulator {
                 | Accumulator::First(..)
                 | Accumulator::Last(..)
                 | Accumulator::Values(_)
-                | Accumulator::Samples(_),
+                | Accumulator::Samples(_)
+                | Accumulator::Distinct(_),
                 _,
             ) => {}
         }
@@ -119,6 +127,7 @@ impl Accumulator {
         match self {
             Accumulator::Values(values) => values.memory_bytes(),
             Accumulator::Samples(samples) => samples.capacity() * 16,
+            Accumulator::Distinct(set) => set.memory_bytes(),
             Accumulator::Sum(_)
             | Accumulator::Min(_)
             | Accumulator::Max(_)
@@ -238,7 +247,7 @@ impl PartialAggregate {
         let buckets: usize = self.buckets.iter().map(|b| b.0.len() * BUCKET_BYTES).sum();
         // The other accumulator kinds do not allocate.
         let values: usize = match self.kind {
-            AccumulatorKind::Values | AccumulatorKind::Samples => {
+            AccumulatorKind::Values | AccumulatorKind::Samples | AccumulatorKind::Distinct => {
                 self.buckets.iter().flat_map(|b| &b.0).map(|(_, accumulator)| accumulator.heap_bytes()).sum()
             }
             _ => 0,

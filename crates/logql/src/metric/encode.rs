@@ -13,12 +13,14 @@
 //!   first, last:    i64 timestamp, f64
 //!   values:         varint 2n, n × f64 | varint 2n + 1, n × (i64 bin, u64 count)
 //!   samples:        varint n, n × (i64 timestamp, f64)
+//!   distinct:       varint n > 0, n × u64 hash | varint 0, 16384 × u8 register
 //! ```
 
 use skald_model::Labels;
 use skald_model::varint::{get_varint, put_varint};
 
 use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate};
+use super::distinct::{DistinctSet, MAX_EXACT_HASHES, REGISTERS};
 use super::sketch::{Distribution, Sketch};
 
 const VERSION: u8 = 1;
@@ -28,7 +30,7 @@ const VERSION: u8 = 1;
 #[error("malformed partial aggregate")]
 pub struct PartialDecodeError;
 
-const ACCUMULATOR_KINDS: [AccumulatorKind; 8] = [
+const ACCUMULATOR_KINDS: [AccumulatorKind; 9] = [
     AccumulatorKind::Sum,
     AccumulatorKind::Min,
     AccumulatorKind::Max,
@@ -37,6 +39,7 @@ const ACCUMULATOR_KINDS: [AccumulatorKind; 8] = [
     AccumulatorKind::Last,
     AccumulatorKind::Values,
     AccumulatorKind::Samples,
+    AccumulatorKind::Distinct,
 ];
 
 impl PartialAggregate {
@@ -97,6 +100,14 @@ fn put_accumulator(out: &mut Vec<u8>, accumulator: &Accumulator) {
                 out.extend_from_slice(&i64::from(*bin).to_le_bytes());
                 out.extend_from_slice(&count.to_le_bytes());
             }
+        }
+        Accumulator::Distinct(DistinctSet::Exact(hashes)) => {
+            put_varint(out, hashes.len() as u64);
+            hashes.iter().for_each(|hash| out.extend_from_slice(&hash.to_le_bytes()));
+        }
+        Accumulator::Distinct(DistinctSet::Sketched(registers)) => {
+            put_varint(out, 0);
+            out.extend_from_slice(&registers[..]);
         }
         Accumulator::Samples(samples) => {
             put_varint(out, samples.len() as u64);
@@ -178,6 +189,7 @@ fn read_accumulator(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Ac
         AccumulatorKind::First => Accumulator::First(reader.u64()? as i64, reader.f64()?),
         AccumulatorKind::Last => Accumulator::Last(reader.u64()? as i64, reader.f64()?),
         AccumulatorKind::Values => Accumulator::Values(read_distribution(reader)?),
+        AccumulatorKind::Distinct => Accumulator::Distinct(read_distinct_set(reader)?),
         AccumulatorKind::Samples => {
             let samples = (0..reader.count(16)?).map(|_| Some((reader.u64()? as i64, reader.f64()?)));
             Accumulator::Samples(samples.collect::<Option<_>>()?)
@@ -196,4 +208,13 @@ fn read_distribution(reader: &mut Reader<'_>) -> Option<Distribution> {
         return Some(Distribution::Sketched(Box::new(Sketch { bins: bins.collect::<Option<_>>()? })));
     }
     Some(Distribution::Exact((0..n).map(|_| reader.f64()).collect::<Option<_>>()?))
+}
+
+fn read_distinct_set(reader: &mut Reader<'_>) -> Option<DistinctSet> {
+    let count = reader.count(8)?;
+    if count == 0 {
+        return Some(DistinctSet::Sketched(reader.take(REGISTERS)?.to_vec().try_into().ok()?));
+    }
+    let hashes: Vec<u64> = (0..count).map(|_| reader.u64()).collect::<Option<_>>()?;
+    (count <= MAX_EXACT_HASHES && hashes.is_sorted_by(|a, b| a < b)).then_some(DistinctSet::Exact(hashes))
 }

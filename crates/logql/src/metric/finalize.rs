@@ -20,7 +20,10 @@ pub(crate) fn identity(accumulator: &Accumulator, _: &Window) -> f64 {
         | Accumulator::Max(v)
         | Accumulator::First(_, v)
         | Accumulator::Last(_, v) => *v,
-        Accumulator::Moments(..) | Accumulator::Values(_) | Accumulator::Samples(_) => f64::NAN,
+        Accumulator::Moments(..)
+        | Accumulator::Values(_)
+        | Accumulator::Samples(_)
+        | Accumulator::Distinct(_) => f64::NAN,
     }
 }
 
@@ -56,8 +59,13 @@ pub(crate) fn quantile(accumulator: &Accumulator, window: &Window) -> f64 {
         | Accumulator::Moments(..)
         | Accumulator::First(..)
         | Accumulator::Last(..)
-        | Accumulator::Samples(_) => f64::NAN,
+        | Accumulator::Samples(_)
+        | Accumulator::Distinct(_) => f64::NAN,
     }
+}
+
+pub(crate) fn distinct_count(accumulator: &Accumulator, _: &Window) -> f64 {
+    if let Accumulator::Distinct(set) = accumulator { set.count() } else { f64::NAN }
 }
 
 pub(crate) fn counter_rate(accumulator: &Accumulator, window: &Window) -> f64 {

@@ -135,6 +135,7 @@ impl CompiledUnwrap {
                 units::parse_go_duration(text).map(units::duration_seconds)
             }
             Conversion::Bytes => units::parse_bytes(text).map(|b| b as f64),
+            Conversion::Hash => Ok(super::distinct::hash_sample(text)),
         }
     }
 
@@ -488,7 +489,7 @@ impl RangeObserver {
     fn line_value(&self, len: usize) -> f64 {
         match self.leaf.function.sample_source {
             SampleSource::LineLengths => len as f64,
-            SampleSource::Entries | SampleSource::Unwrapped | SampleSource::EntriesOrUnwrapped => 1.0,
+            _ => 1.0,
         }
     }
 

@@ -11,7 +11,7 @@ use super::aggregate::{AccumulatorKind, PartialAggregate};
 use super::window::{Steps, Windows};
 use crate::ast::*;
 use crate::error::ParseError;
-use crate::functions::{RangeFunction, SampleSource, VectorFunction, VectorKind};
+use crate::functions::{RangeFunction, SampleSource, VectorFunction};
 use crate::pipeline::{ERROR, FieldFilter, Pipeline, RequiredLabels, metadata_projection, unwrap_labels};
 use crate::plan::LogQuery;
 
@@ -88,7 +88,7 @@ impl MetricQuery {
     /// Plans a metric query.
     ///
     /// # Errors
-    /// Rejects `approx_topk`, as Loki does by default.
+    /// Currently never fails. Invalid stages are [deferred](RangeLeaf::deferred_error).
     pub fn compile(expr: &MetricExpr) -> Result<Self, Error> {
         let mut leaves = vec![];
         let root = plan_node(expr, None, &mut leaves)?;
@@ -170,9 +170,6 @@ fn plan_node(
             Node::Leaf(leaves.len() - 1)
         }
         MetricExpr::Vector(v) => {
-            if let VectorKind::TopK { approximate: true, .. } = v.function.kind {
-                return Err(Error::internal("approx_topk is not enabled. See -limits.shard_aggregations"));
-            }
             // Without a grouping clause, all series form one group with no labels.
             let grouping = v.grouping.clone().unwrap_or(Grouping { without: false, labels: vec![] });
             let inner = plan_node(&v.inner, Some((v.function, &grouping)), leaves)?.into();

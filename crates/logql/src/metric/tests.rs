@@ -337,3 +337,29 @@ fn non_finite_values_aggregate_in_any_order() {
         }
     }
 }
+
+#[test]
+fn approx_count_distinct_counts_label_values() {
+    let count = |query, split| run_split(query, &["1", "01", "", "1"], split);
+    for split in 0..4 {
+        assert_eq!(count(r#"approx_count_distinct(v, {a="b"} | logfmt [1m]) by ()"#, split), "{} 2\n");
+    }
+    let ungrouped = r#"approx_count_distinct(v,{a="b"} | logfmt | pod="1"[1m])"#;
+    assert_eq!(count(ungrouped, 0), "{pod=\"1\"} 1\n");
+    assert_eq!(crate::canonical(&crate::parse(ungrouped).unwrap()), ungrouped);
+    assert!(crate::parse(r#"approx_count_distinct(v, {a="b"} | unwrap v [1m])"#).is_err());
+}
+
+#[test]
+fn distinct_sketches_survive_encoding() {
+    let values: Vec<String> = (0..5000).map(|value| value.to_string()).collect();
+    let values: Vec<&str> = values.iter().map(String::as_str).collect();
+    let count = |split| run_split(r#"approx_count_distinct(v, {a="b"} | logfmt [1m]) by ()"#, &values, split);
+    assert_eq!(count(10), count(2500));
+}
+
+#[test]
+fn approx_topk_is_exact() {
+    let query = r#"approx_topk(1, sum by (v) (count_over_time({a="b"} | logfmt [1m])))"#;
+    assert_eq!(run_split(query, &["x", "y", "y"], 2), "{v=\"y\"} 2\n");
+}

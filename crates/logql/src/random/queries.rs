@@ -237,7 +237,7 @@ fn range(rng: &mut Rng) -> String {
     let unwrap = match f.sample_source {
         SampleSource::Unwrapped => true,
         SampleSource::EntriesOrUnwrapped => rng.one_in(3),
-        SampleSource::Entries | SampleSource::LineLengths => false,
+        SampleSource::Entries | SampleSource::LineLengths | SampleSource::LabelHashes => false,
     };
     let mut log_query = log(rng);
     if unwrap {
@@ -248,7 +248,11 @@ fn range(rng: &mut Rng) -> String {
         );
         log_query += rng.choose(&["", r#" | __error__="""#]);
     }
-    let parameter = if f.has_parameter { "0.9, " } else { "" };
+    let parameter = match f.sample_source {
+        SampleSource::LabelHashes => "n, ",
+        _ if f.has_parameter => "0.9, ",
+        _ => "",
+    };
     let grouping = if f.allows_grouping { grouping(rng) } else { String::new() };
     let interval = rng.choose(&["5s", "1m", "100ms", "52w"]);
     let offset = rng.choose(&["", "", " offset 1m", " offset -5s"]);

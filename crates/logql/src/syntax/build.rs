@@ -323,10 +323,11 @@ impl<'a> AstBuilder<'a> {
 
     fn range_aggregation(&mut self, mut children: Children) -> Node {
         let function = RangeFunction::from_token(children.next_token().0).expect(GRAMMAR_INVARIANT);
-        let (mut parameter, mut range, mut grouping) = (None, None, None);
+        let (mut parameter, mut label, mut range, mut grouping) = (None, None, None, None);
         for node in children.0 {
             match node {
                 Node::Token("NUMBER", text) => parameter = Some(text),
+                Node::Token("IDENTIFIER", name) => label = Some(name),
                 Node::Range(r) => range = Some(r),
                 Node::Grouping(g) => grouping = Some(g),
                 _ => {}
@@ -358,6 +359,8 @@ impl<'a> AstBuilder<'a> {
                 0.0
             })
         });
+        let unwrap =
+            label.map(|label| Unwrap { label, conversion: Conversion::Hash, filters: vec![] }).or(unwrap);
         let range = RangeAggregation { function, parameter, log, unwrap, interval, offset, grouping };
         Node::Expr(Expr::Metric(MetricExpr::Range(range.into())))
     }

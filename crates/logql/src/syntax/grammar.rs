@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use rustc_hash::FxHashMap;
 
 use super::lalr::{Precedence, Production, Symbol, Tables};
-use crate::functions::{RANGE_FUNCTIONS, VECTOR_FUNCTIONS};
+use crate::functions::{RANGE_FUNCTIONS, SampleSource, VECTOR_FUNCTIONS};
 
 /// A terminal.
 pub(crate) type Token = Symbol;
@@ -68,7 +68,9 @@ const FUNCTION_TOKENS: &[(&str, &str)] = &[
 
 /// Returns the nonterminal, function name and token name of every aggregation.
 fn aggregations() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    let range = RANGE_FUNCTIONS.iter().map(|f| ("RangeOp", f.name, f.token));
+    let range = RANGE_FUNCTIONS.iter().map(|f| {
+        (if f.sample_source == SampleSource::LabelHashes { "LabelOp" } else { "RangeOp" }, f.name, f.token)
+    });
     range.chain(VECTOR_FUNCTIONS.iter().map(|f| ("VectorOp", f.name, f.token)))
 }
 
@@ -129,6 +131,7 @@ const PRODUCTIONS: &[(&str, &str, SemanticAction)] = &[
     ("RangeAggregation", "RangeOp ( NUMBER , LogRange )", RangeAggregation),
     ("RangeAggregation", "RangeOp ( LogRange ) Grouping", RangeAggregation),
     ("RangeAggregation", "RangeOp ( NUMBER , LogRange ) Grouping", RangeAggregation),
+    ("RangeAggregation", "LabelOp ( IDENTIFIER , LogRange ) Grouping?", RangeAggregation),
     ("VectorAggregation", "VectorOp ( Metric )", VectorAggregation),
     ("VectorAggregation", "VectorOp Grouping ( Metric )", VectorAggregation),
     ("VectorAggregation", "VectorOp ( Metric ) Grouping", VectorAggregation),

@@ -129,7 +129,7 @@ impl Printer {
 
     fn unwrap(self, unwrap: &Unwrap) -> String {
         let mut out = match unwrap.conversion {
-            Conversion::Number => format!("| unwrap {}", unwrap.label),
+            Conversion::Number | Conversion::Hash => format!("| unwrap {}", unwrap.label),
             Conversion::Duration => format!("| unwrap duration({})", unwrap.label),
             Conversion::DurationSeconds => format!("| unwrap duration_seconds({})", unwrap.label),
             Conversion::Bytes => format!("| unwrap bytes({})", unwrap.label),
@@ -142,11 +142,11 @@ impl Printer {
 
     fn range(self, range: &RangeAggregation) -> String {
         let mut out = format!("{}(", range.function.name);
-        if let Some(p) = range.parameter {
-            let _ = write!(out, "{},", format_float_short(p));
+        if let Some(argument) = first_argument(range) {
+            let _ = write!(out, "{argument},");
         }
         out.push_str(&self.log(&range.log));
-        if let Some(unwrap) = &range.unwrap {
+        if let Some(unwrap) = unwrap_clause(range) {
             let _ = write!(out, " {}", self.unwrap(unwrap));
         }
         let _ = write!(out, "[{}]", format_prometheus_duration(range.interval));
@@ -232,11 +232,11 @@ impl Printer {
         match expr {
             MetricExpr::Range(range) => {
                 let mut out = format!("{margin}{}(\n", range.function.name);
-                if let Some(p) = range.parameter {
-                    let _ = writeln!(out, "{inner}{},", format_float_short(p));
+                if let Some(argument) = first_argument(range) {
+                    let _ = writeln!(out, "{inner}{argument},");
                 }
                 out.push_str(&self.pretty_log(&range.log, level + 1));
-                if let Some(unwrap) = &range.unwrap {
+                if let Some(unwrap) = unwrap_clause(range) {
                     let _ = write!(out, "\n{}{}", indent(level + 2), self.unwrap(unwrap));
                 }
                 let _ = write!(out, " [{}]", format_prometheus_duration(range.interval));
@@ -274,6 +274,18 @@ impl Printer {
             MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => margin + &flat,
         }
     }
+}
+
+/// Returns the argument that precedes the log range: a quantile, or the label of `approx_count_distinct`.
+fn first_argument(range: &RangeAggregation) -> Option<String> {
+    match &range.unwrap {
+        Some(Unwrap { label, conversion: Conversion::Hash, .. }) => Some(label.clone()),
+        _ => range.parameter.map(format_float_short),
+    }
+}
+
+fn unwrap_clause(range: &RangeAggregation) -> Option<&Unwrap> {
+    range.unwrap.as_ref().filter(|unwrap| unwrap.conversion != Conversion::Hash)
 }
 
 fn format_prometheus_offset(nanos: i64) -> String {
