@@ -135,13 +135,16 @@ pub(crate) async fn series(State(state): State<QueryState>, request: Request) ->
 
 /// `/api/prom/query`: supports only log queries. The `regexp` parameter is appended as a line filter.
 pub(crate) async fn legacy_query(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let mut query = request::range_query(&params, tenant, state.clock.now())?;
+    let (tenant, parts, params) = state.parse_request(request).await?;
+    let now = state.clock.now();
+    let mut query = request::range_query(&params, tenant, now)?;
     let regexp = params.first("regexp");
     if !regexp.is_empty() {
         query.query = format!("{} |~ {}", query.query, time::go_quote(regexp));
     }
-    legacy::respond(state.frontend.query_range(query).await?)
+    let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
+    limits.apply_to_range(&mut query, now)?;
+    legacy::respond(limits.with_timeout(state.frontend.query_range(query)).await?)
 }
 
 /// `/api/prom/label`

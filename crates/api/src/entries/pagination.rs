@@ -13,16 +13,16 @@ const MAX_EXTRA_TIES: usize = if cfg!(test) { 5 } else { 1000 };
 /// A position between two entries in timestamp order. Clients receive its string form, `<timestamp>[.<key>]`.
 ///
 /// Without a key, the cursor is just before the first entry at `timestamp`, so it is also a valid start or
-/// end of a time range. With a key, it is just after the entries at `timestamp` whose [`tie_break_key`] is at
-/// most `key`.
+/// end of a time range. With a key, it is just after the entry at `timestamp` that has this [`entry_key`], in
+/// forward order. If that entry has been deleted, the next page repeats the other entries at `timestamp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     timestamp: Timestamp,
     key: Option<u128>,
 }
 
-/// Splits entries with equal timestamps. Depends only on the entry, so it is stable across requests.
-fn tie_break_key(entry: &LogEntry) -> u128 {
+/// Identifies an entry among its ties. Depends only on the entry, so it is stable across requests.
+fn entry_key(entry: &LogEntry) -> u128 {
     entry.identity.0 ^ u128::from(entry.stream.0)
 }
 
@@ -106,7 +106,7 @@ impl Paginator {
     /// Consumes the result of [`Self::next_query`] and returns the entries of the page. A page can be empty
     /// even if more pages follow.
     pub(super) fn advance(&mut self, mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
-        let limit = self.query.limit;
+        let limit = self.query.limit.max(1);
         let is_forward = self.query.direction == Direction::Forward;
         let Some(last_timestamp) = entries.last().map(|e| e.timestamp).filter(|_| entries.len() >= limit)
         else {
@@ -120,23 +120,33 @@ impl Paginator {
             self.seek(Cursor { timestamp, key: None });
             return entries;
         }
-        // Too many entries share the last timestamp. Keep those with the next tie-break keys, in order.
-        let remaining = limit.saturating_sub(first_tie).max(1);
-        let mut keys: Vec<u128> = entries[first_tie..].iter().map(tie_break_key).collect();
-        keys.sort_unstable();
-        let key = if is_forward { keys[remaining - 1] } else { keys[keys.len() - remaining - 1] };
-        entries.retain(|e| e.timestamp != last_timestamp || (tie_break_key(e) <= key) == is_forward);
+        // Too many entries share the last timestamp, so split them.
+        self.order_ties(&mut entries[first_tie..]);
+        let key = entry_key(&entries[if is_forward { limit - 1 } else { limit }]);
+        entries.truncate(limit);
         self.seek(Cursor { timestamp: last_timestamp, key: Some(key) });
         entries
     }
 
     /// Drops the entries at the split timestamp that earlier pages already returned.
     fn skip_already_returned(&self, mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
-        let is_forward = self.query.direction == Direction::Forward;
         if let Some(Cursor { timestamp, key: Some(key) }) = self.split_at {
-            entries.retain(|e| e.timestamp != timestamp || (tie_break_key(e) > key) == is_forward);
+            let tie_count = entries.partition_point(|e| e.timestamp == timestamp);
+            let ties = &mut entries[..tie_count];
+            self.order_ties(ties);
+            if let Some(position) = ties.iter().position(|e| entry_key(e) == key) {
+                entries.drain(..position + usize::from(self.query.direction == Direction::Forward));
+            }
         }
         entries
+    }
+
+    /// Makes the backward order of `ties` the exact reverse of their forward order, so that a cursor between
+    /// them is valid in both directions. The frontend reverses the entries of each stream, but not the streams.
+    fn order_ties(&self, ties: &mut [LogEntry]) {
+        if self.query.direction == Direction::Backward {
+            ties.sort_by(|a, b| b.labels.stream.cmp(&a.labels.stream).then_with(|| b.stream.cmp(&a.stream)));
+        }
     }
 }
 
@@ -185,7 +195,10 @@ mod tests {
         let mut entries: Vec<_> =
             all.iter().filter(|e| (query.start..query.end).contains(&e.timestamp)).cloned().collect();
         if query.direction == Direction::Backward {
-            entries.sort_by_key(|e| std::cmp::Reverse(e.timestamp));
+            entries.reverse();
+            entries.sort_by_key(|e| (std::cmp::Reverse(e.timestamp), e.stream));
+        } else {
+            entries.sort_by_key(|e| (e.timestamp, e.stream));
         }
         entries.truncate(page_length(&entries, query.limit));
         entries
@@ -195,7 +208,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(300))]
 
         #[test]
-        fn returns_each_entry_exactly_once(
+        fn returns_each_entry_exactly_once_and_in_order(
             counts in prop::collection::vec(0u32..30, 0..6),
             limit in 1usize..12, backward in any::<bool>(), resume_from_cursor in any::<bool>(),
         ) {
@@ -214,15 +227,15 @@ mod tests {
                     paginator.seek(cursor.to_string().parse().unwrap());
                 }
             }
-            let mut times: Vec<_> = received.iter().map(|e| e.timestamp).collect();
             if backward {
-                times.reverse();
+                received.reverse();
             }
-            prop_assert!(times.is_sorted());
-            let mut keys: Vec<_> = received.iter().map(|e| (e.timestamp, e.line.clone())).collect();
-            keys.sort();
-            keys.dedup();
-            prop_assert_eq!((keys.len(), received.len()), (all.len(), all.len()));
+            prop_assert!(received.is_sorted_by_key(|e| e.timestamp));
+            let by_stream = |mut entries: Vec<LogEntry>| {
+                entries.sort_by_key(|e| e.stream);
+                entries.iter().map(entry_key).collect::<Vec<_>>()
+            };
+            prop_assert_eq!(by_stream(received), by_stream(all));
         }
     }
 
@@ -235,9 +248,8 @@ mod tests {
         let mut forward = Paginator::new(query(Direction::Forward, 100));
         forward.seek(cursor);
         let forward_page = forward.advance(execute(&all, forward.next_query().unwrap()));
-        let keys = |entries: &[LogEntry]| {
-            entries.iter().map(tie_break_key).collect::<std::collections::BTreeSet<_>>()
-        };
+        let keys =
+            |entries: &[LogEntry]| entries.iter().map(entry_key).collect::<std::collections::BTreeSet<_>>();
         assert_eq!(keys(&forward_page), keys(&backward_page));
         assert!("5.x".parse::<Cursor>().is_err() && "now".parse::<Cursor>().is_err());
     }
