@@ -75,7 +75,7 @@ pub(crate) async fn run(
         fetch_with_interval(task, query.interval, fetch_page).await?
     } else if query.with_ties {
         fetch_with_ties(task, fetch_page).await?
-    } else if expr.stages.iter().any(changes_labels) {
+    } else if limits.loki_strict && expr.stages.iter().any(changes_labels) {
         dedup::fetch_deduplicated(task, fetch_page).await?
     } else {
         fetch_page(task).await?
@@ -98,7 +98,7 @@ struct LogPage {
 const MAX_WAVE_BLOCKS: usize = 1024;
 
 /// Minimum page size of a query with `interval`, which discards most of the entries it reads.
-const MIN_SAMPLING_PAGE_ENTRIES: usize = 1000;
+pub(crate) const MIN_SAMPLING_PAGE_ENTRIES: usize = 1000;
 
 /// Maximum number of entries with the same timestamp in one page. The memory limit usually comes first.
 const MAX_TIED_ENTRIES: usize = u32::MAX as usize;

@@ -9,8 +9,8 @@ use skald_logql::ast::{Expr, LogExpr};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{TENANT_LABEL, log_for_tenant};
 use skald_model::{
-    EntryLabels, Labels, LabelsBuilder, Limits, LogEntry, LogMerger, QueryStats, Result, Selector, TenantId,
-    page_length,
+    Direction, EntryLabels, Labels, LabelsBuilder, Limits, LogEntry, LogMerger, QueryStats, Result, Selector,
+    TenantId, page_length,
 };
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, QueryResponse, RangeQuery};
 use skald_rpc::patterns::{PatternSeries, PatternsQuery};
@@ -23,6 +23,67 @@ const TENANT_CONCURRENCY: usize = 8;
 
 /// Runs a log query across several tenants.
 pub(crate) async fn query_logs(
+    frontend: &Frontend,
+    query: &RangeQuery,
+    expr: &LogExpr,
+    limits: &Limits,
+) -> Result<QueryResponse> {
+    if query.interval > 0 {
+        sample_logs(frontend, query, expr, limits).await
+    } else {
+        merge_logs(frontend, query, expr, limits).await
+    }
+}
+
+/// Returns entries that are at least `query.interval` apart. Which entries qualify depends on all tenants, so
+/// this samples merged pages, each of which starts at the next eligible timestamp.
+async fn sample_logs(
+    frontend: &Frontend,
+    query: &RangeQuery,
+    expr: &LogExpr,
+    limits: &Limits,
+) -> Result<QueryResponse> {
+    let min_page_entries = match limits.max_entries_limit_per_query {
+        0 => log_query::MIN_SAMPLING_PAGE_ENTRIES,
+        max => max.min(log_query::MIN_SAMPLING_PAGE_ENTRIES),
+    };
+    let mut page = RangeQuery { interval: 0, limit: query.limit.max(min_page_entries), ..query.clone() };
+    if let Some(trailing) = expr.range {
+        page.start = page.start.max(page.end.saturating_sub(trailing));
+    }
+    // An empty range selects its start timestamp.
+    page.end = page.end.max(page.start.saturating_add(1));
+    let mut reservation = frontend.memory.new_tenant_reservation(&query.tenant);
+    let (mut sampled, mut stats, mut warnings) = (Vec::new(), QueryStats::default(), BTreeSet::new());
+    while sampled.len() < query.limit && page.start < page.end {
+        let response = merge_logs(frontend, &page, expr, limits).await?;
+        stats.merge(&response.stats);
+        warnings.extend(response.warnings);
+        let QueryData::Streams(entries) = response.data else { break };
+        let is_full = entries.len() >= page.limit;
+        for entry in entries {
+            if sampled.len() == query.limit || !(page.start..page.end).contains(&entry.timestamp) {
+                continue;
+            }
+            match query.direction {
+                Direction::Backward => page.end = entry.timestamp.saturating_sub(query.interval - 1),
+                Direction::Forward => page.start = entry.timestamp.saturating_add(query.interval),
+            }
+            sampled.push(entry);
+        }
+        drop(response.memory);
+        reservation.resize(sampled.iter().map(LogEntry::memory_bytes).sum()).await?;
+        if !is_full {
+            break;
+        }
+    }
+    stats.entries_returned = sampled.len() as u64;
+    let (memory, warnings) = (Some(Arc::new(reservation)), warnings.into_iter().collect());
+    Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(sampled), stats) })
+}
+
+/// Runs a log query without `interval` for each tenant, and merges the results.
+async fn merge_logs(
     frontend: &Frontend,
     query: &RangeQuery,
     expr: &LogExpr,
@@ -53,16 +114,6 @@ pub(crate) async fn query_logs(
     let mut entries = merger.finish().0;
     if query.with_ties {
         entries.truncate(page_length(&entries, query.limit));
-    }
-    if query.interval > 0 {
-        let mut last: Option<i64> = None;
-        entries.retain(|e| {
-            let keep = last.is_none_or(|last| last.abs_diff(e.timestamp) >= query.interval.unsigned_abs());
-            if keep {
-                last = Some(e.timestamp);
-            }
-            keep
-        });
     }
     stats.entries_returned = entries.len() as u64;
     let (memory, warnings) = (Some(Arc::new(reservation)), warnings.into_iter().collect());

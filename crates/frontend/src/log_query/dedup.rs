@@ -1,7 +1,7 @@
 //! Deduplication of entries that become identical in the query pipeline.
 //!
 //! After `keep`, `drop` or `label_format`, entries of different streams can have the same timestamp, line and
-//! labels. As in Loki, only one of them is returned.
+//! labels. Loki returns only one of them, and so does Skald with `loki_strict`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
