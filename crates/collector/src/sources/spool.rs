@@ -218,9 +218,11 @@ impl SpoolReader {
     /// Pushes the next batch into `feed`, or moves to the next segment. Returns `false` if nothing is left.
     fn read_next(&mut self, feed: &mut Feed, now: Timestamp) -> io::Result<bool> {
         let Some(segment) = self.segments.back_mut() else { return self.open_next(feed) };
+        // Checked first, because the writer may append to the segment until it rotates.
+        let is_active = self.spool.state.lock().segment_id == segment.segment_id;
         let (start, end, batch) = match segment.next_batch()? {
             Some(record) => record,
-            None if self.spool.state.lock().segment_id == segment.segment_id => return Ok(false),
+            None if is_active => return Ok(false),
             None => return self.open_next(feed),
         };
         let origin = Origin { file: segment.segment_id, start };
