@@ -8,7 +8,8 @@ use http::{Request, Response, StatusCode};
 use kube::client::Body;
 use kube::config::Kubeconfig;
 use kube::{Client, Config};
-use skald_runtime::format_error_chain;
+use skald_model::Timestamp;
+use skald_runtime::{Clock as _, SystemClock, format_error_chain};
 use tokio::sync::Mutex;
 use tower::BoxError;
 
@@ -33,15 +34,11 @@ impl Error {
 impl From<kube::Error> for Error {
     /// Avoids the `Display` of `kube`'s errors where it prints debug output or omits the cause.
     fn from(error: kube::Error) -> Self {
-        use kube::client::AuthError::AuthExecRun;
         match error {
             kube::Error::Api(status) => Self {
                 status: Some(status.code),
                 message: format!("API server returned {}: {}", status.code, status.message),
             },
-            kube::Error::Auth(AuthExecRun { out, .. }) => {
-                Self::new(format!("{}: {}", out.status, String::from_utf8_lossy(&out.stderr).trim()))
-            }
             kube::Error::Service(error) => Self::new(format_error_chain(error.as_ref())),
             error => Self::new(format_error_chain(&error)),
         }
@@ -65,7 +62,7 @@ pub fn connect(kubeconfig: Option<&Path>) -> Result<Client, Error> {
         // Callers retry with their own backoff.
         config.default_retry = false;
         let client = config.auth_info.exec.is_none().then(|| authenticate(config.clone())).transpose()?;
-        Ok(Connection { config, client: Mutex::new(client) })
+        Ok(Connection { config, client: Mutex::new(client.map(|client| (client, None))) })
     };
     let connection = Arc::new(load().map_err(|error| {
         let origin = match kubeconfig {
@@ -81,17 +78,26 @@ pub fn connect(kubeconfig: Option<&Path>) -> Result<Client, Error> {
 /// Reloads credentials after a 401, as client-go does. `kube` would use them until they expire.
 struct Connection {
     config: Config,
-    client: Mutex<Option<Client>>,
+    /// The client, and when its credentials expire.
+    client: Mutex<Option<(Client, Option<Timestamp>)>>,
 }
 
 impl Connection {
     async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let client = {
             let mut cached = self.client.lock().await;
-            let config = self.config.clone();
             match &*cached {
-                Some(client) => client.clone(),
-                None => cached.insert(skald_runtime::blocking(|| authenticate(config)).await??).clone(),
+                Some((client, expiry)) if expiry.is_none_or(|expiry| SystemClock.now() < expiry) => {
+                    client.clone()
+                }
+                _ => {
+                    let mut config = self.config.clone();
+                    let expiry = crate::exec::resolve(&mut config.auth_info).await?;
+                    cached
+                        .insert((skald_runtime::blocking(|| authenticate(config)).await??, expiry))
+                        .0
+                        .clone()
+                }
             }
         };
         let response = client.send(request).await;
@@ -104,7 +110,7 @@ impl Connection {
     }
 }
 
-/// Loads the credentials and builds a client. Blocks while an `exec` plugin runs.
+/// Loads the credential files and builds a client.
 fn authenticate(mut config: Config) -> Result<Client, Error> {
     // `kube` rejects a token file that ends in a newline.
     if let Some(Ok(token)) = config.auth_info.token_file.as_ref().map(std::fs::read_to_string)
@@ -113,13 +119,7 @@ fn authenticate(mut config: Config) -> Result<Client, Error> {
         config.auth_info.token_file = None;
         config.auth_info.token = Some(token.trim().into());
     }
-    let plugin = config.auth_info.exec.as_ref().and_then(|exec| exec.command.clone());
-    Client::try_from(config).map_err(Error::from).map_err(|error| match plugin {
-        Some(plugin) => {
-            Error::new(format!("failed to authenticate with credential plugin {plugin}: {error}"))
-        }
-        None => error,
-    })
+    Ok(Client::try_from(config)?)
 }
 
 /// Awaits a request for at most 60 seconds. `kube` has no response timeout of its own.

@@ -30,6 +30,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the clock"))]
 
 mod client;
+mod exec;
 mod object;
 #[cfg(any(test, feature = "test-server"))]
 pub mod test_server;

@@ -22,7 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("compactor", &["model", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
     ("ruler", &["model", "logql", "gotext", "rpc", "cluster", "storage", "push", "kubernetes", "runtime"]),
     ("push", &["model", "runtime"]),
-    ("kubernetes", &["runtime"]),
+    ("kubernetes", &["model", "runtime"]),
     ("collector", &["allocator", "model", "logql", "gotext", "push", "kubernetes", "rpc", "runtime"]),
     ("client", &["model", "logql", "push", "runtime"]),
 ];
