@@ -108,7 +108,7 @@ paths:
       {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Step"},
       {$ref: "#/components/parameters/Interval"}, {$ref: "#/components/parameters/Limit"}, {$ref: "#/components/parameters/Direction"},
       {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
-      {$ref: "#/components/parameters/EncodingFlags"}]
+      {$ref: "#/components/parameters/EncodingFlags"}, {$ref: "#/components/parameters/Explain"}]
     get:
       operationId: queryRange
       summary: Run a range query
@@ -123,6 +123,7 @@ paths:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Limit"},
       {$ref: "#/components/parameters/Direction"}, {$ref: "#/components/parameters/QueryTags"},
       {$ref: "#/components/parameters/QueryLimits"}, {$ref: "#/components/parameters/EncodingFlags"},
+      {$ref: "#/components/parameters/Explain"},
       {name: time, in: query, description: The evaluation time. Defaults to now., schema: {$ref: "#/components/schemas/Time"}}]
     get: {operationId: query, summary: Run an instant query, tags: [Query], x-access: read,
       responses: {"200": {$ref: "#/components/responses/QueryResult"}, default: {$ref: "#/components/responses/Error"}}}
@@ -594,6 +595,8 @@ components:
       schema: {$ref: "#/components/schemas/Duration"}}
     Limit: {name: limit, in: query, description: The maximum number of log entries., schema: {type: integer, minimum: 1, default: 100}}
     Direction: {name: direction, in: query, schema: {type: string, enum: [backward, forward], default: backward}}
+    Explain: {name: explain, in: query, description: Adds the executed plan to a JSON response as `data.stats.explain`. Not in Loki.,
+      schema: {type: boolean, default: false}}
     Regexp: {name: regexp, in: query, description: Appended to the query as a `|~` line filter., schema: {type: string}}
     DelayFor: {name: delay_for, in: query, description: Seconds to wait for late entries., schema: {type: integer, minimum: 0, maximum: 5}}
     LineLimit: {name: line_limit, in: query, description: The number of entries to sample.,
@@ -867,7 +870,35 @@ components:
       type: object
       description: Execution statistics in Loki's layout. Counters that do not apply to Skald are 0.
       properties: {summary: {type: object, additionalProperties: {type: number}}, querier: {type: object}, ingester: {type: object},
-        cache: {type: object}, index: {type: object}}
+        cache: {type: object, description: "`chunk` is the page caches, `index` the section cache, and `result` the results cache."},
+        index: {type: object}, explain: {$ref: "#/components/schemas/QueryPlan"}}
+    QueryPlan:
+      type: object
+      description: The executed plan, in execution order. Present only with `explain=true`.
+      required: [steps, rejections]
+      properties:
+        steps:
+          type: array
+          items:
+            type: object
+            properties:
+              step: {$ref: "#/components/schemas/PlanStep"}
+              blocks: {type: integer, description: "Blocks that the step ran on. For `delta_log`, the blocks that remain."}
+              pages: {type: integer, description: "Line pages that an index left as candidates, or that `lines` decompressed."}
+              rows: {type: integer, description: "Rows that the step produced. For `deduplication`, the duplicates."}
+              bytes: {type: integer, description: "Bytes read from blocks, as stored, or line bytes scanned in ingesters."}
+              seconds: {type: number, description: Summed over concurrent tasks.}
+        rejections:
+          type: array
+          description: Cheaper steps that were not used.
+          maxItems: 32
+          items:
+            type: object
+            properties: {step: {$ref: "#/components/schemas/PlanStep"}, reason: {type: string}, blocks: {type: integer}}
+    PlanStep:
+      type: string
+      description: Later versions may add steps.
+      examples: [ingester, delta_log, results_cache, deduplication, rollup, stream_index, id_filter, term_index, column_filter, columns, lines]
     Entry:
       type: object
       description: One line of the response. `metadata` is structured metadata; `parsed` holds the labels that the query extracted.

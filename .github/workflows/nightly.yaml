@@ -22,6 +22,9 @@ jobs:
           - system-test fuzz-queries --seconds 900 --seed "$(date +%s)"
           - system-test fuzz-stored --seconds 900 --seed "$(date +%s)"
           - xtask sim --seeds 300 --from "$((GITHUB_RUN_NUMBER * 1000))"
+          - test --profile ci -p skald-querier --test differential
+    env:
+      SKALD_SEEDS: 1000
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:

@@ -56,10 +56,11 @@ impl QueryState {
     }
 
     /// Encodes a query result as JSON, or as Parquet if the client accepts it.
-    async fn respond(&self, response: QueryResponse, headers: &HeaderMap) -> HandlerResult {
+    async fn respond(&self, response: QueryResponse, headers: &HeaderMap, params: &Params) -> HandlerResult {
         let accepted = headers.get(header::ACCEPT).map_or("", |value| value.to_str().unwrap_or(""));
         if !accepted.contains(format::PARQUET_MEDIA_TYPE) {
-            return Ok(response::respond(response, &EncodingFlags::from_headers(headers)));
+            let explain = params.first("explain") == "true";
+            return Ok(response::respond(response, &EncodingFlags::from_headers(headers), explain));
         }
         let has_lines = matches!(response.data, QueryData::Streams(_));
         let mut encoder = self.parquet_encoder(has_lines)?;
@@ -83,7 +84,7 @@ pub(crate) async fn query_range(State(state): State<QueryState>, request: Reques
     limits.apply_to_range(&mut query, now)?;
     let active_query = state.active.register_range("query_range", &query, now);
     let response = active_query.run(limits.with_timeout(state.frontend.query_range(query))).await?;
-    state.respond(response, &parts.headers).await
+    state.respond(response, &parts.headers, &params).await
 }
 
 /// `/loki/api/v1/query`
@@ -96,7 +97,7 @@ pub(crate) async fn query(State(state): State<QueryState>, request: Request) -> 
     limits.check_query(&query.query)?;
     let active_query = state.active.register_instant(&query, now);
     let response = active_query.run(limits.with_timeout(state.frontend.query(query))).await?;
-    state.respond(response, &parts.headers).await
+    state.respond(response, &parts.headers, &params).await
 }
 
 /// `/loki/api/v1/labels` and `/loki/api/v1/label`

@@ -117,7 +117,7 @@ async fn fetch_entries(
 ) -> Result<Vec<Entry>> {
     let stream = format_label_map(&matched.labels);
     let mut pager = Pager::new(direction, start, end, limit, limit);
-    let Some((page, body)) = fetch_next_page(client, &mut pager, &stream, None, RetryMode::FailFast).await?
+    let Some((page, body)) = fetch_next_page(client, &mut pager, &stream, &[], RetryMode::FailFast).await?
     else {
         return Ok(Vec::new());
     };

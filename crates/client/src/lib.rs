@@ -29,6 +29,7 @@
 
 mod connection;
 mod context;
+mod explain;
 mod flags;
 mod http;
 mod import;

@@ -47,6 +47,9 @@ pub struct Args {
     /// Print query statistics to stderr
     #[arg(long)]
     stats: bool,
+    /// Print the executed plan, and why cheaper steps were rejected, to stderr
+    #[arg(long)]
+    explain: bool,
     #[command(flatten)]
     context: ContextFlags,
     #[command(flatten)]
@@ -55,6 +58,14 @@ pub struct Args {
     display: DisplayFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
+}
+
+impl Args {
+    /// Returns the request parameters of `--step` and `--explain`.
+    fn optional_parameters(&self) -> Vec<(&'static str, String)> {
+        let step = self.step.clone().map(|step| ("step", step));
+        step.into_iter().chain(self.explain.then(|| ("explain", "true".to_owned()))).collect()
+    }
 }
 
 /// Runs the query and prints the results.
@@ -70,13 +81,20 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     if args.stats {
         print_stats(&session, &stats);
     }
+    if args.explain {
+        match &stats.plan {
+            Some(plan) => plan.write(&mut std::io::stderr()).context("failed to write")?,
+            None => session.reporter.warn("the server returned no query plan; --explain requires Skald"),
+        }
+    }
     Ok(())
 }
 
 async fn run_instant(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
     let time = args.times.range(session.now)?.end;
-    let parameters =
-        [("query", args.query.clone()), ("time", time.to_string()), ("limit", args.limit.to_string())];
+    let mut parameters =
+        vec![("query", args.query.clone()), ("time", time.to_string()), ("limit", args.limit.to_string())];
+    parameters.extend(args.optional_parameters());
     let body = session.client.get("/loki/api/v1/query", &parameters).await?;
     let response = parse_response(session, stats, &body)?;
     if response.data.is_empty() {
@@ -95,9 +113,9 @@ async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -
     ensure!(!with_context || args.limit > 0, "context lines (-A, -B, -C) require a --limit greater than 0");
     let mut matches = Vec::new();
     let (mut lines, mut pages) = (0, 0);
+    let parameters = args.optional_parameters();
     while let Some((page, body)) =
-        fetch_next_page(&session.client, &mut pager, &args.query, args.step.as_deref(), RetryMode::FailFast)
-            .await?
+        fetch_next_page(&session.client, &mut pager, &args.query, &parameters, RetryMode::FailFast).await?
     {
         let response = parse_response(session, stats, &body)?;
         let QueryResult::Streams(streams) = response.data else {
@@ -151,7 +169,7 @@ pub(crate) async fn fetch_next_page(
     client: &Client,
     pager: &mut Pager,
     query: &str,
-    step: Option<&str>,
+    extra_parameters: &[(&str, String)],
     mode: RetryMode,
 ) -> Result<Option<(PageRequest, bytes::Bytes)>> {
     let direction = match pager.direction() {
@@ -166,7 +184,7 @@ pub(crate) async fn fetch_next_page(
             ("limit", page.limit.to_string()),
             ("direction", direction.to_owned()),
         ];
-        parameters.extend(step.map(|step| ("step", step.to_owned())));
+        parameters.extend_from_slice(extra_parameters);
         let headers = categorize_labels_header();
         let result = client.get_with_headers("/loki/api/v1/query_range", &parameters, headers, mode).await;
         let error = match result {
@@ -196,7 +214,7 @@ fn parse_response(session: &Session, stats: &mut QueryStats, body: &[u8]) -> Res
     for warning in &response.warnings {
         session.reporter.info(&format!("warning: {warning}"));
     }
-    stats.add(&QueryStats::from_response(body));
+    stats.add(QueryStats::from_response(body));
     Ok(response)
 }
 

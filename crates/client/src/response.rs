@@ -10,6 +10,8 @@ use serde::de::{Deserializer, Error as _, IgnoredAny, SeqAccess, Visitor};
 use skald_model::Timestamp;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::explain::Plan;
+
 /// Label names and values, sorted by name.
 pub(crate) type LabelMap = BTreeMap<String, String>;
 
@@ -189,7 +191,7 @@ impl<'de> Deserialize<'de> for RawEntry {
     }
 }
 
-/// Loki's `stats.summary` object, summed over all pages of a query.
+/// Loki's `stats.summary` object and Skald's `stats.explain`, summed over all pages of a query.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct QueryStats {
@@ -203,6 +205,9 @@ pub(crate) struct QueryStats {
     pub(crate) exec_time: f64,
     /// Time spent queued, in seconds.
     pub(crate) queue_time: f64,
+    /// The executed plan, if the server returned one.
+    #[serde(skip)]
+    pub(crate) plan: Option<Plan>,
 }
 
 impl QueryStats {
@@ -219,18 +224,23 @@ impl QueryStats {
         #[derive(Deserialize)]
         struct BodyStats {
             summary: QueryStats,
+            explain: Option<Plan>,
         }
-        serde_json::from_slice::<Body>(body).map(|body| body.data.stats.summary).unwrap_or_default()
+        let Ok(Body { data }) = serde_json::from_slice(body) else { return Self::default() };
+        Self { plan: data.stats.explain, ..data.stats.summary }
     }
 
     /// Accumulates the statistics of another page.
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.total_bytes_processed += other.total_bytes_processed;
         self.total_lines_processed += other.total_lines_processed;
         self.total_post_filter_lines += other.total_post_filter_lines;
         self.total_entries_returned += other.total_entries_returned;
         self.exec_time += other.exec_time;
         self.queue_time += other.queue_time;
+        if let Some(plan) = other.plan {
+            self.plan.get_or_insert_default().merge(plan);
+        }
     }
 }
 

@@ -82,7 +82,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<()> {
 /// so a rejection would otherwise look like a connection failure.
 async fn validate_query(client: &Client, query: &str, now: Timestamp) -> Result<()> {
     let mut pager = Pager::new(Direction::Backward, now - SECOND, now, 1, 1);
-    let Some((_, body)) = fetch_next_page(client, &mut pager, query, None, RetryMode::WaitForServer).await?
+    let Some((_, body)) = fetch_next_page(client, &mut pager, query, &[], RetryMode::WaitForServer).await?
     else {
         return Ok(());
     };
@@ -181,7 +181,7 @@ impl Tailer {
         let mut fetched = 0;
         loop {
             let next =
-                fetch_next_page(&self.client, &mut pager, &self.query, None, RetryMode::WaitForServer).await;
+                fetch_next_page(&self.client, &mut pager, &self.query, &[], RetryMode::WaitForServer).await;
             let (page, body) = match next {
                 Ok(Some(next)) => next,
                 Ok(None) => break,

@@ -94,7 +94,7 @@ impl Compactor {
         let (catalog, writer) = (&self.deps.catalog, &self.deps.name);
         let removal = match verdict {
             Verdict::Drop => return Ok(Vec::new()),
-            Verdict::Keep if !block.summary.schema_order => Arc::new(KeepAll::default()),
+            Verdict::Keep if block.summary.is_legacy() => Arc::new(KeepAll::default()),
             Verdict::Keep => {
                 // The name is unique to this call, so the file is a plain orphan if the commit conflicts.
                 let origin = BlockOrigin { writer: writer.clone(), ..block.origin.clone() };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_model::time::DAY;
-use skald_storage::block::FieldOptions;
+use skald_storage::block::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
 
 /// The `compactor` configuration section. Settings that also exist in Loki have Loki's names.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Config {
     #[serde(with = "skald_runtime::units::bytes")]
     pub memory_budget: u64,
     /// The target size of compacted blocks. Larger blocks mean fewer files to plan over. A query loads the
-    /// footer of each block that it opens, about a tenth of the file, so smaller blocks make individual
+    /// footer of each block that it opens, so smaller blocks make individual
     /// queries cheaper.
     #[serde(with = "skald_runtime::units::bytes")]
     pub target_block_bytes: u64,
@@ -36,8 +36,8 @@ pub struct Config {
     /// hours of such a day reads more. 0 disables coalescing.
     #[serde(with = "skald_runtime::units::bytes")]
     pub min_block_bytes: u64,
-    /// The size budget for field columns, as a percentage of the compressed lines. A larger budget lets more
-    /// queries on JSON and logfmt fields run without reading lines. 0 disables field columns.
+    /// The size budget for the columns of fields and structured metadata, as a percentage of the compressed lines and
+    /// structured metadata. A larger budget lets more queries run without reading lines. 0 disables field columns.
     pub field_columns_percent: u8,
     /// Fields with priority for a field column, by the names that the `json` and `logfmt` stages extract.
     pub preferred_field_columns: Vec<String>,
@@ -89,7 +89,7 @@ impl Default for Config {
             target_block_bytes: 128 << 20,
             slice_duration: 120 * MINUTE,
             min_block_bytes: 8 << 20,
-            field_columns_percent: 5,
+            field_columns_percent: DEFAULT_COLUMN_BUDGET_PERCENT,
             preferred_field_columns: DEFAULT_PREFERRED_FIELDS.map(str::to_owned).to_vec(),
             excluded_field_columns: Vec::new(),
             min_blocks: 8,

@@ -225,7 +225,7 @@ impl Compactor {
         let mut tasks: Vec<RewriteTask> =
             to_filter.into_iter().map(|b| self.single_block_task(b, "removal")).collect();
         tasks.extend(jobs.into_iter().map(|job| self.merge_task(job)));
-        let outdated = others.into_iter().rev().filter(|b| !b.summary.schema_order);
+        let outdated = others.into_iter().rev().filter(|b| b.summary.is_legacy());
         tasks.extend(outdated.map(|b| self.single_block_task(b, "upgrade")));
         tasks
     }

@@ -229,14 +229,14 @@ impl<'a> DayPlanner<'a> {
     }
 
     /// Returns whether a flushed block overlaps a slice that closes now. A block that is alone in its slice
-    /// needs no rewrite if it already has the count index that compaction adds.
+    /// needs no rewrite.
     fn is_in_closing_slice(&self, block: &Arc<BlockEntry>) -> bool {
         let slices = slice_range(block, self.slice_nanos);
-        let is_complete = slices.start() == slices.end() && block.summary.count_index_bytes > 0;
+        let is_in_one_slice = slices.start() == slices.end();
         slices.into_iter().any(|slice| {
             self.seconds_since_end(slice) >= self.settings.close_after
                 && !self.has_recent_entries(slice)
-                && !(is_complete && self.has_single_block(slice))
+                && !(is_in_one_slice && self.has_single_block(slice))
         })
     }
 

@@ -624,11 +624,11 @@ fn disk_pressure_skips_deletion_delay() {
 }
 
 #[test]
-fn upgrades_block_without_schema_order() {
+fn upgrades_legacy_block() {
     simulate(7, || async {
         let sim = Simulation::new();
         let (catalog, tenant) = (sim.catalog(), &sim.tenant);
-        let file = Bytes::from_static(include_bytes!("../../storage/tests/golden/id-filter-in-tail.parquet"));
+        let file = Bytes::from_static(include_bytes!("../../storage/tests/golden/v1.parquet"));
         let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
         let path = block_path(epoch_day(meta.streams().totals().min_ts), "1-old-c2-0000000000000001-0000");
         // The block was written for another tenant, so repair adopts it only into an existing table.
@@ -639,8 +639,10 @@ fn upgrades_block_without_schema_order() {
         let old = catalog.snapshot(tenant).await.unwrap().blocks[0].summary.clone();
         sim.compactor(sim.catalog()).run_round().await;
         let new = catalog.snapshot(tenant).await.unwrap().blocks[0].clone();
-        let meta = catalog.open_block(tenant, &new).await.unwrap().unwrap();
-        assert!(!old.schema_order && meta.has_schema_order());
+        assert!(old.is_legacy() && !new.summary.is_legacy());
         assert_eq!(new.summary.digest, old.digest);
+        assert_eq!(new.summary.fields, ["ip", "level", "run", "sha"]);
+        let depth = VerifyDepth::Rows(skald_logql::field_readers());
+        catalog.verify_block(tenant, &new, depth).await.unwrap();
     });
 }

@@ -143,8 +143,12 @@ impl LevelDetector {
 
     /// Returns the level from the first level label, or `None` if there is no such label.
     pub fn detect_in_labels(&self, labels: LabelsRef<'_>) -> Option<Level> {
-        let value = self.label_names.iter().find_map(|name| labels.get(name))?;
-        Some(Level::from_word(value.as_bytes()).unwrap_or(Level::Unknown))
+        let rank = |name: &[u8]| self.label_names.iter().position(|field| field.as_bytes() == name);
+        let (_, value) = labels
+            .iter_bytes()
+            .filter_map(|(name, value)| Some((rank(name)?, value)))
+            .min_by_key(|(rank, _)| *rank)?;
+        Some(Level::from_word(value).unwrap_or(Level::Unknown))
     }
 
     /// Returns the level from a level field or the severity number, or `None` if `metadata` has neither.

@@ -228,7 +228,7 @@ fn check_metadata(metadata: LabelsRef<'_>, limits: &Limits) -> std::result::Resu
 
 /// Returns the number of pairs and the total size of their names and values, in bytes.
 fn metadata_size(metadata: LabelsRef<'_>) -> (usize, usize) {
-    metadata.iter().fold((0, 0), |(n, b), (k, v)| (n + 1, b + k.len() + v.len()))
+    metadata.iter_bytes().fold((0, 0), |(n, b), (k, v)| (n + 1, b + k.len() + v.len()))
 }
 
 /// Returns the largest length up to `max` that does not split a UTF-8 character.

@@ -12,17 +12,17 @@ use skald_logql::ast::{Expr, LogExpr};
 use skald_logql::metric::{MetricQuery, Steps};
 use skald_model::ring::RingMember;
 use skald_model::{
-    Chunk, Digest, EntryHash, EntryLabels, Error, GroupVolume, Labels, LabelsRef, Limits, LogEntry,
-    LogMerger, RemovalSpec, Result, StreamId, TenantId, VolumeCollector,
+    Chunk, Digest, Direction, EntryHash, EntryLabels, Error, GroupVolume, Labels, LabelsRef, Limits,
+    LogEntry, LogMerger, RemovalSpec, Result, StreamId, TenantId, VolumeCollector,
 };
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
-use skald_rpc::querier::{BlockRef, Shard};
+use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
+    StreamStats, StreamsTask, VolumesTask,
 };
 use skald_rpc::{Ingester, Querier};
 use skald_runtime::SystemClock;
@@ -57,7 +57,11 @@ impl FakeEntry {
         EntryHash::new(self.timestamp, self.line().as_bytes(), LabelsRef::EMPTY)
     }
 
-    fn to_log_entry(self) -> LogEntry {
+    pub(crate) fn key(&self) -> EntryKey {
+        EntryKey { stream: self.stream_id(), timestamp: self.timestamp, hash: self.hash() }
+    }
+
+    fn to_log_entry(self, sequence: u32) -> LogEntry {
         let stream = self.labels();
         let labels = EntryLabels { stream, structured_metadata: Labels::empty(), parsed: Labels::empty() };
         LogEntry {
@@ -66,6 +70,7 @@ impl FakeEntry {
             labels: Arc::new(labels),
             stream: self.stream_id(),
             identity: self.hash(),
+            sequence,
         }
     }
 }
@@ -124,14 +129,20 @@ fn evaluate_metric(entries: impl Fn() -> Vec<FakeEntry>, task: &MetricTask) -> M
     MetricResult { partials: MetricResult::pack(&partials.collect::<Vec<_>>()), ..MetricResult::default() }
 }
 
-fn evaluate_logs(entries: impl IntoIterator<Item = FakeEntry>, task: &LogTask) -> LogResult {
+/// Evaluates a log task over entries in arrival order, each with the sequence number of its source.
+fn evaluate_logs(entries: impl Iterator<Item = (FakeEntry, u32)>, task: &LogTask) -> LogResult {
     let Expr::Log(LogExpr { selector, .. }) = skald_logql::parse(&task.query).unwrap() else {
         panic!("{}", task.query)
     };
     let is_selected =
         |e: &FakeEntry| task.range.contains(e.timestamp) && selector.matches(e.labels().as_ref());
+    let mut entries: Vec<_> =
+        entries.filter(|(e, _)| is_selected(e)).map(|(e, sequence)| e.to_log_entry(sequence)).collect();
+    if task.direction == Direction::Backward {
+        entries.reverse();
+    }
     let mut merger = LogMerger::new(task.direction, task.limit);
-    merger.add(entries.into_iter().filter(is_selected).map(|e| e.to_log_entry()).collect());
+    merger.add(entries);
     LogResult { entries: merger.finish().0, ..LogResult::default() }
 }
 
@@ -218,16 +229,15 @@ impl Ingester for FakeIngester {
     async fn query_logs(&self, task: LogTask, _: i64) -> Result<LogResult> {
         self.handle_call("logs").await?;
         self.record_task(&task.removals);
-        let result = evaluate_logs(self.unflushed(u64::MAX), &task);
+        let result = evaluate_logs(self.unflushed(u64::MAX).into_iter().map(|e| (e, u32::MAX)), &task);
         self.apply_pending();
         Ok(result)
     }
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
         self.handle_call("metric").await?;
         self.record_task(&task.removals);
-        let is_included = |e: &FakeEntry| {
-            !source.skip.contains(&e.stream_id()) && !source.exclude.contains(&(e.stream_id(), e.hash()))
-        };
+        let is_included =
+            |e: &FakeEntry| !source.skip.contains(&e.stream_id()) && !source.exclude.contains(&e.key());
         let read_lsn = source.read_lsn.unwrap_or(u64::MAX);
         let result =
             evaluate_metric(|| self.unflushed(read_lsn).into_iter().filter(is_included).collect(), &task);
@@ -243,18 +253,13 @@ impl Ingester for FakeIngester {
         self.apply_pending();
         Ok(IngesterStreams { read_lsn, streams })
     }
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        _: i64,
-        read_lsn: u64,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.handle_call("identities").await?;
+    async fn entry_keys(&self, task: EntryKeysTask, _: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
+        self.handle_call("entry_keys").await?;
         self.record_task(&task.removals);
         let is_selected =
             |e: &&FakeEntry| task.streams.contains(&e.stream_id()) && task.range.contains(e.timestamp);
         let unflushed = self.unflushed(read_lsn);
-        let found = unflushed.iter().filter(is_selected).map(|e| (e.stream_id(), e.hash())).collect();
+        let found = unflushed.iter().filter(is_selected).map(FakeEntry::key).collect();
         self.apply_pending();
         Ok(found)
     }
@@ -305,6 +310,10 @@ pub(crate) struct FakeQuerier {
     pub(crate) gate: Option<Arc<tokio::sync::Semaphore>>,
     /// The tasks received so far.
     pub(crate) tasks: Mutex<Vec<TaskRecord>>,
+    /// The `blocks` and `others` of the metric tasks received so far.
+    pub(crate) metric_tasks: Mutex<Vec<(Vec<BlockRef>, Vec<BlockRef>)>>,
+    /// The entries that `find_entries` was asked for so far.
+    pub(crate) lookups: Mutex<Vec<EntryKey>>,
 }
 
 impl FakeQuerier {
@@ -321,9 +330,10 @@ impl FakeQuerier {
         self.tasks.lock().push(TaskRecord { blocks: blocks.len(), removals: removals.clone() });
     }
 
-    fn entries_in(&self, blocks: &[BlockRef]) -> BTreeSet<FakeEntry> {
-        let is_requested = |(path, _): &&(String, Vec<FakeEntry>)| blocks.iter().any(|b| *b.path == **path);
-        self.blocks.iter().filter(is_requested).flat_map(|(_, entries)| entries).copied().collect()
+    fn entries_in<'a>(&self, blocks: impl IntoIterator<Item = &'a BlockRef>) -> BTreeSet<FakeEntry> {
+        let entries =
+            |block: &BlockRef| &self.blocks.iter().find(|(path, _)| **path == *block.path).unwrap().1;
+        blocks.into_iter().flat_map(entries).copied().collect()
     }
 }
 
@@ -332,34 +342,40 @@ impl Querier for FakeQuerier {
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
         self.handle_call("logs").await?;
         self.record_task(&blocks, &task.removals);
-        Ok(evaluate_logs(self.entries_in(&blocks), &task))
+        let entries = blocks.iter().flat_map(|b| self.entries_in([b]).into_iter().map(|e| (e, b.sequence)));
+        Ok(evaluate_logs(entries, &task))
     }
     async fn query_metric(
         &self,
         task: MetricTask,
         blocks: Vec<BlockRef>,
-        shard: Shard,
+        others: Vec<BlockRef>,
     ) -> Result<MetricResult> {
         self.handle_call("metric").await?;
         self.record_task(&blocks, &task.removals);
-        let in_shard = |e: &FakeEntry| shard.contains(e.stream_id());
-        Ok(evaluate_metric(|| self.entries_in(&blocks).into_iter().filter(in_shard).collect(), &task))
+        let mut counted = BTreeSet::new();
+        for block in &blocks {
+            let earlier = blocks.iter().chain(&others).filter(|b| b.min_received < block.min_received);
+            counted.extend(&self.entries_in([block]) - &self.entries_in(earlier));
+        }
+        self.metric_tasks.lock().push((blocks, others));
+        Ok(evaluate_metric(|| counted.iter().copied().collect(), &task))
     }
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         self.handle_call("streams").await?;
         self.record_task(&blocks, &task.removals);
         Ok(stream_stats(&self.entries_in(&blocks), &task, false))
     }
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        blocks: Vec<BlockRef>,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.handle_call("identities").await?;
+    async fn find_entries(&self, task: FindEntriesTask, blocks: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
+        self.handle_call("find_entries").await?;
         self.record_task(&blocks, &task.removals);
-        let is_selected =
-            |e: &&FakeEntry| task.streams.contains(&e.stream_id()) && task.range.contains(e.timestamp);
-        Ok(self.entries_in(&blocks).iter().filter(is_selected).map(|e| (e.stream_id(), e.hash())).collect())
+        self.lookups.lock().extend(&task.entries);
+        Ok(self
+            .entries_in(&blocks)
+            .iter()
+            .map(FakeEntry::key)
+            .filter(|key| task.entries.contains(key))
+            .collect())
     }
     async fn volumes(&self, task: VolumesTask, _: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
         self.handle_call("volumes").await?;
@@ -381,11 +397,11 @@ pub(crate) fn empty_catalog() -> Catalog {
     Catalog::new(&CatalogConfig::default(), Arc::new(InMemory::new()), "", &registry).unwrap()
 }
 
-/// Commits the `n`th block, a file of ten bytes, and returns its path.
+/// Commits the `n`th block, a file of ten bytes received in second `n`, and returns its path.
 pub(crate) async fn commit_block(catalog: &Catalog, n: usize, summary: BlockSummary) -> String {
     let path = block_path(skald_model::time::epoch_day(summary.min_ts), &format!("b{n}"));
     catalog.put_block(&tenant(), &path, bytes::Bytes::from_static(b"0123456789")).await.unwrap();
-    let origin = BlockOrigin::default();
+    let origin = BlockOrigin { min_received: n as i64, max_received: n as i64, ..BlockOrigin::default() };
     let block = NewBlock { path: path.clone(), date: 0, summary, origin, stream_ids: None };
     let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: n as i64 };
     catalog.commit_flush(&tenant(), &commit).await.unwrap();
@@ -406,8 +422,7 @@ pub(crate) async fn create_table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec
             min_ts,
             max_ts,
             file_size: 10,
-            // Pretend that each entry has 256 MiB, so that metric queries are sharded.
-            raw_bytes: (entries.len() as u64) << 28,
+            raw_bytes: entries.iter().map(|e| e.line().len() as u64).sum(),
             label_values: BTreeMap::from([("app".to_owned(), Some(apps.collect()))]),
             ..BlockSummary::default()
         };

@@ -9,8 +9,7 @@ use futures::stream::{FuturesOrdered, TryStreamExt as _};
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
 use skald_model::{
-    Direction, Error, LabelCondition, Limits, LogEntry, LogMerger, QueryStats, Result, Selector, TimeRange,
-    Verdict,
+    Direction, Error, Limits, LogEntry, LogMerger, QueryStats, Result, Selector, Step, TimeRange, Verdict,
 };
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
@@ -240,6 +239,7 @@ async fn execute(
 
     let mut queue = BlockQueue::new(&snapshot, selector, rules, task.range, task.direction);
     stats.blocks_pruned += queue.pruned;
+    stats.explain.step(Step::DeltaLog).blocks += queue.blocks.len() as u64;
     loop {
         let range = merger.remaining_range(task.range);
         let wave = queue.take(range, waves.next_size());
@@ -260,9 +260,10 @@ async fn execute(
                 max_bytes: task.max_bytes.saturating_sub(bytes_read),
                 ..task.clone()
             };
+            let refs: Vec<_> =
+                blocks.iter().map(|b| BlockRef { sequence: queue.sequence(b), ..block_ref(b) }).collect();
             async move {
-                let route = Route { tenant: &task.tenant, key: &blocks[0].path, shard: 0 };
-                let refs: Vec<_> = blocks.iter().map(|b| block_ref(b)).collect();
+                let route = Route { tenant: &task.tenant, key: &blocks[0].path };
                 let run = |querier: Arc<dyn Querier>| {
                     let (task, blocks) = (task.clone(), refs.clone());
                     async move { querier.query_logs(task, blocks).await }
@@ -301,12 +302,11 @@ impl WaveSchedule {
     /// starts with the largest wave. Other queries are often satisfied by the first block, so their waves
     /// start at one block and grow exponentially.
     fn new(expr: &LogExpr, parallelism: usize) -> Self {
-        let PushdownFilters { predicate, conditions } = PushdownFilters::from_expr(expr);
-        let keys = LineIndexKeys::new(&predicate);
-        let metadata = conditions.iter().filter_map(LabelCondition::value);
-        let has_ids = keys.requires_id()
-            || metadata.map(LineIndexKeys::for_metadata_value).any(|keys| keys.requires_id());
-        if keys.is_empty() && !has_ids {
+        let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
+        let values = required_values.iter().map(|required| LineIndexKeys::for_value(&required.value));
+        let keys: Vec<_> = values.chain([LineIndexKeys::new(&predicate)]).collect();
+        let has_ids = keys.iter().any(LineIndexKeys::requires_id);
+        if keys.iter().all(LineIndexKeys::is_empty) {
             return Self { size: 1, growth: 2, max_size: parallelism.max(1), is_grouped: false };
         }
         let size = if has_ids { MAX_WAVE_BLOCKS } else { 1 };
@@ -327,9 +327,10 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
         path: block.path.as_str().into(),
         size: block.summary.file_size,
         tail_offset: block.summary.tail_offset,
-        count_index_bytes: block.summary.count_index_bytes,
-        id_filter_header_bytes: block.summary.id_filter_header_bytes,
-        id_filter_slices_bytes: block.summary.id_filter_slices_bytes,
+        sections: block.summary.sections.clone().into(),
+        run: block.origin.run,
+        part: block.origin.part,
+        sequence: 0,
         min_received: block.origin.min_received,
         delete_generation: block.origin.delete_generation,
         min_ts: block.summary.min_ts,
@@ -340,6 +341,8 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
 /// Candidate blocks in read order: by newest entry for backward queries, by oldest entry for forward queries.
 struct BlockQueue {
     blocks: std::collections::VecDeque<Arc<BlockEntry>>,
+    /// All candidates, in the order of their arrival.
+    by_arrival: Vec<Arc<BlockEntry>>,
     pruned: u64,
 }
 
@@ -359,7 +362,14 @@ impl BlockQueue {
             Direction::Backward => blocks.sort_by_key(|b| std::cmp::Reverse(b.summary.max_ts)),
             Direction::Forward => blocks.sort_by_key(|b| b.summary.min_ts),
         }
-        Self { blocks: blocks.into(), pruned }
+        let mut by_arrival = blocks.clone();
+        by_arrival.sort_unstable_by(|a, b| arrival(a).cmp(&arrival(b)));
+        Self { blocks: blocks.into(), by_arrival, pruned }
+    }
+
+    /// Returns the position of a candidate in the order of arrival.
+    fn sequence(&self, block: &BlockEntry) -> u32 {
+        self.by_arrival.partition_point(|other| arrival(other) < arrival(block)) as u32
     }
 
     /// Removes and returns the next `count` blocks that overlap `range`, and prunes those that do not.
@@ -375,6 +385,11 @@ impl BlockQueue {
         }
         taken
     }
+}
+
+/// Orders blocks by arrival. Within one second, the names of an ingester's blocks ascend.
+fn arrival(block: &BlockEntry) -> (i64, i64, &str) {
+    (block.origin.min_received, block.origin.max_received, &block.path)
 }
 
 #[cfg(test)]

@@ -278,7 +278,7 @@ where
         let refs: Vec<_> = blocks.iter().map(|b| block_ref(b)).collect();
         let send = &send;
         // All blocks of a group have the same preferred querier, so any of them works as the routing key.
-        let route = Route { tenant, key: &blocks[0].path, shard: 0 };
+        let route = Route { tenant, key: &blocks[0].path };
         async move { frontend.queriers.run(view, route, |querier| send(querier, refs.clone())).await }
     });
     Ok(try_join_all(requests).await?.into_iter().map(|(response, _)| response).collect())

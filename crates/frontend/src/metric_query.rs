@@ -1,7 +1,7 @@
 //! Metric query execution. Queriers and ingesters compute partial aggregates of the range aggregations. The
 //! frontend merges them and evaluates the rest of the expression.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{try_join, try_join_all};
@@ -11,16 +11,15 @@ use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::metric_for_tenant;
 use skald_model::rendezvous::rank;
-use skald_model::{Error, Limits, QueryStats, Result, Selector, StreamId, TenantId, TimeRange};
+use skald_model::{Error, Limits, QueryStats, Result, Selector, Step, StreamId, TenantId, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
     InstantQuery, QueryData, QueryResponse, RangeQuery, Series, allows_partial_results,
 };
 use skald_rpc::ingester::{IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryReservation;
-use skald_rpc::querier::Shard;
 use skald_rpc::tasks::{
-    IdentitiesTask, MetricResult, MetricTask, StreamStats, StreamsTask, check_identity_limit,
+    EntryKey, EntryKeysTask, FindEntriesTask, MetricResult, MetricTask, StreamStats, StreamsTask,
 };
 use skald_rpc::{Ingester, Querier};
 use skald_runtime::pool::Cancellation;
@@ -28,10 +27,10 @@ use skald_storage::table::{BlockEntry, Snapshot};
 
 use crate::admission::{check_bytes, check_cardinality, total_bytes};
 use crate::log_query::{apply_range_limits, block_ref};
-use crate::metadata::TableStreams;
+use crate::metadata::{TableStreams, group_by_querier};
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
-use crate::replicas::{IdentitiesBySource, Identity, MAX_COMPARED_ENTRIES, Plan, Replicas, Source, Warnings};
+use crate::replicas::{KeysBySource, Plan, Replicas, Source, Warnings};
 use crate::{Frontend, metadata, replicas};
 
 /// Maximum number of times that the ingesters' streams are listed again because too many entries diverge.
@@ -40,6 +39,8 @@ const MAX_DIVERGENCE_RETRIES: usize = 2;
 const MAX_INLINE_MERGE_BYTES: usize = 256 << 10;
 /// If more entries than this are in divergent streams, the streams are listed again before comparing entries.
 const MAX_DIVERGENT_ENTRIES: u64 = 50_000;
+/// The number of entries that one task looks up in blocks. It bounds the task's size and memory.
+const MAX_LOOKUP_ENTRIES: usize = 64 << 10;
 
 /// Runs a range metric query. Queriers and ingesters receive the canonical `text`, which parses identically
 /// for all tenants.
@@ -196,6 +197,7 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
     let mut stats = QueryStats::default();
     let tenant = &attempt.task.tenant;
     let mut reservation = attempt.frontend.memory.new_tenant_reservation(tenant);
+    // Results are merged in order of arrival, which breaks ties in `first_over_time` and `last_over_time`.
     let mut results = if attempt.replicas.is_single() {
         let listings = attempt.list_ingester_streams().await?;
         let speculative = attempt.aggregate_speculatively(&listings);
@@ -204,7 +206,7 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
         let unflushed = attempt.aggregate_ingesters(listings, tables, Some(speculative));
         let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
         // `None` is possible only with `query_partial_data`.
-        [unflushed.unwrap_or_default(), blocks].concat()
+        [blocks, unflushed.unwrap_or_default()].concat()
     } else {
         let initial = Mutex::new(Some(attempt.list_streams().await?));
         let unflushed = attempt.replicas.retry_on_ingester_loss(|| async {
@@ -216,7 +218,7 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
             attempt.aggregate_ingesters(listings, tables, None).await
         });
         let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
-        [unflushed, blocks].concat()
+        [blocks, unflushed].concat()
     };
     let mut partials: Vec<_> = attempt.query.leaves().iter().map(|l| l.empty_aggregate()).collect();
     // The reservation covers the merged aggregates and all results that are still encoded.
@@ -434,7 +436,10 @@ impl Attempt<'_> {
                 plan = self.plan(&listings, &tables);
             }
         }
-        let Some(compared) = self.fetch_identities(&listings, &plan).await? else { return Ok(None) };
+        let mut reservation = self.frontend.memory.new_tenant_reservation(&self.task.tenant);
+        let Some(compared) = self.fetch_keys(&listings, &plan, &mut reservation).await? else {
+            return Ok(None);
+        };
         let mut exclude =
             replicas::exclusions(compared, &plan.evaluators.keys().copied().collect::<Vec<_>>());
         if speculative.is_some() && exclude.is_empty() {
@@ -471,67 +476,88 @@ impl Attempt<'_> {
         replicas::plan(&streams, table_bounds, view.write_quorum(), has_quorum_without, &preference)
     }
 
-    /// Fetches the entry identities that `plan` needs for deduplication. Returns `None` if an ingester became
-    /// unreachable during the attempt.
-    async fn fetch_identities(
+    /// Fetches the keys of the ingesters' entries that `plan` compares, and looks them up in the table. The cost thus
+    /// depends on the unflushed entries, not on the size of the table. Returns `None` if an ingester became unreachable
+    /// during the attempt.
+    async fn fetch_keys(
         &self,
         listings: &StreamsByIngester,
         plan: &Plan,
-    ) -> Result<Option<IdentitiesBySource>> {
-        let compared = Mutex::new((IdentitiesBySource::new(), 0));
-        let add = |source, identities: Vec<Identity>| {
-            let mut compared = compared.lock();
-            compared.1 += identities.len();
-            compared.0.entry(source).or_default().extend(identities);
-            check_identity_limit(compared.1, MAX_COMPARED_ENTRIES)
+        reservation: &mut QueryReservation,
+    ) -> Result<Option<KeysBySource>> {
+        let compared = Mutex::new((KeysBySource::new(), reservation));
+        let add = |source, keys: Vec<EntryKey>| {
+            let (by_source, reservation) = &mut *compared.lock();
+            // Computing the exclusions may copy the keys.
+            reservation.grow_to(reservation.bytes() + 2 * size_of_val(&keys[..]))?;
+            by_source.entry(source).or_default().extend(keys);
+            Ok::<_, Error>(())
         };
-        let requests_for =
-            |source| plan.compared.get(&source).map_or_else(Vec::new, |s| replicas::group_requests(s));
-        let table = async {
-            for (range, streams) in requests_for(Source::Table) {
-                for identities in self.table_identities(range, streams).await? {
-                    add(Source::Table, identities)?;
-                }
-            }
-            Ok(())
-        };
-        let ingester_requests = listings.iter().enumerate().map(|(n, (position, listing))| {
+        let requests = listings.iter().enumerate().map(|(n, (position, listing))| {
             let ingester = self.replicas.view().ingesters()[*position].service.clone();
-            let (add, requests) = (&add, requests_for(Source::Ingester(n)));
+            let (add, streams) = (&add, plan.compared.get(&Source::Ingester(n)));
             let fetch = async move {
-                for (range, streams) in requests {
+                for (range, streams) in
+                    streams.into_iter().flat_map(|streams| replicas::group_requests(streams))
+                {
                     let (tenant, removals) = (self.task.tenant.clone(), self.task.removals.clone());
-                    let task = IdentitiesTask { tenant, range, streams, removals };
-                    let identities =
-                        ingester.identities(task, self.snapshot.version, listing.read_lsn).await?;
-                    add(Source::Ingester(n), identities)?;
+                    let task = EntryKeysTask { tenant, range, streams, removals };
+                    add(
+                        Source::Ingester(n),
+                        ingester.entry_keys(task, self.snapshot.version, listing.read_lsn).await?,
+                    )?;
                 }
                 Ok(())
             };
             (*position, fetch)
         });
-        let (all, ()) = try_join(self.replicas.query_assigned(ingester_requests), table).await?;
-        Ok(all.map(|_| compared.into_inner().0))
+        if self.replicas.query_assigned(requests).await?.is_none() {
+            return Ok(None);
+        }
+
+        let in_table: HashMap<StreamId, TimeRange> =
+            plan.compared.get(&Source::Table).into_iter().flatten().copied().collect();
+        let may_be_in_table =
+            |key: &&EntryKey| in_table.get(&key.stream).is_some_and(|range| range.contains(key.timestamp));
+        let mut candidates: Vec<EntryKey> =
+            compared.lock().0.values().flatten().filter(may_be_in_table).copied().collect();
+        candidates.sort_unstable();
+        candidates.dedup();
+        for entries in candidates.chunks(MAX_LOOKUP_ENTRIES) {
+            add(Source::Table, self.find_in_table(entries).await?)?;
+        }
+        Ok(Some(compared.into_inner().0))
     }
 
-    async fn table_identities(&self, range: TimeRange, streams: Vec<StreamId>) -> Result<Vec<Vec<Identity>>> {
-        // These streams match the query's selectors, so the selectors can prune blocks here too.
-        let selectors = self.selectors();
-        let blocks = self.snapshot.select(range, &selectors);
+    /// Returns those of `entries` that the table has.
+    async fn find_in_table(&self, entries: &[EntryKey]) -> Result<Vec<EntryKey>> {
+        let mut timestamps: Vec<_> = entries.iter().map(|key| key.timestamp).collect();
+        timestamps.sort_unstable();
+        let Some((first, last)) = timestamps.first().zip(timestamps.last()) else { return Ok(Vec::new()) };
+        // The entries match the query's selectors, so the selectors can prune blocks here too.
+        let (range, selectors) = (TimeRange::inclusive(*first, *last), self.selectors());
+        let has_timestamp = |block: &&Arc<BlockEntry>| {
+            !TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts)
+                .index_range(&timestamps)
+                .is_empty()
+        };
+        let blocks = self.snapshot.select(range, &selectors).filter(has_timestamp);
         let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::new(blocks, &self.rules, range);
-        let task = IdentitiesTask { tenant: self.task.tenant.clone(), range, streams, removals };
         let send = |querier: Arc<dyn Querier>, blocks| {
-            let task = task.clone();
-            async move { querier.identities(task, blocks).await }
+            let task = FindEntriesTask {
+                tenant: self.task.tenant.clone(),
+                entries: entries.to_vec(),
+                removals: removals.clone(),
+            };
+            async move { querier.find_entries(task, blocks).await }
         };
         let view = self.replicas.view();
-        metadata::fan_out_to_queriers(self.frontend, view, &self.task.tenant, blocks, send).await
+        Ok(metadata::fan_out_to_queriers(self.frontend, view, &self.task.tenant, blocks, send)
+            .await?
+            .concat())
     }
 
-    /// Aggregates the table's entries on the queriers.
-    ///
-    /// Large scans are sharded by stream. Every shard receives all blocks, because deduplication needs all
-    /// entries of a stream on one querier.
+    /// Aggregates the table's entries. Each block goes whole to its preferred querier, which has it cached.
     async fn aggregate_blocks(&self, stats: &mut QueryStats) -> Result<Vec<MetricResult>> {
         let leaves = self.query.leaves();
         let is_candidate = |b: &&Arc<BlockEntry>| {
@@ -541,28 +567,20 @@ impl Attempt<'_> {
         let RemainingBlocks { blocks: candidates, removals, .. } =
             RemainingBlocks::new(candidates, &self.rules, read_range(self.query, self.steps));
         stats.blocks_pruned = (self.snapshot.blocks.len() - candidates.len()) as u64;
-        if candidates.is_empty() {
-            return Ok(Vec::new());
-        }
+        stats.explain.step(Step::DeltaLog).blocks = candidates.len() as u64;
         let view = self.replicas.view();
-        let bytes = candidates.iter().map(|b| b.summary.raw_bytes).sum();
-        let shard_count = shard_count(bytes, view.queriers().len(), self.limits.max_query_parallelism);
-        let blocks: Vec<_> = candidates.into_iter().map(|b| block_ref(b)).collect();
-        let key = format!("{}/{}", self.task.tenant, self.task.query);
-        let tasks = (0..shard_count).map(|shard| {
+        let tasks = group_by_querier(view, candidates.iter().copied()).into_iter().map(|group| {
             let task = MetricTask { removals: removals.clone(), ..self.task.clone() };
-            let blocks = &blocks;
-            let route = Route { tenant: &self.task.tenant, key: &key, shard };
-            let shard = Shard { index: shard as u32, count: shard_count as u32 };
-            async move {
-                let run = |querier: Arc<dyn Querier>| {
-                    let (task, blocks) = (task.clone(), blocks.clone());
-                    async move { querier.query_metric(task, blocks, shard).await }
-                };
-                self.frontend.queriers.run(view, route, run).await
-            }
+            let route = Route { tenant: &self.task.tenant, key: &group[0].path };
+            let others: Vec<_> = overlapping_others(&group, &candidates).map(block_ref).collect();
+            let blocks: Vec<_> = group.iter().map(|b| block_ref(b)).collect();
+            let run = move |querier: Arc<dyn Querier>| {
+                let (task, blocks, others) = (task.clone(), blocks.clone(), others.clone());
+                async move { querier.query_metric(task, blocks, others).await }
+            };
+            self.frontend.queriers.run(view, route, run)
         });
-        let mut results = Vec::with_capacity(shard_count);
+        let mut results = Vec::new();
         for (result, queue_seconds) in try_join_all(tasks).await? {
             stats.queue_seconds += queue_seconds;
             results.push(result);
@@ -571,13 +589,20 @@ impl Attempt<'_> {
     }
 }
 
-/// Minimum uncompressed bytes per shard. A querier scans this much in a few hundred milliseconds.
-const MIN_SHARD_BYTES: u64 = 256 << 20;
-
-/// Returns the number of shards for a scan of `bytes` uncompressed bytes.
-fn shard_count(bytes: u64, queriers: usize, max_parallelism: usize) -> usize {
-    let by_size = usize::try_from(bytes / MIN_SHARD_BYTES).unwrap_or(usize::MAX);
-    by_size.min(queriers).min(max_parallelism).max(1)
+/// Returns the blocks of `all` that are not in `group` and overlap one of its blocks in time.
+fn overlapping_others<'a>(
+    group: &[&'a Arc<BlockEntry>],
+    all: &'a [&Arc<BlockEntry>],
+) -> impl Iterator<Item = &'a BlockEntry> + use<'a> {
+    let paths: HashSet<&str> = group.iter().map(|block| &*block.path).collect();
+    // Each start with the latest end of the blocks that start no later.
+    let mut spans: Vec<_> = group.iter().map(|block| (block.summary.min_ts, block.summary.max_ts)).collect();
+    spans.sort_unstable();
+    (1..spans.len()).for_each(|i| spans[i].1 = spans[i].1.max(spans[i - 1].1));
+    all.iter().map(|block| &***block).filter(move |block| {
+        let started = &spans[..spans.partition_point(|(start, _)| *start <= block.summary.max_ts)];
+        started.last().is_some_and(|(_, end)| *end >= block.summary.min_ts) && !paths.contains(&*block.path)
+    })
 }
 
 #[cfg(test)]

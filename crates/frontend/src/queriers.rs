@@ -35,8 +35,6 @@ pub(crate) struct Route<'a> {
     pub(crate) tenant: &'a TenantId,
     /// Tasks with the same key prefer the same querier.
     pub(crate) key: &'a str,
-    /// Different shards of the same key prefer different queriers.
-    pub(crate) shard: usize,
 }
 
 impl QuerierPool {
@@ -62,7 +60,6 @@ impl QuerierPool {
             return Err(Error::unavailable("no querier is available yet; retry the query"));
         }
         let count = untried.len();
-        untried.rotate_left(route.shard % count);
         let (_permit, queue_time) =
             self.queue.acquire(route.tenant, self.max_tasks.saturating_mul(count)).await?;
         let mut result = Err(Error::internal("task was never attempted"));
@@ -143,7 +140,7 @@ mod tests {
         let members = [(); 4].map(|()| Arc::new(FakeQuerier::default()));
         let view = view(&[], &members, 1, &[]);
         let (pool, tenant) = (new_pool(1), tenant());
-        let route = Route { tenant: &tenant, key: "k", shard: 0 };
+        let route = Route { tenant: &tenant, key: "k" };
         pool.run(&view, route, list_streams).await.unwrap();
         pool.run(&view, route, list_streams).await.unwrap();
         let preferred =
@@ -170,7 +167,7 @@ mod tests {
             [(); 2].map(|()| Arc::new(FakeQuerier { gate: Some(gate.clone()), ..FakeQuerier::default() }));
         let view = view(&[], &members, 1, &[]);
         let (pool, tenant) = (new_pool(2), tenant());
-        let route = Route { tenant: &tenant, key: "k", shard: 0 };
+        let route = Route { tenant: &tenant, key: "k" };
         let mut tasks: Vec<_> = (0..5).map(|_| pool.run(&view, route, list_streams).boxed()).collect();
         for task in &mut tasks {
             assert!(task.now_or_never().is_none());
@@ -183,16 +180,5 @@ mod tests {
         gate.add_permits(4);
         futures::future::try_join_all(tasks).await.unwrap();
         assert!(pool.running.lock().is_empty());
-    }
-
-    #[tokio::test]
-    async fn routes_shards_to_different_queriers() {
-        let members = [(); 3].map(|()| Arc::new(FakeQuerier::default()));
-        let view = view(&[], &members, 1, &[]);
-        let (pool, tenant) = (new_pool(8), tenant());
-        for shard in 0..3 {
-            pool.run(&view, Route { tenant: &tenant, key: "k", shard }, list_streams).await.unwrap();
-        }
-        assert_eq!(call_counts(&members), [1, 1, 1]);
     }
 }

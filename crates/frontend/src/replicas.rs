@@ -24,9 +24,7 @@ use skald_rpc::Ingester;
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use tokio::time::Instant;
 
-pub(crate) use self::dedup::{
-    IdentitiesBySource, Identity, MAX_COMPARED_ENTRIES, exclusions, group_requests,
-};
+pub(crate) use self::dedup::{KeysBySource, exclusions, group_requests};
 pub(crate) use self::plan::{Plan, Source, dedup_streams, plan, streams_to_skip};
 
 /// Minimum time that stragglers get once a read quorum has responded. If the quorum took longer than this,

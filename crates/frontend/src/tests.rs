@@ -14,11 +14,11 @@ use skald_model::{
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, RangeQuery, VolumeQuery};
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
-use skald_rpc::querier::{BlockRef, Shard};
+use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
+    StreamStats, StreamsTask, VolumesTask,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend};
 use skald_storage::table::BlockSummary;
@@ -44,6 +44,7 @@ pub(crate) fn entry(&(timestamp, number): &Row) -> LogEntry {
         line: line.into(),
         labels: Arc::new(labels),
         stream: StreamId(1),
+        sequence: 0,
     }
 }
 
@@ -99,7 +100,7 @@ impl Ingester for FakeIngester {
     async fn streams(&self, _: StreamsTask, _: i64) -> Result<IngesterStreams> {
         Ok(IngesterStreams { read_lsn: 0, streams: stream_stats(&self.rows) })
     }
-    async fn identities(&self, _: IdentitiesTask, _: i64, _: u64) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(Error::internal("unexpected call"))
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -146,10 +147,10 @@ impl Querier for FakeQuerier {
         }
         Ok(evaluate_logs(&rows, &task))
     }
-    async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Shard) -> Result<MetricResult> {
+    async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Vec<BlockRef>) -> Result<MetricResult> {
         Ok(MetricResult::default())
     }
-    async fn identities(&self, _: IdentitiesTask, _: Vec<BlockRef>) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn find_entries(&self, _: FindEntriesTask, _: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
         Err(Error::internal("unexpected call"))
     }
     async fn streams(&self, _: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {

@@ -57,8 +57,8 @@ pub struct Config {
     /// Maximum backoff delay between retries of a failed flush.
     #[serde(with = "skald_runtime::units::duration")]
     pub flush_op_backoff_max: Duration,
-    /// Whether flushed blocks get field columns and a count index, as compacted blocks do. Field queries over
-    /// recent data then avoid reading lines, but flushes use more CPU.
+    /// Whether flushed blocks get field columns, as compacted blocks do. Without them, flushes use less CPU, but
+    /// queries on the fields of recent data parse every line.
     pub field_columns: bool,
     /// A flush that fails to commit for this long is rewritten under a new block name, because vacuum could
     /// otherwise delete the first file as an orphan. At most a quarter of `compactor.retention_delete_delay`.
@@ -123,7 +123,7 @@ impl Default for Config {
             concurrent_flushes: 2,
             flush_wait: MINUTE,
             flush_op_backoff_max: Duration::from_secs(30),
-            field_columns: false,
+            field_columns: true,
             flush_abandon_after: 30 * MINUTE,
             takeover_after: Duration::from_secs(30),
             write_through_interval: Duration::from_millis(500),

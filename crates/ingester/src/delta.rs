@@ -61,7 +61,7 @@ impl DeltaTable {
         Self { deletes: Some(deletes), ..self }
     }
 
-    /// Adds field columns and a count index to flushed blocks, unless `fields` is `None`.
+    /// Adds field columns to flushed blocks, unless `fields` is `None`.
     #[must_use]
     pub fn with_fields(self, fields: Option<FieldOptions>) -> Self {
         Self { fields, ..self }
@@ -263,7 +263,6 @@ fn encode_block(
     let mut writer = BlockWriter::with_output(output, options)?;
     if let Some(fields) = fields {
         writer.enable_field_columns(fields.clone());
-        writer.enable_count_index();
     }
     if let Some(pushes) = pushes {
         writer.set_pushes(pushes);

@@ -3,7 +3,7 @@
 //! A query reads immutable segments (see [`crate::tenant`]). It runs on a blocking thread under a concurrency
 //! limit, and stops when it is cancelled.
 
-mod identities;
+mod entry_keys;
 mod logs;
 mod merge;
 mod metric;
@@ -17,7 +17,7 @@ mod removal_tests;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use identities::identities;
+pub(crate) use entry_keys::entry_keys;
 pub(crate) use logs::{Stages, query_logs};
 pub(crate) use metric::query_metric;
 pub(crate) use streams::streams;
@@ -26,8 +26,9 @@ pub(crate) use volumes::volumes;
 use skald_logql::metric::MetricQuery;
 use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
 use skald_model::regex::RegexBudget;
-use skald_model::{Error, LabelsRef, QueryBounds, QueryStats, Result};
+use skald_model::{Error, LabelsRef, QueryBounds, QueryStats, Result, Step};
 use skald_runtime::pool::Cancellation;
+use tokio::time::Instant;
 
 /// The byte limit and cancellation flag of a scan.
 struct ScanBudget<'a> {
@@ -51,6 +52,14 @@ impl ScanBudget<'_> {
         // Check on every line, because a regex can be slow on a single line.
         self.cancellation.check()
     }
+}
+
+/// Records a finished scan as the [`Step::Ingester`] of the executed plan.
+fn record_step(stats: &mut QueryStats, started: Instant) {
+    let step = stats.explain.step(Step::Ingester);
+    step.rows = stats.post_filter_lines;
+    step.bytes = stats.head_bytes;
+    step.seconds = started.elapsed().as_secs_f64();
 }
 
 /// Parses and compiles a log query. Also returns the size of its compiled regexes in bytes.

@@ -8,13 +8,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use prometheus::Registry;
 use skald_model::time::SECOND;
-use skald_model::{EntryHash, Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TenantLimits};
+use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TenantLimits};
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask, buffer};
 use skald_rpc::tasks::{
-    IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
+    EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
 use skald_runtime::pool::{Cancellation, WorkPool};
 use skald_runtime::{Clock, Tasks};
@@ -330,15 +330,13 @@ impl skald_rpc::Ingester for Ingester {
         Ok(self.pool.run_for(&tenant, find).await?.0)
     }
 
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        version: i64,
-        read_lsn: u64,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
         let segments = self.core.visible_at(&task.tenant, version).await?;
         let tenant = task.tenant.clone();
-        let find = move |cancelled: &Cancellation| query::identities(&segments, &task, read_lsn, cancelled);
+        let mut reservation = self.query_memory.new_tenant_reservation(&tenant);
+        let find = move |cancelled: &Cancellation| {
+            query::entry_keys(&segments, &task, read_lsn, &mut reservation, cancelled)
+        };
         Ok(self.pool.run_for(&tenant, find).await?.0)
     }
 

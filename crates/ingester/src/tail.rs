@@ -362,6 +362,7 @@ impl TailEvaluator {
             labels: p.labels,
             stream: p.stream,
             identity: p.identity,
+            sequence: u32::MAX,
         };
         Ok(matched.into_iter().map(entry).collect())
     }

@@ -227,6 +227,11 @@ pub enum LabelFilter {
 }
 
 impl LabelFilter {
+    /// Returns the operands of a chain of `and`, or else the filter itself.
+    pub(crate) fn conjuncts(&self) -> Vec<&Self> {
+        if let LabelFilter::And(a, b) = self { [a.conjuncts(), b.conjuncts()].concat() } else { vec![self] }
+    }
+
     /// Returns the names of the labels that the filter references.
     pub(crate) fn label_names(&self) -> Vec<&str> {
         match self {

@@ -255,7 +255,7 @@ mod tests {
                 }
             };
             let identity = EntryHash::new(0, &line, metadata.as_ref());
-            Some(LogEntry { timestamp: 0, line, labels, stream: StreamId(1), identity })
+            Some(LogEntry { timestamp: 0, line, labels, stream: StreamId(1), identity, sequence: 0 })
         };
         stored.iter().filter_map(entry).collect()
     }

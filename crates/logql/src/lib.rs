@@ -44,9 +44,11 @@ mod used_fields;
 pub use ast::{Expr, LogExpr, MetricExpr};
 pub use error::ParseError;
 pub use loki_bugs::emulate_loki_bugs;
-pub use metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, RangeObserver, Steps};
+pub use metric::{
+    MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, RangeObserver, RowGroups, Steps,
+};
 pub use pipeline::{
-    FieldFilter, FieldFilterTask, Pipeline, PipelineTask, PlainLabels, ProcessedEntry, field_readers,
+    ColumnFilter, Pipeline, PipelineTask, PlainLabels, ProcessedEntry, Unsupported, field_readers,
 };
 pub use plan::{LogQuery, PushdownFilters};
 pub use skald_gotext::units;

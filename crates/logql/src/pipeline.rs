@@ -5,9 +5,9 @@
 //! stages or the result require (projection pushdown), and evaluate simple label filters while parsing
 //! (predicate pushdown).
 
+mod columnar;
 mod compile;
 mod extract;
-mod field_filter;
 mod field_reader;
 mod filter;
 mod ip;
@@ -28,13 +28,14 @@ use bytes::Bytes;
 use skald_gotext::{Budget, BudgetExceeded, Meter, Template};
 use skald_model::regex::{Mode, Regex, RegexBudget};
 use skald_model::{
-    Cancellation, EntryLabels, Error, Labels, LabelsRef, LineFilter, Matcher, MetadataProjection,
-    QueryBounds, Timestamp,
+    Cancellation, EntryLabels, Error, LabelProjection, Labels, LabelsRef, LineFilter, Matcher, QueryBounds,
+    Timestamp,
 };
 
+use columnar::RowFields;
+pub use columnar::{ColumnFilter, Unsupported};
+pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, unsupported_stage};
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
-pub(crate) use field_filter::write_synthetic_line;
-pub use field_filter::{FieldFilter, FieldFilterTask};
 pub use field_reader::field_readers;
 pub(crate) use filter::Filter;
 pub(crate) use json_paths::json_paths;
@@ -181,12 +182,14 @@ pub struct PipelineTask {
     cancellation: Cancellation,
     /// The error that aborted the last entry.
     failure: Option<Error>,
+    /// Whether the last entry was aborted because its fields were not sufficient.
+    needs_line: bool,
 }
 
 impl Pipeline {
-    /// Returns the structured metadata that the stages or the result read.
-    pub(crate) fn required_metadata(&self) -> MetadataProjection {
-        metadata_projection(&self.input_labels)
+    /// Returns the stream labels and structured metadata that the stages or the result read.
+    pub(crate) fn label_projection(&self) -> LabelProjection {
+        label_projection(&self.input_labels)
     }
 
     /// Returns `true` if any stage reads or rewrites the line, or reads the timestamp. Otherwise the result
@@ -195,9 +198,9 @@ impl Pipeline {
         self.reads_line
     }
 
-    /// Returns `true` if any stage remains after pushdown.
-    pub(crate) fn has_stages(&self) -> bool {
-        !self.stages.is_empty()
+    /// Returns `true` if a stage may drop an entry.
+    pub fn has_filters(&self) -> bool {
+        self.stages.iter().any(|stage| matches!(stage, Op::Line(_) | Op::Filter(_)))
     }
 
     /// Creates a task for this pipeline. [`PipelineTask::set_bounds`] sets its limits and cancellation.
@@ -212,6 +215,7 @@ impl Pipeline {
             bounds: QueryBounds::default(),
             cancellation: Cancellation::default(),
             failure: None,
+            needs_line: false,
         };
         task.reset();
         task
@@ -224,15 +228,15 @@ pub(crate) fn source_names(label: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(label), |name| name.strip_suffix(DUPLICATE_SUFFIX))
 }
 
-/// Returns the structured metadata needed to compute `labels`. Metadata whose name collides with a stream
+/// Returns the stored names needed to compute `labels`. Metadata whose name collides with a stream
 /// label gets a suffix, so the projection includes the unsuffixed names.
-pub(crate) fn metadata_projection(labels: &RequiredLabels) -> MetadataProjection {
-    let Some(labels) = labels else { return MetadataProjection::All };
+fn label_projection(labels: &RequiredLabels) -> LabelProjection {
+    let Some(labels) = labels else { return LabelProjection::All };
     let mut names: Vec<String> =
         labels.iter().flat_map(|label| source_names(label)).map(str::to_owned).collect();
     names.sort();
     names.dedup();
-    MetadataProjection::Names(names.into())
+    LabelProjection::Names(names.into())
 }
 
 impl PipelineTask {
@@ -306,6 +310,32 @@ impl PipelineTask {
         stream: &Labels,
         metadata: LabelsRef<'_>,
     ) -> Option<bool> {
+        self.run_stages(timestamp, input, None, stream, metadata)
+    }
+
+    /// Like [`Self::run`], for a pipeline with a [`ColumnPlan`]. Returns `false` if a filter drops the entry.
+    fn run_on_fields(
+        &mut self,
+        stream: &Labels,
+        metadata: LabelsRef<'_>,
+        fields: &RowFields<'_>,
+    ) -> Result<bool, NeedsLine> {
+        let passes = self.run_stages(0, b"", Some(fields), stream, metadata).is_some();
+        if std::mem::take(&mut self.needs_line) | self.failure.take().is_some() {
+            Err(NeedsLine)
+        } else {
+            Ok(passes)
+        }
+    }
+
+    fn run_stages(
+        &mut self,
+        timestamp: Timestamp,
+        input: &[u8],
+        fields: Option<&RowFields<'_>>,
+        stream: &Labels,
+        metadata: LabelsRef<'_>,
+    ) -> Option<bool> {
         if self.state.should_reset() {
             self.reset();
         }
@@ -323,6 +353,7 @@ impl PipelineTask {
             bounds,
             cancellation,
             failure,
+            needs_line,
         } = self;
         state.start_entry(stream, metadata);
         state.set_value_budget(bounds.entry_bytes.saturating_add(2 * input.len()));
@@ -339,6 +370,12 @@ impl PipelineTask {
                     }
                 }
                 Op::Parse(ParserStage { parser, hints, probe, prefilters }) => {
+                    if let Some(fields) = fields {
+                        let outcome = parser.run_on_fields(fields, state, hints);
+                        *needs_line = outcome.is_err();
+                        let Ok(parsers::Outcome::Done) = outcome else { return None };
+                        continue;
+                    }
                     let (probe_cache, cache) = &mut caches[parser_index];
                     let stats = &mut probe_stats[parser_index];
                     parser_index += 1;

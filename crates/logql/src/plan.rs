@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use skald_model::{LabelCondition, LinePredicate, MatchOp, Selector};
+use skald_model::{LinePredicate, MatchOp, RequiredValue, Selector};
 
 use crate::ast::{LabelFilter, LogExpr, Stage};
 use crate::error::ParseError;
-use crate::pipeline::{
-    DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, FieldFilter, Filter, Pipeline, RequiredLabels, line,
-};
+use crate::pipeline::{ColumnFilter, DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, Pipeline, RequiredLabels, line};
+
+/// Maximum number of label values that a query looks up in indexes.
+const MAX_REQUIRED_VALUES: usize = 8;
 
 /// A compiled log query: filters pushed down to storage, and a pipeline for the entries that pass them.
 #[derive(Clone, Debug)]
@@ -17,13 +18,12 @@ pub struct LogQuery {
     pub selector: Selector,
     /// Line filters on the stored line. They are not part of the pipeline, so callers must apply them.
     pub predicate: LinePredicate,
-    /// Conditions on stored labels that every result satisfies. They are only for pruning, since the pipeline
-    /// rechecks them.
-    pub conditions: Arc<[LabelCondition]>,
+    /// Label values that every result has. They are only for pruning, since the pipeline rechecks them.
+    pub required_values: Vec<RequiredValue>,
     /// The remaining stages. If `None`, use [`crate::pipeline::PlainLabels`] to build the labels of an entry.
     pub pipeline: Option<Arc<Pipeline>>,
-    /// The leading filters of the pipeline, if they can be evaluated on field columns.
-    pub field_filter: Option<FieldFilter>,
+    /// The label filters that can be evaluated on columns, also only for pruning.
+    pub column_filters: Arc<[ColumnFilter]>,
     /// The trailing `[range]` in nanoseconds, which restricts the query to that duration before its end time.
     pub range: Option<i64>,
     /// The error of an invalid stage. Loki builds stages lazily, so the query must fail only once a stream
@@ -53,18 +53,11 @@ impl LogQuery {
         if deferred_error.is_some() {
             filters = PushdownFilters::default();
         }
-        let PushdownFilters { predicate, conditions } = filters;
+        let PushdownFilters { predicate, required_values } = filters;
         let (selector, range) = (expr.selector.clone(), expr.range);
-        let field_filter = FieldFilter::new(&stages).filter(|_| deferred_error.is_none());
-        Self {
-            selector,
-            predicate,
-            conditions: conditions.into(),
-            pipeline,
-            field_filter,
-            range,
-            deferred_error,
-        }
+        let column_filters =
+            if deferred_error.is_none() { ColumnFilter::for_stages(&stages).into() } else { Arc::default() };
+        Self { selector, predicate, required_values, pipeline, column_filters, range, deferred_error }
     }
 }
 
@@ -73,8 +66,8 @@ impl LogQuery {
 pub struct PushdownFilters {
     /// See [`LogQuery::predicate`].
     pub predicate: LinePredicate,
-    /// See [`LogQuery::conditions`].
-    pub conditions: Vec<LabelCondition>,
+    /// See [`LogQuery::required_values`].
+    pub required_values: Vec<RequiredValue>,
 }
 
 impl PushdownFilters {
@@ -84,7 +77,7 @@ impl PushdownFilters {
     }
 
     /// Splits `stages` into pushdown filters and residual stages. Also returns the first line filter error.
-    fn split(stages: &[Stage]) -> (Self, Vec<Stage>, Option<ParseError>) {
+    pub(crate) fn split(stages: &[Stage]) -> (Self, Vec<Stage>, Option<ParseError>) {
         let mut predicate = LinePredicate::default();
         let mut residual = vec![];
         let mut line_is_unmodified = true;
@@ -106,38 +99,27 @@ impl PushdownFilters {
                 }
             }
         }
-        (Self { predicate, conditions: pushdown_conditions(stages) }, residual, deferred_error)
+        (Self { predicate, required_values: required_values(stages) }, residual, deferred_error)
     }
 }
 
-/// Collects conditions from the label filters that precede the first stage that can modify labels.
-fn pushdown_conditions(stages: &[Stage]) -> Vec<LabelCondition> {
-    fn collect_conjuncts(filter: &LabelFilter, out: &mut Vec<LabelCondition>) {
-        match filter {
-            LabelFilter::And(a, b) => {
-                collect_conjuncts(a, out);
-                collect_conjuncts(b, out);
-            }
-            // A label with the duplicate suffix may be stored in metadata under another name.
-            LabelFilter::Matcher(m)
-                if *m.name != *ERROR && *m.name != *ERROR_DETAILS && !m.name.ends_with(DUPLICATE_SUFFIX) =>
-            {
-                if m.op == MatchOp::Equal {
-                    out.push(LabelCondition::equal(&m.name, &m.value));
-                } else if let Ok(compiled) = Filter::compile(filter, &mut |_| 0) {
-                    out.push(LabelCondition::new(&m.name, move |value| !compiled.rejects_value(value)));
-                }
-            }
-            _ => {}
-        }
-    }
-    let mut out = Vec::new();
-    for stage in stages {
-        match stage {
-            Stage::LabelFilter(filter) => collect_conjuncts(filter, &mut out),
-            Stage::LineFilter(_) => {}
-            _ => break,
-        }
-    }
-    out
+/// Collects the equalities among the label filters that see only stored labels and whole fields of the line.
+fn required_values(stages: &[Stage]) -> Vec<RequiredValue> {
+    let keeps_values = |stage: &&Stage| {
+        use Stage::{Drop, Json, Keep, LabelFilter, LineFilter, Logfmt};
+        matches!(stage, LineFilter(_) | LabelFilter(_) | Json(_) | Logfmt { .. } | Drop(_) | Keep(_))
+    };
+    let conjuncts = stages.iter().take_while(keeps_values).flat_map(|stage| match stage {
+        Stage::LabelFilter(filter) => filter.conjuncts(),
+        _ => Vec::new(),
+    });
+    let required = conjuncts.filter_map(|conjunct| {
+        let LabelFilter::Matcher(m) = conjunct else { return None };
+        // A label with the duplicate suffix is stored under another name.
+        let is_stored = ![ERROR, ERROR_DETAILS].contains(&&*m.name) && !m.name.ends_with(DUPLICATE_SUFFIX);
+        let is_usable =
+            is_stored && m.op == MatchOp::Equal && m.value.bytes().all(RequiredValue::is_verbatim);
+        is_usable.then(|| RequiredValue { name: m.name.to_string(), value: m.value.to_string() })
+    });
+    required.take(MAX_REQUIRED_VALUES).collect()
 }

@@ -8,7 +8,7 @@ mod entries;
 mod queries;
 
 use skald_model::regex::RegexBudget;
-use skald_model::{Cancellation, Error, Kind, Labels, LabelsRef, QueryBounds, Result, Timestamp};
+use skald_model::{Cancellation, Error, Kind, Labels, QueryBounds, Result, Timestamp};
 
 use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, Steps};
 use crate::{Expr, LogQuery, ParseOptions, PlainLabels, canonical, format_query, parse_with};
@@ -139,9 +139,7 @@ fn run_metric(query: &MetricQuery, entries: &[Entry], rng: &mut Rng) -> Result<(
             observer.set_bounds(BOUNDS, &Cancellation::default());
             for (stream, timestamp, line, metadata) in half {
                 if leaf.selector.matches(stream.as_ref()) && leaf.predicate.matches(line) {
-                    let needs_metadata = !leaf.required_metadata().is_empty();
-                    let metadata = if needs_metadata { metadata.as_ref() } else { LabelsRef::EMPTY };
-                    observer.observe(*timestamp, line, stream, metadata)?;
+                    observer.observe(*timestamp, line, stream, metadata.as_ref())?;
                 }
             }
             let encoded = observer.finish().encode();

@@ -1,57 +1,158 @@
-//! Columnar row batches and projections, for queries that do not read lines.
+//! Columnar batches of entries, and the projections that queries read them with.
 
 use std::sync::Arc;
 
-use crate::labels::Labels;
-use crate::line_fields::FieldColumns;
+use crate::labels::{LabelsRef, pack_pair_bytes};
 use crate::time::Timestamp;
 
-/// Rows of one stream, without their lines.
-#[derive(Clone, Copy, Debug)]
-pub struct RowColumns<'a> {
-    /// Each row's timestamp in ascending order, accurate to the requested [`TimePrecision`].
-    pub times: &'a [Timestamp],
-    /// Each row's line length in bytes, or substitutes with the same sum per [`TimePrecision`] bucket. Empty
-    /// if lengths were not requested.
-    pub lengths: &'a [u32],
-    /// Dictionary of the rows' structured metadata sets.
-    pub metadata: &'a [Labels],
-    /// Each row's index into `metadata`. Empty if all rows use the first set.
-    pub sets: &'a [u8],
-    /// The field columns, if the query reads fields.
-    pub fields: Option<FieldColumns<'a>>,
+/// What the values of a column are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ColumnSource {
+    /// The packed labels of the entry's stream. The column has an empty name.
+    Stream,
+    /// One stream label.
+    Label,
+    /// One structured metadata value.
+    Metadata,
+    /// The [`LineFormat`](crate::LineFormat) of the line, as one byte. The column has an empty name.
+    Format,
+    /// One field of the line.
+    Field,
 }
 
-/// The timestamp precision that a query requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimePrecision {
-    /// Any timestamp between the first and the last row is equivalent.
-    Any,
-    /// Buckets of `n` nanoseconds: all timestamps in `(k * n, (k + 1) * n]` are equivalent.
-    Multiples(i64),
+/// A dictionary-encoded column of nullable byte strings.
+#[derive(Clone, Debug, Default)]
+pub struct DictionaryColumn {
+    values: Vec<u8>,
+    value_ends: Vec<u32>,
+    /// The code of each row: 0 for null, otherwise one plus the index of its value.
+    pub codes: Vec<u32>,
 }
 
-/// The structured metadata that a query reads.
+impl DictionaryColumn {
+    /// Appends the concatenation of `parts` to the dictionary and returns its code. Values need not be distinct.
+    pub fn push_value<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
+        parts.into_iter().for_each(|part| self.values.extend_from_slice(part));
+        self.value_ends.push(self.values.len() as u32);
+        self.value_ends.len() as u32
+    }
+
+    /// Returns the number of codes, including the one for null.
+    pub fn code_count(&self) -> usize {
+        self.value_ends.len() + 1
+    }
+
+    /// Returns the value of `code`, or `None` for null.
+    #[inline]
+    pub fn value(&self, code: u32) -> Option<&[u8]> {
+        let index = code.checked_sub(1)? as usize;
+        let start = index.checked_sub(1).map_or(0, |previous| self.value_ends[previous]);
+        Some(&self.values[start as usize..self.value_ends[index] as usize])
+    }
+
+    /// Returns the value of `row`, or `None` for null.
+    #[inline]
+    pub fn get(&self, row: u32) -> Option<&[u8]> {
+        self.value(self.codes[row as usize])
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.values.capacity() + 4 * (self.value_ends.capacity() + self.codes.capacity())
+    }
+}
+
+/// A column of a [`ColumnBatch`].
+#[derive(Clone, Debug)]
+pub struct NamedColumn {
+    /// What the values are.
+    pub source: ColumnSource,
+    /// The name of the label, metadata or field.
+    pub name: String,
+    /// The values.
+    pub column: DictionaryColumn,
+}
+
+/// Consecutive entries without their lines.
+///
+/// A batch is used together with a *selection vector*: the ascending indexes of the rows that are still
+/// candidates. The values of all other rows are unspecified.
+#[derive(Clone, Debug, Default)]
+pub struct ColumnBatch {
+    /// The loaded columns, sorted by source and name. A projected column that is absent is entirely null.
+    pub columns: Vec<NamedColumn>,
+    /// Projected fields that may occur in the lines but are not available as columns.
+    pub unavailable_fields: Vec<FieldRef>,
+    /// The timestamp of each row.
+    pub timestamps: Vec<Timestamp>,
+    /// The length of each line in bytes, if it was loaded.
+    pub line_lengths: Vec<u32>,
+}
+
+impl ColumnBatch {
+    /// Returns a column, if it is loaded.
+    pub fn column(&self, source: ColumnSource, name: &str) -> Option<&DictionaryColumn> {
+        self.search(source, name).ok().map(|index| &self.columns[index].column)
+    }
+
+    /// Adds a column, unless the batch has it already.
+    pub fn insert(&mut self, source: ColumnSource, name: &str, column: DictionaryColumn) {
+        if let Err(index) = self.search(source, name) {
+            self.columns.insert(index, NamedColumn { source, name: name.to_owned(), column });
+        }
+    }
+
+    /// Returns the values of `row` in the loaded columns of `source` as a label set, which is stored in `buffer`.
+    #[inline]
+    pub fn pack_labels<'b>(&self, source: ColumnSource, row: u32, buffer: &'b mut Vec<u8>) -> LabelsRef<'b> {
+        buffer.clear();
+        for named in self.columns.iter().filter(|named| named.source == source) {
+            if let Some(value) = named.column.get(row) {
+                pack_pair_bytes(buffer, named.name.as_bytes(), value);
+            }
+        }
+        LabelsRef::from_trusted(buffer)
+    }
+
+    /// Returns the approximate memory use in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let columns: usize = self.columns.iter().map(|named| named.column.memory_bytes()).sum();
+        columns + 8 * self.timestamps.capacity() + 4 * self.line_lengths.capacity()
+    }
+
+    fn search(&self, source: ColumnSource, name: &str) -> Result<usize, usize> {
+        self.columns.binary_search_by_key(&(source, name), |named| (named.source, &named.name))
+    }
+}
+
+/// The columns that a query reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MetadataProjection {
-    /// All metadata.
+pub struct ColumnProjection {
+    /// The stream labels and structured metadata.
+    pub labels: LabelProjection,
+    /// The fields, or `None` if the query does not parse lines. Parsing also reads the format column.
+    pub fields: Option<Vec<FieldRef>>,
+}
+
+/// A field that a query reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldRef {
+    /// The label name that the `json` and `logfmt` stages give the field.
+    pub name: String,
+    /// For `json label="a.b"`, the [path](crate::line_fields::Field::json_path) that values must come from.
+    pub json_path: Option<String>,
+}
+
+/// The stream labels and structured metadata that a query reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LabelProjection {
+    /// All of them.
     All,
-    /// Only metadata with these names.
+    /// Only those with these names, which are sorted.
     Names(Arc<[String]>),
 }
 
-impl MetadataProjection {
-    /// Returns a projection that selects no metadata.
-    pub fn empty() -> Self {
-        Self::Names(Arc::from([]))
-    }
-
-    /// Returns `true` if the query reads no metadata.
-    pub fn is_empty(&self) -> bool {
-        matches!(self, Self::Names(names) if names.is_empty())
-    }
-
-    /// Returns `true` if the query reads the metadata called `name`.
+impl LabelProjection {
+    /// Returns `true` if the query reads the label or metadata called `name`.
     pub fn includes(&self, name: &str) -> bool {
         match self {
             Self::All => true,
@@ -60,46 +161,19 @@ impl MetadataProjection {
     }
 }
 
-/// A predicate on the value of a stream label or, if the stream has no such label, of structured metadata.
-#[derive(Clone)]
-pub struct LabelCondition {
-    name: Arc<str>,
-    predicate: Arc<dyn Fn(&str) -> bool + Send + Sync>,
-    /// The expected value, for an equality condition.
-    value: Option<Arc<str>>,
+/// A value that every result of a query has in a label. Unless it is a stream label, the value occurs in the
+/// entry's structured metadata or as a whole field of its line, so an index can locate it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequiredValue {
+    /// The name of the label.
+    pub name: String,
+    /// The value, for which [`RequiredValue::is_verbatim`] holds byte by byte.
+    pub value: String,
 }
 
-impl LabelCondition {
-    /// Creates the condition `name == value`.
-    pub fn equal(name: &str, value: &str) -> Self {
-        let value: Arc<str> = value.into();
-        let expected = value.clone();
-        Self { value: Some(value), ..Self::new(name, move |found| *found == *expected) }
-    }
-
-    /// Creates a condition on the label `name`. A missing label is treated as empty.
-    pub fn new(name: &str, predicate: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
-        Self { name: name.into(), predicate: Arc::new(predicate), value: None }
-    }
-
-    /// Returns the name of the label.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Returns the expected value if this is an equality condition.
-    pub fn value(&self) -> Option<&str> {
-        self.value.as_deref()
-    }
-
-    /// Returns `true` if entries whose label has this value may match.
-    pub fn matches(&self, value: &str) -> bool {
-        (self.predicate)(value)
-    }
-}
-
-impl std::fmt::Debug for LabelCondition {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("LabelCondition").field(&self.name).finish()
+impl RequiredValue {
+    /// Returns `true` for the bytes that JSON and logfmt encoders do not normally escape.
+    pub fn is_verbatim(byte: u8) -> bool {
+        byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte)
     }
 }

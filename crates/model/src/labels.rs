@@ -142,6 +142,18 @@ impl<'a> LabelsRef<'a> {
         Iter(self.0)
     }
 
+    /// Like [`Self::iter`], but faster, because it does not validate UTF-8.
+    #[inline]
+    pub fn iter_bytes(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let mut rest = self.0;
+        std::iter::from_fn(move || {
+            let (name, after) = split_str(rest)?;
+            let (value, after) = split_str(after)?;
+            rest = after;
+            Some((name, value))
+        })
+    }
+
     /// Returns `true` if the set has no labels.
     pub fn is_empty(self) -> bool {
         self.0.is_empty()
@@ -161,6 +173,7 @@ impl<'a> Iterator for Iter<'a> {
     }
 }
 
+#[inline]
 fn split_str(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = get_varint(bytes)?;
     let len = usize::try_from(len).ok()?;
@@ -169,10 +182,16 @@ fn split_str(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Appends one pair in packed form. The caller must keep names sorted and unique.
 pub fn pack_pair(out: &mut Vec<u8>, name: &str, value: &str) {
+    pack_pair_bytes(out, name.as_bytes(), value.as_bytes());
+}
+
+/// Like [`pack_pair`], for a name and a value that are known to be UTF-8.
+#[inline]
+pub fn pack_pair_bytes(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     put_varint(out, name.len() as u64);
-    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(name);
     put_varint(out, value.len() as u64);
-    out.extend_from_slice(value.as_bytes());
+    out.extend_from_slice(value);
 }
 
 impl Ord for LabelsRef<'_> {

@@ -27,6 +27,7 @@ pub mod cancellation;
 pub mod columns;
 pub mod digest;
 pub mod error;
+pub mod explain;
 pub mod interner;
 pub mod label_text;
 pub mod labels;
@@ -52,21 +53,21 @@ pub mod volume;
 pub use batch::{Batch, BatchStream, EntryRef, Push, PushLabels, PushStream};
 pub use bounds::QueryBounds;
 pub use cancellation::Cancellation;
-pub use columns::{LabelCondition, MetadataProjection, RowColumns, TimePrecision};
+pub use columns::{
+    ColumnBatch, ColumnProjection, ColumnSource, DictionaryColumn, FieldRef, LabelProjection, RequiredValue,
+};
 pub use digest::{Digest, EntryHash};
 pub use error::{Error, Kind, Result};
+pub use explain::{Explain, Step, StepStats};
 pub use interner::StringInterner;
 pub use labels::{Labels, LabelsBuilder, LabelsRef, StreamId};
 pub use limits::{Limits, TenantLimits};
-pub use line_fields::{
-    ExtractedFields, FieldColumns, FieldProjection, FieldReader, FieldReaderFactory, FieldSets, FieldValues,
-    LineFormat, ProjectedField, SampleColumn,
-};
+pub use line_fields::{FieldReader, FieldReaderFactory, FieldValues, LineFormat};
 pub use line_filter::{LineFilter, LinePredicate};
 pub use matcher::{MatchOp, Matcher, Selector};
 pub use merge::{LogMerger, page_length};
 pub use removal::{RemovalSpec, Verdict};
-pub use result::{EntryLabels, LogEntry, QueryStats, ResultCells, ResultRows};
+pub use result::{CacheStats, EntryLabels, LogEntry, QueryStats, ResultCells, ResultRows};
 pub use retention::Retention;
 pub use stamp::{PushId, PushStamp};
 pub use tenant::TenantId;

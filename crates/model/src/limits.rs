@@ -98,7 +98,7 @@ pub struct Limits {
     pub max_query_range: i64,
     /// Maximum number of series in a metric query result.
     pub max_query_series: usize,
-    /// Maximum number of concurrent tasks per query.
+    /// Maximum number of concurrent tasks of a log query that no line index serves.
     pub max_query_parallelism: usize,
     /// Maximum uncompressed bytes that a query may read. 0 means unlimited.
     pub max_query_bytes_read: u64,

@@ -30,13 +30,21 @@ impl LogMerger {
         }
         self.entries.extend(entries);
         let direction = self.direction;
-        // The sort is stable, so ties within a stream keep their order. Ties across streams are broken by
-        // labels, so pagination does not depend on the order in which sources respond.
+        // Ties are broken by stream and source, so the result does not depend on the order in which sources
+        // respond. The sort is stable, so ties within a source keep their order.
         self.entries.sort_by(|a, b| {
-            let time = a.timestamp.cmp(&b.timestamp);
-            let time = if direction == Direction::Backward { time.reverse() } else { time };
-            time.then_with(|| a.labels.stream.cmp(&b.labels.stream)).then_with(|| a.stream.cmp(&b.stream))
+            let ties =
+                || (&a.labels.stream, a.stream, a.sequence).cmp(&(&b.labels.stream, b.stream, b.sequence));
+            let order = a.timestamp.cmp(&b.timestamp).then_with(ties);
+            if direction == Direction::Backward { order.reverse() } else { order }
         });
+        // The copy that arrived first is kept, so that backward order is the reverse of forward order.
+        let toggle_order = |entries: &mut Vec<LogEntry>| {
+            if direction == Direction::Backward {
+                entries.reverse()
+            }
+        };
+        toggle_order(&mut self.entries);
         let before = self.entries.len();
         let mut seen = HashSet::new();
         let mut time = None;
@@ -49,6 +57,7 @@ impl LogMerger {
             }
             seen.insert((e.stream, e.identity))
         });
+        toggle_order(&mut self.entries);
         self.duplicates += (before - self.entries.len()) as u64;
         self.entries.truncate(self.limit);
     }
@@ -110,11 +119,20 @@ mod tests {
             labels: Arc::new(labels),
             stream: StreamId(stream),
             identity: EntryHash::new(timestamp, &[line], LabelsRef::EMPTY),
+            sequence: 0,
         }
     }
 
     fn key(e: &LogEntry) -> (i64, u64, u8) {
         (e.timestamp, e.stream.0, e.line[0])
+    }
+
+    #[test]
+    fn resent_entry_keeps_its_first_position() {
+        let mut merger = LogMerger::new(Direction::Backward, 10);
+        merger.add(vec![LogEntry { sequence: 1, ..entry(0, 0, b'a') }]);
+        merger.add(b"cba".map(|line| entry(0, 0, line)).to_vec());
+        assert_eq!(merger.finish().0.iter().map(|e| e.line[0]).collect::<Vec<_>>(), b"cba");
     }
 
     proptest! {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::EntryHash;
+use crate::explain::Explain;
 use crate::labels::Labels;
 use crate::time::Timestamp;
 
@@ -33,6 +34,9 @@ pub struct LogEntry {
     pub stream: crate::StreamId,
     /// The hash of the stored entry, used to deduplicate across sources.
     pub identity: EntryHash,
+    /// The position of the entry's block in arrival order, or `u32::MAX` for an unflushed entry. Orders the
+    /// entries of a stream that have the same timestamp.
+    pub sequence: u32,
 }
 
 impl LogEntry {
@@ -103,6 +107,36 @@ pub struct QueryStats {
     pub exec_seconds: f64,
     /// Seconds spent waiting in queues.
     pub queue_seconds: f64,
+    /// Lookups of blocks and tasks in the results cache.
+    pub results_cache: CacheStats,
+    /// Lookups of block footers and indexes in the section cache.
+    pub section_cache: CacheStats,
+    /// Lookups of pages in the page caches.
+    pub page_cache: CacheStats,
+    /// The executed plan.
+    pub explain: Explain,
+}
+
+/// A query's lookups in one cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheStats {
+    /// Entries looked up.
+    pub requested: u64,
+    /// Entries found.
+    pub found: u64,
+}
+
+impl CacheStats {
+    /// Records one lookup.
+    pub fn record(&mut self, is_hit: bool) {
+        self.merge(Self { requested: 1, found: is_hit.into() });
+    }
+
+    /// Adds other lookups.
+    pub fn merge(&mut self, other: Self) {
+        self.requested += other.requested;
+        self.found += other.found;
+    }
 }
 
 impl QueryStats {
@@ -123,5 +157,9 @@ impl QueryStats {
         self.streams += other.streams;
         self.subqueries += other.subqueries;
         self.queue_seconds += other.queue_seconds;
+        self.results_cache.merge(other.results_cache);
+        self.section_cache.merge(other.section_cache);
+        self.page_cache.merge(other.page_cache);
+        self.explain.merge(&other.explain);
     }
 }

@@ -228,7 +228,7 @@ fn merge_steps(existing: &mut Vec<StepVolume>, additional: &[StepVolume]) {
 
 /// Returns the total length of the metadata's names and values, which is how it counts toward volume.
 pub fn metadata_text_bytes(metadata: LabelsRef<'_>) -> u64 {
-    metadata.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
+    metadata.iter_bytes().map(|(name, value)| (name.len() + value.len()) as u64).sum()
 }
 
 #[cfg(test)]

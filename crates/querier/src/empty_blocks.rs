@@ -18,20 +18,17 @@ pub(crate) struct EmptyBlocks<'a> {
     rules: &'a RemovalRules,
     cached: Arc<FxHashSet<u128>>,
     added: Vec<u128>,
-    /// `false` if the task has a byte limit, which must count all blocks, or an entry limit of 0.
-    enabled: bool,
 }
 
 impl<'a> EmptyBlocks<'a> {
     /// Loads the cached set for the task's query.
     pub(crate) async fn load(cache: &'a ResultsCache, task: &LogTask, rules: &'a RemovalRules) -> Self {
         let key = CacheKey::new(&task.tenant, ("empty blocks", &task.query));
-        let enabled = task.max_bytes == u64::MAX && task.limit > 0;
-        let cached = match if enabled { cache.get(&key).await } else { None } {
+        let cached = match cache.get(&key).await {
             Some(CachedResult::EmptyBlocks(cached)) => cached,
             _ => Arc::default(),
         };
-        Self { cache, key, rules, cached, added: Vec::new(), enabled }
+        Self { cache, key, rules, cached, added: Vec::new() }
     }
 
     /// Returns `true` if `block` is cached as containing no match.
@@ -41,9 +38,7 @@ impl<'a> EmptyBlocks<'a> {
 
     /// Records a block that was searched over its entire time range without a match.
     pub(crate) fn insert(&mut self, block: &BlockRef) {
-        if self.enabled {
-            self.added.push(block_fingerprint(self.rules, block));
-        }
+        self.added.push(block_fingerprint(self.rules, block));
     }
 
     /// Writes the newly recorded blocks to the cache.

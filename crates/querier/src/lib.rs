@@ -3,8 +3,9 @@
 //! [`Querier`] implements the [`skald_rpc::Querier`] service and is configured by [`Config`]. It does not
 //! plan queries or read table snapshots: the caller passes the blocks with each task.
 //!
-//! The querier is stateless except for its caches: block metadata (page tables, stream indexes, word indexes,
-//! count indexes and ID filter headers), compiled log queries, compiled removal rules, and results.
+//! A pure planner chooses the access path for each block, and one executor runs it; see
+//! `docs/internals/queries.md`. The querier is stateless except for its caches: block footers and indexes, compiled log
+//! queries, compiled removal rules, and results.
 //!
 //! # Guarantees
 //! - Log and metric tasks filter out deleted and expired entries, and deduplicate entries across blocks.
@@ -28,18 +29,20 @@
 //! ```
 
 mod blocks;
+mod dedup;
 mod empty_blocks;
-mod field_pruning;
-mod id_search;
-mod identities;
+mod executor;
 mod logs;
 mod metric;
-mod open_blocks;
-mod overlap;
+mod metrics;
+mod planner;
 mod query_cache;
 mod removals;
 mod results;
+mod select;
 mod streams;
+mod timestamps;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -47,20 +50,24 @@ use async_trait::async_trait;
 use futures::stream::TryStreamExt;
 use prometheus::Registry;
 use serde::{Deserialize, Serialize};
-use skald_model::{EntryHash, Error, GroupVolume, Result, StreamId, TenantId, VolumeCollector};
+use skald_model::{Error, GroupVolume, Result, TenantId, VolumeCollector};
 use skald_rpc::memory::QueryMemory;
-use skald_rpc::querier::{BlockRef, Shard};
+use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats,
+    StreamsTask, VolumesTask,
 };
+use skald_runtime::FairQueue;
 use skald_runtime::pool::{Cancellation, WorkPool};
 use skald_storage::cache::CacheMetrics;
 use skald_storage::table::Catalog;
 
 use crate::blocks::BlockLoader;
-use crate::open_blocks::OpenBlockLimiter;
+use crate::executor::BlockTask;
+use crate::metrics::Metrics;
+pub use crate::planner::Optimizations;
 use crate::query_cache::LogQueryCache;
+use crate::removals::entry_source;
 use crate::results::ResultsCache;
 use crate::streams::StreamCollector;
 
@@ -71,9 +78,8 @@ pub struct Config {
     /// Maximum number of concurrent scans; 0 means one per core. Raise it if the object store is slow, or
     /// lower it to leave cores for other roles.
     pub max_concurrent: usize,
-    /// Capacity in bytes of the block metadata cache (page tables, stream indexes, word indexes, count
-    /// indexes and ID filter headers). Metadata is less than 1% of the uncompressed line bytes. A query whose
-    /// blocks do not fit reads their metadata again on every run.
+    /// Capacity in bytes of the cache of block footers and indexes. A query whose
+    /// blocks do not fit reads them again on every run.
     pub block_cache_bytes: u64,
     /// Memory budget in bytes for compressed block data that scans have fetched. Further scans wait.
     pub max_fetch_bytes: u64,
@@ -97,7 +103,11 @@ impl Default for Config {
 pub struct Querier {
     blocks: BlockLoader,
     pool: WorkPool,
-    open_block_limiter: OpenBlockLimiter,
+    /// Limits the scans in progress, each of which holds buffers, and divides them fairly among tenants.
+    scan_queue: FairQueue<TenantId>,
+    optimizations: Optimizations,
+    metrics: Metrics,
+    has_results_cache: bool,
     memory: QueryMemory,
     log_queries: LogQueryCache,
     rules: skald_removal::RulesCache,
@@ -111,18 +121,32 @@ impl Querier {
         memory: QueryMemory,
         catalog: Arc<Catalog>,
         cache_metrics: &CacheMetrics,
-        _registry: &Registry,
+        registry: &Registry,
     ) -> std::result::Result<Self, prometheus::Error> {
         let pool = WorkPool::new(config.max_concurrent);
         Ok(Self {
             blocks: BlockLoader::new(catalog, config, cache_metrics),
-            open_block_limiter: OpenBlockLimiter::new(&pool),
+            scan_queue: FairQueue::new(usize::MAX, None).with_overcommit(),
+            optimizations: Optimizations::default(),
+            metrics: Metrics::new(registry)?,
+            has_results_cache: config.results_cache_bytes > 0,
             pool,
             log_queries: LogQueryCache::new(memory.clone()),
             memory,
             rules: skald_removal::RulesCache::default(),
             results: results::new_cache(config.results_cache_bytes, cache_metrics),
         })
+    }
+
+    /// Restricts the optimizations that the querier uses.
+    #[must_use]
+    pub fn with_optimizations(self, optimizations: Optimizations) -> Self {
+        Self { optimizations, ..self }
+    }
+
+    /// Returns the maximum number of scans in progress: two per worker, so that one can fetch while the other runs.
+    fn max_scans(&self) -> usize {
+        self.pool.concurrency().saturating_mul(2)
     }
 }
 
@@ -137,16 +161,18 @@ fn bytes_limit_error(bytes: u64) -> Error {
 #[async_trait]
 impl skald_rpc::Querier for Querier {
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
-        logs::run(self, task, blocks).await
+        logs::run(self, task, blocks).await.inspect(|result| self.metrics.record(&result.stats.explain))
     }
 
     async fn query_metric(
         &self,
         task: MetricTask,
         blocks: Vec<BlockRef>,
-        shard: Shard,
+        others: Vec<BlockRef>,
     ) -> Result<MetricResult> {
-        metric::run(self, &task, &blocks, shard).await
+        metric::run(self, &task, &blocks, &others)
+            .await
+            .inspect(|result| self.metrics.record(&result.stats.explain))
     }
 
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
@@ -155,8 +181,8 @@ impl skald_rpc::Querier for Querier {
         let mut collector = StreamCollector::default();
         let mut reservation = self.memory.new_tenant_reservation(&tenant);
         let mut opened = self.blocks.open_all(&tenant, &blocks);
-        while let Some((block, source)) = opened.try_next().await? {
-            let (selectors, rules) = (selectors.clone(), rules.clone());
+        while let Some((reference, block)) = opened.try_next().await? {
+            let (selectors, rules, source) = (selectors.clone(), rules.clone(), entry_source(reference));
             let collect = move |_: &Cancellation| {
                 block.add_streams(&selectors, range, &rules, &source, &mut collector).map(|()| collector)
             };
@@ -166,26 +192,29 @@ impl skald_rpc::Querier for Querier {
         Ok(collector.finish())
     }
 
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        blocks: Vec<BlockRef>,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
-        identities::run(self, task, &blocks).await
+    async fn find_entries(&self, task: FindEntriesTask, blocks: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
+        let FindEntriesTask { tenant, entries, removals } = task;
+        let rules = self.rules.compile(&self.pool, &tenant, removals.as_ref()).await?;
+        let (mut missing, mut found): (rustc_hash::FxHashSet<_>, _) =
+            (entries.into_iter().collect(), Vec::new());
+        let mut opened = self.blocks.open_all(&tenant, &blocks);
+        while let Some((block, _)) = opened.try_next().await? {
+            let entries =
+                BlockTask::new(self, &tenant, u64::MAX).find_entries(block, &missing, &rules).await?;
+            found.extend(entries.into_iter().filter(|key| missing.remove(key)));
+        }
+        Ok(found)
     }
 
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
-        let VolumesTask { streams: StreamsTask { tenant, range, selectors, removals }, spec } = task;
-        let rules = self.rules.compile(&self.pool, &tenant, removals.as_ref()).await?;
-        let mut collector = VolumeCollector::new(spec, range);
-        let mut opened = self.blocks.open_all(&tenant, &blocks);
-        while let Some((block, source)) = opened.try_next().await? {
-            let (selectors, rules) = (selectors.clone(), rules.clone());
-            let collect = move |cancelled: &Cancellation| {
-                block.add_volumes(&selectors, range, &rules, &source, &mut collector, cancelled)?;
-                Ok(collector)
-            };
-            (collector, _) = self.pool.run_for(&tenant, collect).await?;
+        let StreamsTask { tenant, range, removals, .. } = &task.streams;
+        let rules = self.rules.compile(&self.pool, tenant, removals.as_ref()).await?;
+        let mut collector = VolumeCollector::new(task.spec.clone(), *range);
+        let mut opened = self.blocks.open_all(tenant, &blocks);
+        while let Some((reference, block)) = opened.try_next().await? {
+            collector = BlockTask::new(self, tenant, u64::MAX)
+                .add_volumes(reference, block, &task, &rules, collector)
+                .await?;
         }
         Ok(collector.finish())
     }
@@ -193,7 +222,7 @@ impl skald_rpc::Querier for Querier {
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
         let mut columns = FieldColumnStats::default();
         let mut opened = self.blocks.open_all(&tenant, &blocks);
-        while let Some((block, _)) = opened.try_next().await? {
+        while let Some((_, block)) = opened.try_next().await? {
             let merge = move |_: &Cancellation| {
                 columns.merge(block.field_columns()?);
                 Ok(columns)

@@ -1,101 +1,93 @@
 //! Metric tasks: computes partial aggregates for a query's range aggregations over blocks.
 //!
-//! Each block yields its own partial aggregate, which is cached ([`crate::results`]) and merged into the
-//! task's result. Blocks are scanned concurrently. Streams that overlap in time across blocks are scanned
-//! together to deduplicate their entries ([`crate::overlap`]).
+//! Each block yields its own partial aggregate, which is [cached](cache) and merged into the task's result. Rows that
+//! an earlier block also has are [excluded](crate::dedup) first, so blocks are independent and run concurrently.
 
-mod count_index;
-mod inputs;
-mod partials;
-mod scan;
-mod select;
+mod aggregate;
+mod cache;
 
 use std::sync::Arc;
 
-use futures::stream::StreamExt;
-use skald_logql::Expr;
-use skald_logql::metric::{MetricQuery, PartialAggregate, RangeLeaf, Steps};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use skald_logql::{Expr, MetricQuery, PartialAggregate, RangeLeaf, Steps};
 use skald_model::regex::RegexBudget;
-use skald_model::{Error, Kind, QueryBounds, QueryStats, Result, TenantId};
+use skald_model::{Cancellation, Error, Kind, QueryBounds, QueryStats, Result, Step, TenantId, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::memory::QueryReservation;
-use skald_rpc::querier::{BlockRef, Shard};
+use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{MetricResult, MetricTask};
-use skald_storage::block::PreparedPredicate;
+use skald_storage::block::Rollup;
+use tokio::time::Instant;
+use tracing::Instrument as _;
+
+use cache::{BlockInput, CacheUse};
 
 use crate::Querier;
-use crate::id_search::IdSearch;
+use crate::executor::BlockTask;
+use crate::planner::check_rollup_labels;
 use crate::query_cache::PARSE_OPTIONS;
 use crate::results::{BlockAggregate, CacheKey, CachedResult, hash128};
-use inputs::{BlockInput, CacheUse, disable_speculative_fills};
-pub(crate) use scan::PART_BYTES;
+use crate::select::RowFilter;
 
 /// Runs a metric task, unless its result is cached. Concurrent identical tasks are coalesced into one run.
 pub(crate) async fn run(
     querier: &Querier,
     task: &MetricTask,
     blocks: &[BlockRef],
-    shard: Shard,
+    others: &[BlockRef],
 ) -> Result<MetricResult> {
     let MetricTask { tenant, query, start, end, step, max_bytes, removals } = task;
-    let key_inputs = (query, (start, end, step), max_bytes, removals, (shard.index, shard.count), blocks);
-    let mut stats = QueryStats::default();
+    let key = CacheKey::new(tenant, (query, (start, end, step), max_bytes, removals, blocks, others));
+    let mut stats = None;
     let compute = async {
-        let result = compute(querier, task, blocks, shard).await?;
-        stats = result.stats;
+        let result = compute(querier, task, blocks, others).await?;
+        stats = Some(result.stats);
         Ok(CachedResult::Task(result.partials))
     };
-    let result = querier.results.get_or_load(CacheKey::new(tenant, key_inputs), Box::pin(compute)).await;
-    match result.map_err(|e: Arc<Error>| (*e).clone())? {
-        CachedResult::Task(partials) => Ok(MetricResult { partials, stats }),
-        CachedResult::Block(_) | CachedResult::ScannedFraction(_) | CachedResult::EmptyBlocks(_) => {
-            Err(Error::internal("results cache key collision"))
-        }
-    }
+    let result = querier.results.get_or_load(key, Box::pin(compute)).await;
+    let CachedResult::Task(partials) = result.map_err(|e: Arc<Error>| (*e).clone())? else {
+        return Err(Error::internal("results cache key collision"));
+    };
+    let stats = stats.unwrap_or_else(|| {
+        let mut stats = QueryStats::default();
+        stats.results_cache.record(true);
+        stats.explain.step(Step::ResultsCache).blocks = blocks.len() as u64;
+        stats
+    });
+    Ok(MetricResult { partials, stats })
 }
 
 async fn compute(
     querier: &Querier,
     task: &MetricTask,
     blocks: &[BlockRef],
-    shard: Shard,
+    others: &[BlockRef],
 ) -> Result<MetricResult> {
     let (text, bounds) = (task.query.clone(), querier.memory.bounds());
-    let compiled = querier.pool.run_for(&task.tenant, move |_| compile(&text, bounds)).await?;
-    let ((query, compiled_bytes), _) = compiled;
-    let steps = Steps::range(task.start, task.end, task.step);
+    let ((query, compiled_bytes), _) =
+        querier.pool.run_for(&task.tenant, move |_| compile(&text, bounds)).await?;
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
-    let mut encoded = Vec::new();
-    let mut query_reservation = querier.memory.new_tenant_reservation(&task.tenant);
-    query_reservation.resize(compiled_bytes).await?;
-    let reservation = querier.memory.new_tenant_reservation(&task.tenant);
-    let mut usage =
-        TaskUsage { stats: QueryStats::default(), charged_bytes: 0, reservation, encoded_bytes: 0 };
+    // Covers the compiled query and the encoded aggregates.
+    let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
+    reservation.resize(compiled_bytes).await?;
+    let (mut encoded, mut stats) = (Vec::new(), QueryStats::default());
     for (leaf_index, leaf) in query.leaves().iter().enumerate() {
-        let predicate = PreparedPredicate::new(&leaf.predicate);
         let aggregation = Aggregation {
-            tenant: task.tenant.clone(),
-            fingerprint: hash128((&task.query, leaf_index, shard.index, shard.count)),
+            querier,
+            tenant: &task.tenant,
+            fingerprint: hash128((&task.query, leaf_index)),
             max_bytes: task.max_bytes,
-            shard,
             leaf: leaf.clone(),
-            steps,
-            ids: Arc::new(IdSearch::new(&predicate, &leaf.conditions)),
-            predicate: Arc::new(predicate),
+            steps: Steps::range(task.start, task.end, task.step),
+            filter: Arc::new(RowFilter::new(&leaf.selector, &leaf.predicate, &leaf.required_values)),
             rules: rules.clone(),
         };
-        let Some(partial) = Box::pin(aggregation.run(querier, blocks, &mut usage)).await? else {
-            encoded.push(Vec::new());
-            continue;
-        };
-        usage.reservation.resize(usage.encoded_bytes + 2 * partial.memory_bytes()).await?;
-        encoded.push(partial.encode());
-        usage.encoded_bytes = encoded.iter().map(Vec::len).sum();
-        drop(partial);
-        usage.reservation.resize(usage.encoded_bytes).await?;
+        let merged = Box::pin(aggregation.run(blocks, others, &mut stats)).await?;
+        // An aggregate is larger than its encoding, so its reservation covers that briefly.
+        encoded.push(merged.map_or_else(Vec::new, |(partial, _reservation)| partial.encode()));
+        reservation.resize(compiled_bytes + 2 * encoded.iter().map(Vec::len).sum::<usize>()).await?;
     }
-    usage.reservation.resize(2 * usage.encoded_bytes).await?;
-    Ok(MetricResult { partials: MetricResult::pack(&encoded), stats: usage.stats })
+    Ok(MetricResult { partials: MetricResult::pack(&encoded), stats })
 }
 
 /// Compiles a metric query. Also returns the size of its regular expressions in bytes.
@@ -107,105 +99,198 @@ fn compile(text: &str, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
     }
 }
 
-/// A task's resource usage so far.
-struct TaskUsage {
-    stats: QueryStats,
-    /// Line bytes that would have been read without the cache. The task's byte limit applies to this number.
-    charged_bytes: u64,
-    /// Covers the partial aggregate being merged and those already encoded.
-    reservation: QueryReservation,
-    /// Total size of the encoded partial aggregates.
-    encoded_bytes: usize,
-}
-
 /// One range aggregation of a task.
-#[derive(Clone)]
-struct Aggregation {
-    tenant: TenantId,
-    /// A hash of the query, the aggregation's index in it, and the shard.
+struct Aggregation<'q> {
+    querier: &'q Querier,
+    tenant: &'q TenantId,
+    /// A hash of the query and the aggregation's index in it.
     fingerprint: u128,
     max_bytes: u64,
-    /// Only streams in this shard are aggregated.
-    shard: Shard,
     leaf: Arc<RangeLeaf>,
     steps: Steps,
-    predicate: Arc<PreparedPredicate>,
-    ids: Arc<IdSearch>,
+    filter: Arc<RowFilter>,
     rules: RemovalRules,
 }
 
-impl Aggregation {
-    fn with_steps(&self, steps: Steps) -> Self {
-        Self { steps, ..self.clone() }
-    }
+/// A partial aggregate with a reservation for its memory, or `None` if no row matches.
+type Partial = Option<(PartialAggregate, QueryReservation)>;
 
-    /// Returns the partial aggregate over all blocks, or `None` if no stream matches.
-    async fn run(
-        &self,
-        querier: &Querier,
-        blocks: &[BlockRef],
-        usage: &mut TaskUsage,
-    ) -> Result<Option<PartialAggregate>> {
-        let inputs = self.resolve_inputs(querier, blocks).await;
-        usage.stats.blocks_pruned += (blocks.len() - inputs.len()) as u64;
-        match self.merge_blocks(querier, &inputs, usage).await {
-            // A cache fill may have failed on an entry outside the query's time range. Retry without such
-            // fills.
-            Err(e)
-                if e.kind == Kind::InvalidArgument && disable_speculative_fills(querier, &inputs).await =>
-            {
-                let inputs = self.resolve_inputs(querier, blocks).await;
-                self.merge_blocks(querier, &inputs, usage).await
+impl Aggregation<'_> {
+    async fn run(&self, blocks: &[BlockRef], others: &[BlockRef], stats: &mut QueryStats) -> Result<Partial> {
+        let inputs = self.resolve_inputs(blocks, others, stats).await;
+        stats.blocks_pruned += (blocks.len() - inputs.len()) as u64;
+        let concurrency = self.querier.blocks.max_concurrency(blocks).min(self.querier.max_scans());
+        let merged = match self.merge_blocks(&inputs, concurrency, stats.block_bytes).await {
+            // A cache fill may have failed outside the query's time range. Retry without such fills.
+            Err(e) if e.kind == Kind::InvalidArgument && self.disable_speculative_fills(&inputs).await => {
+                let inputs = self.resolve_inputs(blocks, others, stats).await;
+                self.merge_blocks(&inputs, concurrency, stats.block_bytes).await
+            }
+            // The task's own concurrent blocks may have exhausted the memory.
+            Err(e) if e.kind == Kind::LimitExceeded && concurrency.min(inputs.len()) > 1 => {
+                self.merge_blocks(&inputs, 1, stats.block_bytes).await
             }
             result => result,
-        }
+        };
+        merged.map(|(partial, block_stats)| {
+            stats.merge(&block_stats);
+            partial
+        })
     }
 
-    /// Merges the blocks' partial aggregates in order, computing those that are not cached.
+    /// Merges the blocks' partial aggregates in order. The task has already read `bytes_read` bytes of lines.
     async fn merge_blocks(
         &self,
-        querier: &Querier,
         inputs: &[BlockInput<'_>],
-        usage: &mut TaskUsage,
-    ) -> Result<Option<PartialAggregate>> {
-        let mut computed = self.compute_partials(querier, inputs, &mut usage.stats).await?;
-        let mut merged: Option<PartialAggregate> = None;
+        concurrency: usize,
+        bytes_read: u64,
+    ) -> Result<(Partial, QueryStats)> {
+        let mut aggregates = Vec::with_capacity(inputs.len());
         for input in inputs {
-            let (partial, _reservation) = match &input.cache_use {
-                CacheUse::Hit(cached, _) => {
-                    usage.charged_bytes += cached.scanned_bytes;
-                    (cached.decode()?, None)
-                }
-                CacheUse::Fill(..) | CacheUse::Bypass => {
-                    let (partial, stats, reservation) =
-                        computed.next().await.transpose()?.unwrap_or_default();
-                    usage.stats.merge(&stats);
-                    usage.charged_bytes += stats.block_bytes;
-                    if let CacheUse::Fill(key, alignment) = &input.cache_use {
-                        let cached = BlockAggregate::encode(partial.as_ref(), stats.block_bytes);
-                        if cached.has_error && !alignment.covers_block {
-                            return Err(Error::invalid(
-                                "pipeline error in an entry that may be outside the query's time range",
-                            ));
-                        }
-                        querier.results.insert(key.clone(), CachedResult::Block(cached)).await;
-                    }
-                    (partial, reservation)
-                }
-            };
-            if usage.charged_bytes > self.max_bytes {
-                return Err(crate::bytes_limit_error(usage.charged_bytes));
+            aggregates.push(async move {
+                let mut task =
+                    BlockTask::new(self.querier, self.tenant, self.max_bytes.saturating_sub(bytes_read));
+                let span = tracing::info_span!("aggregate_block", path = &*input.block.path);
+                let partial = Box::pin(self.cached_aggregate(&mut task, input)).instrument(span).await?;
+                Ok::<_, Error>((input, partial, task.stats))
+            });
+        }
+        let mut aggregates = stream::iter(aggregates).buffered(concurrency);
+        let (mut merged, mut stats): (Partial, _) = (None, QueryStats::default());
+        while let Some((input, partial, block_stats)) = aggregates.try_next().await? {
+            stats.merge(&block_stats);
+            if bytes_read + stats.block_bytes > self.max_bytes {
+                return Err(crate::bytes_limit_error(bytes_read + stats.block_bytes));
             }
-            let Some(partial) = partial else { continue };
-            let merged = merged.get_or_insert_with(|| self.leaf.empty_aggregate());
+            let Some((partial, block_reservation)) = partial else { continue };
+            let (merged, reservation) = merged.get_or_insert_with(|| {
+                (self.leaf.empty_aggregate(), self.querier.memory.new_tenant_reservation(self.tenant))
+            });
             match &input.cache_use {
                 CacheUse::Hit(_, alignment) | CacheUse::Fill(_, alignment) => {
                     merged.merge_aligned(partial, alignment)
                 }
                 CacheUse::Bypass => merged.merge(partial),
             }
-            usage.reservation.resize(usage.encoded_bytes + merged.memory_bytes()).await?;
+            drop(block_reservation);
+            reservation.resize(merged.memory_bytes()).await?;
         }
-        Ok(merged)
+        Ok((merged, stats))
+    }
+
+    async fn cached_aggregate(&self, task: &mut BlockTask<'_>, input: &BlockInput<'_>) -> Result<Partial> {
+        match &input.cache_use {
+            CacheUse::Hit(cached, _) => {
+                task.stats.explain.step(Step::ResultsCache).blocks = 1;
+                Ok(cached
+                    .decode()?
+                    .map(|partial| (partial, self.querier.memory.new_tenant_reservation(self.tenant))))
+            }
+            CacheUse::Bypass => {
+                self.aggregate_block(task, input, self.steps, self.leaf.time_range(self.steps)).await
+            }
+            CacheUse::Fill(key, alignment) => {
+                let range = TimeRange::inclusive(input.block.min_ts, input.block.max_ts);
+                let partial = self.aggregate_block(task, input, alignment.steps, range).await?;
+                let cached = BlockAggregate::encode(partial.as_ref().map(|(partial, _)| partial));
+                if cached.has_error && !alignment.covers_block {
+                    return Err(Error::invalid(
+                        "pipeline error in an entry that may be outside the query's time range",
+                    ));
+                }
+                self.querier.results.insert(key.clone(), CachedResult::Block(cached)).await;
+                Ok(partial)
+            }
+        }
+    }
+
+    /// Computes the partial aggregate of the block's entries in `range` by the cheapest access path.
+    async fn aggregate_block(
+        &self,
+        task: &mut BlockTask<'_>,
+        input: &BlockInput<'_>,
+        steps: Steps,
+        range: TimeRange,
+    ) -> Result<Partial> {
+        let BlockInput { block, earlier, .. } = input;
+        let (selector, mut duplicates) = (&self.leaf.selector, None);
+        if let Some(rollup) = self.load_rollup(task, block, steps).await? {
+            let found = duplicates
+                .insert(task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?);
+            if found.is_empty() {
+                return self.aggregate_rollup(task, block, rollup, steps).await;
+            }
+            task.stats.explain.reject(Step::Rollup, "the block has duplicates of entries in another block");
+        }
+        let Some(mut selected) = task.select_rows(block, &self.filter, range, &self.rules).await? else {
+            task.stats.blocks_pruned = 1;
+            return Ok(None);
+        };
+        let duplicates = match duplicates {
+            Some(found) => found,
+            None => task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?,
+        };
+        duplicates.iter().for_each(|rows| selected.rows.subtract(rows));
+        aggregate::aggregate_rows(task, selected, &self.leaf, &self.filter, steps).await.map(Some)
+    }
+
+    /// Returns the block's rollup, if it can serve the aggregation.
+    async fn load_rollup(
+        &self,
+        task: &mut BlockTask<'_>,
+        block: &BlockRef,
+        steps: Steps,
+    ) -> Result<Option<Arc<Rollup>>> {
+        let rollup = match self.querier.optimizations.plan_rollup(&self.leaf, steps, block, &self.rules) {
+            Ok(section) => {
+                let rollup = self.querier.blocks.rollup(self.tenant, block, section, &mut task.stats).await?;
+                rollup.ok_or_else(|| "the rollup is corrupt".to_owned())
+            }
+            Err(reason) => Err(reason),
+        };
+        let rollup = rollup.and_then(|rollup| check_rollup_labels(&self.leaf, &rollup).map(|()| rollup));
+        Ok(rollup.inspect_err(|reason| task.stats.explain.reject(Step::Rollup, reason)).ok())
+    }
+
+    async fn aggregate_rollup(
+        &self,
+        task: &mut BlockTask<'_>,
+        block: &BlockRef,
+        rollup: Arc<Rollup>,
+        steps: Steps,
+    ) -> Result<Partial> {
+        let (started, leaf, bounds) = (Instant::now(), self.leaf.clone(), self.querier.memory.bounds());
+        // Within one window, the end of a minute may lie outside, so the block's own timestamp stands in for it.
+        let only_timestamp =
+            leaf.window_granularity(steps, block.min_ts, block.max_ts).is_none().then_some(block.min_ts);
+        let is_short = rollup.is_small();
+        let aggregate = move |cancellation: &Cancellation| {
+            let (mut observer, mut streams, mut rows) = (None, 0, 0);
+            for class in rollup.classes().iter().filter(|class| leaf.selector.matches(class.labels.as_ref()))
+            {
+                let observer = match &mut observer {
+                    Some(observer) => observer,
+                    none => none.insert(leaf.observer(steps)?),
+                };
+                observer.set_bounds(bounds, cancellation);
+                let sums = rollup.sums(class, leaf.needs_line_length());
+                let sums = sums.map(|(timestamp, sum)| (only_timestamp.unwrap_or(timestamp), sum));
+                observer.observe_sums(&class.labels, class.metadata.as_ref(), sums)?;
+                (streams, rows) = (streams + class.streams, rows + rollup.rows(class));
+            }
+            Ok((observer.map(|observer| observer.finish()), streams, rows))
+        };
+        let (partial, streams, rows) = task.compute(is_short, aggregate).await?;
+        let stats = &mut task.stats;
+        (stats.streams, stats.block_lines, stats.post_filter_lines) = (streams, rows, rows);
+        (stats.blocks, stats.blocks_pruned) = (partial.is_some().into(), partial.is_none().into());
+        let bytes =
+            stats.compressed_bytes - stats.explain.get(Step::Deduplication).map_or(0, |step| step.bytes);
+        let step = stats.explain.step(Step::Rollup);
+        (step.blocks, step.rows, step.bytes, step.seconds) =
+            (1, rows, bytes, started.elapsed().as_secs_f64());
+        let mut reservation = self.querier.memory.new_tenant_reservation(self.tenant);
+        reservation.resize(partial.as_ref().map_or(0, PartialAggregate::memory_bytes)).await?;
+        Ok(partial.map(|partial| (partial, reservation)))
     }
 }

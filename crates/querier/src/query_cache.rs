@@ -9,9 +9,8 @@ use skald_model::regex::RegexBudget;
 use skald_model::{Error, QueryBounds, Result, TenantId};
 use skald_rpc::memory::{QueryMemory, QueryReservation};
 use skald_runtime::pool::WorkPool;
-use skald_storage::block::PreparedPredicate;
 
-use crate::id_search::IdSearch;
+use crate::select::RowFilter;
 
 /// Queriers accept the full language, because the frontend has already applied the tenant's limits.
 pub(crate) const PARSE_OPTIONS: ParseOptions = ParseOptions { loki_strict: false };
@@ -24,8 +23,7 @@ const MAX_IDLE: Duration = Duration::from_secs(10);
 
 pub(crate) struct CompiledLogQuery {
     pub(crate) query: LogQuery,
-    pub(crate) predicate: PreparedPredicate,
-    pub(crate) ids: IdSearch,
+    pub(crate) filter: Arc<RowFilter>,
     bytes: usize,
     _reservation: QueryReservation,
 }
@@ -57,19 +55,18 @@ impl LogQueryCache {
     ) -> Result<Arc<CompiledLogQuery>> {
         let compiled = async {
             let (owned_text, bounds) = (text.clone(), self.memory.bounds());
-            let ((query, predicate, bytes), _) =
+            let ((query, filter, bytes), _) =
                 pool.run_for(tenant, move |_| compile(&owned_text, bounds)).await?;
             let mut reservation = self.memory.new_tenant_reservation(tenant);
             reservation.resize(bytes).await?;
-            let ids = IdSearch::new(&predicate, &query.conditions);
-            Ok(Arc::new(CompiledLogQuery { query, predicate, ids, bytes, _reservation: reservation }))
+            Ok(Arc::new(CompiledLogQuery { query, filter, bytes, _reservation: reservation }))
         };
         self.cache.try_get_with(text.clone(), compiled).await.map_err(|e: Arc<Error>| (*e).clone())
     }
 }
 
 /// Compiles a log query. Also returns its estimated size in bytes.
-fn compile(text: &str, bounds: QueryBounds) -> Result<(LogQuery, PreparedPredicate, usize)> {
+fn compile(text: &str, bounds: QueryBounds) -> Result<(LogQuery, Arc<RowFilter>, usize)> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
     let log = match parse_with_budget(text, PARSE_OPTIONS, &mut regex_budget)? {
         Expr::Log(log) => log,
@@ -78,8 +75,8 @@ fn compile(text: &str, bounds: QueryBounds) -> Result<(LogQuery, PreparedPredica
         }
     };
     let query = LogQuery::compile(&log);
-    let predicate = PreparedPredicate::new(&query.predicate);
-    Ok((query, predicate, QUERY_OVERHEAD_BYTES + text.len() + regex_budget.used()))
+    let filter = Arc::new(RowFilter::new(&query.selector, &query.predicate, &query.required_values));
+    Ok((query, filter, QUERY_OVERHEAD_BYTES + text.len() + regex_budget.used()))
 }
 
 #[cfg(test)]

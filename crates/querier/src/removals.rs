@@ -1,7 +1,5 @@
 //! Applies removal rules to blocks: hides deleted and expired streams and rows from tasks.
 
-use std::sync::Arc;
-
 use rustc_hash::FxHashMap;
 use skald_model::{Chunk, Labels, Result, TimeRange, Timestamp, Verdict};
 use skald_removal::{DeleteFilter, Entry, EntrySource, RemovalRules, RowRules, estimate_remaining};
@@ -20,7 +18,7 @@ pub(crate) fn entry_source(block: &BlockRef) -> EntrySource {
 pub(crate) fn block_fingerprint(rules: &RemovalRules, block: &BlockRef) -> u128 {
     let mut rules_hasher = xxhash_rust::xxh3::Xxh3::new();
     rules.hash_relevant(&entry_source(block), block.min_ts, block.max_ts, &mut rules_hasher);
-    hash128((block, rules_hasher.digest128()))
+    hash128((&block.path, block.size, block.min_ts, block.max_ts, rules_hasher.digest128()))
 }
 
 /// The streams of a block that are not entirely deleted or expired.
@@ -38,7 +36,7 @@ pub(crate) struct RemainingStreams {
 pub(crate) struct BlockDeleteFilter {
     filter: DeleteFilter,
     /// The rules of the streams that need row-level filtering, by ordinal.
-    streams: Arc<FxHashMap<u32, RowRules>>,
+    streams: FxHashMap<u32, RowRules>,
 }
 
 /// The removal verdict for a stream that has remaining entries.
@@ -65,7 +63,7 @@ impl RemainingStreams {
         }
         let mut verdicts = Vec::with_capacity(streams.len());
         for ordinal in streams {
-            let info = block.meta.streams().get(ordinal).map_err(|e| block.read_error(&e))?;
+            let info = block.check(block.meta.streams().get(ordinal))?;
             let verdict = rules.stream_verdict(source, info.labels.as_ref(), info.min_ts, info.max_ts);
             let bounds = match &verdict {
                 Verdict::Keep => Some((info.min_ts, info.max_ts)),
@@ -83,10 +81,8 @@ impl RemainingStreams {
             _ => None,
         };
         let row_rules: FxHashMap<u32, RowRules> = verdicts.into_iter().filter_map(row_rules).collect();
-        let delete_filter = (!row_rules.is_empty()).then(|| BlockDeleteFilter {
-            filter: DeleteFilter::new(rules.clone()),
-            streams: Arc::new(row_rules),
-        });
+        let delete_filter = (!row_rules.is_empty())
+            .then(|| BlockDeleteFilter { filter: DeleteFilter::new(rules.clone()), streams: row_rules });
         Ok(Self { streams, range: common.map_or(range, |c| range.intersect(&c)), delete_filter })
     }
 }
@@ -118,13 +114,6 @@ fn common_range(verdicts: &[StreamVerdict]) -> Option<TimeRange> {
 }
 
 impl BlockDeleteFilter {
-    /// Returns a separate filter for a scan of `streams`, or `None` if none of them needs filtering.
-    pub(crate) fn for_streams(&self, streams: &[u32]) -> Option<Self> {
-        let fork =
-            || Self { filter: DeleteFilter::new(self.filter.rules().clone()), streams: self.streams.clone() };
-        streams.iter().any(|s| self.applies_to(*s)).then(fork)
-    }
-
     /// Returns `true` if the stream needs row-level filtering.
     pub(crate) fn applies_to(&self, stream: u32) -> bool {
         self.streams.contains_key(&stream)

@@ -2,7 +2,7 @@
 //!
 //! # Invalidation
 //! Entries are never invalidated. Blocks are immutable, and the key of a partial aggregate covers all other
-//! inputs: tenant, query, shard, steps, earlier overlapping blocks, and the delete and retention rules that
+//! inputs: tenant, query, steps, earlier overlapping blocks, and the delete and retention rules that
 //! apply. A compaction or a delete request therefore changes the key. Entries are evicted by size, or after
 //! 15 idle minutes.
 
@@ -54,18 +54,16 @@ pub(crate) enum CachedResult {
 pub(crate) struct BlockAggregate {
     /// Empty if no stream matches.
     pub(crate) encoded: Bytes,
-    /// Line bytes that were scanned to compute it.
-    pub(crate) scanned_bytes: u64,
     /// Whether an entry had a pipeline error, which fails any query that includes the entry.
     pub(crate) has_error: bool,
 }
 
 impl BlockAggregate {
     /// Encodes a block's partial aggregate. `None` means that no stream matches.
-    pub(crate) fn encode(partial: Option<&PartialAggregate>, scanned_bytes: u64) -> Self {
+    pub(crate) fn encode(partial: Option<&PartialAggregate>) -> Self {
         let encoded = partial.map_or_else(Vec::new, PartialAggregate::encode).into_boxed_slice();
         let has_error = partial.is_some_and(PartialAggregate::has_error);
-        Self { encoded: encoded.into(), scanned_bytes, has_error }
+        Self { encoded: encoded.into(), has_error }
     }
 
     /// Decodes the partial aggregate. Returns `None` if no stream matches.

@@ -161,8 +161,8 @@ impl CompiledQuery {
         let query = LogQuery {
             selector: Selector { matchers: vec![never] },
             predicate: Default::default(),
-            conditions: Default::default(),
-            field_filter: None,
+            required_values: Vec::new(),
+            column_filters: Default::default(),
             pipeline: None,
             range: None,
             deferred_error: None,

@@ -4,12 +4,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::{Batch, EntryHash, GroupVolume, PushStamp, Result, StreamId, TenantId};
+use skald_model::{Batch, GroupVolume, PushStamp, Result, StreamId, TenantId};
 
 use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
-    IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask, VolumesTask,
+    EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    VolumesTask,
 };
 
 /// One tenant's batch, addressed to one ingester.
@@ -35,7 +36,7 @@ pub struct MemorySource {
     /// Streams to skip, because another source serves them.
     pub skip: Arc<HashSet<StreamId>>,
     /// Entries to skip, because they are duplicated in another source. Usually empty.
-    pub exclude: Arc<HashSet<(StreamId, EntryHash)>>,
+    pub exclude: Arc<HashSet<EntryKey>>,
 }
 
 impl MemorySource {
@@ -92,16 +93,8 @@ pub trait Ingester: Send + Sync + 'static {
     /// Returns the matching streams that have entries in memory.
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams>;
 
-    /// Returns the identities of entries up to `read_lsn` ([`IngesterStreams::read_lsn`]), for deduplication.
-    ///
-    /// # Errors
-    /// `Kind::InvalidArgument` if there are too many entries to compare.
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        version: i64,
-        read_lsn: u64,
-    ) -> Result<Vec<(StreamId, EntryHash)>>;
+    /// Returns the distinct keys of the entries up to `read_lsn` ([`IngesterStreams::read_lsn`]), sorted.
+    async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>>;
 
     /// Returns the volume of the matching streams, counted entry by entry. Omits the streams in `skip`, which
     /// another source counts.

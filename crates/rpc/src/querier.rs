@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId, Timestamp};
+use skald_model::{GroupVolume, Result, TenantId, Timestamp};
 
 use crate::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats,
+    StreamsTask, VolumesTask,
 };
 
 /// A reference to a block, with enough metadata to open it without reading the Delta log.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BlockRef {
     /// The path, relative to the tenant's table.
     pub path: Arc<str>,
@@ -20,12 +20,14 @@ pub struct BlockRef {
     /// The file offset of the block's tail (indexes and Parquet footer). One read from here to the end of the
     /// file is enough to open the block.
     pub tail_offset: u64,
-    /// Length of the count index, which ends at `tail_offset`; 0 if the block has none.
-    pub count_index_bytes: u64,
-    /// Length of the ID filter's header, which directly precedes the count index; 0 if not stored there.
-    pub id_filter_header_bytes: u64,
-    /// Length of the ID filter's slices, which directly precede its header.
-    pub id_filter_slices_bytes: u64,
+    /// The encoded section directory, which locates the block's indexes. Empty for blocks of format version 1.
+    pub sections: Arc<str>,
+    /// The ID of the compaction that wrote the block, or 0 for a flushed block.
+    pub run: u64,
+    /// The position of the block in that compaction's output.
+    pub part: u32,
+    /// The block's position among the blocks of a log query, by arrival. It orders entries with equal timestamps.
+    pub sequence: u32,
     /// When the earliest entry was received, in seconds since the Unix epoch; 0 if unknown.
     pub min_received: i64,
     /// All delete requests up to this generation have been applied to the block.
@@ -36,54 +38,28 @@ pub struct BlockRef {
     pub max_ts: Timestamp,
 }
 
-/// One of `count` hash partitions of a tenant's streams, by stream ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shard {
-    /// The index of this shard, less than `count`.
-    pub index: u32,
-    /// The number of shards, at least 1.
-    pub count: u32,
-}
-
-impl Shard {
-    /// The single shard that contains all streams.
-    pub const ALL: Self = Self { index: 0, count: 1 };
-
-    /// Returns `true` if `stream` belongs to this shard.
-    pub fn contains(self, stream: StreamId) -> bool {
-        stream.0 % u64::from(self.count) == u64::from(self.index)
-    }
-}
-
 /// Runs query tasks over the blocks that the caller specifies.
 #[async_trait]
 pub trait Querier: Send + Sync + 'static {
     /// Returns the first entries of a log query.
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult>;
 
-    /// Returns the partial aggregates of a metric query over the streams of `shard`. Entries are deduplicated
-    /// across `blocks`.
+    /// Returns the partial aggregates of a metric query over `blocks`. `others` are the blocks of the query's other
+    /// tasks that overlap them in time. An entry that occurs in several blocks is counted in the one that arrived first.
     async fn query_metric(
         &self,
         task: MetricTask,
         blocks: Vec<BlockRef>,
-        shard: Shard,
+        others: Vec<BlockRef>,
     ) -> Result<MetricResult>;
 
     /// Returns the distinct streams of the blocks, with their statistics merged across blocks.
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>>;
 
-    /// Returns the identities of entries, for deduplication.
-    ///
-    /// # Errors
-    /// `Kind::InvalidArgument` if there are too many entries to compare.
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        blocks: Vec<BlockRef>,
-    ) -> Result<Vec<(StreamId, EntryHash)>>;
+    /// Returns those of the task's entries that the blocks have, in arbitrary order.
+    async fn find_entries(&self, task: FindEntriesTask, blocks: Vec<BlockRef>) -> Result<Vec<EntryKey>>;
 
-    /// Returns the volume of the matching streams, computed from the blocks' stream indexes alone.
+    /// Returns the volume of the matching streams, without reading lines.
     ///
     /// # Errors
     /// `Kind::InvalidArgument` if the result is too large.

@@ -244,6 +244,7 @@ mod tests {
         LogEntry {
             timestamp,
             identity: EntryHash::new(timestamp, line.as_bytes(), LabelsRef::EMPTY),
+            sequence: 0,
             line: line.into(),
             labels: Arc::new(labels),
             stream: StreamId(1),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use skald_model::{
-    Digest, Direction, Labels, LabelsRef, LogEntry, QueryStats, RemovalSpec, Result, Selector, StreamId,
+    Digest, Direction, EntryHash, Labels, LabelsRef, LogEntry, QueryStats, RemovalSpec, Selector, StreamId,
     TenantId, TimeRange, Timestamp, VolumeSpec,
 };
 
@@ -142,12 +142,20 @@ pub struct VolumesTask {
     pub spec: VolumeSpec,
 }
 
-/// Collects entry identities, to deduplicate entries that several ingesters or blocks hold.
-///
-/// An entry's *identity* is the hash of its timestamp, line and structured metadata
-/// ([`skald_model::EntryHash`]).
+/// Identifies an entry within a tenant, for deduplication across sources.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct EntryKey {
+    /// The entry's stream.
+    pub stream: StreamId,
+    /// The entry's timestamp, by which a block can find it.
+    pub timestamp: Timestamp,
+    /// The hash of its timestamp, line and structured metadata.
+    pub hash: EntryHash,
+}
+
+/// Lists the [keys](EntryKey) of entries.
 #[derive(Clone, Debug)]
-pub struct IdentitiesTask {
+pub struct EntryKeysTask {
     /// The tenant to query.
     pub tenant: TenantId,
     /// Only entries in this range are collected.
@@ -158,21 +166,15 @@ pub struct IdentitiesTask {
     pub removals: Option<Arc<RemovalSpec>>,
 }
 
-/// The maximum number of entry identities that one task collects or compares.
-pub const MAX_IDENTITIES: usize = 2_000_000;
-
-/// Checks that at most `max` entries need deduplication by identity.
-///
-/// # Errors
-/// `Kind::InvalidArgument`, with a message for the user, if `count` exceeds `max`.
-pub fn check_identity_limit(count: usize, max: usize) -> Result<()> {
-    if count <= max {
-        return Ok(());
-    }
-    Err(skald_model::Error::invalid(format!(
-        "more than {max} entries overlap across ingesters or blocks and would need deduplication; narrow the time range or \
-         the selector, or wait until they are flushed and compacted"
-    )))
+/// Looks up entries in blocks.
+#[derive(Clone, Debug)]
+pub struct FindEntriesTask {
+    /// The tenant to query.
+    pub tenant: TenantId,
+    /// The entries to look up.
+    pub entries: Vec<EntryKey>,
+    /// Delete and retention rules to apply; `None` if there are none.
+    pub removals: Option<Arc<RemovalSpec>>,
 }
 
 /// A stream and the statistics of its entries in one source (an ingester or a set of blocks).

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use prometheus::Registry;
-use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId};
+use skald_model::{GroupVolume, Result, TenantId};
 use skald_rpc::Querier;
 use skald_rpc::grpc::{ClientConfig, Connection, QuerierClient, Services};
-use skald_rpc::querier::{BlockRef, Shard};
+use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats,
+    StreamsTask, VolumesTask,
 };
 use skald_runtime::CancellationToken;
 use skald_runtime::grpc::MessageLimits;
@@ -45,13 +45,13 @@ impl Querier for HangingQuerier {
     async fn query_logs(&self, _: LogTask, _: Vec<BlockRef>) -> Result<LogResult> {
         self.hang().await
     }
-    async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Shard) -> Result<MetricResult> {
+    async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Vec<BlockRef>) -> Result<MetricResult> {
         self.hang().await
     }
     async fn streams(&self, _: StreamsTask, _: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         self.hang().await
     }
-    async fn identities(&self, _: IdentitiesTask, _: Vec<BlockRef>) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn find_entries(&self, _: FindEntriesTask, _: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
         self.hang().await
     }
     async fn volumes(&self, _: VolumesTask, _: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
@@ -86,7 +86,7 @@ async fn dropping_call_cancels_querier_task() {
         max_bytes: u64::MAX,
         removals: None,
     };
-    let call = client.query_metric(task, Vec::new(), Shard::ALL);
+    let call = client.query_metric(task, Vec::new(), Vec::new());
     tokio::select! {
         response = call => panic!("{response:?}"),
         event = events_rx.recv() => assert_eq!(event, Some("started")),

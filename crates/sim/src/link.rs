@@ -4,13 +4,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId};
+use skald_model::{GroupVolume, Result, StreamId, TenantId};
 use skald_rpc::Ingester;
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
-    IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
+    EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
 
 use crate::network::Network;
@@ -51,13 +51,8 @@ impl Ingester for Link {
         self.call("streams", |i| async move { i.streams(task, version).await }).await
     }
 
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        version: i64,
-        read_lsn: u64,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.call("identities", |i| async move { i.identities(task, version, read_lsn).await }).await
+    async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
+        self.call("entry_keys", |i| async move { i.entry_keys(task, version, read_lsn).await }).await
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {

@@ -110,7 +110,7 @@ async fn list_fields(args: &TableArgs) -> Result<()> {
     }
     let bytes: u64 = fields.values().map(|field| field.bytes).sum();
     println!(
-        "{} fields have columns, using {bytes} bytes ({:.2}% of the table). Compaction creates field columns: {compacted} of {} blocks are \
+        "{} fields have columns, using {bytes} bytes ({:.2}% of the table). Compaction adds the columns of queried fields: {compacted} of {} blocks are \
          compacted.",
         fields.values().filter(|field| field.blocks > 0).count(),
         percent(bytes),

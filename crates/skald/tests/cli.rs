@@ -89,6 +89,18 @@ fn queries_pushed_lines() {
 }
 
 #[test]
+fn explains_queries() {
+    let (_dir, server) = Server::start_temp(&[]);
+    client_stdout(&server, &["push", "-l", "app=demo"], "one\ntwo\nthree");
+    let count = r#"count_over_time({app="demo"}[5m])"#;
+    for query in [&[r#"{app="demo"}"#][..], &["--instant", count]] {
+        let output = run_client(&server, &[&["query", "--explain", "--quiet"], query].concat(), "");
+        let plan = stderr(&output).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(plan.starts_with("STEP BLOCKS PAGES ROWS BYTES TIME ingester - - 3 11"), "{query:?}: {plan}");
+    }
+}
+
+#[test]
 fn paginates_large_results() {
     let (dir, server) = Server::start_temp(&[]);
     // Four entries share each timestamp, so that page boundaries fall between entries with equal timestamps.

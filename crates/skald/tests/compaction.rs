@@ -236,8 +236,8 @@ fn creates_columns_for_queried_fields() {
     let dir = tempfile::tempdir().unwrap();
     // Delay compaction until field usage has been recorded.
     let server = start_with(dir.path(), &FAST_CONFIG.replace("100ms, min", "10h, min"), "");
-    // Random values compress badly, so their columns exceed the size budget for fields that are never
-    // queried.
+    // Random values compress badly, so the size budget for fields that are never queried does not
+    // reach the most expensive one.
     let random = |seed: u64| {
         let mixed = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 40
@@ -245,21 +245,26 @@ fn creates_columns_for_queried_fields() {
     let base_time = now() - 60 * SECOND;
     for half in 0..2 {
         let numbers = half * 2500..(half + 1) * 2500;
-        let line =
-            |i: u64| format!(r#"{{"took":{},"size":{}}}"#, random(2 * i) % 2000, random(2 * i + 1) % 2000);
+        let line = |i: u64| {
+            let [took, size, rank] = [0, 1, 2].map(|field| random(3 * i + field));
+            format!(r#"{{"took":{},"size":{},"rank":{}}}"#, took % 2000, size % 500, rank % 500)
+        };
         let lines: Vec<(i64, String)> = numbers.map(|i| (base_time + i as i64, line(i))).collect();
         server.push(&lines.iter().map(|(time, line)| (*time, line.as_str())).collect::<Vec<_>>());
         server.flush();
     }
+    let flushed = server.get("/api/v1/field-columns").1;
+    assert!(flushed.contains("size") && !flushed.contains("took"), "{flushed}");
     let query = url_encode(r#"sum(count_over_time({app="test"} | json | took > 5 [1h]))"#);
     assert_eq!(server.get(&format!("/loki/api/v1/query?query={query}")).0, 200);
     server.terminate();
 
     let server = start(dir.path(), "");
     let columns = || server.get("/api/v1/field-columns");
-    poll_until(|| columns() == (200, r#"{"fields":{"took":1.0}}"#.to_owned()), || format!("{:?}", columns()));
+    poll_until(|| columns().1.contains(r#""took":1.0"#), || format!("{:?}", columns()));
     let output = support::run(&["table", "fields", "--data", dir.path().to_str().unwrap()]);
     let output = String::from_utf8(output.stdout).unwrap();
-    let took: Vec<&str> = output.lines().nth(1).unwrap().split_whitespace().collect();
+    let took: Vec<&str> =
+        output.lines().find(|line| line.starts_with("took")).unwrap().split_whitespace().collect();
     assert_eq!((took[0], took[1], took[4]), ("took", "1", "1"), "{output}");
 }

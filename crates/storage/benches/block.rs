@@ -4,23 +4,19 @@
 #![expect(clippy::disallowed_methods, reason = "benchmarks may spawn threads and read the system clock")]
 
 use std::hint::black_box;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use memchr::memmem::Finder;
 use skald_model::line_filter::{LineFilter, Needle};
-use skald_model::time::MINUTE;
 use skald_model::{
-    Digest, Direction, EntryHash, Labels, LabelsRef, LinePredicate, MetadataProjection, Selector, StreamId,
-    TenantId, TimePrecision, TimeRange, Verdict,
+    Digest, EntryHash, Labels, LabelsRef, LinePredicate, Selector, StreamId, TenantId, TimeRange, Verdict,
 };
 use skald_storage::block::merge::{Merge, MergeOptions, MergeStep, Purge, Rewriter, RowFilter, StreamFilter};
 use skald_storage::block::{
-    BlockMeta, BlockOptions, BlockWriter, BuiltIdFilter, FetchedBytes, IdFilterBuilder, LineIndexKeys,
-    PageMasks, PageProbe, PreparedPredicate, ScanBuffers, ScanPlan, ScanRequest, TopRows, WordIndex,
-    WordIndexBuilder, plan_scan, scan_columns, scan_pages,
+    BlockDecoder, BlockMeta, BlockOptions, BlockWriter, FetchedBytes, LINE_INDEXES, LineIndexKeys,
+    LoadedIndex, PageProbe, PageSet, PreparedPredicate, RowSelection, ScanBuffers,
 };
 use zstd_safe::{CCtx, CParameter, DCtx};
 
@@ -234,64 +230,43 @@ fn build(c: &mut Criterion, corpus: &Corpus) {
     group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
     let options = BlockOptions::default();
     group.bench_function("block", |b| b.iter(|| corpus.block(&options)));
-    let unindexed = BlockOptions { filter_bits_per_key: 0.0, word_index: false, ..options };
-    group.bench_function("block without filter and words", |b| b.iter(|| corpus.block(&unindexed)));
-    let pages = corpus.pages();
-    let mut masks = PageMasks::default();
-    group.bench_function("masks", |b| {
-        b.iter(|| pages.iter().for_each(|(data, lengths)| masks.fill(data, lengths)));
-    });
-    group.bench_function("masks and id filter", |b| b.iter(|| build_id_filter(&pages)));
-    group.bench_function("masks and word index", |b| b.iter(|| build_word_index(&pages)));
     group.finish();
-}
-
-fn build_id_filter(pages: &[(Vec<u8>, Vec<u32>)]) -> BuiltIdFilter {
-    let mut builder = IdFilterBuilder::new(BlockOptions::default().filter_bits_per_key);
-    let mut masks = PageMasks::default();
-    for (data, lengths) in pages {
-        masks.fill(data, lengths);
-        builder.add_page(data, &masks);
-    }
-    builder.finish()
-}
-
-fn build_word_index(pages: &[(Vec<u8>, Vec<u32>)]) -> Vec<u8> {
-    let mut builder = WordIndexBuilder::default();
-    let mut masks = PageMasks::default();
-    for (data, lengths) in pages {
-        masks.fill(data, lengths);
-        builder.add_page(data, &masks);
-    }
-    builder.finish()
 }
 
 struct OpenBlock {
     meta: BlockMeta,
     fetched: FetchedBytes,
+    indexes: Vec<LoadedIndex>,
 }
 
 impl OpenBlock {
-    fn plan(&self, predicate: &PreparedPredicate) -> ScanPlan {
-        let (range, metadata) = (TimeRange::ALL, &MetadataProjection::All);
-        let streams = &self.meta.streams().select(&Selector::default(), range).expect("valid stream index");
-        let request = ScanRequest { streams, range, predicate, conditions: &[], metadata, ids: None };
-        plan_scan(&self.meta, &request).expect("failed to plan scan")
+    fn load_indexes(&self) -> Vec<LoadedIndex> {
+        let locations = LINE_INDEXES.iter().filter_map(|kind| kind.locate(self.meta.sections()));
+        locations.map(|location| location.load(&self.fetched).expect("valid line index")).collect()
     }
 
+    fn probe(&self, keys: &LineIndexKeys) -> Option<PageSet> {
+        let mut probe = PageProbe::new(keys);
+        self.indexes.iter().for_each(|index| probe.apply(keys, index, &self.fetched));
+        probe.pages()
+    }
+
+    fn select_all(&self) -> RowSelection {
+        let streams = self.meta.streams().select(&Selector::default(), TimeRange::ALL);
+        RowSelection::for_streams(&self.meta, &streams.expect("valid block"), TimeRange::ALL)
+            .expect("valid block")
+    }
+
+    /// Returns the number of matching lines.
     fn scan(&self, predicate: &PreparedPredicate, buffers: &mut ScanBuffers) -> u64 {
-        let plan = self.plan(predicate);
-        let mut matched = 0;
-        for part in plan.parts(&self.meta, u64::MAX) {
-            let visit = |row: skald_storage::block::Row<'_>| {
-                black_box(row.line);
-                ControlFlow::Continue(())
-            };
-            let (stats, _) =
-                scan_pages(&self.meta, &plan, &part, &self.fetched, buffers, visit).expect("valid block");
-            matched += stats.matched;
+        let mut selection = self.select_all();
+        if let Some(pages) = self.probe(predicate.keys()) {
+            selection.retain_pages(&self.meta, &pages, |_| true);
         }
-        matched
+        let mut decoder = BlockDecoder::new(&self.meta, &self.fetched, buffers);
+        let search =
+            |(page, part)| decoder.search_page(page, &part, predicate).expect("valid block").row_count();
+        selection.split_by_page(&self.meta).into_iter().map(search).sum()
     }
 }
 
@@ -299,8 +274,9 @@ fn read(c: &mut Criterion, corpus: &Corpus) {
     let file = Bytes::from(corpus.block(&BlockOptions::default()));
     let meta = BlockMeta::parse(&file, file.len() as u64).expect("valid block");
     let footer = file.slice(meta.tail_offset() as usize..);
-    let block = OpenBlock { meta, fetched: FetchedBytes::from_file(file.clone()) };
-    let mut buffers = ScanBuffers::new();
+    let mut block = OpenBlock { meta, fetched: FetchedBytes::from_file(file.clone()), indexes: Vec::new() };
+    block.indexes = block.load_indexes();
+    let mut buffers = ScanBuffers::default();
 
     let mut group = c.benchmark_group("read");
     group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
@@ -310,45 +286,32 @@ fn read(c: &mut Criterion, corpus: &Corpus) {
             b.iter(|| block.scan(&predicate, &mut buffers))
         });
     }
-    let all = PreparedPredicate::all();
-    for (name, unit) in [("times", 1), ("minutes", MINUTE)] {
-        group.bench_function(name, |b| {
-            b.iter(|| {
-                let (plan, mut n) = (block.plan(&all), 0);
-                let columns = plan.column_sources(&block.meta, TimePrecision::Multiples(unit), false);
-                let count_rows = |_, rows: skald_model::RowColumns<'_>| n += rows.times.len();
-                scan_columns(&block.meta, &plan, &block.fetched, &mut buffers, columns, count_rows)
-                    .expect("valid block");
-                assert_eq!(n as u64, corpus.rows);
-            });
-        });
-    }
-    for (name, needle, all) in [("newest 1000", "", true), ("newest 1000 with GET", "GET", false)] {
-        let predicate = contains(needle);
-        group.bench_function(name, |b| {
-            b.iter(|| {
-                let mut top = TopRows::new(block.plan(&predicate), Direction::Backward, 1000, all);
-                top.step(&block.meta, &block.fetched, &mut buffers, |_| true).expect("valid block");
-                top.into_rows()
-            });
-        });
-    }
+    let (all, mut timestamps, mut lengths) = (block.select_all(), Vec::new(), Vec::new());
+    assert_eq!(all.row_count(), corpus.rows);
+    let mut decoder = BlockDecoder::new(&block.meta, &block.fetched, &mut buffers);
+    group.bench_function("timestamps", |b| {
+        b.iter(|| decoder.read_timestamps(&all, 0, black_box(&mut timestamps)).expect("valid block"));
+    });
+    group.bench_function("line lengths", |b| {
+        b.iter(|| decoder.read_line_lengths(&all, 0, black_box(&mut lengths)).expect("valid block"));
+    });
     group.finish();
 
     let mut group = c.benchmark_group("index");
     group.bench_function("parse footer", |b| {
         b.iter(|| BlockMeta::parse(&footer, file.len() as u64).expect("valid block"));
     });
-    let filter = build_id_filter(&corpus.pages()).open().expect("valid ID filter");
-    let absent = contains("aaaaaaaabbbbbbbbcccccccc12345678");
-    let words = WordIndex::open(&build_word_index(&corpus.pages()).into()).expect("valid word index");
-    let count = |keys: &LineIndexKeys| {
-        let probe = PageProbe::new(Some(&filter), Some(&words), keys);
-        (0..filter.pages()).filter(|p| probe.may_match(*p)).count()
-    };
-    group.bench_function("probe a block for an id", |b| b.iter(|| count(absent.keys())));
-    let word = contains("Connection refused");
-    group.bench_function("probe a block for words", |b| b.iter(|| count(word.keys())));
+    group.bench_function("load line indexes", |b| b.iter(|| block.load_indexes()));
+    for (name, needle) in [
+        ("an id", "aaaaaaaabbbbbbbbcccccccc12345678"),
+        ("words", "Connection refused"),
+        ("an IP address", "10.1.2.3"),
+    ] {
+        let predicate = contains(needle);
+        group.bench_function(format!("probe a block for {name}"), |b| {
+            b.iter(|| block.probe(predicate.keys()))
+        });
+    }
     group.finish();
 }
 
@@ -379,7 +342,7 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let prune = |keep: StreamFilter| {
         let (fetched, size) = (FetchedBytes::from_file(file.clone()), file.len() as u64);
         let meta = BlockMeta::parse_for_copy(&fetched, size, u64::MAX).expect("valid block");
-        let mut purge = Purge::new(meta, keep, true, &options).expect("filter options are unchanged");
+        let mut purge = Purge::new(meta, keep, true, &options).expect("line indexes are loaded");
         run_rewrite(&mut *purge, &file)
     };
     let mut group = c.benchmark_group("rewrite");

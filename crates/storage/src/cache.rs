@@ -138,13 +138,15 @@ where
     /// Like [`get_or_load`](Self::get_or_load), but runs the load in its own task. Other callers waiting for
     /// the same key therefore make progress even if this future is not polled.
     ///
+    /// Also returns whether the value was cached.
+    ///
     /// # Errors
     /// The outer error means that the load panicked.
     pub async fn get_or_spawn_load<E>(
         &self,
         key: K,
         load: impl Future<Output = Result<V, E>> + Send + 'static,
-    ) -> Result<Result<V, Arc<E>>, JoinError>
+    ) -> Result<(Result<V, Arc<E>>, bool), JoinError>
     where
         K: Clone,
         E: Send + Sync + 'static,
@@ -152,10 +154,10 @@ where
         if let Some(value) = self.cache.get(&key).await {
             self.instruments.fetched.inc();
             self.instruments.hits.inc();
-            return Ok(Ok(value));
+            return Ok((Ok(value), true));
         }
         let cache = self.clone();
-        run_in_task(async move { cache.get_or_load(key, load).await }).await
+        run_in_task(async move { (cache.get_or_load(key, load).await, false) }).await
     }
 
     /// Caches `value` under `key`.
@@ -241,8 +243,8 @@ mod tests {
         let mut first = Box::pin(cache.get_or_spawn_load(1, load()));
         assert!(futures::poll!(&mut first).is_pending());
         assert_eq!(cache.get_or_load(1, load()).await.as_deref(), Ok(&b"x"[..]), "joins the first load");
-        assert_eq!(first.await.unwrap().as_deref(), Ok(&b"x"[..]));
-        assert_eq!(cache.get_or_spawn_load(1, load()).await.unwrap().as_deref(), Ok(&b"x"[..]));
+        assert_eq!(first.await.unwrap(), (Ok(Bytes::from_static(b"x")), false));
+        assert_eq!(cache.get_or_spawn_load(1, load()).await.unwrap(), (Ok(Bytes::from_static(b"x")), true));
         assert_eq!((cache.instruments.fetched.get(), cache.instruments.hits.get()), (3, 2));
     }
 }

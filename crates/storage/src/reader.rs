@@ -21,6 +21,7 @@ use futures::future::try_join_all;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, Result};
 use sha2::{Digest as _, Sha256};
+use skald_model::CacheStats;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::MAX_INLINE_BYTES;
 use tokio::sync::Semaphore;
@@ -80,6 +81,8 @@ pub struct ReadPages {
     pub fetched: FetchedBytes,
     /// Size of the pages in bytes, including the gaps in coalesced requests.
     pub bytes_read: u64,
+    /// Lookups in the page caches.
+    pub cache: CacheStats,
     /// The memory reserved for the pages.
     pub reservation: Reservation,
 }
@@ -139,22 +142,26 @@ impl BlockReader {
         let cached_bytes: usize = found.iter().map(|(_, bytes)| bytes.len()).sum();
         let bytes_read = cached_bytes as u64 + requests.iter().map(range_len).sum::<u64>();
         let reservation = budget.reserve_clamped(bytes_read as usize).await;
+        let requested = if self.0.has_cache() { (found.len() + missing.len()) as u64 } else { 0 };
+        let mut cache = CacheStats { requested, found: found.len() as u64 };
         if !missing.is_empty() {
             let (inner, location) = (self.0.clone(), location.clone());
             let load = async move {
                 if inner.has_cache() {
                     inner.load(&location, file, missing).await
                 } else {
-                    inner.fetch(&location, &requests).await
+                    Ok((inner.fetch(&location, &requests).await?, 0))
                 }
             };
             // Use a separate task, so that the request permits are released even if the caller stops polling.
-            found.extend(run_in_task(load).await??);
+            let (loaded, disk_hits) = run_in_task(load).await??;
+            cache.found += disk_hits;
+            found.extend(loaded);
             found.sort_unstable_by_key(|(start, _)| *start);
         }
         let mut fetched = FetchedBytes::new();
         found.into_iter().for_each(|(start, bytes)| fetched.insert(start, bytes));
-        Ok(ReadPages { fetched, bytes_read, reservation })
+        Ok(ReadPages { fetched, bytes_read, cache, reservation })
     }
 
     /// Reads a file's footer. It is cached on disk only, because the caller caches the parsed form in memory.
@@ -227,10 +234,10 @@ impl Inner {
     }
 
     /// Loads and caches pages that missed the memory cache. Joins in-flight loads of the same pages, and
-    /// loads a page itself if the joined load fails.
-    async fn load(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Chunks> {
+    /// loads a page itself if the joined load fails. Also returns the number of disk cache hits.
+    async fn load(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<(Chunks, u64)> {
         let (guard, shared) = self.inflight.claim(file, pages);
-        let mut loaded = self.load_and_cache(location, file, guard.pages.clone()).await?;
+        let (mut loaded, disk_hits) = self.load_and_cache(location, file, guard.pages.clone()).await?;
         guard.finish(&loaded);
         let mut failed = Vec::new();
         for (page, load) in shared {
@@ -239,13 +246,20 @@ impl Inner {
                 None => failed.push(page),
             }
         }
-        loaded.extend(self.load_and_cache(location, file, failed).await?);
-        Ok(loaded)
+        loaded.extend(self.load_and_cache(location, file, failed).await?.0);
+        Ok((loaded, disk_hits))
     }
 
-    /// Loads pages from the disk cache or the object store, and populates both caches.
-    async fn load_and_cache(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Chunks> {
+    /// Loads pages from the disk cache or the object store, and populates both caches. Also returns the number of
+    /// disk cache hits.
+    async fn load_and_cache(
+        &self,
+        location: &Path,
+        file: FileId,
+        pages: Vec<Range<u64>>,
+    ) -> Result<(Chunks, u64)> {
         let (mut loaded, missing) = self.lookup_disk(file, pages).await;
+        let disk_hits = loaded.len() as u64;
         let chunks = self.fetch(location, &self.coalescing.requests(&missing)).await?;
         let bytes: usize = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
         let extract = move || extract_pages(&chunks, &missing);
@@ -265,7 +279,7 @@ impl Inner {
                 memory.insert(key, page).await;
             }
         }
-        Ok(loaded)
+        Ok((loaded, disk_hits))
     }
 
     /// Fetches ranges from the object store, concurrently up to the permit limit.

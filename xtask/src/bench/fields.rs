@@ -92,14 +92,13 @@ pub(super) fn run(options: &Options) -> Result<bool> {
     Ok(true)
 }
 
-/// Waits until all blocks are compacted, which creates their field columns.
+/// Waits until all blocks are compacted, which gives the queried fields their columns.
 fn wait_for_compaction(setup: &Setup) -> Result<()> {
     let started = Instant::now();
     loop {
         let output = setup.run_command(&["table", "fields"])?;
-        let counts = output
-            .split_once("Compaction creates field columns: ")
-            .and_then(|(_, rest)| rest.split_once(" blocks"));
+        let counts =
+            output.split_once("columns of queried fields: ").and_then(|(_, rest)| rest.split_once(" blocks"));
         let (compacted, total) = counts.and_then(|(counts, _)| counts.split_once(" of ")).unwrap_or_default();
         if !total.is_empty() && compacted == total {
             return Ok(());

@@ -168,6 +168,7 @@ mod tests {
             labels: Arc::new(labels),
             stream: StreamId(1),
             identity: EntryHash(1),
+            sequence: 0,
         };
         let mut out = Vec::new();
         format.write_entry(&mut out, &entry);

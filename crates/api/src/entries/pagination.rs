@@ -172,6 +172,7 @@ mod tests {
             labels: Arc::new(labels),
             stream: StreamId(u64::from(index % 3)),
             identity: EntryHash::new(timestamp, &line, LabelsRef::EMPTY),
+            sequence: 0,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use skald_model::labels::pack_pair;
+use skald_model::labels::pack_pair_bytes;
 
 use super::decode_budget::{BudgetExceeded, DecodeBudget};
 use super::utf8;
@@ -31,9 +31,10 @@ impl MetadataPacker {
         let start = self.scratch.len();
         sanitize_name(name, &mut self.scratch);
         let name_end = self.scratch.len();
-        match simdutf8::basic::from_utf8(value) {
-            Ok(_) => self.scratch.extend_from_slice(value),
-            Err(_) => utf8::strip_invalid(value, &mut self.scratch),
+        if value.is_ascii() || simdutf8::basic::from_utf8(value).is_ok() {
+            self.scratch.extend_from_slice(value);
+        } else {
+            utf8::strip_invalid(value, &mut self.scratch);
         }
         let end = self.scratch.len();
         if name_end > start && end > name_end {
@@ -68,8 +69,7 @@ impl MetadataPacker {
                 if self.pairs.get(i + 1).is_some_and(|next| name(next) == name(pair)) {
                     continue;
                 }
-                let as_str = |r: &Range<usize>| std::str::from_utf8(&scratch[r.clone()]).unwrap_or_default();
-                pack_pair(&mut self.packed, as_str(&pair.name), as_str(&pair.value));
+                pack_pair_bytes(&mut self.packed, name(pair), &scratch[pair.value.clone()]);
             }
             self.pairs.clear();
             self.scratch.clear();
@@ -95,8 +95,8 @@ fn sanitize_name(name: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(b"key_");
     }
     let is_valid = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
-    if name.iter().all(is_valid) {
-        out.extend_from_slice(name);
+    if name.is_ascii() {
+        out.extend(name.iter().map(|byte| if is_valid(byte) { *byte } else { b'_' }));
         return;
     }
     for chunk in name.utf8_chunks() {

@@ -20,7 +20,7 @@ pub(super) fn respond(response: QueryResponse) -> HandlerResult {
         return Err(ApiError::bad_request("legacy endpoints only support streams result type"));
     };
     let mut suffix = b"],".to_vec();
-    stats::write(&mut suffix, &response.stats);
+    stats::write(&mut suffix, &response.stats, false);
     suffix.extend_from_slice(b"}\n");
     let rows: Box<dyn RowWriter> = Box::new(LegacyStreamWriter::new(entries));
     let buffer = b"{\"streams\":[".to_vec();

@@ -25,8 +25,9 @@ pub(crate) trait RowWriter: Send + 'static {
     fn write_next(&mut self, out: &mut Vec<u8>) -> bool;
 }
 
-/// Encodes a query result as JSON. `flags` only affect log stream results.
-pub(crate) fn respond(response: QueryResponse, flags: &EncodingFlags) -> Response {
+/// Encodes a query result as JSON. `flags` only affect log stream results. `explain` adds the executed plan to
+/// the statistics.
+pub(crate) fn respond(response: QueryResponse, flags: &EncodingFlags, explain: bool) -> Response {
     let mut prefix = b"{\"status\":\"success\",".to_vec();
     if !response.warnings.is_empty() {
         prefix.extend_from_slice(b"\"warnings\":");
@@ -63,7 +64,7 @@ pub(crate) fn respond(response: QueryResponse, flags: &EncodingFlags) -> Respons
             Box::new(SeriesWriter::new(Vec::new(), false))
         }
     };
-    stats::write(&mut suffix, &response.stats);
+    stats::write(&mut suffix, &response.stats, explain);
     suffix.extend_from_slice(b"}}\n");
     chunked_response(Chunks { buffer: prefix, rows: Some(rows), suffix, reservation: response.memory })
 }

@@ -2,25 +2,12 @@
 
 use std::io::Write as _;
 
-use skald_model::QueryStats;
+use skald_model::{CacheStats, Explain, QueryStats};
 
-const EMPTY_CACHE_STATS: &str = r#"{"entriesFound":0,"entriesRequested":0,"entriesStored":0,"bytesReceived":0,"bytesSent":0,"requests":0,"downloadTime":0,"queryLengthServed":0}"#;
+use super::json;
 
-/// Loki's names for its caches.
-const CACHE_NAMES: [&str; 9] = [
-    "chunk",
-    "index",
-    "result",
-    "statsResult",
-    "volumeResult",
-    "seriesResult",
-    "labelResult",
-    "instantMetricResult",
-    "logResult",
-];
-
-/// Appends `"stats":{…}`.
-pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats) {
+/// Appends `"stats":{…}`. `explain` adds the executed plan, which Loki's format does not have.
+pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats, explain: bool) {
     let bytes = stats.block_bytes + stats.head_bytes + stats.structured_metadata_bytes;
     let lines = stats.block_lines + stats.head_lines;
     let per_second =
@@ -61,18 +48,68 @@ pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats) {
         stats.ingesters
     );
     write_store(out, &StoreStats { head: (stats.head_bytes, stats.head_lines), ..StoreStats::default() });
-    out.extend_from_slice(b"},\"cache\":{");
-    for (i, name) in CACHE_NAMES.iter().enumerate() {
-        let _ = write!(out, "{}\"{name}\":{EMPTY_CACHE_STATS}", if i > 0 { "," } else { "" });
-    }
+    out.extend_from_slice(b"},");
+    write_caches(out, stats);
     let _ = write!(
         out,
-        "}},\"index\":{{\"totalChunks\":{},\"postFilterChunks\":{},\"shardsDuration\":0,\"usedBloomFilters\":false,\
-         \"totalStreams\":{},\"chunkRefsLookupTime\":0,\"bloomFilterTime\":0}}}}",
+        ",\"index\":{{\"totalChunks\":{},\"postFilterChunks\":{},\"shardsDuration\":0,\"usedBloomFilters\":false,\
+         \"totalStreams\":{},\"chunkRefsLookupTime\":0,\"bloomFilterTime\":0}}",
         stats.blocks + stats.blocks_pruned,
         stats.blocks,
         stats.streams,
     );
+    if explain {
+        write_explain(out, &stats.explain);
+    }
+    out.push(b'}');
+}
+
+/// Appends `"cache":{…}`. Each of Skald's caches has the name of the closest cache in Loki.
+fn write_caches(out: &mut Vec<u8>, stats: &QueryStats) {
+    let used = [("chunk", stats.page_cache), ("index", stats.section_cache), ("result", stats.results_cache)];
+    let unused =
+        ["statsResult", "volumeResult", "seriesResult", "labelResult", "instantMetricResult", "logResult"];
+    let caches = used.into_iter().chain(unused.map(|name| (name, CacheStats::default())));
+    out.extend_from_slice(b"\"cache\":{");
+    for (i, (name, CacheStats { requested, found })) in caches.enumerate() {
+        let _ = write!(
+            out,
+            "{}\"{name}\":{{\"entriesFound\":{found},\"entriesRequested\":{requested},\"entriesStored\":0,\
+             \"bytesReceived\":0,\"bytesSent\":0,\"requests\":{requested},\"downloadTime\":0,\
+             \"queryLengthServed\":0}}",
+            separator(i),
+        );
+    }
+    out.push(b'}');
+}
+
+/// Appends `,"explain":{"steps":[…],"rejections":[…]}`.
+fn write_explain(out: &mut Vec<u8>, explain: &Explain) {
+    out.extend_from_slice(b",\"explain\":{\"steps\":[");
+    for (i, (step, stats)) in explain.steps.iter().enumerate() {
+        let _ = write!(
+            out,
+            "{}{{\"step\":\"{}\",\"blocks\":{},\"pages\":{},\"rows\":{},\"bytes\":{},\"seconds\":{}}}",
+            separator(i),
+            step.name(),
+            stats.blocks,
+            stats.pages,
+            stats.rows,
+            stats.bytes,
+            finite_or_zero(stats.seconds),
+        );
+    }
+    out.extend_from_slice(b"],\"rejections\":[");
+    for (i, rejection) in explain.rejections.iter().enumerate() {
+        let _ = write!(out, "{}{{\"step\":\"{}\",\"reason\":", separator(i), rejection.step.name());
+        json::write_string(out, &rejection.reason);
+        let _ = write!(out, ",\"blocks\":{}}}", rejection.blocks);
+    }
+    out.extend_from_slice(b"]}");
+}
+
+fn separator(index: usize) -> &'static str {
+    if index > 0 { "," } else { "" }
 }
 
 /// JSON cannot represent NaN or infinity.
@@ -119,7 +156,17 @@ fn write_store(out: &mut Vec<u8>, stats: &StoreStats) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+    use skald_model::{Step, StepStats};
+
     use super::*;
+
+    fn encode(stats: &QueryStats, explain: bool) -> Value {
+        let mut out = b"{".to_vec();
+        write(&mut out, stats, explain);
+        out.push(b'}');
+        serde_json::from_slice(&out).unwrap()
+    }
 
     #[test]
     fn writes_loki_stats_fields() {
@@ -130,12 +177,12 @@ mod tests {
             exec_seconds: 0.5,
             blocks: 2,
             blocks_pruned: 3,
+            page_cache: CacheStats { requested: 9, found: 8 },
+            section_cache: CacheStats { requested: 7, found: 6 },
+            results_cache: CacheStats { requested: 5, found: 4 },
             ..QueryStats::default()
         };
-        let mut out = b"{".to_vec();
-        write(&mut out, &stats);
-        out.push(b'}');
-        let v: serde_json::Value = serde_json::from_slice(&out).unwrap();
+        let v = encode(&stats, false);
         let field =
             |path: &str| v.pointer(&format!("/stats/{path}")).unwrap_or_else(|| panic!("{path}")).clone();
         assert_eq!(field("summary/totalBytesProcessed"), 1024);
@@ -145,5 +192,29 @@ mod tests {
         assert_eq!(field("ingester/store/chunk/headChunkBytes"), 24);
         assert_eq!(field("cache/logResult/requests"), 0);
         assert_eq!(field("index/totalChunks"), 5);
+        for (cache, requested, found) in [("chunk", 9, 8), ("index", 7, 6), ("result", 5, 4)] {
+            assert_eq!(field(&format!("cache/{cache}/entriesRequested")), requested);
+            assert_eq!(field(&format!("cache/{cache}/entriesFound")), found);
+        }
+    }
+
+    #[test]
+    fn writes_steps_and_rejections() {
+        let mut stats = QueryStats::default();
+        *stats.explain.step(Step::Lines) = StepStats { blocks: 1, pages: 2, rows: 3, bytes: 4, seconds: 0.5 };
+        stats.explain.step(Step::DeltaLog).seconds = f64::NAN;
+        stats.explain.reject(Step::Columns, "field \"a\" has no column");
+        stats.explain.reject(Step::Rollup, "disabled");
+        let expected = json!({
+            "steps": [
+                {"step": "delta_log", "blocks": 0, "pages": 0, "rows": 0, "bytes": 0, "seconds": 0},
+                {"step": "lines", "blocks": 1, "pages": 2, "rows": 3, "bytes": 4, "seconds": 0.5},
+            ],
+            "rejections": [
+                {"step": "rollup", "reason": "disabled", "blocks": 1},
+                {"step": "columns", "reason": "field \"a\" has no column", "blocks": 1},
+            ],
+        });
+        assert_eq!(encode(&stats, true)["stats"]["explain"], expected);
     }
 }

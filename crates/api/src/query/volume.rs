@@ -34,7 +34,8 @@ pub(crate) async fn shards(State(state): State<QueryState>, request: Request) ->
 pub(crate) async fn volume(State(state): State<QueryState>, request: Request) -> HandlerResult {
     let (tenant, parts, params) = state.parse_request(request).await?;
     let query = volume_query(&params, tenant, state.clock.now(), 0)?;
-    Ok(response::respond(state.frontend.volume(query).await?, &EncodingFlags::from_headers(&parts.headers)))
+    let flags = EncodingFlags::from_headers(&parts.headers);
+    Ok(response::respond(state.frontend.volume(query).await?, &flags, false))
 }
 
 /// `/loki/api/v1/index/volume_range`
@@ -44,7 +45,8 @@ pub(crate) async fn volume_range(State(state): State<QueryState>, request: Reque
     let (start, end) = checked_bounds(&params, now)?;
     let step = request::step(&params, start, end)?;
     let query = volume_query(&params, tenant, now, step)?;
-    Ok(response::respond(state.frontend.volume(query).await?, &EncodingFlags::from_headers(&parts.headers)))
+    let flags = EncodingFlags::from_headers(&parts.headers);
+    Ok(response::respond(state.frontend.volume(query).await?, &flags, false))
 }
 
 fn stats_json(stats: &IndexStats) -> serde_json::Value {

@@ -18,6 +18,7 @@ fn batch(entries: i64, dropped: &[i64]) -> TailBatch {
         labels: labels.clone(),
         stream: StreamId(1),
         identity: EntryHash(0),
+        sequence: 0,
     };
     let mut dropped_entries = DroppedEntries::default();
     for timestamp in dropped {

@@ -213,6 +213,7 @@ fn parse_query_data(recorded: &Value) -> Option<QueryData> {
                         }),
                         stream: StreamId(0),
                         identity: EntryHash(0),
+                        sequence: 0,
                     })
                 })
                 .collect(),

@@ -21,6 +21,7 @@ async fn fetch_entries(count: i64, parameters: &str) -> (TestResponse, Vec<Strin
         labels: labels.clone(),
         stream: StreamId(0),
         identity: EntryHash(i as u128),
+        sequence: 0,
     };
     *services.data.lock().unwrap() = Some(QueryData::Streams((0..count).map(entry).collect()));
     let range = "query=%7B%7D&start=1&end=2&direction=forward";

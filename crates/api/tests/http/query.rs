@@ -47,6 +47,18 @@ async fn applies_range_query_defaults() {
 }
 
 #[tokio::test]
+async fn returns_plan_only_on_request() {
+    let router = test_router(&Arc::new(MockServices::default()));
+    for path in ["query", "query_range"] {
+        for (parameter, has_plan) in [("", false), ("&explain=false", false), ("&explain=true", true)] {
+            let uri = format!("/loki/api/v1/{path}?query=x{parameter}");
+            let body: serde_json::Value = serde_json::from_str(get(&router, &uri).await.text()).unwrap();
+            assert_eq!(body.pointer("/data/stats/explain").is_some(), has_plan, "{uri}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn validates_parameters_in_loki_order() {
     const RANGE_URI: &str = "/loki/api/v1/query_range?query=x&start=1768438800&end=1768442400";
     for (uri, expected) in [

@@ -14,9 +14,7 @@ use skald_api::auth::Auth;
 use skald_api::cluster::{Lifecycle, MemberStatus, Members};
 use skald_api::status::ConfigView;
 use skald_api::{ApiDeps, Config, DeleteApi, Node, router};
-use skald_model::{
-    EntryHash, Error, GroupVolume, Kind, Limits, Push, QueryStats, Result, StreamId, TenantId,
-};
+use skald_model::{Error, GroupVolume, Kind, Limits, Push, QueryStats, Result, StreamId, TenantId};
 use skald_rpc::Rules;
 use skald_rpc::compaction::TableStatus;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
@@ -29,8 +27,8 @@ use skald_rpc::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 use skald_rpc::rules::{GroupFilter, RuleFilter};
 use skald_rpc::tail::{TailQuery, TailStream, TailTask};
 use skald_rpc::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, EntryKeysTask, FieldColumnStats, LogResult, LogTask, MetricResult, MetricTask, StreamStats,
+    StreamsTask, VolumesTask,
 };
 use skald_rpc::{Compaction, DeleteRequests, Distributor, Ingester, QueryFrontend};
 use skald_runtime::Tasks;
@@ -224,7 +222,7 @@ impl Ingester for MockServices {
     async fn streams(&self, _: StreamsTask, _: i64) -> Result<IngesterStreams> {
         Err(unexpected_call())
     }
-    async fn identities(&self, _: IdentitiesTask, _: i64, _: u64) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(unexpected_call())
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {

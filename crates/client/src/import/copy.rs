@@ -264,7 +264,7 @@ impl Copier {
     async fn fetch_page(&self, pager: &mut Pager, selector: &Selector) -> Result<Option<Vec<Entry>>> {
         let query = selector.to_string();
         let Some((page, body)) =
-            fetch_next_page(&self.source, pager, &query, None, RetryMode::WaitForServer).await?
+            fetch_next_page(&self.source, pager, &query, &[], RetryMode::WaitForServer).await?
         else {
             return Ok(None);
         };

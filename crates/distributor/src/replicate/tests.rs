@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use skald_model::batch::{BatchStream, EntryRef};
 use skald_model::ring::{RingMember, generate_tokens};
-use skald_model::{EntryHash, GroupVolume, Kind, Labels, StreamId};
+use skald_model::{GroupVolume, Kind, Labels, StreamId};
 use skald_rpc::Ingester;
 use skald_rpc::ingester::{FlushProgress, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
-    IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
+    EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
 
 use tokio::sync::Semaphore;
@@ -79,7 +79,7 @@ impl Ingester for FakeIngester {
     async fn streams(&self, _: StreamsTask, _: i64) -> Result<IngesterStreams> {
         Ok(IngesterStreams::default())
     }
-    async fn identities(&self, _: IdentitiesTask, _: i64, _: u64) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(Error::internal("unexpected call"))
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {

@@ -73,7 +73,14 @@ mod tests {
             parsed: Labels::empty(),
         };
         let identity = EntryHash::new(timestamp, line.as_bytes(), LabelsRef::EMPTY);
-        LogEntry { timestamp, line: line.into(), labels: labels.into(), stream: StreamId(stream), identity }
+        LogEntry {
+            timestamp,
+            line: line.into(),
+            labels: labels.into(),
+            stream: StreamId(stream),
+            identity,
+            sequence: 0,
+        }
     }
 
     #[test]

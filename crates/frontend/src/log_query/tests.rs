@@ -87,8 +87,32 @@ proptest! {
         prop_assert_eq!(lines.len(), actual.len(), "duplicate entries: {:?}", actual);
         for pair in actual.windows(2).filter(|p| p[0].0 == p[1].0) {
             // The first character of a line identifies its stream.
-            prop_assert!(pair[0].1[..1] <= pair[1].1[..1], "ties must be ordered by labels: {:?}", actual);
+            let (first, second) = (&pair[usize::from(backward)].1[..1], &pair[usize::from(!backward)].1[..1]);
+            prop_assert!(first <= second, "ties must be ordered by labels: {:?}", actual);
         }
+    }
+}
+
+#[tokio::test]
+async fn orders_ties_by_arrival_across_blocks_and_ingester() {
+    let entry = |timestamp, number| FakeEntry { stream: 0, timestamp, number };
+    // The other entries make both directions read the blocks out of arrival order. The path of the eleventh
+    // block sorts before that of the third.
+    let mut blocks = vec![Vec::new(); 11];
+    blocks[0] = vec![entry(4, 0), entry(5, 0), entry(5, 1), entry(7, 0)];
+    blocks[2] = vec![entry(5, 2), entry(5, 3), entry(8, 0)];
+    blocks[10] = vec![entry(3, 0), entry(5, 4), entry(6, 0)];
+    let unflushed = vec![entry(5, 5), entry(5, 6)];
+    let (frontend, _) = cluster(&[FakeIngester::new(unflushed.clone())], &blocks, 1).await;
+    let mut expected: Vec<_> =
+        [blocks.concat(), unflushed].concat().iter().map(|e| (e.timestamp, e.line())).collect();
+    expected.sort_by_key(|(timestamp, _)| *timestamp);
+    for direction in [Direction::Forward, Direction::Backward] {
+        for limit in 1..=expected.len() {
+            let actual = run_query(&frontend, query(TimeRange::new(0, 9), limit, direction, 0)).await;
+            assert_eq!(actual.unwrap(), expected[..limit], "{direction:?}");
+        }
+        expected.reverse();
     }
 }
 

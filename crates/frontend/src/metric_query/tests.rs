@@ -9,6 +9,7 @@ use skald_cluster::Topology;
 use skald_model::{Kind, Limits, Result};
 use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::{InstantQuery, QueryData};
+use skald_rpc::querier::BlockRef;
 
 use crate::fakes::{
     FakeEntry, FakeIngester, FakeQuerier, build_frontend, cluster, create_table, tenant, view,
@@ -137,6 +138,13 @@ fn dedup_placements(placements: Vec<Placement>) -> Vec<Placement> {
     by_entry.into_values().collect()
 }
 
+/// Returns the positions of `blocks` in the list that was passed to [`create_table`].
+fn sorted_numbers<'a>(blocks: impl IntoIterator<Item = &'a BlockRef>) -> Vec<i64> {
+    let mut numbers: Vec<_> = blocks.into_iter().map(|block| block.min_received).collect();
+    numbers.sort_unstable();
+    numbers
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
@@ -160,6 +168,36 @@ proptest! {
             let count = counts.get(&p.entry.line()).copied().unwrap_or(0);
             let is_required = p.acknowledged || p.blocks != [false; 2];
             prop_assert!(count == 1 || (count == 0 && !is_required), "{p:?} counted {count} times, failure: {failure:?}");
+        }
+    }
+
+    /// Three queriers share blocks that may overlap in time and have entries in common.
+    #[test]
+    fn sends_each_block_to_one_querier_with_overlapping_others(spans in prop::collection::vec((0i64..30, 1i64..12), 1..12)) {
+        let blocks: Vec<_> = spans.iter().map(|(start, length)| entries(0, *start..start + length)).collect();
+        let (counts, queriers) = block_on(async {
+            let (catalog, blocks) = create_table(&blocks).await;
+            let queriers = [(); 3].map(|()| Arc::new(FakeQuerier { blocks: blocks.clone(), ..FakeQuerier::default() }));
+            let topology = Topology::new(view(&[FakeIngester::new([])], &queriers, 1, &[]));
+            let frontend = build_frontend(&Config::default(), catalog, topology, Limits::default());
+            (counts_by_line(&frontend).await.unwrap(), queriers)
+        });
+        prop_assert_eq!(counts, blocks.concat().iter().map(|e| (e.line(), 1)).collect::<BTreeMap<_, _>>());
+
+        let view = view(&[], &queriers, 1, &[]);
+        let mut tasks = Vec::new();
+        for (querier, member) in queriers.iter().zip(view.queriers()) {
+            for (own, others) in querier.metric_tasks.lock().drain(..) {
+                prop_assert!(own.iter().all(|b| view.preferred_querier(&b.path).unwrap().name == member.name));
+                tasks.push((own, others));
+            }
+        }
+        let all: Vec<_> = tasks.iter().flat_map(|(own, _)| own).collect();
+        prop_assert_eq!(sorted_numbers(all.iter().copied()), (0..blocks.len() as i64).collect::<Vec<_>>());
+        for (own, others) in &tasks {
+            let overlaps = |b: &BlockRef| own.iter().any(|a| a.min_ts <= b.max_ts && b.min_ts <= a.max_ts);
+            let expected = all.iter().copied().filter(|b| !own.contains(b) && overlaps(b));
+            prop_assert_eq!(sorted_numbers(others), sorted_numbers(expected));
         }
     }
 
@@ -194,8 +232,8 @@ async fn evaluates_matching_replicas_on_one_ingester() {
     assert!(counts.len() == 21 && counts.values().all(|n| *n == 1), "{counts:?}");
     assert_eq!(call_counts(&ingesters, "streams"), [1, 1, 1]);
     assert_eq!(call_counts(&ingesters, "metric").iter().sum::<usize>(), 1);
-    assert_eq!(call_counts(&ingesters, "identities"), [0, 0, 0]);
-    assert!(!querier.calls.lock().contains(&"identities"));
+    assert_eq!(call_counts(&ingesters, "entry_keys"), [0, 0, 0]);
+    assert!(!querier.calls.lock().contains(&"find_entries"));
 }
 
 #[tokio::test]
@@ -205,11 +243,11 @@ async fn skips_comparison_for_in_flight_push() {
     let ingesters = [FakeIngester::new(more), FakeIngester::new(all.clone()), FakeIngester::new(all)];
     let (frontend, _) = cluster(&ingesters, &[], 3).await;
     assert_eq!(counts_by_line(&frontend).await.unwrap().len(), 50);
-    assert_eq!(call_counts(&ingesters, "identities"), [0, 0, 0]);
+    assert_eq!(call_counts(&ingesters, "entry_keys"), [0, 0, 0]);
     // With one replica down, the extra entry may have been acknowledged, so it must be counted.
     *ingesters[1].remaining_responses.lock() = Some(0);
     assert_eq!(counts_by_line(&frontend).await.unwrap().len(), 51);
-    assert_eq!(call_counts(&ingesters, "identities"), [1, 0, 1]);
+    assert_eq!(call_counts(&ingesters, "entry_keys"), [1, 0, 1]);
 }
 
 #[tokio::test]
@@ -220,7 +258,7 @@ async fn reuses_speculative_result_unless_table_overlaps() {
     assert_eq!(*ingesters[0].calls.lock(), ["streams", "metric"]);
     let (frontend, _) = cluster(&ingesters, &[entries(0, 0..6)], 1).await;
     assert!(counts_by_line(&frontend).await.unwrap().values().all(|n| *n == 1));
-    assert_eq!(ingesters[0].calls.lock()[2..], ["streams", "metric", "identities", "metric"]);
+    assert_eq!(ingesters[0].calls.lock()[2..], ["streams", "metric", "entry_keys", "metric"]);
 }
 
 #[tokio::test]
@@ -232,25 +270,17 @@ async fn prunes_blocks_without_matching_streams() {
     let QueryData::Vector(series) = response.data else { panic!("expected a vector") };
     assert_eq!(series[0].samples[0].1, 6.0);
     assert_eq!(response.stats.blocks_pruned, 8);
-    // One task each for streams, entry identities and the aggregation.
+    // One task each for streams, the entry lookup and the aggregation.
     assert_eq!(querier.tasks.lock().iter().map(|task| task.blocks).collect::<Vec<_>>(), [1, 1, 1]);
 }
 
 #[tokio::test]
-async fn shards_large_scans_across_queriers() {
-    let all = [entries(0, 0..5), entries(1, 3..9), entries(2, 0..3)].concat();
-    let (catalog, blocks) = create_table(&[all.clone(), all]).await;
-    let queriers =
-        [(); 3].map(|()| Arc::new(FakeQuerier { blocks: blocks.clone(), ..FakeQuerier::default() }));
-    let topology = Topology::new(view(&[FakeIngester::new([])], &queriers, 1, &[]));
-    let frontend = build_frontend(&Config::default(), catalog, topology, Limits::default());
+async fn looks_up_overlapping_unflushed_entries_in_table() {
+    let unflushed = [entry(0, 3, 1), entry(0, 4, 0), entry(0, 9, 0), entry(1, 4, 0)];
+    let (frontend, querier) = cluster(&[FakeIngester::new(unflushed)], &[entries(0, 0..6)], 1).await;
     let counts = counts_by_line(&frontend).await.unwrap();
-    assert!(counts.len() == 14 && counts.values().all(|n| *n == 1), "{counts:?}");
-    for querier in &queriers {
-        assert_eq!(querier.calls.lock().iter().filter(|call| **call == "metric").count(), 1);
-    }
-    assert_eq!([0, 1 << 28, 5 << 28].map(|bytes| super::shard_count(bytes, 3, 32)), [1, 1, 3]);
-    assert_eq!(super::shard_count(5 << 28, 3, 2), 2);
+    assert!(counts.len() == 9 && counts.values().all(|n| *n == 1), "{counts:?}");
+    assert_eq!(*querier.lookups.lock(), [unflushed[0].key(), unflushed[1].key()]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,20 +1,15 @@
-//! Entry-level deduplication for metric queries: groups the requests for entry identities, and computes which
+//! Entry-level deduplication for metric queries: groups the requests for entry keys, and computes which
 //! duplicates each ingester must exclude.
 
 use std::collections::{BTreeMap, HashSet};
 
-use skald_model::{EntryHash, StreamId, TimeRange};
+use skald_model::{StreamId, TimeRange};
+use skald_rpc::tasks::EntryKey;
 
 use super::Source;
 
-/// Maximum number of entries that one query compares. Each takes about 60 bytes of memory.
-pub(crate) const MAX_COMPARED_ENTRIES: usize = 1_000_000;
-
-/// Stream ID and entry hash. Identifies an entry uniquely within a tenant.
-pub(crate) type Identity = (StreamId, EntryHash);
-
-/// The entry identities reported by each source.
-pub(crate) type IdentitiesBySource = BTreeMap<Source, Vec<Identity>>;
+/// The entry keys reported by each source.
+pub(crate) type KeysBySource = BTreeMap<Source, Vec<EntryKey>>;
 
 /// Groups streams with similar time ranges into one request each. A request has a single range, so a stream
 /// that overlaps for hours must not widen the range of the others.
@@ -45,17 +40,15 @@ pub(crate) fn group_requests(streams: &[(StreamId, TimeRange)]) -> Vec<(TimeRang
 
 /// Returns the entries that each ingester must exclude so that every entry counts exactly once. An entry is
 /// attributed to the table if the table has it, and otherwise to the first ingester in `order` that has it.
-pub(crate) fn exclusions(
-    mut compared: IdentitiesBySource,
-    order: &[usize],
-) -> BTreeMap<usize, HashSet<Identity>> {
-    let mut claimed: HashSet<Identity> =
-        compared.remove(&Source::Table).unwrap_or_default().into_iter().collect();
-    let mut by_ingester: BTreeMap<usize, HashSet<Identity>> = BTreeMap::new();
+pub(crate) fn exclusions(mut compared: KeysBySource, order: &[usize]) -> BTreeMap<usize, HashSet<EntryKey>> {
+    let mut claimed = compared.remove(&Source::Table).unwrap_or_default();
+    let mut by_ingester = BTreeMap::new();
     for i in order {
-        let identities = compared.remove(&Source::Ingester(*i)).unwrap_or_default();
-        let excluded: HashSet<_> = identities.iter().filter(|id| claimed.contains(id)).copied().collect();
-        claimed.extend(identities);
+        let keys = compared.remove(&Source::Ingester(*i)).unwrap_or_default();
+        claimed.sort_unstable();
+        let excluded: HashSet<_> =
+            keys.iter().filter(|key| claimed.binary_search(key).is_ok()).copied().collect();
+        claimed.extend(keys.into_iter().filter(|key| !excluded.contains(key)));
         if !excluded.is_empty() {
             by_ingester.insert(*i, excluded);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use prometheus::IntCounter;
 use proptest::prelude::*;
 use skald_model::{Digest, EntryHash, Error, Labels, Result, StreamId, TimeRange};
-use skald_rpc::tasks::StreamStats;
+use skald_rpc::tasks::{EntryKey, StreamStats};
 
 use super::*;
 use crate::fakes::{FakeIngester, view};
@@ -131,24 +131,23 @@ proptest! {
         prop_assert_eq!(requested, streams.len());
     }
 
-    /// After exclusions, each identity remains in exactly one source, which is the table if the table has it.
+    /// After exclusions, each entry remains in exactly one source, which is the table if the table has it.
     #[test]
-    fn exclusions_keep_each_identity_exactly_once(
+    fn exclusions_keep_each_entry_exactly_once(
         table in prop::collection::btree_set(0u128..20, 0..12),
         ingesters in prop::collection::vec(prop::collection::btree_set(0u128..20, 0..12), 1..4),
     ) {
-        let ids = |set: &std::collections::BTreeSet<u128>| {
-            set.iter().map(|n| (StreamId(1), EntryHash(*n))).collect::<Vec<_>>()
-        };
-        let mut compared = IdentitiesBySource::from([(Source::Table, ids(&table))]);
+        let key = |n: u128| EntryKey { stream: StreamId(1), timestamp: n as i64 % 3, hash: EntryHash(n) };
+        let keys = |set: &std::collections::BTreeSet<u128>| set.iter().copied().map(key).collect::<Vec<_>>();
+        let mut compared = KeysBySource::from([(Source::Table, keys(&table))]);
         for (i, set) in ingesters.iter().enumerate() {
-            compared.insert(Source::Ingester(i), ids(set));
+            compared.insert(Source::Ingester(i), keys(set));
         }
         let order: Vec<usize> = (0..ingesters.len()).collect();
         let excluded = exclusions(compared, &order);
         for n in 0u128..20 {
             let kept = ingesters.iter().enumerate().filter(|(i, set)| {
-                set.contains(&n) && !excluded.get(i).is_some_and(|e| e.contains(&(StreamId(1), EntryHash(n))))
+                set.contains(&n) && !excluded.get(i).is_some_and(|e| e.contains(&key(n)))
             });
             let total = kept.count() + usize::from(table.contains(&n));
             let is_present = table.contains(&n) || ingesters.iter().any(|set| set.contains(&n));

@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use skald_cluster::topology::Member;
 use skald_cluster::{Topology, View};
 use skald_model::ring::RingMember;
-use skald_model::{EntryHash, Error, GroupVolume, Labels, Result, StreamId, TenantId};
+use skald_model::{Error, GroupVolume, Labels, Result, StreamId, TenantId};
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
-use skald_rpc::querier::{BlockRef, Shard};
+use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{DroppedEntries, TailQuery, TailStream, TailTask, TailWriter, buffer};
 use skald_rpc::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
+    StreamStats, StreamsTask, VolumesTask,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend as _};
 
@@ -67,7 +67,7 @@ impl Ingester for FakeIngester {
     async fn streams(&self, _: StreamsTask, _: i64) -> Result<IngesterStreams> {
         Ok(IngesterStreams::default())
     }
-    async fn identities(&self, _: IdentitiesTask, _: i64, _: u64) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(Error::internal("unexpected call"))
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -102,13 +102,13 @@ impl Querier for EmptyQuerier {
     async fn query_logs(&self, _: LogTask, _: Vec<BlockRef>) -> Result<LogResult> {
         Ok(LogResult::default())
     }
-    async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Shard) -> Result<MetricResult> {
+    async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Vec<BlockRef>) -> Result<MetricResult> {
         Ok(MetricResult::default())
     }
     async fn streams(&self, _: StreamsTask, _: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         Ok(vec![])
     }
-    async fn identities(&self, _: IdentitiesTask, _: Vec<BlockRef>) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn find_entries(&self, _: FindEntriesTask, _: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
         Ok(vec![])
     }
     async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumnStats> {

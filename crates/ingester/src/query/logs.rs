@@ -3,16 +3,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustc_hash::FxHashSet;
 use skald_logql::{LogQuery, PipelineTask, PlainLabels, ProcessedEntry};
-use skald_model::{EntryHash, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, Timestamp};
+use skald_model::{
+    EntryHash, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, TimeRange, Timestamp,
+};
+use skald_removal::DeleteFilter;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{LogResult, LogTask};
 use skald_runtime::pool::Cancellation;
+use tokio::time::Instant;
 
-use super::ScanBudget;
 use super::merge::Merge;
 use super::removals;
-use super::sources::{BodyPrefilter, Deduplicator, Source, Sources};
+use super::sources::{BodyPrefilter, Source, Sources};
+use super::{ScanBudget, record_step};
 use crate::segment::Segment;
 use crate::wal::Lsn;
 
@@ -28,6 +33,7 @@ pub(crate) fn query_logs(
     reservation: &mut QueryReservation,
     cancellation: &Cancellation,
 ) -> Result<LogResult> {
+    let started = Instant::now();
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
     let sources = Sources::select(segments, &query.selector, task.range, delete_filter.rules(), |_| true);
     if let Some(error) = &query.deferred_error
@@ -37,7 +43,7 @@ pub(crate) fn query_logs(
     }
     let mut stats = QueryStats { ingesters: 1, streams: sources.stream_count, ..QueryStats::default() };
     let mut prefilter = BodyPrefilter::new(segments, &query.predicate, &sources);
-    let mut dedup = Deduplicator::default();
+    let mut older_copies = OlderCopies::default();
     let mut stages = Stages::new(query);
     stages.set_bounds(reservation.bounds(), cancellation);
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
@@ -65,7 +71,8 @@ pub(crate) fn query_logs(
         let processed = stages.process(row.timestamp, &batches.line_bytes(row), &stream.labels, metadata)?;
         let Some(processed) = processed else { continue };
         let identity = EntryHash::new(row.timestamp, line, metadata);
-        if source.spans_segments && !dedup.insert(row.timestamp, source.ordinal, identity) {
+        if older_copies.at(segments, &sources.list, i, row.timestamp, &mut delete_filter).contains(&identity)
+        {
             stats.duplicates += 1;
             continue;
         }
@@ -77,6 +84,7 @@ pub(crate) fn query_logs(
             labels: processed.labels,
             stream: stream.id,
             identity,
+            sequence: u32::MAX,
         };
         bytes += entry.memory_bytes();
         entries.push(entry);
@@ -85,7 +93,44 @@ pub(crate) fn query_logs(
             reservation.grow_to(bytes)?;
         }
     }
+    record_step(&mut stats, started);
     Ok(LogResult { entries, stats })
+}
+
+/// Finds the entries that an older segment also has. Skipping those returns each entry at the position of its
+/// first arrival, so a backward result is the exact reverse of a forward one.
+#[derive(Default)]
+struct OlderCopies {
+    /// The source index and the timestamp that `hashes` was collected for.
+    position: Option<(usize, Timestamp)>,
+    hashes: FxHashSet<EntryHash>,
+}
+
+impl OlderCopies {
+    /// Returns the hashes of the retained entries at `timestamp` in the older segments of `sources[index]`'s stream.
+    fn at(
+        &mut self,
+        segments: &[Arc<Segment>],
+        sources: &[Source<'_>],
+        index: usize,
+        timestamp: Timestamp,
+        delete_filter: &mut DeleteFilter,
+    ) -> &FxHashSet<EntryHash> {
+        if self.position != Some((index, timestamp)) {
+            self.position = Some((index, timestamp));
+            self.hashes.clear();
+            let range = TimeRange::inclusive(timestamp, timestamp);
+            for older in sources[..index].iter().rev().take_while(|s| s.ordinal == sources[index].ordinal) {
+                let segment = &segments[older.segment];
+                if !older.stream.row_range(&range).is_empty() {
+                    let rows =
+                        removals::retained_rows(delete_filter, segment, older.stream, &range, Lsn::MAX);
+                    self.hashes.extend(rows.iter().map(|row| segment.batches().identity(row)));
+                }
+            }
+        }
+        &self.hashes
+    }
 }
 
 /// The pipeline stages that run after the line filters.

@@ -7,13 +7,14 @@ use skald_model::{Direction, EntryHash, QueryBounds, QueryStats, Result};
 use skald_removal::DeleteFilter;
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryReservation;
-use skald_rpc::tasks::{MetricResult, MetricTask};
+use skald_rpc::tasks::{EntryKey, MetricResult, MetricTask};
 use skald_runtime::pool::Cancellation;
+use tokio::time::Instant;
 
-use super::ScanBudget;
 use super::merge::Merge;
 use super::removals;
 use super::sources::{BodyPrefilter, Deduplicator, Source, Sources};
+use super::{ScanBudget, record_step};
 use crate::segment::{Row, Segment};
 
 /// Headroom reserved each time a partial aggregate outgrows its memory reservation.
@@ -38,6 +39,7 @@ pub(crate) fn query_metric(
     reservation: &mut QueryReservation,
     cancellation: &Cancellation,
 ) -> Result<MetricResult> {
+    let started = Instant::now();
     let steps = Steps::range(task.start, task.end, task.step);
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
     let scan = MetricScan { segments, steps, memory_source, budget: &budget };
@@ -51,6 +53,7 @@ pub(crate) fn query_metric(
         partials.extend_from_slice(&(partial.len() as u32).to_le_bytes());
         partials.extend_from_slice(&partial);
     }
+    record_step(&mut stats, started);
     Ok(MetricResult { partials: partials.into(), stats })
 }
 
@@ -102,8 +105,14 @@ fn aggregate(
             }
             if source.spans_segments || !memory_source.exclude.is_empty() {
                 let identity = EntryHash::new(row.timestamp, line, metadata);
-                let is_new = !source.spans_segments || dedup.insert(row.timestamp, source.ordinal, identity);
-                if !is_new || memory_source.exclude.contains(&(source.stream.id, identity)) {
+                let is_new = !source.spans_segments || dedup.insert(row.timestamp, identity);
+                if !is_new
+                    || memory_source.exclude.contains(&EntryKey {
+                        stream: source.stream.id,
+                        timestamp: row.timestamp,
+                        hash: identity,
+                    })
+                {
                     stats.duplicates += 1;
                     continue;
                 }

@@ -9,7 +9,7 @@ use skald_model::removal::{CutoffRule, DeleteRule, NEVER, RemovalSpec};
 use skald_model::{Direction, PushStamp, StreamId, TimeRange, VolumeGroups, VolumeSpec};
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryMemory;
-use skald_rpc::tasks::{IdentitiesTask, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask};
+use skald_rpc::tasks::{EntryKeysTask, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask};
 use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::Cancellation;
 
@@ -179,8 +179,9 @@ proptest! {
         prop_assert_eq!(found, counts);
 
         let ids: BTreeSet<StreamId> = segments.iter().flat_map(|s| s.streams()).map(|s| s.id).collect();
-        let task = IdentitiesTask { tenant, range, streams: ids.into_iter().collect(), removals };
-        prop_assert_eq!(identities(&segments, &task, u64::MAX, &cancellation).unwrap().len(), expected.len());
+        let task = EntryKeysTask { tenant, range, streams: ids.into_iter().collect(), removals };
+        let keys = entry_keys(&segments, &task, u64::MAX, &mut QueryMemory::default().new_reservation(), &cancellation);
+        prop_assert_eq!(keys.unwrap().len(), expected.len());
     }
 }
 

@@ -90,21 +90,21 @@ fn stream_key<'a>(source: &Source<'a>) -> (StreamId, &'a [u8]) {
     (source.stream.id, source.stream.labels.packed())
 }
 
-/// Deduplicates entries across segments. Input is sorted, so it tracks only the current timestamp.
+/// Deduplicates the entries of one stream across segments. Input is sorted, so it tracks only the current timestamp.
 #[derive(Default)]
 pub(super) struct Deduplicator {
     timestamp: Timestamp,
-    seen: FxHashSet<(u32, EntryHash)>,
+    seen: FxHashSet<EntryHash>,
 }
 
 impl Deduplicator {
     /// Records an entry. Returns `false` if it is a duplicate.
-    pub(super) fn insert(&mut self, timestamp: Timestamp, ordinal: u32, identity: EntryHash) -> bool {
+    pub(super) fn insert(&mut self, timestamp: Timestamp, identity: EntryHash) -> bool {
         if self.timestamp != timestamp {
             self.timestamp = timestamp;
             self.seen.clear();
         }
-        self.seen.insert((ordinal, identity))
+        self.seen.insert(identity)
     }
 }
 

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use skald_model::{Direction, LogEntry, PushStamp, TimeRange};
 use skald_rpc::memory::QueryMemory;
-use skald_rpc::tasks::{LogResult, LogTask, StreamsTask, VolumesTask};
+use skald_rpc::tasks::{EntryKey, LogResult, LogTask, StreamsTask, VolumesTask};
 use std::collections::HashSet;
 
 use super::*;
@@ -86,6 +86,29 @@ fn deduplicates_across_segments_with_stable_ties() {
     let metadata = |e: &LogEntry| e.labels.structured_metadata.get("k").unwrap_or("").to_owned();
     assert_eq!(backward.iter().map(format_entry).collect::<Vec<_>>(), ["2r", "1q", "1q", "1p"]);
     assert_eq!(backward.iter().map(metadata).collect::<Vec<_>>(), ["", "", "m", ""]);
+}
+
+#[test]
+fn orders_ties_by_first_arrival() {
+    let segments = [
+        segment(1, &[("a", &[(1, "r", ""), (2, "z", ""), (1, "p", "")])]),
+        segment(2, &[("a", &[(1, "s", ""), (1, "r", ""), (1, "q", "")])]),
+    ];
+    let mut expected = ["1r", "1p", "1s", "1q", "2z"];
+    for direction in [Forward, Backward] {
+        for limit in 1..=expected.len() {
+            check(&segments, r#"{app="a"}"#, direction, limit, &expected[..limit]);
+        }
+        expected.reverse();
+    }
+}
+
+#[test]
+fn explains_log_scan() {
+    let segments = [segment(1, &[("a", &[(1, "xx", ""), (2, "yyy", "")])])];
+    let stats = run(&segments, &task(r#"{app="a"} != "y""#, Forward, 9)).unwrap().stats;
+    let step = stats.explain.get(Step::Ingester).unwrap();
+    assert_eq!((step.rows, step.bytes), (1, 5));
 }
 
 #[test]
@@ -204,7 +227,7 @@ fn range_aggregations_deduplicate_entries() {
     ];
     let logql = r#"sum(count_over_time({app=~"a|b"} |= "x" [10s])) + sum(count_over_time({app="a"}[10s]))"#;
     let (query, _) = parse_metric(logql, QueryBounds::default()).unwrap();
-    let run = |skip: &[StreamId], exclude: &[(StreamId, EntryHash)]| {
+    let run = |skip: &[StreamId], exclude: &[EntryKey]| {
         let task = MetricTask {
             tenant: tenant("t"),
             query: logql.into(),
@@ -222,13 +245,15 @@ fn range_aggregations_deduplicate_entries() {
     };
     let unfiltered = run(&[], &[]);
     assert_eq!((unfiltered.stats.duplicates, unfiltered.stats.post_filter_lines), (1, 6));
+    let step = unfiltered.stats.explain.get(Step::Ingester).unwrap();
+    assert_eq!((step.rows, step.bytes), (6, 9));
     let partials = MetricResult::unpack(&unfiltered.partials).unwrap();
     let partials: Vec<_> = partials.into_iter().map(|s| PartialAggregate::decode(s).unwrap()).collect();
     let value = query.evaluate(&partials, Steps::instant(5 * S), QueryLimits { max_series: 9 }).unwrap();
     assert!(format!("{value:?}").contains("6.0"), "3 lines with x plus 3 entries in stream a: {value:?}");
     let a = &segments[0].streams()[0];
     assert_eq!(run(&[a.id], &[]).stats.post_filter_lines, 1, "stream a is served by another source");
-    let in_table = (a.id, EntryHash::new(S, b"x", LabelsRef::EMPTY));
+    let in_table = EntryKey { stream: a.id, timestamp: S, hash: EntryHash::new(S, b"x", LabelsRef::EMPTY) };
     let excluded = run(&[], &[in_table]);
     assert_eq!(excluded.stats.post_filter_lines, 4, "both aggregations skip the excluded entry");
 }

@@ -21,6 +21,13 @@ pub(crate) enum AccumulatorKind {
     Distinct,
 }
 
+impl AccumulatorKind {
+    /// Returns `true` if the result depends on the order of samples with equal timestamps.
+    pub(crate) fn is_order_sensitive(self) -> bool {
+        matches!(self, Self::First | Self::Last | Self::Samples)
+    }
+}
+
 /// The running aggregate of the samples in one bucket.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Accumulator {
@@ -183,6 +190,8 @@ impl Buckets {
             Err(i) => {
                 let accumulator = Accumulator::new(kind, timestamp, value);
                 let bytes = BUCKET_BYTES + accumulator.heap_bytes();
+                // An instant query has one bucket per series, and a `Vec` would start with room for four.
+                self.0.reserve_exact(usize::from(self.0.is_empty()));
                 self.0.insert(i, (bucket, accumulator));
                 bytes as isize
             }

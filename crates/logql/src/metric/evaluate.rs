@@ -8,8 +8,8 @@ use std::cell::Cell;
 use std::cmp::Ordering;
 
 use rustc_hash::FxHashMap;
-use skald_model::labels::pack_pair;
-use skald_model::{Cancellation, Error, Labels, Timestamp};
+use skald_model::labels::{pack_pair, pack_pair_bytes};
+use skald_model::{Cancellation, Error, Labels, LabelsRef, Timestamp};
 
 use super::aggregate::{Accumulator, PartialAggregate};
 use super::apply_binary_op;
@@ -298,21 +298,30 @@ fn merge_buckets(buckets: &[(i64, Accumulator)]) -> Option<Cow<'_, Accumulator>>
 
 /// Returns the grouping key of a series.
 fn group_labels(labels: &Labels, grouping: &Grouping) -> Labels {
-    let is_listed = |name: &str| grouping.labels.iter().any(|l| l == name);
-    let kept = labels.iter().filter(|(name, v)| is_listed(name) != grouping.without && !v.is_empty());
-    pack(kept.collect())
+    let is_listed = |name: &[u8]| grouping.labels.iter().any(|l| l.as_bytes() == name);
+    let is_kept = |(name, value): &(&[u8], &[u8])| is_listed(name) != grouping.without && !value.is_empty();
+    // Grouping pushdown usually leaves nothing to remove.
+    if labels.as_ref().iter_bytes().all(|pair| is_kept(&pair)) {
+        return labels.clone();
+    }
+    let mut packed = Vec::new();
+    labels
+        .as_ref()
+        .iter_bytes()
+        .filter(is_kept)
+        .for_each(|(name, value)| pack_pair_bytes(&mut packed, name, value));
+    LabelsRef::from_trusted(&packed).to_owned()
 }
 
 /// Groups series by `key`. Returns each key with its row indexes, in order of first occurrence.
 fn group_by(rows: &[DenseSeries], key: impl Fn(&Labels) -> Labels) -> Vec<(Labels, Vec<usize>)> {
-    let mut index: FxHashMap<Labels, usize> = FxHashMap::default();
-    let mut out: Vec<(Labels, Vec<usize>)> = vec![];
+    let (mut index, mut out) = (skald_model::StringInterner::default(), Vec::<(Labels, Vec<usize>)>::new());
     for (i, row) in rows.iter().enumerate() {
         let labels = key(&row.labels);
-        let group = *index.entry(labels.clone()).or_insert_with(|| {
+        let group = index.intern(labels.packed()) as usize;
+        if group == out.len() {
             out.push((labels, vec![]));
-            out.len() - 1
-        });
+        }
         out[group].1.push(i);
     }
     out
@@ -379,11 +388,14 @@ fn top_k(descending: bool, k: usize, grouping: &Grouping, mut rows: Vec<DenseSer
     let steps = rows.first().map_or(0, |r| r.values.len());
     let mut order: Vec<usize> = vec![];
     // Ties are broken by labels, because the order of the series depends on how partials were merged.
-    rows.sort_by(|a, b| a.labels.cmp(&b.labels));
-    let by_value =
-        |&(a, i): &(f64, usize), &(b, j): &(f64, usize)| compare_values(a, b, descending).then(i.cmp(&j));
+    let labels: Vec<Labels> = rows.iter().map(|row| row.labels.clone()).collect();
+    let by_value = |&(a, i): &(f64, usize), &(b, j): &(f64, usize)| {
+        compare_values(a, b, descending).then_with(|| labels[i].cmp(&labels[j]))
+    };
     let mut present: Vec<(f64, usize)> = vec![];
-    for (_, members) in group_by(&rows, |l| group_labels(l, grouping)) {
+    let mut groups = group_by(&rows, |l| group_labels(l, grouping));
+    groups.sort_by_cached_key(|(_, members)| members.iter().map(|i| &labels[*i]).min());
+    for (_, members) in groups {
         for step in 0..steps {
             present.clear();
             present.extend(members.iter().filter_map(|i| rows[*i].values[step].map(|v| (v, *i))));

@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use skald_model::{
-    Error, FieldProjection, LabelCondition, LinePredicate, MatchOp, MetadataProjection, Selector,
-    TimePrecision, TimeRange, Timestamp,
+    ColumnProjection, Error, LabelProjection, LinePredicate, MatchOp, RequiredValue, Selector, TimeRange,
+    Timestamp,
 };
 
-use super::aggregate::{AccumulatorKind, PartialAggregate};
+use super::aggregate::PartialAggregate;
 use super::window::{Steps, Windows};
 use crate::ast::*;
 use crate::error::ParseError;
 use crate::functions::{RangeFunction, SampleSource, VectorFunction};
-use crate::pipeline::{ERROR, FieldFilter, Pipeline, RequiredLabels, metadata_projection, unwrap_labels};
-use crate::plan::LogQuery;
+use crate::pipeline::{
+    ColumnFilter, ColumnPlan, ERROR, Filter, Pipeline, RequiredLabels, Unsupported, unsupported_stage,
+    unwrap_labels,
+};
+use crate::plan::{LogQuery, PushdownFilters};
 
 /// A compiled metric query.
 #[derive(Clone, Debug)]
@@ -49,18 +52,15 @@ pub struct RangeLeaf {
     pub selector: Selector,
     /// The pushed-down line filters; see [`LogQuery::predicate`].
     pub predicate: LinePredicate,
-    /// The pushed-down label filters; see [`LogQuery::conditions`].
-    pub conditions: Arc<[LabelCondition]>,
+    /// See [`LogQuery::required_values`].
+    pub required_values: Vec<RequiredValue>,
+    /// See [`LogQuery::column_filters`].
+    pub column_filters: Arc<[ColumnFilter]>,
     /// The error of an invalid stage; see [`LogQuery::deferred_error`].
     pub deferred_error: Option<ParseError>,
-    pub(crate) pipeline: Option<Arc<Pipeline>>,
-    /// Whether the pipeline has at least one stage.
-    pub(crate) has_stages: bool,
-    /// Whether any stage reads the line.
-    reads_line: bool,
-    metadata: MetadataProjection,
-    fields: Option<FieldProjection>,
-    field_filter: Option<FieldFilter>,
+    pub(crate) pipeline: Arc<Pipeline>,
+    labels: LabelProjection,
+    pub(crate) column_plan: Result<ColumnPlan, Unsupported>,
     pub(crate) function: &'static RangeFunction,
     pub(crate) parameter: f64,
     pub(crate) interval: i64,
@@ -112,37 +112,35 @@ impl RangeLeaf {
         self.function.sample_source == SampleSource::LineLengths
     }
 
-    /// Returns `true` if the aggregation depends only on labels, timestamps and line lengths. If the
-    /// predicate is also trivial, callers may use [`super::RangeObserver::observe_columns`].
+    /// Returns `true` if the aggregation depends only on labels, timestamps and line lengths. If the predicate is
+    /// also trivial, callers may use [`super::RangeObserver::observe_sums`].
     pub fn is_line_independent(&self) -> bool {
-        !self.reads_line && self.unwrap.is_none()
+        !self.pipeline.reads_line() && self.unwrap.is_none()
     }
 
-    /// Returns the fields that the aggregation reads, if it needs nothing else from a line except its length.
-    /// Callers may then use [`super::RangeObserver::observe_columns`] for rows that have field columns.
-    pub fn required_fields(&self) -> Option<&FieldProjection> {
-        self.fields.as_ref()
+    /// Returns the columns on which [`super::RangeObserver::observe_batch`] evaluates the aggregation.
+    ///
+    /// # Errors
+    /// Returns the reason if the aggregation needs the lines.
+    pub fn columns(&self) -> Result<&ColumnProjection, Unsupported> {
+        self.column_plan.as_ref().map(|plan| &plan.projection).map_err(|reason| *reason)
     }
 
-    /// Returns the filter that can prune rows by their field columns before lines are read.
-    pub fn field_filter(&self) -> Option<&FieldFilter> {
-        self.field_filter.as_ref()
-    }
-
-    /// Returns the timestamp precision needed for entries in `min..=max`. Applies only to
-    /// [line-independent](Self::is_line_independent) aggregations.
-    pub fn required_time_precision(&self, steps: Steps, min: Timestamp, max: Timestamp) -> TimePrecision {
+    /// Returns a duration that divides all window boundaries within `min..=max`, in nanoseconds. Returns `None` if
+    /// there is no such boundary, so that all those timestamps are equivalent for a sum.
+    pub fn window_granularity(&self, steps: Steps, min: Timestamp, max: Timestamp) -> Option<i64> {
         let windows = Windows::new(steps, self.interval, self.offset);
-        if windows.span(min).contains(max) {
-            TimePrecision::Any
-        } else {
-            TimePrecision::Multiples(windows.edge_granularity())
-        }
+        (!windows.span(min).contains(max)).then(|| windows.edge_granularity())
     }
 
-    /// Returns the projection of structured metadata. Callers may omit all other keys.
-    pub fn required_metadata(&self) -> &MetadataProjection {
-        &self.metadata
+    /// Returns `true` if the aggregation uses timestamps for more than assigning entries to windows.
+    pub fn needs_timestamps(&self) -> bool {
+        self.function.accumulator.is_order_sensitive()
+    }
+
+    /// Returns the stream labels and structured metadata that the aggregation reads.
+    pub fn labels(&self) -> &LabelProjection {
+        &self.labels
     }
 
     /// Returns an empty partial aggregate, the identity of [`PartialAggregate::merge`].
@@ -195,19 +193,6 @@ fn plan_node(
     })
 }
 
-/// Returns `true` if no stage, filter or grouping other than `unwrap` references the unwrapped label.
-fn is_label_only_unwrapped(range: &RangeAggregation, unwrap: &Unwrap, grouping: &Option<Grouping>) -> bool {
-    let ignores_label = |filter: &LabelFilter| !filter.label_names().contains(&unwrap.label.as_str());
-    let stages_ignore_label = range.log.stages.iter().all(|stage| match stage {
-        Stage::Json(_) | Stage::Logfmt { .. } => true,
-        Stage::LabelFilter(filter) => ignores_label(filter),
-        _ => false,
-    });
-    let grouping_ignores_label =
-        grouping.as_ref().is_some_and(|g| !g.without && !g.labels.contains(&unwrap.label));
-    stages_ignore_label && grouping_ignores_label && unwrap.filters.iter().all(ignores_label)
-}
-
 /// Plans a range aggregation. `outer` is the vector aggregation directly above it, if any.
 fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping)>) -> RangeLeaf {
     let function = range.function;
@@ -228,37 +213,17 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
     };
     let log = LogQuery::compile_with(&range.log, &names, &required);
     let keeps_errors = grouping.as_ref().is_some_and(|g| !g.without && g.labels.iter().any(|l| l == ERROR));
-    let has_stages = log.pipeline.as_ref().is_some_and(|p| p.has_stages());
-    let reads_line = log.pipeline.as_ref().is_some_and(|p| p.reads_line());
-    let metadata =
-        log.pipeline.as_ref().map_or_else(|| metadata_projection(&required), |p| p.required_metadata());
-    // Some accumulators, such as first and last, depend on the order of entries with equal timestamps.
-    use AccumulatorKind::{Max, Min, Moments, Sum, Values};
-    let is_order_independent = matches!(function.accumulator, Sum | Min | Max | Moments | Values);
-    let pipeline =
-        log.pipeline.as_ref().filter(|_| reads_line && is_order_independent && log.predicate.is_trivial());
-    let sample = || range.unwrap.as_ref().filter(|unwrap| is_label_only_unwrapped(range, unwrap, &grouping));
-    let fields = pipeline.and_then(|pipeline| pipeline.field_projection());
-    let fields = fields.filter(|required| required.order_guards.is_empty());
-    let fields = fields.map(|required| {
-        // A field that is renamed on collision with a label is also read under its `_extracted` name, so it
-        // cannot be the sample column.
-        let is_unambiguous =
-            |name: &String| required.names.iter().any(|n| n.name == *name && !n.read_if_shadowed);
-        let sample = sample().map(|unwrap| unwrap.label.clone()).filter(is_unambiguous);
-        FieldProjection { sample, ..required }
-    });
+    let pipeline = log.pipeline.unwrap_or_else(|| Pipeline::empty(&required));
+    let column_plan = plan_columns(range, grouping.as_ref(), &pipeline);
     RangeLeaf {
         selector: log.selector,
         predicate: log.predicate,
-        conditions: log.conditions,
+        required_values: log.required_values,
+        column_filters: log.column_filters,
         deferred_error: log.deferred_error,
-        pipeline: log.pipeline,
-        has_stages,
-        reads_line,
-        metadata,
-        fields,
-        field_filter: log.field_filter,
+        labels: pipeline.label_projection(),
+        pipeline,
+        column_plan,
         function,
         parameter: range.parameter.unwrap_or(0.0),
         interval: range.interval,
@@ -267,4 +232,28 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
         grouping,
         keeps_errors,
     }
+}
+
+fn plan_columns(
+    range: &RangeAggregation,
+    grouping: Option<&Grouping>,
+    pipeline: &Pipeline,
+) -> Result<ColumnPlan, Unsupported> {
+    let (_, stages, _) = PushdownFilters::split(&range.log.stages);
+    stages.iter().find_map(unsupported_stage).map_or(Ok(()), Err)?;
+    let mut names = Vec::new();
+    let mut intern = |name: &str| {
+        names.push(name.to_owned());
+        names.len() as u32 - 1
+    };
+    let filters = range
+        .unwrap
+        .iter()
+        .flat_map(|unwrap| &unwrap.filters)
+        .map(|filter| Filter::compile(filter, &mut intern));
+    let filters: Vec<Filter> = filters.collect::<Result<_, _>>().map_err(|_| "a filter is invalid")?;
+    let leaves: Vec<_> =
+        filters.iter().flat_map(Filter::leaves).map(|(id, leaf)| (&*names[id as usize], leaf)).collect();
+    let outputs = grouping.filter(|grouping| !grouping.without).map(|grouping| &grouping.labels[..]);
+    ColumnPlan::new(pipeline, outputs, range.unwrap.as_ref().map(|unwrap| &*unwrap.label), &leaves)
 }

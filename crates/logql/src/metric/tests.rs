@@ -1,7 +1,7 @@
 use super::*;
 use crate::ast::Expr;
 use proptest::prelude::*;
-use skald_model::{Labels, LabelsRef, RowColumns};
+use skald_model::{Labels, LabelsRef};
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -173,7 +173,7 @@ fn large_quantile_input_uses_sketch() {
 }
 
 #[test]
-fn counts_from_timestamp_column_only() {
+fn sums_match_entries() {
     let query = compile(r#"sum by (pod) (rate({a="b"}[25s]))"#);
     let steps = Steps::range(0, 100 * SECOND, 10 * SECOND);
     let leaf = &query.leaves()[0];
@@ -181,13 +181,10 @@ fn counts_from_timestamp_column_only() {
     let mut observer = leaf.observer(steps).unwrap();
     for (t, pod, _) in ENTRIES {
         let stream = Labels::from_pairs([("app", "a"), ("pod", pod.to_string().as_str())]);
-        let times = [t * SECOND];
-        let rows =
-            RowColumns { times: &times, lengths: &[], metadata: &[Labels::empty()], sets: &[], fields: None };
-        observer.observe_columns(&rows, &stream).unwrap();
+        observer.observe_sums(&stream, LabelsRef::EMPTY, std::iter::once((t * SECOND, 1))).unwrap();
     }
-    let columnar = query.evaluate(&[observer.finish()], steps, LIMITS).unwrap();
-    assert_eq!(columnar, query.evaluate(&partials(&query, steps, ENTRIES), steps, LIMITS).unwrap());
+    let from_sums = query.evaluate(&[observer.finish()], steps, LIMITS).unwrap();
+    assert_eq!(from_sums, query.evaluate(&partials(&query, steps, ENTRIES), steps, LIMITS).unwrap());
 }
 
 proptest! {
@@ -240,54 +237,6 @@ proptest! {
     #[test]
     fn decode_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         let _ = PartialAggregate::decode(&bytes);
-    }
-}
-
-/// Timestamp in seconds, pod, line length, and metadata set index.
-type MetadataEntry = (i64, u8, usize, u8);
-
-proptest! {
-    #[test]
-    fn columnar_path_matches_row_path(
-        entries in prop::collection::vec((0i64..100, 0u8..3, 0usize..50, 0u8..4), 0..60),
-        query in prop::sample::select(vec![
-            "sum by (level, detected_level) (count_over_time({a=\"b\"} | drop __error__ [W]))",
-            "sum by (app) (count_over_time({a=\"b\"}[W]))", "count_over_time({a=\"b\"}[W])", "sum(rate({a=\"b\"}[W]))",
-            "sum by (pod, pod_extracted) (bytes_over_time({a=\"b\"}[W]))", "bytes_rate({a=\"b\"} | detected_level=\"error\" [W])",
-            "sum without (pod) (count_over_time({a=\"b\"} | detected_level!=\"\" | label_format x=detected_level [W]))",
-            "sum by (x) (count_over_time({a=\"b\"} | label_format x=detected_level | x=\"info\" [W]))",
-            "absent_over_time({a=\"b\"} | detected_level=\"error\" [W])",
-        ]),
-        window in prop::sample::select(vec!["7s", "10s", "25s", "30s"]),
-        step in prop::sample::select(vec![3i64, 10, 20]),
-    ) {
-        let mut entries: Vec<MetadataEntry> = entries;
-        entries.sort_by_key(|e| (e.1, e.0));
-        let sets = [
-            Labels::empty(),
-            Labels::from_pairs([("detected_level", "info")]),
-            Labels::from_pairs([("detected_level", "error"), ("pod", "m")]),
-            Labels::from_pairs([("level", "warn")]),
-        ];
-        let query = compile(&query.replace('W', window));
-        let steps = Steps::range(0, 100 * SECOND, step * SECOND);
-        let leaf = &query.leaves()[0];
-        prop_assert!(leaf.is_line_independent() && leaf.predicate.is_trivial());
-        let (mut by_entry, mut by_column) = (leaf.observer(steps).unwrap(), leaf.observer(steps).unwrap());
-        for stream_entries in entries.chunk_by(|a, b| a.1 == b.1) {
-            let stream = Labels::from_pairs([("a", "b"), ("app", "x"), ("pod", stream_entries[0].1.to_string().as_str())]);
-            for (second, _, length, set) in stream_entries {
-                let line = vec![b'x'; *length];
-                by_entry.observe(second * SECOND, &line, &stream, sets[usize::from(*set)].as_ref()).unwrap();
-            }
-            let times: Vec<i64> = stream_entries.iter().map(|e| e.0 * SECOND).collect();
-            let lengths: Vec<u32> = stream_entries.iter().map(|e| e.2 as u32).collect();
-            let set_ids: Vec<u8> = stream_entries.iter().map(|e| e.3).collect();
-            let rows = RowColumns { times: &times, lengths: &lengths, metadata: &sets, sets: &set_ids, fields: None };
-            by_column.observe_columns(&rows, &stream).unwrap();
-        }
-        let value = |observer: RangeObserver| query.evaluate(&[observer.finish()], steps, LIMITS).unwrap();
-        prop_assert_eq!(value(by_column), value(by_entry));
     }
 }
 

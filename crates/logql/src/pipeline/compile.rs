@@ -42,6 +42,11 @@ impl Pipeline {
         Self::compile_with(stages, &[], required)
     }
 
+    /// Returns a pipeline without stages.
+    pub(crate) fn empty(required: &RequiredLabels) -> Arc<Self> {
+        Self::compile(&[], required).expect("only stages can be invalid")
+    }
+
     /// Like [`Pipeline::compile`], but interns `names` first, so that the caller can look them up by ID.
     pub(crate) fn compile_with(
         stages: &[Stage],
@@ -290,7 +295,8 @@ impl Compiler {
                 Op::Keep(targets) => {
                     let kept = targets.iter().map(|target| target.id);
                     match &mut required {
-                        None => required = Some(kept.collect()),
+                        // `keep` does not remove the error, so parsers must still look for one.
+                        None => required = Some(kept.chain([self.intern(ERROR)]).collect()),
                         Some(required) => required.extend(
                             targets
                                 .iter()

@@ -1,11 +1,13 @@
 //! Label extraction: the sink that receives a parser's output and applies the pushed-down projection and
 //! filters.
 
+use super::json_scan::Kind;
 use super::keys::{Key, label_name};
-use super::labels::{Category, EntryState, NameId};
+use super::labels::{Category, DUPLICATE_SUFFIX, EntryState, NameId};
 use super::{Filter, ParserHints};
 
 /// The reason a parser stops before the end of the line.
+#[derive(Clone, Copy)]
 pub(super) enum Stop {
     Error(&'static str),
     /// A pushed-down filter failed.
@@ -24,6 +26,9 @@ impl From<&'static str> for Stop {
 pub(super) trait LabelSink {
     /// Resolves a key that is not in the key cache yet. `prefix` is the label name of the enclosing object.
     fn resolve_key(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key;
+
+    /// Sees each JSON value and its key before the value is parsed. `text` is empty for an object.
+    fn inspect_json_value(&mut self, _key: Option<NameId>, _kind: Kind, _text: &[u8]) {}
 
     /// Returns the label to store the key `name` in, or `None` if it is not required or already extracted.
     fn target_label(&mut self, name: NameId) -> Option<NameId>;
@@ -48,9 +53,15 @@ pub(super) struct Extractor<'a> {
 
 impl<'a> Extractor<'a> {
     pub(super) fn new(state: &'a mut EntryState, hints: &'a ParserHints) -> Self {
+        // A parser renames a colliding key, and may thereby overwrite a label that has the suffix already.
+        let is_missing = |id: &&NameId| match state.category(**id) {
+            None => true,
+            Some(Category::Parsed) => false,
+            Some(_) => state.names.name(**id).ends_with(DUPLICATE_SUFFIX),
+        };
         let missing = match &hints.required {
             None => usize::MAX,
-            Some(required) => required.iter().filter(|id| state.category(**id).is_none()).count(),
+            Some(required) => required.iter().filter(is_missing).count(),
         };
         Self { state, hints, missing }
     }
@@ -75,7 +86,7 @@ impl LabelSink for Extractor<'_> {
         }
         let names = &mut self.state.names;
         names.charge_bytes(raw.len());
-        let Some(name) = label_name(prefix, raw, names) else { return Key::IGNORED };
+        let Some(name) = label_name(prefix.map(|id| names.name(id)), raw) else { return Key::IGNORED };
         let id = names.intern(&name);
         let (needs_value, needs_children) = match &self.hints.required {
             None => (true, true),

@@ -1,13 +1,28 @@
-//! Extracts fields with the `json` and `logfmt` parsers, so that storage can write them to field columns.
+//! Extracts fields with the `json` and `logfmt` parsers, so that storage can write them to columns.
+//!
+//! A line whose fields could make a query behave differently than the line itself is reported as unparsed.
 
-use skald_model::{FieldReader, FieldReaderFactory, LineFormat};
+use rustc_hash::FxHashMap;
+use skald_model::line_fields::Field;
+use skald_model::{FieldReader, FieldReaderFactory, FieldValues, LineFormat};
 
 use super::extract::{LabelSink, Stop};
-use super::json_scan::skip_whitespace;
-use super::keys::{Key, label_name};
-use super::labels::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, NameId, NameInterner};
-use super::logfmt_scan::Scanner;
+use super::json_scan::{Kind, block_end, skip_whitespace};
+use super::keys::{Key, PATH_TERMINATOR, label_name};
+use super::labels::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, NameId};
+use super::logfmt_scan::{Scanner, Value};
 use super::parsers::{ParserCache, parse_json, parse_logfmt};
+
+/// Maximum number of distinct JSON keys.
+const MAX_JSON_KEYS: usize = 1024;
+/// Maximum number of distinct logfmt keys. Prose and URLs yield many that nobody queries.
+const MAX_LOGFMT_KEYS: usize = 256;
+/// Maximum length of a field name or a JSON path, in bytes.
+const MAX_NAME_BYTES: usize = 256;
+/// A parser is no longer used once its key cache has this size.
+const MAX_KEY_BYTES: usize = 4 << 20;
+/// Stands for all keys that cannot be stored.
+const UNSUPPORTED_KEY: NameId = NameId::MAX;
 
 /// Returns a factory for readers that extract the same fields as the `json` and `logfmt` stages.
 pub fn field_readers() -> FieldReaderFactory {
@@ -16,71 +31,177 @@ pub fn field_readers() -> FieldReaderFactory {
 
 #[derive(Default)]
 struct ParserFieldReader {
-    fields: FieldTable,
-    json: ParserCache,
-    logfmt: ParserCache,
+    table: FieldTable,
+    json: (ParserCache, KeyTable),
+    logfmt: (ParserCache, KeyTable),
 }
 
-/// The field names seen so far.
+/// The fields seen so far.
 #[derive(Default)]
 struct FieldTable {
-    names: NameInterner,
-    /// The number of the last line that contained each field, indexed by [`NameId`].
-    last_seen: Vec<u32>,
-    line_number: u32,
+    fields: Vec<Field>,
+    ids: FxHashMap<String, u32>,
+    /// For each field, the number of the last line with a value, or `u32::MAX` if its values are skipped.
+    last_line: Vec<u32>,
+    line: u32,
 }
 
-/// Sentinel in [`FieldTable::last_seen`] for fields that the visitor chose to skip.
-const IGNORED: u32 = u32::MAX;
+/// The keys that one parser has seen. The parser's name IDs are indexes into it.
+#[derive(Default)]
+struct KeyTable {
+    keys: Vec<KeyEntry>,
+    cached_bytes: usize,
+}
 
-/// A [`LabelSink`] that forwards one line's fields to a visitor.
+struct KeyEntry {
+    field: u32,
+    path: String,
+    last_line: u32,
+}
+
+/// A [`LabelSink`] that collects one line's fields.
 struct FieldSink<'a> {
-    fields: &'a mut FieldTable,
-    visit: &'a mut dyn FnMut(&str, Option<&str>) -> bool,
-    /// Whether fields were skipped because the names exceeded their memory limit.
-    is_incomplete: bool,
+    table: &'a mut FieldTable,
+    keys: &'a mut KeyTable,
+    values: &'a mut FieldValues,
+    is_json: bool,
+    is_regular: bool,
+}
+
+impl FieldReader for ParserFieldReader {
+    fn read(&mut self, line: &[u8], values: &mut FieldValues) -> LineFormat {
+        values.clear();
+        let is_json = skip_whitespace(line, 0).is_some_and(|at| line[at] == b'{');
+        let may_have_pairs = memchr::memchr(b'=', line).is_some();
+        if !is_json && !may_have_pairs {
+            return LineFormat::Text;
+        }
+        self.table.line += 1;
+        let (cache, keys) = if is_json { &mut self.json } else { &mut self.logfmt };
+        let is_regular = keys.cached_bytes < MAX_KEY_BYTES;
+        let mut sink = FieldSink { table: &mut self.table, keys, values, is_json, is_regular };
+        let is_parsed = is_regular
+            && if is_json {
+                parse_json(line, &mut sink, cache).is_ok()
+            } else {
+                parse_logfmt(&mut Scanner::new(line), false, false, &mut sink, cache).is_ok()
+            };
+        if !is_parsed || !sink.is_regular {
+            values.clear();
+            return if is_json { LineFormat::Unknown } else { LineFormat::UnparsedText };
+        }
+        if !is_json {
+            LineFormat::Text
+        } else if may_have_pairs && has_logfmt_pair(line) {
+            LineFormat::JsonWithPairs
+        } else {
+            LineFormat::Json
+        }
+    }
+
+    fn fields(&self) -> &[Field] {
+        &self.table.fields
+    }
+
+    fn skip(&mut self, field: u32) {
+        self.table.last_line[field as usize] = u32::MAX;
+    }
+}
+
+fn has_logfmt_pair(line: &[u8]) -> bool {
+    let mut scanner = Scanner::new(line);
+    while !scanner.is_done() {
+        if scanner
+            .next_pair()
+            .is_some_and(|(_, Value::Plain(value) | Value::Escaped(value))| !value.is_empty())
+        {
+            return true;
+        }
+    }
+    false
 }
 
 impl LabelSink for FieldSink<'_> {
     fn resolve_key(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key {
-        let FieldTable { names, last_seen, .. } = &mut *self.fields;
-        // Nested keys repeat their parents' names, so flattened names can be far larger than the line.
-        self.is_incomplete |= names.is_over_hard_limit();
-        if self.is_incomplete {
+        let FieldTable { fields, ids, last_line, .. } = &mut *self.table;
+        self.keys.cached_bytes += raw.len() + size_of::<Key>();
+        let parent = prefix.map(|id| &self.keys.keys[id as usize]);
+        let Some(name) = label_name(parent.map(|key| &*fields[key.field as usize].name), raw) else {
             return Key::IGNORED;
+        };
+        let path = format!(
+            "{}{}{PATH_TERMINATOR}",
+            parent.map_or("", |key| &key.path),
+            String::from_utf8_lossy(raw)
+        );
+        // With these names, the result would depend on the order of the fields in the line.
+        let can_collide = name.ends_with(DUPLICATE_SUFFIX) || name == ERROR || name == ERROR_DETAILS;
+        let max_keys = if self.is_json { MAX_JSON_KEYS } else { MAX_LOGFMT_KEYS };
+        if can_collide
+            || self.keys.keys.len() == max_keys
+            || path.len() > MAX_NAME_BYTES
+            || raw.contains(&(PATH_TERMINATOR as u8))
+        {
+            return Key { name: Some(UNSUPPORTED_KEY), needs_value: true, ..Key::IGNORED };
         }
-        names.charge_bytes(raw.len());
-        let Some(name) = label_name(prefix, raw, names) else { return Key::IGNORED };
-        let id = names.intern(&name);
-        last_seen.resize(last_seen.len().max(id as usize + 1), 0);
-        Key { name: Some(id), object: None, needs_value: true, needs_children: true }
+
+        let field = *ids.entry(name).or_insert_with_key(|name| {
+            fields.push(Field { name: name.clone(), json_path: Some(String::new()) });
+            last_line.push(0);
+            fields.len() as u32 - 1
+        });
+        if self.is_json {
+            let json_path = &mut fields[field as usize].json_path;
+            *json_path = json_path.take().filter(String::is_empty).map(|_| path.clone());
+        }
+        self.keys.keys.push(KeyEntry { field, path, last_line: 0 });
+        Key {
+            name: Some(self.keys.keys.len() as NameId - 1),
+            object: None,
+            needs_value: true,
+            needs_children: true,
+        }
     }
 
-    fn target_label(&mut self, name: NameId) -> Option<NameId> {
-        let FieldTable { last_seen, line_number, .. } = &mut *self.fields;
-        let last = &mut last_seen[name as usize];
-        if *last == *line_number || *last == IGNORED {
-            return None;
+    #[inline]
+    fn inspect_json_value(&mut self, key: Option<NameId>, kind: Kind, text: &[u8]) {
+        // A query skips the objects that it does not need by counting braces, which must find the same end.
+        self.is_regular &= match kind {
+            Kind::Number => !text.iter().any(|byte| matches!(byte, b'"' | b'{')),
+            Kind::Array if text.iter().any(|byte| matches!(byte, b'{' | b'}')) => {
+                block_end(&[b"{", text, b"}"].concat(), 0, b'{', b'}') == Some(text.len() + 2)
+            }
+            _ => true,
+        };
+        let Some(key) = key else { return };
+        let Some(entry) = self.keys.keys.get_mut(key as usize) else { return self.is_regular = false };
+        // A lookup by path takes the first of repeated keys, whatever its value, and ignores the others.
+        let is_repeated = std::mem::replace(&mut entry.last_line, self.table.line) == self.table.line;
+        if is_repeated || matches!(kind, Kind::Object | Kind::Array) {
+            self.table.fields[entry.field as usize].json_path = None;
+            self.is_regular &= !(is_repeated && kind == Kind::Object);
         }
-        *last = *line_number;
-        Some(name)
     }
 
-    fn set(&mut self, id: NameId, value: &[u8]) -> Result<(), Stop> {
-        let FieldTable { names, last_seen, .. } = &mut *self.fields;
-        let name = names.name(id);
-        // These names can collide with a suffixed or error label, so queries must parse this line themselves.
-        if name.ends_with(DUPLICATE_SUFFIX) || name == ERROR || name == ERROR_DETAILS {
-            return Err(Stop::Complete);
-        }
-        let value = std::str::from_utf8(value).ok().filter(|value| is_escape_free(value));
-        if !(self.visit)(name, value) {
-            last_seen[id as usize] = IGNORED;
-        }
+    #[inline]
+    fn target_label(&mut self, key: NameId) -> Option<NameId> {
+        self.is_regular &= key != UNSUPPORTED_KEY;
+        let field = self.keys.keys.get(key as usize)?.field;
+        // The first value of a field wins.
+        let last_line = &mut self.table.last_line[field as usize];
+        (*last_line < self.table.line).then(|| {
+            *last_line = self.table.line;
+            field
+        })
+    }
+
+    #[inline]
+    fn set(&mut self, field: NameId, value: &[u8]) -> Result<(), Stop> {
+        self.values.push(field, value);
         Ok(())
     }
 
-    // No rollback is needed: the caller discards all fields of a line that fails to parse.
+    // No rollback is needed: all fields of a line that fails to parse are discarded.
     fn touched_count(&self) -> usize {
         0
     }
@@ -88,74 +209,39 @@ impl LabelSink for FieldSink<'_> {
     fn remove_touched_since(&mut self, _: usize) {}
 }
 
-impl FieldReader for ParserFieldReader {
-    fn read(&mut self, line: &[u8], visit: &mut dyn FnMut(&str, Option<&str>) -> bool) -> LineFormat {
-        let is_object = skip_whitespace(line, 0).is_some_and(|at| line[at] == b'{');
-        let starts_with_pair = || memchr::memchr2(b'=', b' ', line).is_some_and(|at| line[at] == b'=');
-        if self.is_full() {
-            return LineFormat::Unknown;
-        }
-        self.fields.line_number += 1;
-        let mut sink = FieldSink { fields: &mut self.fields, visit, is_incomplete: false };
-        let (format, result) = if is_object {
-            (LineFormat::Json, parse_json(line, &mut sink, &mut self.json))
-        } else if starts_with_pair() {
-            let result = parse_logfmt(&mut Scanner::new(line), false, false, &mut sink, &mut self.logfmt);
-            (LineFormat::Logfmt, result)
-        } else {
-            return LineFormat::Text;
-        };
-        if result.is_ok() && !sink.is_incomplete { format } else { LineFormat::Unknown }
-    }
-
-    fn is_full(&self) -> bool {
-        self.fields.names.is_over_soft_limit()
-    }
-}
-
-/// Returns `true` if `value` can be quoted without escaping in both JSON and logfmt.
-fn is_escape_free(value: &str) -> bool {
-    let is_safe_ascii = |b: u8| (b' '..0x7f).contains(&b) && b != b'"' && b != b'\\';
-    let needs_escape = |c: char| matches!(c, '"' | '\\' | char::REPLACEMENT_CHARACTER) || c.is_control();
-    // Fast path for short ASCII strings, the common case. Long values never get a field column.
-    value.bytes().all(is_safe_ascii) || !value.contains(needs_escape)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the line's format and the visited fields.
-    fn read(reader: &mut dyn FieldReader, line: &str, ignored: &str) -> (LineFormat, String) {
-        let mut visited = Vec::new();
-        let format = reader.read(line.as_bytes(), &mut |name, value| {
-            visited.push(format!("{name}={}", value.unwrap_or("?")));
-            name != ignored
-        });
-        (format, visited.join(" "))
+    /// Returns the line's format and its fields.
+    fn read(reader: &mut dyn FieldReader, line: &str) -> (LineFormat, String) {
+        let mut values = FieldValues::default();
+        let format = reader.read(line.as_bytes(), &mut values);
+        let pair = |(field, value): (u32, &[u8])| {
+            format!("{}={}", reader.fields()[field as usize].name, String::from_utf8_lossy(value))
+        };
+        (format, values.iter().map(pair).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
-    fn visits_ignored_field_only_once() {
-        let mut reader = (field_readers().0)();
-        let json_fields = |fields: &str| (LineFormat::Json, fields.to_owned());
-        assert_eq!(
-            read(&mut *reader, r#"{"a":1,"b.c":2,"b":{"c":3},"d":"\""}"#, "b_c"),
-            json_fields("a=1 b_c=2 d=?")
-        );
-        assert_eq!(read(&mut *reader, r#"{"b":{"c":3},"b_c":2,"a":1}"#, ""), json_fields("a=1"));
-        assert_eq!(read(&mut *reader, "b_c=1 a=2 a=3", ""), (LineFormat::Logfmt, "a=2".to_owned()));
+    fn returns_first_value_of_fields_that_are_not_skipped() {
+        let reader = &mut *(field_readers().0)();
+        let line = r#"{"a":1,"b.c":2,"b":{"c":3},"d":"\""}"#;
+        assert_eq!(read(reader, line), (LineFormat::Json, r#"a=1 b_c=2 d=""#.to_owned()));
+        reader.skip(reader.fields().iter().position(|field| field.name == "b_c").unwrap() as u32);
+        assert_eq!(read(reader, r#"{"b":{"c":3},"b_c":2,"a":1}"#), (LineFormat::Json, "a=1".to_owned()));
+        assert_eq!(read(reader, "b_c=1 a=2 a=3"), (LineFormat::Text, "a=2".to_owned()));
     }
 
     #[test]
     fn bounds_name_memory_within_one_line() {
-        let mut reader = (field_readers().0)();
         let inner = (0..10_000).map(|n| format!(r#""{n}":1"#)).collect::<Vec<_>>().join(",");
-        let line = format!(r#"{{"{}":{{{inner}}}}}"#, "x".repeat(100_000));
-        let (format, visited) = read(&mut *reader, &line, "");
-        assert_eq!(format, LineFormat::Unknown);
-        assert!(visited.len() < 40 << 20, "{}", visited.len());
-        assert!(reader.is_full());
-        assert_eq!(read(&mut *reader, r#"{"a":1}"#, "").0, LineFormat::Unknown);
+        for prefix_len in [100, 100_000] {
+            let reader = &mut *(field_readers().0)();
+            let line = format!(r#"{{"{}":{{{inner}}}}}"#, "x".repeat(prefix_len));
+            assert_eq!(read(reader, &line), (LineFormat::Unknown, String::new()));
+            let name_bytes: usize = reader.fields().iter().map(|field| field.name.len()).sum();
+            assert!(name_bytes <= MAX_JSON_KEYS * MAX_NAME_BYTES, "{name_bytes}");
+        }
     }
 }

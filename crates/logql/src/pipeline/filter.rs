@@ -80,19 +80,30 @@ impl Filter {
 
     /// Returns `true` if this single-label filter rejects `value`. Typed comparisons pass unparsable values.
     pub(crate) fn rejects_value(&self, value: &str) -> bool {
+        self.test_value(value) == Some(false)
+    }
+
+    /// Returns whether this single-label filter passes `value`, or `None` if it cannot parse it.
+    pub(crate) fn test_value(&self, value: &str) -> Option<bool> {
         match self {
             Filter::Number(_, op, operand) => {
-                units::parse_go_float(value).is_ok_and(|v| !op.compare(&v, operand))
+                units::parse_go_float(value).ok().map(|v| op.compare(&v, operand))
             }
             Filter::Duration(_, op, operand) => {
-                units::parse_go_duration(value).is_ok_and(|v| !op.compare(&v, operand))
+                units::parse_go_duration(value).ok().map(|v| op.compare(&v, operand))
             }
-            Filter::Bytes(_, op, operand) => {
-                units::parse_bytes(value).is_ok_and(|v| !op.compare(&v, operand))
-            }
-            Filter::Matcher(_, m) => !m.matches(value),
-            Filter::Ip(_, negated, ip) => ip.is_match(value.as_bytes()) == *negated,
-            Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => false,
+            Filter::Bytes(_, op, operand) => units::parse_bytes(value).ok().map(|v| op.compare(&v, operand)),
+            Filter::Matcher(_, m) => Some(m.matches(value)),
+            Filter::Ip(_, negated, ip) => Some(ip.is_match(value.as_bytes()) != *negated),
+            Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,
+        }
+    }
+
+    /// Returns the single-label filters that this filter consists of, with their labels.
+    pub(crate) fn leaves(&self) -> Vec<(NameId, &Filter)> {
+        match self {
+            Filter::And(a, b) | Filter::Or(a, b) => [a.leaves(), b.leaves()].concat(),
+            leaf => leaf.single_label().map(|id| (id, leaf)).into_iter().collect(),
         }
     }
 

@@ -47,13 +47,31 @@ pub(crate) fn string_end(data: &[u8], pos: usize) -> Option<(usize, bool)> {
     let mut from = pos;
     let mut escaped = false;
     loop {
-        let found = from + memchr::memchr2(b'"', b'\\', &data[from..])?;
+        let found = from + find_quote_or_backslash(&data[from..])?;
         if data[found] == b'"' {
             return Some((found + 1, escaped));
         }
         escaped = true;
         from = (found + 2).min(data.len());
     }
+}
+
+/// Most keys and values are short, so their first bytes are searched without calling `memchr`, eight at a time.
+#[inline]
+fn find_quote_or_backslash(data: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::MAX / 0xff;
+    // The lowest set bit is the high bit of the first zero byte.
+    let zero_bytes = |word: u64| word.wrapping_sub(ONES) & !word & (ONES << 7);
+    let mut offset = 0;
+    for word in data.as_chunks::<8>().0.iter().take(5).map(|bytes| u64::from_le_bytes(*bytes)) {
+        let found =
+            zero_bytes(word ^ (ONES * u64::from(b'"'))) | zero_bytes(word ^ (ONES * u64::from(b'\\')));
+        if found != 0 {
+            return Some(offset + found.trailing_zeros() as usize / 8);
+        }
+        offset += 8;
+    }
+    memchr::memchr2(b'"', b'\\', &data[offset..]).map(|found| offset + found)
 }
 
 /// Returns the index after the bracket that closes the one at `pos`.
@@ -81,6 +99,7 @@ pub(crate) fn block_end(data: &[u8], pos: usize, open: u8, close: u8) -> Option<
 
 /// Scans the next value at or after `pos`. Returns its bytes (without quotes for strings), its kind, and the
 /// index after it.
+#[inline]
 pub(crate) fn scan_value(data: &[u8], pos: usize) -> Result<(&[u8], Kind, usize), ScanError> {
     let pos = skip_whitespace(data, pos).ok_or(MALFORMED_JSON)?;
     match data[pos] {

@@ -1,8 +1,12 @@
 //! Caches the mapping from JSON and logfmt keys to label names.
 
-use skald_model::StringInterner;
+use skald_model::{FieldRef, StringInterner};
 
-use super::labels::{NameId, NameInterner, sanitize};
+use super::labels::{NameId, sanitize};
+use super::path::Step;
+
+/// Follows each key in a [`FieldRef::json_path`].
+pub(super) const PATH_TERMINATOR: char = '"';
 
 /// A resolved key.
 #[derive(Clone, Copy, Debug)]
@@ -25,13 +29,24 @@ impl Key {
 
 /// Returns the label name for a key, or `None` if the key is empty after sanitizing. A nested key is joined
 /// to `prefix` with `_`.
-pub(super) fn label_name(prefix: Option<NameId>, raw: &[u8], names: &NameInterner) -> Option<String> {
+pub(super) fn label_name(prefix: Option<&str>, raw: &[u8]) -> Option<String> {
     let sanitized = sanitize(&String::from_utf8_lossy(raw), prefix.is_none());
     match prefix {
         _ if sanitized.is_empty() => None,
         None => Some(sanitized),
-        Some(prefix) => Some(format!("{}_{sanitized}", names.name(prefix))),
+        Some(prefix) => Some(format!("{prefix}_{sanitized}")),
     }
+}
+
+/// Returns the field that the `json` stage extracts from the value at `path`, if it extracts one.
+pub(super) fn json_path_field(path: &[Step]) -> Option<FieldRef> {
+    let (mut name, mut json_path) = (None, String::new());
+    for step in path {
+        let Step::Key(key) = step else { return None };
+        name = Some(label_name(name.as_deref(), key.as_bytes()).filter(|_| !key.contains(PATH_TERMINATOR))?);
+        json_path.extend(key.chars().chain([PATH_TERMINATOR]));
+    }
+    Some(FieldRef { name: name?, json_path: Some(json_path) })
 }
 
 /// A per-parser cache, so that each distinct key is resolved only once.
@@ -53,6 +68,7 @@ struct ObjectKeys {
 
 impl KeyCache {
     /// Returns the ID and resolution of the key `raw` at `position` in `object`. Calls `resolve` on a miss.
+    #[inline]
     pub(super) fn get_or_resolve(
         &mut self,
         object: u32,

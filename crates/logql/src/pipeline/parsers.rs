@@ -1,8 +1,10 @@
 //! The parser stages: `json`, `logfmt`, `regexp`, `pattern` and `unpack`.
 
+use skald_model::LineFormat;
 use skald_model::regex::Regex;
 
 use super::ParserHints;
+use super::columnar::{NeedsLine, RowFields};
 use super::extract::{Extractor, LabelSink, Stop};
 use super::json_scan::{
     self, INVALID_ESCAPE, Kind, MALFORMED_ARRAY, MALFORMED_JSON, MALFORMED_OBJECT, Visit, block_end,
@@ -71,7 +73,7 @@ impl Parser {
         new_line: &mut Vec<u8>,
     ) -> Outcome {
         let mut extractor = Extractor::new(state, hints);
-        if extractor.is_complete() && !self.overwrites(hints) {
+        if extractor.is_complete() && !self.overwrites(hints, extractor.state) {
             return Outcome::Done;
         }
         let result = match self {
@@ -105,24 +107,72 @@ impl Parser {
             }
             Parser::Unpack => return unpack(line, &mut extractor, cache, new_line),
         };
-        match result {
-            Ok(()) | Err(Stop::Complete) => Outcome::Done,
-            Err(Stop::Drop) => Outcome::Drop,
-            Err(Stop::Error(e)) => {
-                state.set_error(JSON_ERROR, Some(e));
-                Outcome::Done
+        to_outcome(&result, state)
+    }
+
+    /// Like [`Parser::run`], but takes the fields that were extracted from the line when it was stored.
+    pub(super) fn run_on_fields(
+        &self,
+        fields: &RowFields<'_>,
+        state: &mut EntryState,
+        hints: &ParserHints,
+    ) -> Result<Outcome, NeedsLine> {
+        use LineFormat::{Json, JsonWithPairs, Text, UnparsedText};
+        let mut extractor = Extractor::new(state, hints);
+        let mut result = Ok(());
+        match (self, fields.format) {
+            _ if extractor.is_complete() && !self.overwrites(hints, extractor.state) => {}
+            (Parser::Json, Json | JsonWithPairs) | (Parser::Logfmt { .. }, Text) => {
+                for (name, value) in fields.named() {
+                    let name = extractor.state.names.intern(name);
+                    if result.is_ok()
+                        && let Some(label) = extractor.target_label(name)
+                        && let Some(value) = value?
+                    {
+                        result = extractor.set(label, value);
+                    }
+                }
             }
+            (Parser::Json, Text | UnparsedText) => result = Err(Stop::Error(MALFORMED_OBJECT)),
+            (Parser::Logfmt { .. }, Json) => {}
+            (Parser::JsonPaths(paths), Json | JsonWithPairs) => {
+                for (name, path) in paths {
+                    let Some(value) = fields.at_path(state.names.name(*name), path) else { continue };
+                    let (value, label) = (value?, state.parsed_name(*name));
+                    // A null and a missing key are both stored as null, but differ if the name is taken.
+                    if value.is_none() && (label != *name || state.get(label).is_some()) {
+                        return Err(NeedsLine);
+                    }
+                    state.set(Category::Parsed, label, value.unwrap_or_default());
+                }
+            }
+            _ => return Err(NeedsLine),
         }
+        Ok(to_outcome(&result, state))
     }
 
     /// Returns `true` if the parser may replace the line or the existing value of a required label.
-    fn overwrites(&self, hints: &ParserHints) -> bool {
-        let is_required = |id: &NameId| hints.required.as_ref().is_none_or(|required| required.contains(id));
+    fn overwrites(&self, hints: &ParserHints, state: &mut EntryState) -> bool {
+        let mut is_required = |id: &NameId| {
+            let labels = [*id, state.parsed_name(*id)];
+            hints.required.as_ref().is_none_or(|required| labels.iter().any(|label| required.contains(label)))
+        };
         match self {
             Parser::JsonPaths(paths) => paths.iter().any(|(id, _)| is_required(id)),
             Parser::LogfmtKeys { keys, .. } => keys.iter().any(|(id, _)| is_required(id)),
             Parser::Unpack => true,
             Parser::Json | Parser::Logfmt { .. } | Parser::Regexp(..) | Parser::Pattern(..) => false,
+        }
+    }
+}
+
+fn to_outcome(result: &Result<(), Stop>, state: &mut EntryState) -> Outcome {
+    match *result {
+        Ok(()) | Err(Stop::Complete) => Outcome::Done,
+        Err(Stop::Drop) => Outcome::Drop,
+        Err(Stop::Error(e)) => {
+            state.set_error(JSON_ERROR, Some(e));
+            Outcome::Done
         }
     }
 }
@@ -179,6 +229,9 @@ fn parse_json_object(
         let (key_id, key) =
             cache.keys.get_or_resolve(object, key_position, raw, || sink.resolve_key(prefix, raw));
         let value_start = skip_whitespace(data, colon + 1).ok_or(MALFORMED_JSON)?;
+        if data[value_start] == b'{' {
+            sink.inspect_json_value(key.name, Kind::Object, b"");
+        }
         pos = match (data[value_start], key.name) {
             (b'{', Some(name)) if key.needs_children && depth < MAX_DEPTH => {
                 let child = key.object.unwrap_or_else(|| cache.keys.child_object(object, key_id));
@@ -195,6 +248,7 @@ fn parse_json_object(
             (b'{', _) => block_end(data, value_start, b'{', b'}').ok_or(MALFORMED_OBJECT)?,
             (_, name) => {
                 let (text, kind, after) = json_scan::scan_value(data, value_start)?;
+                sink.inspect_json_value(name, kind, text);
                 if key.needs_value
                     && matches!(kind, Kind::String | Kind::Number | Kind::Boolean)
                     && let Some(id) = name.and_then(|name| sink.target_label(name))
@@ -229,11 +283,17 @@ fn set_json_value(
     sink.set(id, decode_json_string(value, scratch))
 }
 
+/// Returns `false` if `value` has neither a backslash nor the first byte of U+FFFD.
+#[inline]
+fn may_need_decoding(value: &[u8]) -> bool {
+    // Without an early exit, the loop is vectorized.
+    value.iter().fold(false, |found, byte| found | (*byte == b'\\') | (*byte == 0xef))
+}
+
 /// Unescapes a JSON string and replaces U+FFFD with spaces. An invalid escape yields an empty string.
 fn decode_json_string<'v>(value: &'v [u8], scratch: &'v mut Vec<u8>) -> &'v [u8] {
     let replacement = "\u{fffd}";
-    let escaped = memchr::memchr(b'\\', value).is_some();
-    if !escaped && memchr::memmem::find(value, replacement.as_bytes()).is_none() {
+    if !may_need_decoding(value) {
         return value;
     }
     if !unescape(value, scratch) {
@@ -318,7 +378,11 @@ fn find_path<'d>(data: &'d [u8], steps: &[Step]) -> Result<Option<(&'d [u8], Kin
 /// Unescapes a logfmt value and replaces U+FFFD with spaces.
 fn decode_logfmt_value<'v>(value: Value<'v>, scratch: &'v mut Vec<u8>) -> &'v [u8] {
     match value {
-        Value::Plain(text) if memchr::memmem::find(text, "\u{fffd}".as_bytes()).is_none() => text,
+        Value::Plain(text)
+            if !may_need_decoding(text) || memchr::memmem::find(text, "\u{fffd}".as_bytes()).is_none() =>
+        {
+            text
+        }
         Value::Plain(text) | Value::Escaped(text) => {
             scratch.clear();
             unescape(text, scratch);

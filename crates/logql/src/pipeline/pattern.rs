@@ -1,6 +1,6 @@
 //! The `pattern` stage and the pattern filters `|>` and `!>`.
 
-use memchr::memmem;
+use skald_model::line_filter::Needle;
 
 /// A compiled pattern: alternating literals and captures.
 #[derive(Clone, Debug)]
@@ -10,9 +10,9 @@ pub(crate) struct Pattern {
     names: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 enum PatternPart {
-    Literal(Vec<u8>),
+    Literal(Box<Needle>),
     /// A capture with the index of its name; `None` for `<_>`.
     Capture(Option<usize>),
 }
@@ -91,7 +91,7 @@ impl Pattern {
         let parts = tokens
             .into_iter()
             .map(|(capture, literal)| match capture {
-                None => PatternPart::Literal(literal),
+                None => PatternPart::Literal(Box::new(Needle::new(&literal))),
                 Some(name) if name == "_" => PatternPart::Capture(None),
                 Some(name) => {
                     names.push(name);
@@ -114,7 +114,7 @@ impl Pattern {
         let mut parts = self.parts.iter().peekable();
         // A leading literal is anchored at the start of the line.
         if let Some(PatternPart::Literal(l)) = parts.peek() {
-            match rest.strip_prefix(&l[..]) {
+            match rest.strip_prefix(l.bytes()) {
                 Some(after) => rest = after,
                 None => return,
             }
@@ -123,10 +123,10 @@ impl Pattern {
         while let Some(part) = parts.next() {
             let PatternPart::Capture(name) = part else { continue };
             let value = match parts.next() {
-                Some(PatternPart::Literal(l)) => match memmem::find(rest, l) {
+                Some(PatternPart::Literal(l)) => match l.finder().find(rest) {
                     Some(offset) => {
                         let value = &rest[..offset];
-                        rest = &rest[offset + l.len()..];
+                        rest = &rest[offset + l.bytes().len()..];
                         value
                     }
                     // The literal is missing, so this capture takes the rest of the line.
@@ -155,17 +155,17 @@ impl Pattern {
         for (i, part) in self.parts.iter().enumerate() {
             match part {
                 PatternPart::Capture(_) => in_capture = true,
-                PatternPart::Literal(l) if !in_capture => match rest.strip_prefix(&l[..]) {
+                PatternPart::Literal(l) if !in_capture => match rest.strip_prefix(l.bytes()) {
                     Some(after) => rest = after,
                     None => return false,
                 },
                 PatternPart::Literal(l) => {
                     if i + 1 == self.parts.len() {
-                        return rest.len() > l.len() && rest.ends_with(l);
+                        return rest.len() > l.bytes().len() && rest.ends_with(l.bytes());
                     }
                     // The capture consumes at least one byte.
-                    match rest.get(1..).and_then(|r| memmem::find(r, l)) {
-                        Some(offset) => rest = &rest[1 + offset + l.len()..],
+                    match rest.get(1..).and_then(|r| l.finder().find(r)) {
+                        Some(offset) => rest = &rest[1 + offset + l.bytes().len()..],
                         None => return false,
                     }
                     in_capture = false;
@@ -177,6 +177,6 @@ impl Pattern {
 
     /// Returns the pattern's literals. A matching line contains all of them.
     pub(crate) fn literals(&self) -> impl Iterator<Item = &[u8]> {
-        self.parts.iter().filter_map(|p| if let PatternPart::Literal(l) = p { Some(&l[..]) } else { None })
+        self.parts.iter().filter_map(|p| if let PatternPart::Literal(l) = p { Some(l.bytes()) } else { None })
     }
 }

@@ -1,238 +1,359 @@
-//! Generators for random blocks and removal rules, and a row-by-row reference model.
+//! Writes entries to blocks, and evaluates queries on the same entries with a plain row-by-row scan.
 #![allow(dead_code, reason = "each test binary uses a subset of this module")]
+
+pub(crate) mod random;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use object_store::ObjectStore;
+use bytes::Bytes;
+use object_store::ObjectStoreExt as _;
 use object_store::memory::InMemory;
 use prometheus::Registry;
-use proptest::prelude::*;
-use skald_logql::Expr;
-use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, Series, Steps};
-use skald_model::removal::{CutoffRule, DeleteRule, NEVER, RemovalSpec};
-use skald_model::{Labels, LabelsRef, StreamId, TenantId, TimeRange};
+use skald_logql::{
+    Expr, LogQuery, MetricQuery, PartialAggregate, PlainLabels, QueryLimits, QueryValue, Steps,
+};
+use skald_model::removal::{DeleteRule, RemovalSpec};
+use skald_model::time::SECOND;
+use skald_model::{Direction, EntryHash, Labels, LogEntry, Result, StreamId, TenantId, TimeRange, Timestamp};
 use skald_querier::{Config, Querier};
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::MetricResult;
-use skald_storage::block::{BlockOptions, BlockWriter, FieldOptions, FinishedBlock};
+use skald_rpc::tasks::{EntryKey, LogTask, MetricResult, MetricTask};
+use skald_storage::block::{BlockOptions, BlockWriter, FieldOptions};
 use skald_storage::cache::CacheMetrics;
+use skald_storage::reader::{BlockReader, BucketReadConfig};
+use skald_storage::rewrite::{KeepAll, Removal, RewriteOptions, rewrite};
 use skald_storage::table::{BlockEntry, BlockOrigin, Catalog, CatalogConfig, block_path};
 
-pub(crate) const APPS: [&str; 3] = ["a", "b", "c"];
-pub(crate) const LINES: [&str; 3] = ["plain", "with secret", r#"{"user":"eve"}"#];
-/// The model's time unit: one second, in nanoseconds.
-pub(crate) const STEP: i64 = 1_000_000_000;
-pub(crate) const END: i64 = 100 * STEP;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Row {
-    pub(crate) app: usize,
-    pub(crate) time: i64,
-    pub(crate) line: usize,
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Entry {
+    pub(crate) stream: Labels,
+    pub(crate) timestamp: Timestamp,
+    pub(crate) line: Bytes,
+    pub(crate) metadata: Labels,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Block {
-    pub(crate) rows: BTreeSet<Row>,
-    pub(crate) min_received: i64,
-    pub(crate) delete_generation: u64,
+/// The output of one flush or compaction.
+#[derive(Clone)]
+pub(crate) struct Run {
+    /// In storage order.
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) blocks: Vec<Arc<BlockEntry>>,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Rule {
-    pub(crate) app: Option<usize>,
-    pub(crate) line: Option<usize>,
-    pub(crate) range: (i64, i64),
-    pub(crate) accepted: i64,
+/// A tenant's table.
+pub(crate) struct Table {
+    store: Arc<InMemory>,
+    catalog: Arc<Catalog>,
+    /// In arrival order.
+    pub(crate) runs: Vec<Run>,
+    /// The number of flushes. It also serves as the time at which the next one was received.
+    flushes: i64,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Rules {
-    pub(crate) deletes: Vec<Rule>,
-    pub(crate) app_b_cutoff: i64,
-    pub(crate) cutoff: i64,
-}
-
-impl Rule {
-    fn query(&self) -> String {
-        let selector = self.app.map_or("{}".to_owned(), |a| format!(r#"{{app="{}"}}"#, APPS[a]));
-        match self.line {
-            None => selector,
-            Some(0) => format!(r#"{selector} |= "plain""#),
-            Some(1) => format!(r#"{selector} |~ "sec.*t""#),
-            Some(_) => format!(r#"{selector} | json | user="eve""#),
-        }
-    }
-}
-
-impl Rules {
-    pub(crate) fn spec(&self) -> Arc<RemovalSpec> {
-        let deletes = self.deletes.iter().zip(1..).map(|(r, generation)| DeleteRule {
-            generation,
-            accepted: r.accepted,
-            range: TimeRange::new(r.range.0 * STEP, r.range.1 * STEP),
-            query: r.query().into(),
-        });
-        let time = |t| if t == 0 { NEVER } else { t * STEP };
-        Arc::new(RemovalSpec {
-            generation: self.deletes.len() as u64,
-            deletes: deletes.collect(),
-            cutoffs: vec![CutoffRule { selector: r#"{app="b"}"#.into(), cutoff: time(self.app_b_cutoff) }],
-            cutoff: time(self.cutoff),
-        })
-    }
-
-    /// Returns `true` if `row` is neither deleted nor expired.
-    pub(crate) fn retains(&self, block: &Block, row: &Row) -> bool {
-        let deletes_row = |(r, generation): (&Rule, u64)| {
-            generation > block.delete_generation
-                && block.min_received <= r.accepted
-                && r.app.is_none_or(|a| a == row.app)
-                && r.line.is_none_or(|l| l == row.line)
-                && (r.range.0..r.range.1).contains(&row.time)
-        };
-        let cutoff = if row.app == 1 { self.app_b_cutoff } else { self.cutoff };
-        row.time >= cutoff && !self.deletes.iter().zip(1..).any(deletes_row)
-    }
-}
-
-pub(crate) fn blocks(max: usize) -> impl Strategy<Value = Vec<Block>> {
-    let row = (0..3usize, 1..20i64, 0..3usize).prop_map(|(app, time, line)| Row { app, time, line });
-    let block = (prop::collection::btree_set(row, 1..25), 0..6i64, 0..3u64);
-    let block = block.prop_map(|(rows, min_received, delete_generation)| Block {
-        rows,
-        min_received,
-        delete_generation,
-    });
-    prop::collection::vec(block, 1..=max)
-}
-
-pub(crate) fn rules() -> impl Strategy<Value = Rules> {
-    let rule = (prop::option::of(0..3usize), prop::option::of(0..3usize), (0..20i64, 1..20i64), 0..6i64);
-    let rule = rule.prop_map(|(app, line, (start, length), accepted)| Rule {
-        app,
-        line,
-        range: (start, start + length),
-        accepted,
-    });
-    let cutoff = || prop_oneof![Just(0i64), 0..20i64];
-    (prop::collection::vec(rule, 0..3), cutoff(), cutoff())
-        .prop_map(|(deletes, app_b_cutoff, cutoff)| Rules { deletes, app_b_cutoff, cutoff })
-}
+/// The values of a metric query, by series and timestamp.
+pub(crate) type Samples = BTreeMap<(String, Timestamp), f64>;
 
 pub(crate) fn tenant() -> TenantId {
     TenantId::new("t").unwrap()
 }
 
-pub(crate) fn labels(app: usize) -> Labels {
-    Labels::from_pairs([("app", APPS[app])])
+impl Entry {
+    /// Returns an entry of the stream `{app="a"}`, without structured metadata.
+    pub(crate) fn new(seconds: i64, line: &str) -> Self {
+        Self {
+            stream: Labels::from_pairs([("app", "a")]),
+            timestamp: seconds * SECOND,
+            line: line.to_owned().into(),
+            metadata: Labels::empty(),
+        }
+    }
+
+    pub(crate) fn key(&self) -> EntryKey {
+        EntryKey {
+            stream: StreamId::new(&tenant(), self.stream.as_ref()),
+            timestamp: self.timestamp,
+            hash: EntryHash::new(self.timestamp, &self.line, self.metadata.as_ref()),
+        }
+    }
 }
 
-pub(crate) fn id(app: usize) -> StreamId {
-    StreamId::new(&tenant(), labels(app).as_ref())
-}
+impl Table {
+    pub(crate) fn new() -> Self {
+        let store = Arc::new(InMemory::new());
+        let catalog = Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new());
+        Self { store, catalog: Arc::new(catalog.unwrap()), runs: Vec::new(), flushes: 0 }
+    }
 
-/// Writes `blocks` and returns a querier over them, their references and their table entries.
-pub(crate) async fn querier(config: &Config, blocks: &[Block]) -> (Querier, Vec<BlockRef>, Vec<BlockEntry>) {
-    let write = |(index, block): (usize, &Block)| {
-        let options = BlockOptions { page_rows: 4, ..BlockOptions::default() };
-        let mut writer = BlockWriter::with_output(Vec::new(), &options).unwrap();
-        writer.enable_count_index();
-        if index % 2 == 1 {
-            writer.enable_field_columns(field_options(5));
+    /// Writes a block with the default options.
+    pub(crate) async fn flush(&mut self, entries: impl IntoIterator<Item = Entry>) {
+        self.flush_with(entries, &BlockOptions::default(), Some(field_options()), 0).await;
+    }
+
+    /// Writes a block. Entries of a stream with equal timestamps keep their order.
+    pub(crate) async fn flush_with(
+        &mut self,
+        entries: impl IntoIterator<Item = Entry>,
+        options: &BlockOptions,
+        fields: Option<FieldOptions>,
+        delete_generation: u64,
+    ) {
+        let (entries, mut writer) = (storage_order(entries), BlockWriter::new(options).unwrap());
+        if let Some(fields) = fields {
+            writer.enable_field_columns(fields);
         }
-        for app in 0..APPS.len() {
-            let app_rows: Vec<_> = block.rows.iter().filter(|r| r.app == app).collect();
-            if app_rows.is_empty() {
-                continue;
-            }
-            writer.begin_stream(&labels(app), id(app)).unwrap();
-            for row in app_rows {
-                writer.add_row(row.time * STEP, LINES[row.line].as_bytes(), LabelsRef::EMPTY).unwrap();
+        for stream in entries.chunk_by(|a, b| a.stream == b.stream) {
+            writer.begin_stream(&stream[0].stream, stream[0].key().stream).unwrap();
+            for entry in stream {
+                writer.add_row(entry.timestamp, &entry.line, entry.metadata.as_ref()).unwrap();
             }
         }
-        let origin = BlockOrigin {
-            min_received: block.min_received,
-            delete_generation: block.delete_generation,
-            ..BlockOrigin::default()
+        self.flushes += 1;
+        let (block, path) = (writer.finish().unwrap(), block_path(0, &self.flushes.to_string()));
+        self.catalog.put_block(&tenant(), &path, block.output.into()).await.unwrap();
+        let origin = BlockOrigin { min_received: self.flushes, delete_generation, ..BlockOrigin::default() };
+        let block = BlockEntry { path, date: 0, summary: block.summary, origin };
+        self.runs.push(Run { entries, blocks: vec![Arc::new(block)] });
+    }
+
+    /// Merges the last `count` runs into one.
+    pub(crate) async fn compact(&mut self, count: usize, options: &RewriteOptions) {
+        let runs = self.runs.split_off(self.runs.len() - count);
+        let inputs: Vec<_> = runs.iter().map(|run| run.blocks.clone()).collect();
+        let removal: Arc<dyn Removal> = Arc::new(KeepAll::default());
+        let result = rewrite(&self.catalog, &tenant(), &inputs, &removal, options).await.unwrap();
+        let blocks = result.blocks.into_iter().chain(result.unchanged).map(|block| {
+            Arc::new(BlockEntry { path: block.path, date: 0, summary: block.summary, origin: block.origin })
+        });
+        let entries = storage_order(runs.into_iter().flat_map(|run| run.entries));
+        self.runs.push(Run { entries, blocks: blocks.collect() });
+    }
+
+    /// Inverts one byte of a block.
+    pub(crate) async fn corrupt(&self, block: &BlockRef, offset: u64) {
+        let mut file = self.catalog.read_range(&tenant(), &block.path, 0..block.size).await.unwrap().to_vec();
+        file[offset as usize] ^= 0xff;
+        self.store.put(&self.catalog.location(&tenant(), &block.path), file.into()).await.unwrap();
+    }
+
+    /// Returns the blocks in arrival order.
+    pub(crate) fn blocks(&self) -> Vec<BlockRef> {
+        let to_ref = |(block, sequence): (&Arc<BlockEntry>, u32)| BlockRef {
+            path: block.path.as_str().into(),
+            size: block.summary.file_size,
+            tail_offset: block.summary.tail_offset,
+            sections: block.summary.sections.clone().into(),
+            run: block.origin.run,
+            part: block.origin.part,
+            sequence,
+            min_received: block.origin.min_received,
+            delete_generation: block.origin.delete_generation,
+            min_ts: block.summary.min_ts,
+            max_ts: block.summary.max_ts,
         };
-        (writer.finish().unwrap(), origin)
-    };
-    querier_from_written(config, blocks.iter().enumerate().map(write).collect()).await
+        self.runs.iter().flat_map(|run| &run.blocks).zip(0..).map(to_ref).collect()
+    }
+
+    pub(crate) fn querier(&self, config: &Config) -> Querier {
+        let registry = Registry::new();
+        let caches = CacheMetrics::new(&registry).unwrap();
+        Querier::new(config, QueryMemory::default(), self.catalog.clone(), &caches, &registry).unwrap()
+    }
+
+    /// Returns a querier that treats the store as remote, so that it coalesces requests, reads ahead and caches pages.
+    pub(crate) async fn bucket_querier(&self, config: &Config) -> Querier {
+        let registry = Registry::new();
+        let caches = CacheMetrics::new(&registry).unwrap();
+        let reads = BucketReadConfig {
+            max_requests: 4,
+            memory_bytes: 30_000,
+            max_idle: Duration::from_secs(600),
+            disk: None,
+        };
+        let reader = BlockReader::for_bucket(self.store.clone(), reads, &caches).await;
+        let catalog = Catalog::new(&CatalogConfig::default(), self.store.clone(), "", &registry).unwrap();
+        Querier::new(
+            config,
+            QueryMemory::default(),
+            Arc::new(catalog.with_reader(reader)),
+            &caches,
+            &registry,
+        )
+        .unwrap()
+    }
+
+    /// Returns the entries that are neither deleted nor expired in arrival order, each only once.
+    pub(crate) fn entries(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
+        let mut seen = BTreeSet::new();
+        let retained = self.runs.iter().flat_map(|run| run.retained(removals));
+        retained.filter(|entry| seen.insert(*entry)).collect()
+    }
 }
 
-/// Returns options that limit field columns to `percent` of the compressed line size.
-pub(crate) fn field_options(percent: u8) -> FieldOptions {
+impl Run {
+    /// Returns the entries that are neither deleted nor expired.
+    pub(crate) fn retained(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
+        let (mut entries, origin) = (self.entries.iter().collect::<Vec<_>>(), &self.blocks[0].origin);
+        let Some(spec) = removals else { return entries };
+        let applies = |rule: &&DeleteRule| {
+            rule.generation > origin.delete_generation && origin.min_received <= rule.accepted
+        };
+        for rule in spec.deletes.iter().filter(applies) {
+            let mut process = processor(&rule.query);
+            entries.retain(|entry| !rule.range.contains(entry.timestamp) || process(entry).is_none());
+        }
+        let mut cutoffs: Vec<_> =
+            spec.cutoffs.iter().map(|rule| (processor(&rule.selector), rule.cutoff)).collect();
+        entries.retain(|entry| {
+            let cutoff = cutoffs.iter_mut().find_map(|(process, cutoff)| process(entry).map(|_| *cutoff));
+            entry.timestamp >= cutoff.unwrap_or(spec.cutoff)
+        });
+        entries
+    }
+}
+
+fn storage_order(entries: impl IntoIterator<Item = Entry>) -> Vec<Entry> {
+    let mut seen = BTreeSet::new();
+    let mut entries: Vec<_> = entries.into_iter().filter(|entry| seen.insert(entry.clone())).collect();
+    entries.sort_by(|a, b| (&a.stream, a.timestamp).cmp(&(&b.stream, b.timestamp)));
+    entries
+}
+
+pub(crate) fn field_options() -> FieldOptions {
     FieldOptions {
         readers: skald_logql::field_readers(),
-        budget_percent: percent,
+        budget_percent: 15,
         preferred: [].into(),
         queried: [].into(),
         excluded: [].into(),
     }
 }
 
-/// Like [`querier`], for blocks that are already encoded.
-pub(crate) async fn querier_from_written(
-    config: &Config,
-    blocks: Vec<(FinishedBlock<Vec<u8>>, BlockOrigin)>,
-) -> (Querier, Vec<BlockRef>, Vec<BlockEntry>) {
-    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let registry = Registry::new();
-    let catalog = Arc::new(Catalog::new(&CatalogConfig::default(), store, "", &registry).unwrap());
-    let (mut refs, mut entries) = (Vec::new(), Vec::new());
-    for (index, (finished, origin)) in blocks.into_iter().enumerate() {
-        let path = block_path(0, &index.to_string());
-        catalog.put_block(&tenant(), &path, finished.output.into()).await.unwrap();
-        let (min_received, delete_generation) = (origin.min_received, origin.delete_generation);
-        let summary = finished.summary.clone();
-        entries.push(BlockEntry { path: path.clone(), date: 0, summary, origin });
-        refs.push(BlockRef {
-            path: path.into(),
-            size: finished.summary.file_size,
-            tail_offset: finished.summary.tail_offset,
-            count_index_bytes: finished.summary.count_index_bytes,
-            id_filter_header_bytes: finished.summary.id_filter_header_bytes,
-            id_filter_slices_bytes: finished.summary.id_filter_slices_bytes,
-            min_received,
-            delete_generation,
-            min_ts: finished.summary.min_ts,
-            max_ts: finished.summary.max_ts,
-        });
+pub(crate) fn rewrite_options() -> RewriteOptions {
+    RewriteOptions {
+        block: BlockOptions::default(),
+        fields: Some(field_options()),
+        target_bytes: 1 << 30,
+        memory_bytes: 256 << 20,
+        range: TimeRange::ALL,
+        slice: 0,
+        level: 1,
+        run_position: None,
+        writer: "test".into(),
     }
-    let caches = CacheMetrics::new(&registry).unwrap();
-    let memory = QueryMemory::default();
-    (Querier::new(config, memory, catalog, &caches, &registry).unwrap(), refs, entries)
 }
 
-/// The sample values of a result, keyed by app and timestamp in seconds.
-pub(crate) type Samples = BTreeMap<(String, i64), f64>;
+/// Returns a backward task over all time.
+pub(crate) fn log_task(query: &str, limit: usize) -> LogTask {
+    LogTask {
+        tenant: tenant(),
+        query: query.into(),
+        range: TimeRange::ALL,
+        direction: Direction::Backward,
+        limit,
+        max_bytes: u64::MAX,
+        removals: None,
+    }
+}
 
-/// Evaluates the result of a metric task as a query frontend does.
-pub(crate) fn evaluate(query: &str, steps: Steps, result: &MetricResult) -> Samples {
-    let Expr::Metric(expr) = skald_logql::parse(query).unwrap() else { panic!("{query}") };
-    let query = MetricQuery::compile(&expr).unwrap();
-    let partials = MetricResult::unpack(&result.partials).unwrap();
-    assert_eq!(partials.len(), query.leaves().len());
-    let partials = query.leaves().iter().zip(partials).map(|(leaf, partial)| match partial {
-        [] => leaf.empty_aggregate(),
-        partial => PartialAggregate::decode(partial).unwrap(),
-    });
-    let app = |labels: &Labels| labels.get("app").unwrap().to_owned();
-    let limits = QueryLimits { max_series: 0 };
-    match query.evaluate(&partials.collect::<Vec<_>>(), steps, limits).unwrap() {
-        QueryValue::Vector(all) => {
-            all.into_iter().map(|s| ((app(&s.labels), s.timestamp / STEP), s.value)).collect()
+pub(crate) fn metric_task(query: &str, steps: Steps) -> MetricTask {
+    MetricTask {
+        tenant: tenant(),
+        query: query.into(),
+        start: steps.start(),
+        end: steps.end(),
+        step: steps.step(),
+        max_bytes: u64::MAX,
+        removals: None,
+    }
+}
+
+fn parse(query: &str) -> Expr {
+    skald_logql::parse(query).unwrap_or_else(|e| panic!("{query}: {e}"))
+}
+
+/// Returns a function that runs a log query on one entry.
+fn processor(query: &str) -> impl FnMut(&Entry) -> Option<LogEntry> + use<> {
+    let Expr::Log(log) = parse(query) else { panic!("expected a log query: {query}") };
+    let query = LogQuery::compile(&log);
+    assert!(query.deferred_error.is_none(), "{:?}", query.deferred_error);
+    let (mut pipeline, mut plain) = (query.pipeline.as_ref().map(|p| p.task()), PlainLabels::default());
+    move |entry| {
+        let Entry { stream, timestamp, line, metadata } = entry;
+        if !query.selector.matches(stream.as_ref()) || !query.predicate.matches(line) {
+            return None;
         }
-        QueryValue::Matrix(all) => {
-            let points = |s: Series| {
-                let app = app(&s.labels);
-                s.points.into_iter().map(move |(t, value)| ((app.clone(), t / STEP), value))
-            };
-            all.into_iter().flat_map(points).collect()
+        let (line, labels) = match &mut pipeline {
+            Some(task) => task
+                .process(*timestamp, line, stream, metadata.as_ref())
+                .unwrap()
+                .map(|e| (e.line, e.labels))?,
+            None => (line.clone(), plain.labels(stream, metadata.as_ref())),
+        };
+        let EntryKey { stream, timestamp, hash } = entry.key();
+        Some(LogEntry { timestamp, line, labels, stream, identity: hash, sequence: 0 })
+    }
+}
+
+/// Returns all results of a log task in its direction, ignoring its limit.
+pub(crate) fn scan_logs(entries: &[&Entry], task: &LogTask) -> Vec<LogEntry> {
+    let in_range = entries.iter().copied().filter(|entry| task.range.contains(entry.timestamp));
+    let mut results: Vec<_> = in_range.filter_map(processor(&task.query)).collect();
+    results.sort_by_key(|entry| entry.timestamp);
+    if task.direction == Direction::Backward {
+        results.reverse();
+    }
+    results
+}
+
+pub(crate) fn compile_metric(query: &str) -> MetricQuery {
+    let Expr::Metric(expr) = parse(query) else { panic!("expected a metric query: {query}") };
+    MetricQuery::compile(&expr).unwrap()
+}
+
+/// Evaluates a metric query on the lines of `entries`.
+pub(crate) fn scan_metric(entries: &[&Entry], query: &MetricQuery, steps: Steps) -> Result<Samples> {
+    let mut partials = Vec::new();
+    for leaf in query.leaves() {
+        let mut observer = leaf.observer(steps).unwrap();
+        for Entry { stream, timestamp, line, metadata } in entries {
+            if leaf.selector.matches(stream.as_ref()) && leaf.predicate.matches(line) {
+                observer.observe(*timestamp, line, stream, metadata.as_ref()).unwrap();
+            }
+        }
+        partials.push(observer.finish());
+    }
+    evaluate(query, &partials, steps)
+}
+
+/// Merges the results of a query's tasks and evaluates it, as a query frontend does.
+pub(crate) fn merge_results(query: &MetricQuery, results: &[MetricResult], steps: Steps) -> Result<Samples> {
+    let mut partials: Vec<_> = query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect();
+    for result in results {
+        let encoded = MetricResult::unpack(&result.partials).unwrap();
+        assert_eq!(encoded.len(), partials.len());
+        for (partial, encoded) in partials.iter_mut().zip(encoded).filter(|(_, e)| !e.is_empty()) {
+            partial.merge(PartialAggregate::decode(encoded).unwrap());
+        }
+    }
+    evaluate(query, &partials, steps)
+}
+
+fn evaluate(query: &MetricQuery, partials: &[PartialAggregate], steps: Steps) -> Result<Samples> {
+    let mut samples = Samples::new();
+    match query.evaluate(partials, steps, QueryLimits { max_series: 0 })? {
+        QueryValue::Vector(vector) => {
+            samples.extend(vector.iter().map(|s| ((s.labels.to_string(), s.timestamp), s.value)));
+        }
+        QueryValue::Matrix(matrix) => {
+            for series in matrix {
+                let labels = series.labels.to_string();
+                samples.extend(series.points.iter().map(|(time, value)| ((labels.clone(), *time), *value)));
+            }
         }
         QueryValue::Scalar(..) => panic!("expected series, got a scalar"),
     }
+    Ok(samples)
 }

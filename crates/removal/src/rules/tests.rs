@@ -5,8 +5,10 @@ use skald_model::limits::StreamRetention;
 use skald_model::removal::DeleteRule;
 use skald_model::retention::MIN_STREAM_PERIOD;
 use skald_model::time::SECOND;
-use skald_model::{Chunk, Labels, Limits, MatchOp, Matcher};
-use skald_storage::block::{LineIndexKeys, PageMasks, PageProbe, WordIndex, WordIndexBuilder};
+use skald_model::{Chunk, Labels, Limits, MatchOp, Matcher, StreamId};
+use skald_storage::block::{
+    BlockMeta, BlockOptions, BlockWriter, FetchedBytes, LINE_INDEXES, LineIndexKeys, PageProbe,
+};
 
 use super::*;
 use crate::delete_filter::{DeleteFilter, Entry};
@@ -274,12 +276,19 @@ fn rules() -> impl Strategy<Value = Vec<ModelDelete>> {
 }
 
 /// Builds the word index of a page that contains only `LINES[line]`.
-fn word_index(line: usize) -> WordIndex {
-    let (line, mut masks, mut builder) =
-        (LINES[line].as_bytes(), PageMasks::default(), WordIndexBuilder::default());
-    masks.fill(line, &[line.len() as u32]);
-    builder.add_page(line, &masks);
-    WordIndex::open(&builder.finish().into()).unwrap()
+/// Returns `true` if the line indexes of a block with only this line do not prune it.
+fn may_match(line: &[u8], keys: &LineIndexKeys) -> bool {
+    let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
+    writer.begin_stream(&labels("a"), StreamId(1)).unwrap();
+    writer.add_row(0, line, LabelsRef::EMPTY).unwrap();
+    let file = bytes::Bytes::from(writer.finish().unwrap().output);
+    let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
+    let (mut probe, mut fetched) = (PageProbe::new(keys), FetchedBytes::new());
+    fetched.insert(0, file);
+    for location in LINE_INDEXES.iter().filter_map(|kind| kind.locate(meta.sections())) {
+        probe.apply(keys, &location.load(&fetched).unwrap(), &fetched);
+    }
+    probe.pages().unwrap().contains(0)
 }
 
 proptest! {
@@ -322,9 +331,7 @@ proptest! {
                         && let Some(keys) = removals.removal_keys(rules, min, max)
                         && !is_kept
                     {
-                        let words = word_index(row.line);
-                        let may_match = |k: &Arc<LineIndexKeys>| PageProbe::new(None, Some(&words), k).may_match(0);
-                        prop_assert!(keys.iter().any(may_match), "removed row {:?} matches none of {:?}", row, keys);
+                        prop_assert!(keys.iter().any(|k| may_match(line, k)), "removed row {:?} matches none of {:?}", row, keys);
                     }
                 }
             }

@@ -8,7 +8,7 @@ pub struct TimeRange {
     pub end: i64,
 }
 /// Query execution statistics; see QueryStats in skald-model.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueryStats {
     #[prost(uint64, tag = "1")]
     pub blocks: u64,
@@ -42,6 +42,49 @@ pub struct QueryStats {
     pub exec_seconds: f64,
     #[prost(double, tag = "16")]
     pub queue_seconds: f64,
+    #[prost(message, optional, tag = "17")]
+    pub results_cache: ::core::option::Option<CacheStats>,
+    #[prost(message, optional, tag = "18")]
+    pub section_cache: ::core::option::Option<CacheStats>,
+    #[prost(message, optional, tag = "19")]
+    pub page_cache: ::core::option::Option<CacheStats>,
+    #[prost(message, repeated, tag = "20")]
+    pub steps: ::prost::alloc::vec::Vec<StepStats>,
+    #[prost(message, repeated, tag = "21")]
+    pub rejections: ::prost::alloc::vec::Vec<Rejection>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CacheStats {
+    #[prost(uint64, tag = "1")]
+    pub requested: u64,
+    #[prost(uint64, tag = "2")]
+    pub found: u64,
+}
+/// The work of one step of the executed plan. Receivers ignore steps that they do not know.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StepStats {
+    #[prost(string, tag = "1")]
+    pub step: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub blocks: u64,
+    #[prost(uint64, tag = "3")]
+    pub pages: u64,
+    #[prost(uint64, tag = "4")]
+    pub rows: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    #[prost(double, tag = "6")]
+    pub seconds: f64,
+}
+/// The reason why a step was not used.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rejection {
+    #[prost(string, tag = "1")]
+    pub step: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub blocks: u64,
 }
 /// A row of the label dictionary: three packed label sets and the stream ID.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -72,6 +115,9 @@ pub struct EntryChunk {
     /// Entry identities, 16 bytes each, little-endian.
     #[prost(bytes = "bytes", tag = "5")]
     pub identities: ::prost::bytes::Bytes,
+    /// The arrival order of each entry's source, which breaks ties between equal timestamps.
+    #[prost(uint32, repeated, tag = "6")]
+    pub sequences: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamInfo {
@@ -91,11 +137,11 @@ pub struct StreamInfo {
     #[prost(bytes = "bytes", tag = "7")]
     pub digest: ::prost::bytes::Bytes,
 }
-/// Pairs of stream ID (8 bytes) and entry identity (16 bytes), little-endian.
+/// Triples of stream ID (8 bytes), timestamp (8 bytes) and entry hash (16 bytes), little-endian.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct IdentityChunk {
+pub struct EntryKeyChunk {
     #[prost(bytes = "bytes", tag = "1")]
-    pub identities: ::prost::bytes::Bytes,
+    pub keys: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamChunk {
@@ -152,12 +198,14 @@ pub struct BlockRef {
     pub min_ts: i64,
     #[prost(sint64, tag = "7")]
     pub max_ts: i64,
-    #[prost(uint64, tag = "8")]
-    pub count_index_bytes: u64,
-    #[prost(uint64, tag = "9")]
-    pub id_filter_header_bytes: u64,
-    #[prost(uint64, tag = "10")]
-    pub id_filter_slices_bytes: u64,
+    #[prost(string, tag = "11")]
+    pub sections: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "12")]
+    pub run: u64,
+    #[prost(uint32, tag = "13")]
+    pub part: u32,
+    #[prost(uint32, tag = "14")]
+    pub sequence: u32,
 }
 /// A delete request, as applied at query time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -239,18 +287,10 @@ pub struct MetricTask {
     /// it.
     #[prost(sint64, tag = "6")]
     pub version: i64,
-    /// Queriers only: the blocks to read.
-    #[prost(message, repeated, tag = "7")]
-    pub blocks: ::prost::alloc::vec::Vec<BlockRef>,
-    /// Queriers only: the index of the stream shard to read, out of `shards`.
-    #[prost(uint32, tag = "8")]
-    pub shard: u32,
-    #[prost(uint32, tag = "9")]
-    pub shards: u32,
     #[prost(uint64, tag = "10")]
     pub max_bytes: u64,
-    /// Ingesters only: entries to skip, encoded as in IdentityChunk.
-    #[prost(bytes = "bytes", tag = "11")]
+    /// Ingesters only: entries to skip, encoded as in EntryKeyChunk.
+    #[prost(bytes = "bytes", tag = "15")]
     pub exclude: ::prost::bytes::Bytes,
     /// Ingesters only: the WAL position up to which entries are read; unset reads all.
     #[prost(uint64, optional, tag = "12")]
@@ -718,7 +758,7 @@ pub struct IngesterStreamChunk {
     pub read_lsn: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct IngesterIdentitiesRequest {
+pub struct EntryKeysRequest {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
     #[prost(sint64, tag = "2")]
@@ -960,12 +1000,12 @@ pub mod ingester_client {
             req.extensions_mut().insert(GrpcMethod::new("skald.v1.Ingester", "Streams"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the identities of entries, for deduplication across sources.
-        pub async fn identities(
+        /// Returns the keys of entries, for deduplication across sources.
+        pub async fn entry_keys(
             &mut self,
-            request: impl tonic::IntoRequest<super::IngesterIdentitiesRequest>,
+            request: impl tonic::IntoRequest<super::EntryKeysRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::IdentityChunk>>,
+            tonic::Response<tonic::codec::Streaming<super::EntryKeyChunk>>,
             tonic::Status,
         > {
             self.inner
@@ -978,11 +1018,11 @@ pub mod ingester_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/skald.v1.Ingester/Identities",
+                "/skald.v1.Ingester/EntryKeys",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("skald.v1.Ingester", "Identities"));
+                .insert(GrpcMethod::new("skald.v1.Ingester", "EntryKeys"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Returns how far the ingester has flushed its entries.
@@ -1178,17 +1218,17 @@ pub mod ingester_server {
             &self,
             request: tonic::Request<super::IngesterStreamsRequest>,
         ) -> std::result::Result<tonic::Response<Self::StreamsStream>, tonic::Status>;
-        /// Server streaming response type for the Identities method.
-        type IdentitiesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::IdentityChunk, tonic::Status>,
+        /// Server streaming response type for the EntryKeys method.
+        type EntryKeysStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::EntryKeyChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// Returns the identities of entries, for deduplication across sources.
-        async fn identities(
+        /// Returns the keys of entries, for deduplication across sources.
+        async fn entry_keys(
             &self,
-            request: tonic::Request<super::IngesterIdentitiesRequest>,
-        ) -> std::result::Result<tonic::Response<Self::IdentitiesStream>, tonic::Status>;
+            request: tonic::Request<super::EntryKeysRequest>,
+        ) -> std::result::Result<tonic::Response<Self::EntryKeysStream>, tonic::Status>;
         /// Returns how far the ingester has flushed its entries.
         async fn holding(
             &self,
@@ -1508,27 +1548,26 @@ pub mod ingester_server {
                     };
                     Box::pin(fut)
                 }
-                "/skald.v1.Ingester/Identities" => {
+                "/skald.v1.Ingester/EntryKeys" => {
                     #[allow(non_camel_case_types)]
-                    struct IdentitiesSvc<T: Ingester>(pub Arc<T>);
+                    struct EntryKeysSvc<T: Ingester>(pub Arc<T>);
                     impl<
                         T: Ingester,
-                    > tonic::server::ServerStreamingService<
-                        super::IngesterIdentitiesRequest,
-                    > for IdentitiesSvc<T> {
-                        type Response = super::IdentityChunk;
-                        type ResponseStream = T::IdentitiesStream;
+                    > tonic::server::ServerStreamingService<super::EntryKeysRequest>
+                    for EntryKeysSvc<T> {
+                        type Response = super::EntryKeyChunk;
+                        type ResponseStream = T::EntryKeysStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::IngesterIdentitiesRequest>,
+                            request: tonic::Request<super::EntryKeysRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Ingester>::identities(&inner, request).await
+                                <T as Ingester>::entry_keys(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1539,7 +1578,7 @@ pub mod ingester_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = IdentitiesSvc(inner);
+                        let method = EntryKeysSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1883,16 +1922,26 @@ pub struct BlockStreamsRequest {
     pub removals: ::core::option::Option<RemovalSpec>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BlockIdentitiesRequest {
+pub struct BlockMetricRequest {
+    #[prost(message, optional, tag = "1")]
+    pub task: ::core::option::Option<MetricTask>,
+    /// The blocks to aggregate.
+    #[prost(message, repeated, tag = "2")]
+    pub blocks: ::prost::alloc::vec::Vec<BlockRef>,
+    /// Overlapping blocks of other tasks, which are read only for deduplication.
+    #[prost(message, repeated, tag = "3")]
+    pub others: ::prost::alloc::vec::Vec<BlockRef>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindEntriesRequest {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub blocks: ::prost::alloc::vec::Vec<BlockRef>,
-    #[prost(message, optional, tag = "3")]
-    pub range: ::core::option::Option<TimeRange>,
-    #[prost(fixed64, repeated, tag = "4")]
-    pub streams: ::prost::alloc::vec::Vec<u64>,
-    #[prost(message, optional, tag = "5")]
+    /// Encoded as in EntryKeyChunk.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub entries: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "4")]
     pub removals: ::core::option::Option<RemovalSpec>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2013,9 +2062,9 @@ pub mod querier_client {
                 .insert(GrpcMethod::new("skald.v1.Querier", "QueryLogs"));
             self.inner.server_streaming(req, path, codec).await
         }
-        pub async fn query_metric(
+        pub async fn aggregate(
             &mut self,
-            request: impl tonic::IntoRequest<super::MetricTask>,
+            request: impl tonic::IntoRequest<super::BlockMetricRequest>,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::MetricChunk>>,
             tonic::Status,
@@ -2030,11 +2079,11 @@ pub mod querier_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/skald.v1.Querier/QueryMetric",
+                "/skald.v1.Querier/Aggregate",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("skald.v1.Querier", "QueryMetric"));
+                .insert(GrpcMethod::new("skald.v1.Querier", "Aggregate"));
             self.inner.server_streaming(req, path, codec).await
         }
         pub async fn streams(
@@ -2058,12 +2107,12 @@ pub mod querier_client {
             req.extensions_mut().insert(GrpcMethod::new("skald.v1.Querier", "Streams"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the identities of entries, for deduplication across sources.
-        pub async fn identities(
+        /// Returns those of the request's entries that the blocks have.
+        pub async fn find_entries(
             &mut self,
-            request: impl tonic::IntoRequest<super::BlockIdentitiesRequest>,
+            request: impl tonic::IntoRequest<super::FindEntriesRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::IdentityChunk>>,
+            tonic::Response<tonic::codec::Streaming<super::EntryKeyChunk>>,
             tonic::Status,
         > {
             self.inner
@@ -2076,11 +2125,11 @@ pub mod querier_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/skald.v1.Querier/Identities",
+                "/skald.v1.Querier/FindEntries",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("skald.v1.Querier", "Identities"));
+                .insert(GrpcMethod::new("skald.v1.Querier", "FindEntries"));
             self.inner.server_streaming(req, path, codec).await
         }
         pub async fn volumes(
@@ -2150,19 +2199,16 @@ pub mod querier_server {
             &self,
             request: tonic::Request<super::LogTask>,
         ) -> std::result::Result<tonic::Response<Self::QueryLogsStream>, tonic::Status>;
-        /// Server streaming response type for the QueryMetric method.
-        type QueryMetricStream: tonic::codegen::tokio_stream::Stream<
+        /// Server streaming response type for the Aggregate method.
+        type AggregateStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::MetricChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        async fn query_metric(
+        async fn aggregate(
             &self,
-            request: tonic::Request<super::MetricTask>,
-        ) -> std::result::Result<
-            tonic::Response<Self::QueryMetricStream>,
-            tonic::Status,
-        >;
+            request: tonic::Request<super::BlockMetricRequest>,
+        ) -> std::result::Result<tonic::Response<Self::AggregateStream>, tonic::Status>;
         /// Server streaming response type for the Streams method.
         type StreamsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::StreamChunk, tonic::Status>,
@@ -2173,17 +2219,20 @@ pub mod querier_server {
             &self,
             request: tonic::Request<super::BlockStreamsRequest>,
         ) -> std::result::Result<tonic::Response<Self::StreamsStream>, tonic::Status>;
-        /// Server streaming response type for the Identities method.
-        type IdentitiesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::IdentityChunk, tonic::Status>,
+        /// Server streaming response type for the FindEntries method.
+        type FindEntriesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::EntryKeyChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// Returns the identities of entries, for deduplication across sources.
-        async fn identities(
+        /// Returns those of the request's entries that the blocks have.
+        async fn find_entries(
             &self,
-            request: tonic::Request<super::BlockIdentitiesRequest>,
-        ) -> std::result::Result<tonic::Response<Self::IdentitiesStream>, tonic::Status>;
+            request: tonic::Request<super::FindEntriesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::FindEntriesStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Volumes method.
         type VolumesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::VolumeChunk, tonic::Status>,
@@ -2321,26 +2370,26 @@ pub mod querier_server {
                     };
                     Box::pin(fut)
                 }
-                "/skald.v1.Querier/QueryMetric" => {
+                "/skald.v1.Querier/Aggregate" => {
                     #[allow(non_camel_case_types)]
-                    struct QueryMetricSvc<T: Querier>(pub Arc<T>);
+                    struct AggregateSvc<T: Querier>(pub Arc<T>);
                     impl<
                         T: Querier,
-                    > tonic::server::ServerStreamingService<super::MetricTask>
-                    for QueryMetricSvc<T> {
+                    > tonic::server::ServerStreamingService<super::BlockMetricRequest>
+                    for AggregateSvc<T> {
                         type Response = super::MetricChunk;
-                        type ResponseStream = T::QueryMetricStream;
+                        type ResponseStream = T::AggregateStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::MetricTask>,
+                            request: tonic::Request<super::BlockMetricRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Querier>::query_metric(&inner, request).await
+                                <T as Querier>::aggregate(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -2351,7 +2400,7 @@ pub mod querier_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = QueryMetricSvc(inner);
+                        let method = AggregateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2413,27 +2462,26 @@ pub mod querier_server {
                     };
                     Box::pin(fut)
                 }
-                "/skald.v1.Querier/Identities" => {
+                "/skald.v1.Querier/FindEntries" => {
                     #[allow(non_camel_case_types)]
-                    struct IdentitiesSvc<T: Querier>(pub Arc<T>);
+                    struct FindEntriesSvc<T: Querier>(pub Arc<T>);
                     impl<
                         T: Querier,
-                    > tonic::server::ServerStreamingService<
-                        super::BlockIdentitiesRequest,
-                    > for IdentitiesSvc<T> {
-                        type Response = super::IdentityChunk;
-                        type ResponseStream = T::IdentitiesStream;
+                    > tonic::server::ServerStreamingService<super::FindEntriesRequest>
+                    for FindEntriesSvc<T> {
+                        type Response = super::EntryKeyChunk;
+                        type ResponseStream = T::FindEntriesStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::BlockIdentitiesRequest>,
+                            request: tonic::Request<super::FindEntriesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Querier>::identities(&inner, request).await
+                                <T as Querier>::find_entries(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -2444,7 +2492,7 @@ pub mod querier_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = IdentitiesSvc(inner);
+                        let method = FindEntriesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

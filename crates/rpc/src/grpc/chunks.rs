@@ -1,6 +1,6 @@
 //! Splits responses into streams of bounded chunks, and reassembles them.
 
-use skald_model::{EntryHash, Error, GroupVolume, Result, StreamId};
+use skald_model::{Error, GroupVolume, Result};
 use tonic::{Response, Streaming};
 
 use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
@@ -9,7 +9,7 @@ use super::proto::{self, DetectedFieldChunk, DetectedLabelChunk, QueryChunk, Res
 use super::{GrpcResult, Reply, convert, volumes};
 use crate::frontend::{DetectedField, DetectedLabel, QueryData, QueryResponse, Series};
 use crate::ingester::IngesterStreams;
-use crate::tasks::{LogResult, MetricResult, StreamStats};
+use crate::tasks::{EntryKey, LogResult, MetricResult, StreamStats};
 
 /// A response stream whose chunks are built lazily.
 pub(super) type ChunkStream<T> = tokio_stream::Iter<Box<dyn Iterator<Item = GrpcResult<T>> + Send>>;
@@ -148,17 +148,13 @@ pub(super) async fn receive_ingester_streams(
     Ok(result)
 }
 
-pub(super) fn chunk_identities(
-    identities: Vec<(StreamId, EntryHash)>,
-) -> impl Iterator<Item = proto::IdentityChunk> + Send {
-    split_by_size(identities, |_| convert::IDENTITY_LEN)
-        .map(|part| proto::IdentityChunk { identities: convert::encode_identities(part.iter()) })
+pub(super) fn chunk_entry_keys(keys: Vec<EntryKey>) -> impl Iterator<Item = proto::EntryKeyChunk> + Send {
+    split_by_size(keys, |_| convert::ENTRY_KEY_BYTES)
+        .map(|part| proto::EntryKeyChunk { keys: convert::encode_entry_keys(part.iter()) })
 }
 
-pub(super) async fn receive_identities(
-    stream: Streaming<proto::IdentityChunk>,
-) -> GrpcResult<Vec<(StreamId, EntryHash)>> {
-    receive_list(stream, |chunk| convert::decode_identities(&chunk.identities)).await
+pub(super) async fn receive_entry_keys(stream: Streaming<proto::EntryKeyChunk>) -> GrpcResult<Vec<EntryKey>> {
+    receive_list(stream, |chunk| convert::decode_entry_keys(&chunk.keys)).await
 }
 
 pub(super) async fn receive_streams(stream: Streaming<proto::StreamChunk>) -> GrpcResult<Vec<StreamStats>> {

@@ -1,12 +1,15 @@
 //! Conversions between common domain types and their protobuf messages.
 
+use bytes::{Buf as _, BufMut as _};
+use skald_model::explain::Rejection;
 use skald_model::{
-    Digest, Direction, EntryHash, Error, Labels, QueryStats, Result, StreamId, TenantId, TimeRange,
+    CacheStats, Digest, Direction, EntryHash, Error, Explain, Labels, QueryStats, Result, Step, StepStats,
+    StreamId, TenantId, TimeRange,
 };
 
 use super::proto;
 use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Series};
-use crate::tasks::StreamStats;
+use crate::tasks::{EntryKey, StreamStats};
 
 /// Parses the tenant ID of a query, which may list several tenants separated by `|`.
 fn parse_tenants(id: &str) -> Result<TenantId> {
@@ -40,31 +43,29 @@ pub(super) fn direction_from_proto(direction: proto::Direction) -> Direction {
     }
 }
 
-/// The encoded size of a stream ID (8 bytes) and an entry hash (16 bytes).
-pub(super) const IDENTITY_LEN: usize = 24;
+/// The encoded size of an [`EntryKey`].
+pub(super) const ENTRY_KEY_BYTES: usize = 32;
 
-pub(super) fn encode_identities<'a>(
-    identities: impl ExactSizeIterator<Item = &'a (StreamId, EntryHash)>,
-) -> bytes::Bytes {
-    let mut out = Vec::with_capacity(identities.len() * IDENTITY_LEN);
-    for (stream, hash) in identities {
-        out.extend_from_slice(&stream.0.to_le_bytes());
-        out.extend_from_slice(&hash.0.to_le_bytes());
+pub(super) fn encode_entry_keys<'a>(keys: impl ExactSizeIterator<Item = &'a EntryKey>) -> bytes::Bytes {
+    let mut out = Vec::with_capacity(keys.len() * ENTRY_KEY_BYTES);
+    for EntryKey { stream, timestamp, hash } in keys {
+        out.put_u64_le(stream.0);
+        out.put_i64_le(*timestamp);
+        out.put_u128_le(hash.0);
     }
     out.into()
 }
 
-pub(super) fn decode_identities<C: FromIterator<(StreamId, EntryHash)>>(bytes: &[u8]) -> Result<C> {
-    let (records, rest) = bytes.as_chunks::<IDENTITY_LEN>();
-    if !rest.is_empty() {
-        return Err(Error::invalid("truncated list of entry identities"));
+pub(super) fn decode_entry_keys<C: FromIterator<EntryKey>>(bytes: &[u8]) -> Result<C> {
+    if !bytes.len().is_multiple_of(ENTRY_KEY_BYTES) {
+        return Err(Error::invalid("truncated list of entry keys"));
     }
-    let decode = |e: &[u8; IDENTITY_LEN]| {
-        let (stream, hash) = e.split_at(8);
-        let stream = StreamId(u64::from_le_bytes(stream.try_into().unwrap_or_default()));
-        (stream, EntryHash(u128::from_le_bytes(hash.try_into().unwrap_or_default())))
+    let decode = |mut key: &[u8]| EntryKey {
+        stream: StreamId(key.get_u64_le()),
+        timestamp: key.get_i64_le(),
+        hash: EntryHash(key.get_u128_le()),
     };
-    Ok(records.iter().map(decode).collect())
+    Ok(bytes.chunks_exact(ENTRY_KEY_BYTES).map(decode).collect())
 }
 
 pub(super) fn ids_to_proto<'a>(ids: impl Iterator<Item = &'a StreamId>) -> Vec<u64> {
@@ -218,6 +219,15 @@ pub(super) fn decode_labels(packed: &[u8]) -> Result<Labels> {
 }
 
 pub(super) fn stats_to_proto(s: &QueryStats) -> proto::QueryStats {
+    let cache = |CacheStats { requested, found }| Some(proto::CacheStats { requested, found });
+    let step = |&(step, StepStats { blocks, pages, rows, bytes, seconds }): &(Step, StepStats)| {
+        proto::StepStats { step: step.name().to_owned(), blocks, pages, rows, bytes, seconds }
+    };
+    let rejection = |r: &Rejection| proto::Rejection {
+        step: r.step.name().to_owned(),
+        reason: r.reason.clone(),
+        blocks: r.blocks,
+    };
     proto::QueryStats {
         blocks: s.blocks,
         blocks_pruned: s.blocks_pruned,
@@ -235,10 +245,25 @@ pub(super) fn stats_to_proto(s: &QueryStats) -> proto::QueryStats {
         subqueries: s.subqueries,
         exec_seconds: s.exec_seconds,
         queue_seconds: s.queue_seconds,
+        results_cache: cache(s.results_cache),
+        section_cache: cache(s.section_cache),
+        page_cache: cache(s.page_cache),
+        steps: s.explain.steps.iter().map(step).collect(),
+        rejections: s.explain.rejections.iter().map(rejection).collect(),
     }
 }
 
 pub(super) fn stats_from_proto(s: &proto::QueryStats) -> QueryStats {
+    let cache = |c: Option<proto::CacheStats>| {
+        c.map(|c| CacheStats { requested: c.requested, found: c.found }).unwrap_or_default()
+    };
+    let parse_step = |name: &str| Step::ALL.into_iter().find(|step| step.name() == name);
+    let step = |&proto::StepStats { ref step, blocks, pages, rows, bytes, seconds }: &_| {
+        Some((parse_step(step)?, StepStats { blocks, pages, rows, bytes, seconds }))
+    };
+    let rejection = |r: &proto::Rejection| {
+        Some(Rejection { step: parse_step(&r.step)?, reason: r.reason.clone(), blocks: r.blocks })
+    };
     QueryStats {
         blocks: s.blocks,
         blocks_pruned: s.blocks_pruned,
@@ -256,5 +281,12 @@ pub(super) fn stats_from_proto(s: &proto::QueryStats) -> QueryStats {
         subqueries: s.subqueries,
         exec_seconds: s.exec_seconds,
         queue_seconds: s.queue_seconds,
+        results_cache: cache(s.results_cache),
+        section_cache: cache(s.section_cache),
+        page_cache: cache(s.page_cache),
+        explain: Explain {
+            steps: s.steps.iter().filter_map(step).collect(),
+            rejections: s.rejections.iter().filter_map(rejection).collect(),
+        },
     }
 }

@@ -39,6 +39,7 @@ impl EntryWriter {
             previous = entry.timestamp;
             identities.extend_from_slice(&entry.identity.0.to_le_bytes());
             chunk.lines.push(entry.line);
+            chunk.sequences.push(entry.sequence);
         }
         chunk.identities = identities.into();
         (chunk, self.entries.len() == 0)
@@ -83,7 +84,7 @@ impl EntryReader {
     /// Decodes the next chunk. Lines share the chunk's buffer.
     pub(super) fn add(&mut self, chunk: proto::EntryChunk) -> Result<()> {
         let malformed = || Error::internal("peer sent malformed entries");
-        let proto::EntryChunk { labels, label_rows, timestamp_deltas, lines, identities } = chunk;
+        let proto::EntryChunk { labels, label_rows, timestamp_deltas, lines, identities, sequences } = chunk;
         for row in labels {
             let unpack = |bytes: &[u8]| Labels::from_packed(bytes).ok_or_else(malformed);
             let labels = EntryLabels {
@@ -99,7 +100,8 @@ impl EntryReader {
             return Err(malformed());
         }
         self.entries.reserve(lines.len());
-        let mut timestamp = 0i64;
+        // An older peer sends no sequence numbers.
+        let (mut timestamp, mut sequences) = (0i64, sequences.into_iter());
         for (((row, delta), line), identity) in
             label_rows.into_iter().zip(timestamp_deltas).zip(lines).zip(identities)
         {
@@ -111,6 +113,7 @@ impl EntryReader {
                 labels: labels.clone(),
                 stream: *stream,
                 identity: EntryHash(u128::from_le_bytes(*identity)),
+                sequence: sequences.next().unwrap_or_default(),
             });
         }
         Ok(())

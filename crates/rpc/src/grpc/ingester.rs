@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::{EntryHash, Error, GroupVolume, PushStamp, Result, StreamId, TenantId};
+use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId};
 use skald_runtime::grpc::MessageLimits;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -22,7 +22,9 @@ use crate::Ingester;
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
-use crate::tasks::{IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask};
+use crate::tasks::{
+    EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
+};
 
 /// A gRPC client for a remote ingester.
 #[derive(Clone, Debug)]
@@ -80,15 +82,10 @@ impl Ingester for IngesterClient {
         self.connection.query("ingester streams", client.streams(req), chunks::receive_ingester_streams).await
     }
 
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        version: i64,
-        read_lsn: u64,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
         let mut client = self.client.clone();
-        let req = self.connection.query_request(tasks::ingester_identities_to_proto(task, version, read_lsn));
-        self.connection.query("ingester identities", client.identities(req), chunks::receive_identities).await
+        let req = self.connection.query_request(tasks::entry_keys_to_proto(task, version, read_lsn));
+        self.connection.query("entry keys", client.entry_keys(req), chunks::receive_entry_keys).await
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -158,7 +155,7 @@ impl ingester_server::Ingester for Adapter {
     type QueryLogsStream = ChunkStream<proto::LogChunk>;
     type QueryMetricStream = ChunkStream<proto::MetricChunk>;
     type StreamsStream = ChunkStream<proto::IngesterStreamChunk>;
-    type IdentitiesStream = ChunkStream<proto::IdentityChunk>;
+    type EntryKeysStream = ChunkStream<proto::EntryKeyChunk>;
     type CountPatternStreamsStream = ChunkStream<proto::PatternStreams>;
     type PatternsStream = ChunkStream<proto::PatternChunk>;
     type TailStream = tail::TailChunkStream;
@@ -197,13 +194,9 @@ impl ingester_server::Ingester for Adapter {
         chunks::send(self.0.streams(task, version).await, chunks::chunk_ingester_streams)
     }
 
-    async fn identities(
-        &self,
-        req: Request<proto::IngesterIdentitiesRequest>,
-    ) -> Reply<Self::IdentitiesStream> {
-        let (task, version, read_lsn) =
-            tasks::ingester_identities_from_proto(req.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.identities(task, version, read_lsn).await, chunks::chunk_identities)
+    async fn entry_keys(&self, req: Request<proto::EntryKeysRequest>) -> Reply<Self::EntryKeysStream> {
+        let (task, version, read_lsn) = tasks::entry_keys_from_proto(req.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.entry_keys(task, version, read_lsn).await, chunks::chunk_entry_keys)
     }
 
     async fn holding(&self, _: Request<proto::FlushProgressRequest>) -> Reply<proto::FlushProgressResponse> {

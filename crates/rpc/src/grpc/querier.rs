@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId};
+use skald_model::{Error, GroupVolume, Result, TenantId};
 use skald_runtime::grpc::MessageLimits;
 use tonic::transport::Channel;
 use tonic::{Request, Response};
@@ -14,10 +14,10 @@ use super::proto::querier_client::QuerierClient as Generated;
 use super::proto::querier_server::{self, QuerierServer};
 use super::{Connection, Reply, convert, proto, request_with_deadline, tasks, volumes};
 use crate::Querier;
-use crate::querier::{BlockRef, Shard};
+use crate::querier::BlockRef;
 use crate::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats,
+    StreamsTask, VolumesTask,
 };
 
 /// A gRPC client for a remote querier.
@@ -51,11 +51,11 @@ impl Querier for QuerierClient {
         &self,
         task: MetricTask,
         blocks: Vec<BlockRef>,
-        shard: Shard,
+        others: Vec<BlockRef>,
     ) -> Result<MetricResult> {
         let mut client = self.client.clone();
-        let req = self.connection.query_request(tasks::querier_metric_task_to_proto(task, blocks, shard));
-        self.connection.query("metric task", client.query_metric(req), chunks::receive_metric).await
+        let req = self.connection.query_request(tasks::querier_metric_task_to_proto(task, blocks, others));
+        self.connection.query("metric task", client.aggregate(req), chunks::receive_metric).await
     }
 
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
@@ -64,14 +64,10 @@ impl Querier for QuerierClient {
         self.connection.query("block streams", client.streams(req), chunks::receive_streams).await
     }
 
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        blocks: Vec<BlockRef>,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
+    async fn find_entries(&self, task: FindEntriesTask, blocks: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
         let mut client = self.client.clone();
-        let req = self.connection.query_request(tasks::querier_identities_to_proto(task, blocks));
-        self.connection.query("block identities", client.identities(req), chunks::receive_identities).await
+        let req = self.connection.query_request(tasks::find_entries_to_proto(task, blocks));
+        self.connection.query("find entries", client.find_entries(req), chunks::receive_entry_keys).await
     }
 
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
@@ -101,9 +97,9 @@ pub(super) struct Adapter(Arc<dyn Querier>);
 #[async_trait]
 impl querier_server::Querier for Adapter {
     type QueryLogsStream = ChunkStream<proto::LogChunk>;
-    type QueryMetricStream = ChunkStream<proto::MetricChunk>;
+    type AggregateStream = ChunkStream<proto::MetricChunk>;
     type StreamsStream = ChunkStream<proto::StreamChunk>;
-    type IdentitiesStream = ChunkStream<proto::IdentityChunk>;
+    type FindEntriesStream = ChunkStream<proto::EntryKeyChunk>;
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
     async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {
@@ -113,12 +109,12 @@ impl querier_server::Querier for Adapter {
         chunks::send(self.0.query_logs(task, blocks).await, chunks::chunk_logs)
     }
 
-    async fn query_metric(&self, req: Request<proto::MetricTask>) -> Reply<Self::QueryMetricStream> {
-        let message = req.into_inner();
-        let blocks = tasks::blocks_from_proto(&message.blocks);
-        let shard = tasks::shard_from_proto(&message).map_err(to_status)?;
-        let task = tasks::metric_task_from_proto(message).map_err(to_status)?;
-        chunks::send(self.0.query_metric(task, blocks, shard).await, chunks::chunk_metric)
+    async fn aggregate(&self, req: Request<proto::BlockMetricRequest>) -> Reply<Self::AggregateStream> {
+        let proto::BlockMetricRequest { task, blocks, others } = req.into_inner();
+        let task = task.ok_or_else(|| Error::invalid("request is missing the task"));
+        let task = task.and_then(tasks::metric_task_from_proto).map_err(to_status)?;
+        let (blocks, others) = (tasks::blocks_from_proto(&blocks), tasks::blocks_from_proto(&others));
+        chunks::send(self.0.query_metric(task, blocks, others).await, chunks::chunk_metric)
     }
 
     async fn streams(&self, req: Request<proto::BlockStreamsRequest>) -> Reply<Self::StreamsStream> {
@@ -126,9 +122,9 @@ impl querier_server::Querier for Adapter {
         chunks::send(self.0.streams(task, blocks).await, chunks::chunk_streams)
     }
 
-    async fn identities(&self, req: Request<proto::BlockIdentitiesRequest>) -> Reply<Self::IdentitiesStream> {
-        let (task, blocks) = tasks::querier_identities_from_proto(req.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.identities(task, blocks).await, chunks::chunk_identities)
+    async fn find_entries(&self, req: Request<proto::FindEntriesRequest>) -> Reply<Self::FindEntriesStream> {
+        let (task, blocks) = tasks::find_entries_from_proto(req.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.find_entries(task, blocks).await, chunks::chunk_entry_keys)
     }
 
     async fn volumes(&self, req: Request<proto::BlockVolumesRequest>) -> Reply<Self::VolumesStream> {

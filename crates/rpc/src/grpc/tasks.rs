@@ -8,14 +8,14 @@ use skald_model::label_text::parse_printed_selector;
 use skald_model::{Error, Result, Selector};
 
 use super::convert::{
-    decode_identities, direction_from_proto, direction_to_proto, encode_identities, ids_from_proto,
+    decode_entry_keys, direction_from_proto, direction_to_proto, encode_entry_keys, ids_from_proto,
     ids_to_proto, parse_tenant, range_from_proto, range_to_proto,
 };
 use super::proto;
 use super::removals::{removals_from_proto, removals_to_proto};
 use crate::ingester::MemorySource;
-use crate::querier::{BlockRef, Shard};
-use crate::tasks::{IdentitiesTask, LogTask, MetricTask, StreamsTask};
+use crate::querier::BlockRef;
+use crate::tasks::{EntryKeysTask, FindEntriesTask, LogTask, MetricTask, StreamsTask};
 
 pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
     let block = |b: BlockRef| proto::BlockRef {
@@ -26,9 +26,10 @@ pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
         delete_generation: b.delete_generation,
         min_ts: b.min_ts,
         max_ts: b.max_ts,
-        count_index_bytes: b.count_index_bytes,
-        id_filter_header_bytes: b.id_filter_header_bytes,
-        id_filter_slices_bytes: b.id_filter_slices_bytes,
+        sections: b.sections.to_string(),
+        run: b.run,
+        part: b.part,
+        sequence: b.sequence,
     };
     blocks.into_iter().map(block).collect()
 }
@@ -38,9 +39,10 @@ pub(super) fn blocks_from_proto(blocks: &[proto::BlockRef]) -> Vec<BlockRef> {
         path: b.path.as_str().into(),
         size: b.size,
         tail_offset: b.footer_offset,
-        count_index_bytes: b.count_index_bytes,
-        id_filter_header_bytes: b.id_filter_header_bytes,
-        id_filter_slices_bytes: b.id_filter_slices_bytes,
+        sections: b.sections.as_str().into(),
+        run: b.run,
+        part: b.part,
+        sequence: b.sequence,
         min_received: b.min_received,
         delete_generation: b.delete_generation,
         min_ts: b.min_ts,
@@ -80,19 +82,22 @@ pub(super) fn log_task_from_proto(task: proto::LogTask) -> Result<LogTask> {
 pub(super) fn querier_metric_task_to_proto(
     task: MetricTask,
     blocks: Vec<BlockRef>,
-    shard: Shard,
-) -> proto::MetricTask {
-    let (blocks, shards) = (blocks_to_proto(blocks), shard.count);
-    proto::MetricTask { blocks, shard: shard.index, shards, ..metric_task_to_proto(task) }
+    others: Vec<BlockRef>,
+) -> proto::BlockMetricRequest {
+    proto::BlockMetricRequest {
+        task: Some(metric_task_to_proto(task)),
+        blocks: blocks_to_proto(blocks),
+        others: blocks_to_proto(others),
+    }
 }
 
 pub(super) fn ingester_metric_task_to_proto(task: MetricTask, source: MemorySource) -> proto::MetricTask {
     let MemorySource { version, read_lsn, skip, exclude } = source;
-    let (skip, exclude) = (ids_to_proto(skip.iter()), encode_identities(exclude.iter()));
+    let (skip, exclude) = (ids_to_proto(skip.iter()), encode_entry_keys(exclude.iter()));
     proto::MetricTask { version, read_lsn, skip, exclude, ..metric_task_to_proto(task) }
 }
 
-/// Leaves the service-specific fields at their defaults.
+/// Leaves the ingester's fields at their defaults.
 fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
     let MetricTask { tenant, query, start, end, step, max_bytes, removals } = task;
     proto::MetricTask {
@@ -102,9 +107,6 @@ fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
         end,
         step,
         version: 0,
-        blocks: Vec::new(),
-        shard: Shard::ALL.index,
-        shards: Shard::ALL.count,
         max_bytes,
         exclude: bytes::Bytes::new(),
         read_lsn: None,
@@ -125,20 +127,12 @@ pub(super) fn metric_task_from_proto(task: proto::MetricTask) -> Result<MetricTa
     })
 }
 
-pub(super) fn shard_from_proto(task: &proto::MetricTask) -> Result<Shard> {
-    let (index, count) = (task.shard, task.shards);
-    if index >= count {
-        return Err(Error::invalid(format!("invalid shard {index} of {count}")));
-    }
-    Ok(Shard { index, count })
-}
-
 pub(super) fn memory_source_from_proto(task: &proto::MetricTask) -> Result<MemorySource> {
     Ok(MemorySource {
         version: task.version,
         read_lsn: task.read_lsn,
         skip: Arc::new(ids_from_proto(&task.skip)),
-        exclude: Arc::new(decode_identities(&task.exclude)?),
+        exclude: Arc::new(decode_entry_keys(&task.exclude)?),
     })
 }
 
@@ -191,36 +185,38 @@ pub(super) fn ingester_streams_from_proto(req: proto::IngesterStreamsRequest) ->
     Ok((task, version))
 }
 
-pub(super) fn querier_identities_to_proto(
-    task: IdentitiesTask,
+pub(super) fn find_entries_to_proto(
+    task: FindEntriesTask,
     blocks: Vec<BlockRef>,
-) -> proto::BlockIdentitiesRequest {
-    let IdentitiesTask { tenant, range, streams, removals } = task;
-    proto::BlockIdentitiesRequest {
+) -> proto::FindEntriesRequest {
+    let FindEntriesTask { tenant, entries, removals } = task;
+    proto::FindEntriesRequest {
         tenant: tenant.as_str().to_owned(),
         blocks: blocks_to_proto(blocks),
-        range: range_to_proto(range),
-        streams: ids_to_proto(streams.iter()),
+        entries: encode_entry_keys(entries.iter()),
         removals: removals_to_proto(removals),
     }
 }
 
-pub(super) fn querier_identities_from_proto(
-    req: proto::BlockIdentitiesRequest,
-) -> Result<(IdentitiesTask, Vec<BlockRef>)> {
-    let proto::BlockIdentitiesRequest { tenant: id, blocks, range, streams, removals } = req;
-    let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
-    let task = IdentitiesTask { tenant, range, streams, removals: removals_from_proto(removals)? };
+pub(super) fn find_entries_from_proto(
+    req: proto::FindEntriesRequest,
+) -> Result<(FindEntriesTask, Vec<BlockRef>)> {
+    let proto::FindEntriesRequest { tenant: id, blocks, entries, removals } = req;
+    let task = FindEntriesTask {
+        tenant: parse_tenant(&id)?,
+        entries: decode_entry_keys(&entries)?,
+        removals: removals_from_proto(removals)?,
+    };
     Ok((task, blocks_from_proto(&blocks)))
 }
 
-pub(super) fn ingester_identities_to_proto(
-    task: IdentitiesTask,
+pub(super) fn entry_keys_to_proto(
+    task: EntryKeysTask,
     version: i64,
     read_lsn: u64,
-) -> proto::IngesterIdentitiesRequest {
-    let IdentitiesTask { tenant, range, streams, removals } = task;
-    proto::IngesterIdentitiesRequest {
+) -> proto::EntryKeysRequest {
+    let EntryKeysTask { tenant, range, streams, removals } = task;
+    proto::EntryKeysRequest {
         tenant: tenant.as_str().to_owned(),
         version,
         read_lsn,
@@ -230,12 +226,10 @@ pub(super) fn ingester_identities_to_proto(
     }
 }
 
-pub(super) fn ingester_identities_from_proto(
-    req: proto::IngesterIdentitiesRequest,
-) -> Result<(IdentitiesTask, i64, u64)> {
-    let proto::IngesterIdentitiesRequest { tenant: id, version, read_lsn, range, streams, removals } = req;
+pub(super) fn entry_keys_from_proto(req: proto::EntryKeysRequest) -> Result<(EntryKeysTask, i64, u64)> {
+    let proto::EntryKeysRequest { tenant: id, version, read_lsn, range, streams, removals } = req;
     let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
-    let task = IdentitiesTask { tenant, range, streams, removals: removals_from_proto(removals)? };
+    let task = EntryKeysTask { tenant, range, streams, removals: removals_from_proto(removals)? };
     Ok((task, version, read_lsn))
 }
 

@@ -13,11 +13,13 @@ use prometheus::Registry;
 use proptest::prelude::*;
 use prost::Message as _;
 use skald_model::batch::Entries;
+use skald_model::explain::Rejection;
 use skald_model::removal::{CutoffRule, DeleteRule, RemovalSpec};
 use skald_model::{
-    Batch, BatchStream, Digest, Direction, EntryHash, EntryLabels, EntryRef, Error, GroupVolume, Kind,
-    Labels, LabelsRef, LogEntry, MatchOp, Matcher, Push, PushLabels, PushStamp, PushStream, QueryStats,
-    Result, Selector, StepVolume, StreamId, TenantId, TimeRange, VolumeGroups, VolumeSpec,
+    Batch, BatchStream, CacheStats, Digest, Direction, EntryHash, EntryLabels, EntryRef, Error, Explain,
+    GroupVolume, Kind, Labels, LabelsRef, LogEntry, MatchOp, Matcher, Push, PushLabels, PushStamp,
+    PushStream, QueryStats, Result, Selector, Step, StepStats, StepVolume, StreamId, TenantId, TimeRange,
+    VolumeGroups, VolumeSpec,
 };
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
@@ -31,11 +33,11 @@ use crate::frontend::{
 };
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use crate::patterns::{PatternSeries, PatternsQuery, PatternsTask};
-use crate::querier::{BlockRef, Shard};
+use crate::querier::BlockRef;
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
 use crate::tasks::{
-    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-    VolumesTask,
+    EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
+    StreamStats, StreamsTask, VolumesTask,
 };
 use crate::{Distributor, Ingester, Querier, QueryFrontend};
 
@@ -98,21 +100,32 @@ fn entries(n: usize) -> Vec<LogEntry> {
         labels: sets[i % 2].clone(),
         stream: StreamId(i as u64 % 2),
         identity: EntryHash::new(i as i64, b"line", LabelsRef::EMPTY),
+        sequence: u32::MAX - i as u32,
     };
     (0..n).map(entry).collect()
 }
 
-fn identities() -> Vec<(StreamId, EntryHash)> {
-    (0..60_000).map(|i| (StreamId(i), EntryHash(u128::from(i) << 70 | 5))).collect()
+fn entry_keys() -> Vec<EntryKey> {
+    let key = |i| EntryKey {
+        stream: StreamId(i),
+        timestamp: 9 - i as i64,
+        hash: EntryHash(u128::from(i) << 70 | 5),
+    };
+    (0..60_000).map(key).collect()
 }
 
 fn stats() -> QueryStats {
+    let mut explain = Explain::default();
+    *explain.step(Step::Lines) = StepStats { blocks: 1, pages: 2, rows: 3, bytes: 4, seconds: 0.5 };
+    explain.reject(Step::Rollup, "the query has a line filter");
     QueryStats {
         blocks: 1,
         head_lines: 7,
         streams: 13,
         exec_seconds: 0.25,
         queue_seconds: 1e-9,
+        page_cache: CacheStats { requested: 5, found: 3 },
+        explain,
         ..Default::default()
     }
 }
@@ -138,13 +151,8 @@ impl Ingester for FakeService {
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
         self.respond(&(task, version), || IngesterStreams { read_lsn: u64::MAX, streams: self.streams() })
     }
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        version: i64,
-        read_lsn: u64,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.respond(&(task, version, read_lsn), identities)
+    async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
+        self.respond(&(task, version, read_lsn), entry_keys)
     }
     async fn volumes(
         &self,
@@ -180,19 +188,15 @@ impl Querier for FakeService {
         &self,
         task: MetricTask,
         blocks: Vec<BlockRef>,
-        shard: Shard,
+        others: Vec<BlockRef>,
     ) -> Result<MetricResult> {
-        self.respond(&(task, blocks, shard), || self.metric_result())
+        self.respond(&(task, blocks, others), || self.metric_result())
     }
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         self.respond(&(task, blocks), || self.streams())
     }
-    async fn identities(
-        &self,
-        task: IdentitiesTask,
-        blocks: Vec<BlockRef>,
-    ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.respond(&(task, blocks), identities)
+    async fn find_entries(&self, task: FindEntriesTask, blocks: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
+        self.respond(&(task, blocks), entry_keys)
     }
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
         self.respond(&(task, blocks), volumes)
@@ -381,9 +385,10 @@ fn blocks() -> Vec<BlockRef> {
         path: "date=2024-01-01/x.parquet".into(),
         size: 9,
         tail_offset: 4,
-        count_index_bytes: 2,
-        id_filter_header_bytes: 3,
-        id_filter_slices_bytes: 5,
+        sections: "directory".into(),
+        run: u64::MAX,
+        part: 2,
+        sequence: 3,
         min_received: -3,
         delete_generation: 7,
         min_ts: -5,
@@ -426,9 +431,9 @@ fn streams_task() -> StreamsTask {
     }
 }
 
-fn identities_task() -> IdentitiesTask {
+fn entry_keys_task() -> EntryKeysTask {
     let streams = vec![StreamId(u64::MAX)];
-    IdentitiesTask { tenant: tenant(), range: TimeRange::new(1, 2), streams, removals: None }
+    EntryKeysTask { tenant: tenant(), range: TimeRange::new(1, 2), streams, removals: None }
 }
 
 fn metadata() -> MetadataRequest {
@@ -541,13 +546,17 @@ async fn ingester_client_matches_local_service() {
         version: 4,
         read_lsn: Some(0),
         skip: Arc::new(HashSet::from([StreamId(9)])),
-        exclude: Arc::new(HashSet::from([(StreamId(3), EntryHash(u128::MAX - 5))])),
+        exclude: Arc::new(HashSet::from([EntryKey {
+            stream: StreamId(3),
+            timestamp: -4,
+            hash: EntryHash(u128::MAX - 5),
+        }])),
     };
     for source in [source, MemorySource::at_version(-1)] {
         assert_same_response!(fake, client, Ingester, |s| s.query_metric(metric_task(), source.clone()));
     }
     assert_same_response!(fake, client, Ingester, |s| s.streams(streams_task(), 5));
-    assert_same_response!(fake, client, Ingester, |s| s.identities(identities_task(), 5, 7));
+    assert_same_response!(fake, client, Ingester, |s| s.entry_keys(entry_keys_task(), 5, 7));
     assert_same_response!(fake, client, Ingester, |s| s.flush_progress());
     let task = PatternsTask {
         tenant: tenant(),
@@ -574,10 +583,15 @@ async fn querier_client_matches_local_service() {
     let (connection, _server) = serve(fake.clone(), &ClientConfig::default()).await;
     let client = QuerierClient::new(connection);
     assert_same_response!(fake, client, Querier, |s| s.query_logs(log_task(), blocks()));
-    let shard = Shard { index: 1, count: 2 };
-    assert_same_response!(fake, client, Querier, |s| s.query_metric(metric_task(), blocks(), shard));
+    let others = || vec![BlockRef { path: "other".into(), ..BlockRef::default() }];
+    assert_same_response!(fake, client, Querier, |s| s.query_metric(metric_task(), blocks(), others()));
     assert_same_response!(fake, client, Querier, |s| s.streams(streams_task(), blocks()));
-    assert_same_response!(fake, client, Querier, |s| s.identities(identities_task(), blocks()));
+    let task = FindEntriesTask {
+        tenant: tenant(),
+        entries: entry_keys()[8..11].to_vec(),
+        removals: Some(removals()),
+    };
+    assert_same_response!(fake, client, Querier, |s| s.find_entries(task.clone(), blocks()));
     for groups in [VolumeGroups::Streams, VolumeGroups::Labels(vec!["app".into()])] {
         let task = VolumesTask { streams: streams_task(), spec: volume_spec(groups) };
         assert_same_response!(fake, client, Querier, |s| s.volumes(task.clone(), blocks()));
@@ -694,6 +708,13 @@ fn rejects_malformed_entries() {
 }
 
 #[test]
+fn rejects_truncated_entry_keys() {
+    let encoded = convert::encode_entry_keys(entry_keys()[..2].iter());
+    assert_eq!(convert::decode_entry_keys::<Vec<_>>(&encoded).unwrap(), entry_keys()[..2]);
+    assert!(convert::decode_entry_keys::<Vec<_>>(&encoded[1..]).is_err());
+}
+
+#[test]
 fn rejects_truncated_batch() {
     let encoded = EncodedBatch::from_batch(&batch()).encode_to_vec();
     assert!(EncodedBatch::decode(&encoded[..]).unwrap().into_batch().is_ok());
@@ -712,13 +733,14 @@ fn any_labels() -> impl Strategy<Value = Labels> {
 
 fn any_entry() -> impl Strategy<Value = LogEntry> {
     let set = (any_labels(), any_labels(), any_labels());
-    (any::<i64>(), proptest::collection::vec(any::<u8>(), 0..40), set, any::<u64>(), any::<u128>()).prop_map(
-        |(timestamp, line, (stream, structured_metadata, parsed), id, identity)| LogEntry {
+    (any::<i64>(), proptest::collection::vec(any::<u8>(), 0..40), set, any::<(u64, u128, u32)>()).prop_map(
+        |(timestamp, line, (stream, structured_metadata, parsed), (id, identity, sequence))| LogEntry {
             timestamp,
             line: line.into(),
             labels: Arc::new(EntryLabels { stream, structured_metadata, parsed }),
             stream: StreamId(id),
             identity: EntryHash(identity),
+            sequence,
         },
     )
 }
@@ -753,12 +775,19 @@ proptest! {
     }
 
     #[test]
-    fn stats_round_trip(n in any::<[u64; 14]>(), seconds in any::<[f32; 2]>()) {
+    fn stats_round_trip(n in any::<[u64; 25]>(), seconds in any::<[f32; 3]>(), reason in ".{0,9}") {
+        let cache = |i: usize| CacheStats { requested: n[i], found: n[i + 1] };
+        let step = StepStats { blocks: n[20], pages: n[21], rows: n[22], bytes: n[23], seconds: seconds[2].into() };
+        let explain = Explain {
+            steps: Step::ALL.map(|name| (name, step)).into(),
+            rejections: Step::ALL.map(|step| Rejection { step, reason: reason.clone(), blocks: n[24] }).into(),
+        };
         let stats = QueryStats {
             blocks: n[0], blocks_pruned: n[1], block_bytes: n[2], block_lines: n[3], compressed_bytes: n[4],
             head_bytes: n[5], head_lines: n[6], structured_metadata_bytes: n[7], post_filter_lines: n[8],
             duplicates: n[9], entries_returned: n[10], ingesters: n[11], streams: n[12], subqueries: n[13],
             exec_seconds: f64::from(seconds[0]), queue_seconds: f64::from(seconds[1]),
+            results_cache: cache(14), section_cache: cache(16), page_cache: cache(18), explain,
         };
         prop_assert_eq!(convert::stats_from_proto(&convert::stats_to_proto(&stats)), stats);
     }

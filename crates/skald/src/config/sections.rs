@@ -357,7 +357,7 @@ pub(crate) struct QuerierSection {
     pub(crate) multi_tenant_queries_enabled: bool,
     /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub(crate) per_request_limits_enabled: bool,
-    /// Capacity, in bytes, of the block footer cache (page tables, stream indexes, line indexes).
+    /// Capacity, in bytes, of the cache of block footers, indexes and rollups.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) block_cache_bytes: u64,
     /// Memory budget for compressed block data that scans have fetched.

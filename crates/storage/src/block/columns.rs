@@ -1,419 +1,255 @@
-//! Column page decoders. Each caches its current page, so reading rows in order decodes a page only once.
+//! Value columns: structured metadata and the fields of lines, stored one column per name so that queries can
+//! filter and aggregate without reading lines or the `metadata` map.
+//!
+//! Lines and the map are stored unchanged, so any column may be omitted. For each row group, the *column
+//! directory* lists every metadata name and field that occurs, and locates those that have a column. A name that
+//! is not listed is therefore null in all rows.
+//!
+//! ```text
+//! one part per row group (see `row_group_parts`), as u32 raw length · u32 compressed length · zstd:
+//!   u8 1 if all metadata names are listed · varint offset of the first chunk · varint count
+//!   · each: u8 source (0 metadata, 1 format, 2 field) · varint length, name
+//!           · u8 1, varint length, JSON path | u8 0
+//!           · varints: chunk length (0 without a column), dictionary page length, uncompressed length,
+//!             non-null count
+//! ```
+//!
+//! The [chunks](chunk) follow the fixed columns of their row group, in the order of the list. Their offset is
+//! relative to the row group's `line` chunk, so it stays valid when the row group is copied.
 
+mod build;
+mod check;
+mod chunk;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::OnceLock;
 
-use skald_model::{Cancellation, LabelsRef, Timestamp};
+use bytes::Bytes;
+use skald_model::varint::take_varint;
+use skald_model::{ColumnProjection, ColumnSource, DictionaryColumn, FieldRef};
 
-use super::delta;
-use super::error::{Result, corrupt};
+pub(crate) use build::ColumnsBuilder;
+pub use build::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
+pub(crate) use check::verify_columns;
+
+use super::codec::take_string;
+use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
-use super::fields::RowGroupFields;
-use super::format::Encoding;
-use super::hybrid;
-use super::meta::BlockMeta;
-use super::metadata_sets::{GroupSets, SetConditions};
-use super::minutes::GroupMinutes;
-use super::page::{self, Decompressor, PageHeader};
+use super::footer::FieldChunk;
+use super::page::{Decompressor, take_compressed};
+use super::row_group_parts::RowGroupParts;
 
-/// Maximum bit width of `nanos` dictionary indices. The column has at most 1,000 distinct values.
-const NANOS_BIT_WIDTH: usize = 10;
+/// The sources that have stored columns, indexed by their code in the directory.
+const STORED_SOURCES: [ColumnSource; 3] = [ColumnSource::Metadata, ColumnSource::Format, ColumnSource::Field];
+/// Maximum number of field columns in the Parquet schema. Each enlarges the footer for every row group.
+const MAX_EXPOSED_FIELDS: usize = 32;
 
-/// Decode buffers that can be reused across scans.
-#[derive(Default)]
-pub struct ScanBuffers {
-    pub(crate) decompressor: Decompressor,
-    pub(crate) lines: LinePage,
-    pub(crate) timestamps: TimestampPage,
-    pub(crate) metadata: MetadataPage,
-    pub(crate) lengths: LineLengths,
-    pub(crate) minutes: GroupMinutes,
-    pub(crate) sets: GroupSets,
-    pub(crate) fields: RowGroupFields,
-    pub(crate) conditions: SetConditions,
-    /// Checked before each page.
-    pub(crate) cancellation: Cancellation,
+/// The column directory of a block. Row groups are decoded on first use.
+#[derive(Debug)]
+pub(crate) struct ColumnDirectory {
+    parts: RowGroupParts,
+    /// File offset of each row group's `line` chunk.
+    base_offsets: Vec<u64>,
+    groups: Vec<OnceLock<RowGroupColumns>>,
 }
 
-impl ScanBuffers {
-    /// Creates empty buffers.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Sets the cancellation token for scans that use these buffers.
-    pub fn set_cancellation(&mut self, cancellation: &Cancellation) {
-        self.cancellation = cancellation.clone();
-    }
-
-    /// Invalidates the cached pages, which may belong to another block.
-    pub(crate) fn reset(&mut self) {
-        self.timestamps.is_loaded = false;
-        self.timestamps.dictionary_range = 0..0;
-        self.metadata.is_loaded = false;
-        self.sets.reset();
-        self.fields.reset();
-        self.conditions.reset();
-    }
+/// The metadata names and fields of one row group.
+#[derive(Debug)]
+pub struct RowGroupColumns {
+    lists_all_metadata: bool,
+    entries: Vec<ColumnEntry>,
 }
 
-/// The line lengths of one page.
-#[derive(Default)]
-pub(crate) struct LineLengths {
-    buffer: Vec<u8>,
-    decoded: Vec<i64>,
-    lengths: Vec<u32>,
-    first_row: u32,
+/// A name that occurs in a row group.
+#[derive(Debug)]
+pub(crate) struct ColumnEntry {
+    pub(crate) source: ColumnSource,
+    pub(crate) name: String,
+    /// See [`skald_model::line_fields::Field::json_path`].
+    json_path: Option<String>,
+    /// Byte range of the column chunk in the file. Empty if the name has no column.
+    pub(crate) range: Range<u64>,
+    dictionary_len: u64,
+    uncompressed_len: u64,
+    non_null_count: u64,
 }
 
-impl LineLengths {
-    /// Returns the byte range of the page prefix with all lengths, which are compressed apart from the lines.
-    pub(crate) fn byte_range(meta: &BlockMeta, page: usize) -> Range<u64> {
-        let (bytes, rows) = (meta.pages.line.byte_range(page), meta.pages.line.rows(page).len() as u64);
-        bytes.start
-            ..bytes.end.min(bytes.start + page::MAX_HEADER_BYTES + delta::max_encoded_lengths_size(rows))
+/// The columns of a row group in a block without a column directory, with and without structured metadata.
+pub(crate) static UNLISTED_METADATA: RowGroupColumns =
+    RowGroupColumns { lists_all_metadata: false, entries: Vec::new() };
+pub(crate) static NO_METADATA: RowGroupColumns =
+    RowGroupColumns { lists_all_metadata: true, entries: Vec::new() };
+
+fn corrupt_columns(detail: impl Into<String>) -> Error {
+    corrupt("columns", detail)
+}
+
+impl ColumnDirectory {
+    /// Opens a checksum-verified section. `base_offsets` has the file offset of each row group's `line` chunk.
+    pub(crate) fn open(section: Bytes, base_offsets: Vec<u64>) -> Result<Self> {
+        let parts = RowGroupParts::open(section, base_offsets.len(), "columns")?;
+        Ok(Self { parts, groups: base_offsets.iter().map(|_| OnceLock::new()).collect(), base_offsets })
     }
 
-    /// Decodes the lengths of a page. The page checksum also covers the lines and cannot be verified.
-    /// Instead, the lengths must sum to the uncompressed page size.
-    pub(crate) fn load(
-        &mut self,
-        meta: &BlockMeta,
-        fetched: &FetchedBytes,
-        page: usize,
-        decompressor: &mut Decompressor,
-    ) -> Result<()> {
-        let rows = meta.pages.line.rows(page);
-        let (header, body) = page::read_header(fetched.get(Self::byte_range(meta, page))?)?;
-        check_header(&header, Encoding::DeltaLengthByteArray, Some(rows.len()))?;
-        let max_len =
-            header.uncompressed_size.min(delta::max_encoded_lengths_size(rows.len() as u64) as usize);
-        decompressor.decompress_prefix(body, max_len, &mut self.buffer)?;
-        self.decoded.clear();
-        let lengths_size = delta::decode(&self.buffer, rows.len(), &mut self.decoded)?;
-        self.lengths.clear();
-        self.lengths.extend(self.decoded.iter().map(|length| *length as u32));
-        let sum = self.decoded.iter().fold(lengths_size as i64, |sum, length| sum.saturating_add(*length));
-        let is_valid = |length: &i64| (0..=1 << 30).contains(length);
-        if self.decoded.len() != rows.len()
-            || !self.decoded.iter().all(is_valid)
-            || sum != header.uncompressed_size as i64
-        {
-            return Err(corrupt("line page", "line lengths do not match the page size"));
+    pub(crate) fn row_group(&self, group: usize) -> Result<&RowGroupColumns> {
+        if let Some(columns) = self.groups[group].get() {
+            return Ok(columns);
         }
-        self.first_row = rows.start;
-        Ok(())
+        let columns = RowGroupColumns::decode(self.parts.get(group), self.base_offsets[group])?;
+        Ok(self.groups[group].get_or_init(|| columns))
     }
 
-    /// Returns the lengths of `rows`, which must be in the loaded page.
-    pub(crate) fn get(&self, rows: &Range<u32>) -> &[u32] {
-        &self.lengths[(rows.start - self.first_row) as usize..(rows.end - self.first_row) as usize]
+    /// Returns the encoded part of a row group, for copying it to another block.
+    pub(crate) fn part_bytes(&self, group: usize) -> &[u8] {
+        self.parts.get(group)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        // A decoded entry is several times larger than an encoded one.
+        let decoded = |part: &[u8]| take_compressed(part).map_or(0, |((raw_len, _), _)| 6 * raw_len);
+        self.parts.memory_bytes() + self.parts.iter().map(decoded).sum::<usize>()
     }
 }
 
-/// A decompressed page of the `line` column.
-#[derive(Default)]
-pub(crate) struct LinePage {
-    buffer: Vec<u8>,
-    lengths: Vec<i64>,
-    data_start: usize,
-    first_row: u32,
-    /// Start offset of each line in the data, followed by the total length.
-    offsets: Vec<u32>,
-}
+impl RowGroupColumns {
+    fn decode(part: &[u8], base_offset: u64) -> Result<Self> {
+        let malformed = || corrupt_columns("malformed directory");
+        let ((raw_len, compressed), _) = take_compressed(part).ok_or_else(malformed)?;
+        let mut raw = Vec::new();
+        Decompressor::default().decompress(compressed, raw_len, &mut raw)?;
+        Self::parse(&raw, base_offset).ok_or_else(malformed)
+    }
 
-impl LinePage {
-    pub(crate) fn load(
-        &mut self,
-        meta: &BlockMeta,
-        fetched: &FetchedBytes,
-        page: usize,
-        decompressor: &mut Decompressor,
-    ) -> Result<()> {
-        let rows = meta.pages.line.rows(page);
-        let (header, body) = page::read(fetched.get(meta.pages.line.byte_range(page))?)?;
-        let n = (rows.end - rows.start) as usize;
-        check_header(&header, Encoding::DeltaLengthByteArray, Some(n))?;
-        decompressor.decompress(body, header.uncompressed_size, &mut self.buffer)?;
-        self.lengths.clear();
-        self.data_start = delta::decode(&self.buffer, n, &mut self.lengths)?;
-        self.first_row = rows.start;
-        prefix_sums(&self.lengths, &mut self.offsets);
-        let sum = self.offsets.last().map_or(0, |e| *e as usize);
-        if self.lengths.len() != n
-            || self.lengths.iter().any(|l| *l < 0 || *l > 1 << 30)
-            || self.data_start + sum != self.buffer.len()
-        {
-            return Err(corrupt("line page", "line lengths do not match the page size"));
+    fn parse(mut raw: &[u8], base_offset: u64) -> Option<Self> {
+        let rest = &mut raw;
+        let lists_all_metadata = *rest.split_off_first()? == 1;
+        let mut offset = base_offset.checked_add(take_varint(rest)?)?;
+        let mut entries = Vec::new();
+        for _ in 0..take_varint(rest)? {
+            let source = *STORED_SOURCES.get(usize::from(*rest.split_off_first()?))?;
+            let name = take_string(rest)?;
+            let json_path = if *rest.split_off_first()? == 1 { Some(take_string(rest)?) } else { None };
+            let range = offset..offset.checked_add(take_varint(rest)?)?;
+            offset = range.end;
+            let (dictionary_len, uncompressed_len) = (take_varint(rest)?, take_varint(rest)?);
+            let non_null_count = take_varint(rest)?;
+            entries.push(ColumnEntry {
+                source,
+                name,
+                json_path,
+                range,
+                dictionary_len,
+                uncompressed_len,
+                non_null_count,
+            });
         }
-        Ok(())
+        rest.is_empty().then_some(Self { lists_all_metadata, entries })
     }
 
-    /// Returns the concatenated lines of the page.
-    pub(crate) fn data(&self) -> &[u8] {
-        &self.buffer[self.data_start..]
-    }
-
-    /// Returns the range of [`LinePage::data`] that contains the lines of `rows`.
-    pub(crate) fn data_range(&self, rows: &Range<u32>) -> Range<usize> {
-        let end = |row: u32| self.offsets[(row - self.first_row) as usize] as usize;
-        end(rows.start)..end(rows.end)
-    }
-
-    pub(crate) fn line(&self, row: u32) -> &[u8] {
-        &self.data()[self.data_range(&(row..row + 1))]
-    }
-
-    /// Returns the row whose line contains data byte `offset`, searching from row `from`.
-    #[inline]
-    pub(crate) fn row_at(&self, offset: usize, from: u32) -> u32 {
-        let first = (from - self.first_row) as usize;
-        let ends = &self.offsets[first + 1..];
-        // The next match is often close, so try a linear search first.
-        let near = ends.iter().take(8).take_while(|e| **e as usize <= offset).count();
-        let i = if near < 8 { near } else { 8 + ends[8..].partition_point(|e| *e as usize <= offset) };
-        from + i as u32
-    }
-}
-
-fn prefix_sums(lengths: &[i64], offsets: &mut Vec<u32>) {
-    offsets.clear();
-    offsets.reserve(lengths.len() + 1);
-    let mut sum = 0u32;
-    offsets.push(0);
-    for l in lengths {
-        sum = sum.wrapping_add(*l as u32);
-        offsets.push(sum);
-    }
-}
-
-/// The decoded timestamps of one page: `timestamp` and `nanos` combined.
-pub(crate) struct TimestampPage {
-    is_loaded: bool,
-    rows: Range<u32>,
-    values: Vec<i64>,
-    nanos_indices: Vec<u32>,
-    dictionary: [i64; 1 << NANOS_BIT_WIDTH],
-    dictionary_range: Range<u64>,
-}
-
-impl Default for TimestampPage {
-    fn default() -> Self {
-        Self {
-            is_loaded: false,
-            rows: 0..0,
-            values: vec![],
-            nanos_indices: vec![],
-            dictionary: [0; 1 << NANOS_BIT_WIDTH],
-            dictionary_range: 0..0,
+    /// Returns a description of projected structured metadata that may occur but has no column, if there is any.
+    pub fn unavailable_metadata<'a>(&'a self, projection: &'a ColumnProjection) -> Option<&'a str> {
+        let metadata = || self.entries.iter().filter(|entry| entry.source == ColumnSource::Metadata);
+        if let Some(entry) = metadata().find(|e| e.range.is_empty() && projection.labels.includes(&e.name)) {
+            return Some(&entry.name);
         }
-    }
-}
-
-impl TimestampPage {
-    /// Returns `true` if `row` is in the cached page.
-    pub(crate) fn contains(&self, row: u32) -> bool {
-        self.is_loaded && self.rows.contains(&row)
-    }
-
-    /// Returns the timestamp of `row`, decoding its page if necessary.
-    #[inline]
-    pub(crate) fn get(&mut self, meta: &BlockMeta, fetched: &FetchedBytes, row: u32) -> Result<Timestamp> {
-        if !self.contains(row) {
-            self.load(meta, fetched, row)?;
-        }
-        Ok(self.values[(row - self.rows.start) as usize])
-    }
-
-    /// Returns the timestamps of `rows`, up to the end of the page that contains `rows.start`.
-    pub(crate) fn slice(
-        &mut self,
-        meta: &BlockMeta,
-        fetched: &FetchedBytes,
-        rows: &Range<u32>,
-    ) -> Result<&[i64]> {
-        self.get(meta, fetched, rows.start)?;
-        let (start, end) = (rows.start - self.rows.start, rows.end.min(self.rows.end) - self.rows.start);
-        Ok(&self.values[start as usize..end as usize])
-    }
-
-    fn load(&mut self, meta: &BlockMeta, fetched: &FetchedBytes, row: u32) -> Result<()> {
-        let page = meta.pages.timestamp.page_for_row(row);
-        self.is_loaded = false;
-        self.rows = meta.pages.timestamp.rows(page);
-        let n = self.rows.len();
-        let (header, body) = page::read(fetched.get(meta.pages.timestamp.byte_range(page))?)?;
-        check_header(&header, Encoding::DeltaBinaryPacked, Some(n))?;
-        self.values.clear();
-        delta::decode(body, n, &mut self.values)?;
-
-        let dictionary = &meta.row_group_for_row(row).nanos_dictionary;
-        if self.dictionary_range != *dictionary {
-            self.load_dictionary(fetched, dictionary)?;
-        }
-        let (header, body) = page::read(fetched.get(meta.pages.nanos.byte_range(page))?)?;
-        check_header(&header, Encoding::RleDictionary, Some(n))?;
-        let (width, body) = body.split_first().ok_or_else(|| corrupt("nanos page", "empty page"))?;
-        self.nanos_indices.clear();
-        if usize::from(*width) > NANOS_BIT_WIDTH {
-            return Err(corrupt("nanos page", format!("invalid bit width {width}")));
-        }
-        hybrid::decode(body, u32::from(*width), n, &mut self.nanos_indices)?;
-        if self.values.len() != n || self.nanos_indices.len() != n {
-            return Err(corrupt("timestamp page", "too few values"));
-        }
-        for (value, index) in self.values.iter_mut().zip(&self.nanos_indices) {
-            let nanos = self.dictionary[*index as usize % (1 << NANOS_BIT_WIDTH)];
-            *value = value.wrapping_mul(1000).wrapping_add(nanos);
-        }
-        self.is_loaded = true;
-        Ok(())
-    }
-
-    fn load_dictionary(&mut self, fetched: &FetchedBytes, range: &Range<u64>) -> Result<()> {
-        self.dictionary_range = 0..0;
-        let (header, body) = page::read(fetched.get(range.clone())?)?;
-        let count = header.num_values;
-        if !header.is_dictionary || count > 1 << NANOS_BIT_WIDTH || body.len() != count * 4 {
-            return Err(corrupt("nanos dictionary", "page size does not match the value count"));
-        }
-        self.dictionary = [0; 1 << NANOS_BIT_WIDTH];
-        for (slot, v) in self.dictionary.iter_mut().zip(body.as_chunks::<4>().0) {
-            *slot = i64::from(i32::from_le_bytes(*v));
-        }
-        self.dictionary_range = range.clone();
-        Ok(())
-    }
-}
-
-/// The decoded structured metadata of one page.
-#[derive(Default)]
-pub(crate) struct MetadataPage {
-    is_loaded: bool,
-    rows: Range<u32>,
-    /// Concatenated packed label sets. The set of row `i` ends at `ends[i]`.
-    packed: Vec<u8>,
-    ends: Vec<u32>,
-    buffers: [Vec<u8>; 2],
-    levels: [Vec<u32>; 2],
-    lengths: [Vec<i64>; 2],
-}
-
-impl MetadataPage {
-    /// Returns `true` if `row` is in the cached page.
-    pub(crate) fn contains(&self, row: u32) -> bool {
-        self.is_loaded && self.rows.contains(&row)
-    }
-
-    pub(crate) fn get(
-        &mut self,
-        meta: &BlockMeta,
-        fetched: &FetchedBytes,
-        row: u32,
-        decompressor: &mut Decompressor,
-    ) -> Result<LabelsRef<'_>> {
-        if !self.contains(row) {
-            self.load(meta, fetched, row, decompressor)?;
-        }
-        let i = (row - self.rows.start) as usize;
-        let start = if i == 0 { 0 } else { self.ends[i - 1] };
-        Ok(LabelsRef::from_trusted(&self.packed[start as usize..self.ends[i] as usize]))
-    }
-
-    fn load(
-        &mut self,
-        meta: &BlockMeta,
-        fetched: &FetchedBytes,
-        row: u32,
-        decompressor: &mut Decompressor,
-    ) -> Result<()> {
-        let page = meta.pages.metadata_key.page_for_row(row);
-        self.is_loaded = false;
-        self.rows = meta.pages.metadata_key.rows(page);
-        let mut data_offsets = [0; 2];
-        for (column, pages) in [&meta.pages.metadata_key, &meta.pages.metadata_value].into_iter().enumerate()
-        {
-            data_offsets[column] =
-                self.decode_page(column, fetched.get(pages.byte_range(page))?, decompressor)?;
-        }
-        self.assemble_rows(data_offsets)?;
-        self.is_loaded = true;
-        Ok(())
-    }
-
-    /// Decodes the levels and lengths of a key page (`column` 0) or a value page (`column` 1). Returns the
-    /// offset of the string data in that column's buffer.
-    fn decode_page(&mut self, column: usize, page: &[u8], decompressor: &mut Decompressor) -> Result<usize> {
-        let (header, body) = page::read(page)?;
-        check_header(&header, Encoding::DeltaLengthByteArray, None)?;
-        decompressor.decompress(body, header.uncompressed_size, &mut self.buffers[column])?;
-        let buffer = &self.buffers[column];
-        let (mut offset, mut num_entries) = (0, 0);
-        for level in &mut self.levels {
-            let len = buffer.get(offset..offset + 4).ok_or_else(|| corrupt("metadata page", "truncated"))?;
-            let len = u32::from_le_bytes(len.try_into().expect("four bytes")) as usize;
-            let runs = buffer.get(offset + 4..(offset + 4).saturating_add(len));
-            let runs = runs.ok_or_else(|| corrupt("metadata page", "truncated"))?;
-            level.clear();
-            hybrid::decode(runs, 1, header.num_values, level)?;
-            num_entries = level.iter().filter(|l| **l == 1).count();
-            offset += 4 + len;
-        }
-        let lengths = &mut self.lengths[column];
-        lengths.clear();
-        let data_offset = offset + delta::decode(&buffer[offset..], num_entries, lengths)?;
-        let total: i64 = lengths.iter().fold(0, |sum, l| sum.saturating_add(*l));
-        let has_negative = lengths.iter().any(|l| *l < 0);
-        if lengths.len() != num_entries || has_negative || data_offset as i64 + total != buffer.len() as i64 {
-            return Err(corrupt("metadata page", "string lengths do not match the page size"));
-        }
-        Ok(data_offset)
-    }
-
-    /// Returns the size in bytes of a page's keys or values in the packed label encoding.
-    pub(crate) fn packed_bytes(&mut self, page: &[u8], decompressor: &mut Decompressor) -> Result<u64> {
-        self.decode_page(0, page, decompressor)?;
-        let varint_len = |v: u64| u64::from((64 - v.leading_zeros()).div_ceil(7).max(1));
-        Ok(self.lengths[0].iter().map(|l| *l as u64 + varint_len(*l as u64)).sum())
-    }
-
-    /// Assembles each row's packed label set from the decoded keys, values and levels.
-    fn assemble_rows(&mut self, data_offsets: [usize; 2]) -> Result<()> {
-        self.packed.clear();
-        self.ends.clear();
-        let [mut key_offset, mut value_offset] = data_offsets;
-        let mut lengths = self.lengths[0].iter().zip(&self.lengths[1]);
-        for (i, (repetition, definition)) in self.levels[0].iter().zip(&self.levels[1]).enumerate() {
-            if *repetition == 0 && i > 0 {
-                self.ends.push(self.packed.len() as u32);
-            }
-            if *definition == 0 {
-                continue;
-            }
-            let (key, value) = lengths.next().ok_or_else(|| corrupt("metadata page", "too few values"))?;
-            for (offset, len, buffer) in
-                [(&mut key_offset, *key, &self.buffers[0]), (&mut value_offset, *value, &self.buffers[1])]
-            {
-                let bytes = &buffer[*offset..*offset + len as usize];
-                skald_model::varint::put_varint(&mut self.packed, bytes.len() as u64);
-                self.packed.extend_from_slice(bytes);
-                *offset += len as usize;
+        match &projection.labels {
+            _ if self.lists_all_metadata => None,
+            skald_model::LabelProjection::All => Some("*"),
+            skald_model::LabelProjection::Names(names) => {
+                names.iter().find(|name| metadata().all(|entry| entry.name != **name)).map(String::as_str)
             }
         }
-        self.ends.push(self.packed.len() as u32);
-        if self.ends.len() != self.rows.len() {
-            return Err(corrupt("metadata page", "row count does not match the page index"));
-        }
-        Ok(())
+    }
+
+    /// Returns `true` if the lines were parsed when the row group was written.
+    pub fn has_fields(&self) -> bool {
+        self.entry(ColumnSource::Format, "").is_some()
+    }
+
+    /// Returns the projected fields that occur in the row group but cannot be read from a column.
+    pub fn unavailable_fields<'p>(
+        &self,
+        projection: &'p ColumnProjection,
+    ) -> impl Iterator<Item = &'p FieldRef> {
+        projection.fields.iter().flatten().filter(|field| {
+            self.entry(ColumnSource::Field, &field.name).is_some_and(|entry| {
+                let has_same_path = field.json_path.is_none()
+                    || entry.json_path == field.json_path
+                    || entry.json_path.as_deref() == Some("");
+                entry.range.is_empty() || !has_same_path
+            })
+        })
+    }
+
+    /// Returns the byte ranges of the columns that `projection` reads.
+    pub fn byte_ranges(&self, projection: &ColumnProjection) -> impl Iterator<Item = Range<u64>> {
+        self.projected(projection).map(|entry| entry.range.clone())
+    }
+
+    /// Iterates over the stored columns that `projection` reads.
+    pub(crate) fn projected(&self, projection: &ColumnProjection) -> impl Iterator<Item = &ColumnEntry> {
+        self.stored().filter(|entry| match entry.source {
+            ColumnSource::Format => projection.fields.is_some(),
+            ColumnSource::Field => projection.fields.iter().flatten().any(|field| field.name == entry.name),
+            _ => projection.labels.includes(&entry.name),
+        })
+    }
+
+    /// Iterates over the stored columns, in file order.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = &ColumnEntry> {
+        self.entries.iter().filter(|entry| !entry.range.is_empty())
+    }
+
+    fn entry(&self, source: ColumnSource, name: &str) -> Option<&ColumnEntry> {
+        self.entries.iter().find(|entry| entry.source == source && entry.name == name)
     }
 }
 
-fn check_header(header: &PageHeader, encoding: Encoding, values: Option<usize>) -> Result<()> {
-    let PageHeader { is_dictionary, num_values, encoding: found, .. } = *header;
-    if is_dictionary || found != encoding as i32 || values.is_some_and(|n| n != num_values) {
-        let detail = format!(
-            "expected {values:?} values in encoding {encoding:?}, got {num_values} in encoding {found}"
-        );
-        return Err(corrupt("page header", detail));
+impl ColumnEntry {
+    /// Decodes the column of a row group with `rows` rows.
+    pub(crate) fn read(
+        &self,
+        fetched: &FetchedBytes,
+        rows: usize,
+        decompressor: &mut Decompressor,
+    ) -> Result<DictionaryColumn> {
+        chunk::read(fetched.get(self.range.clone())?, self.dictionary_len as usize, rows, decompressor)
     }
-    Ok(())
+
+    /// Returns the byte ranges of the dictionary page and the data page.
+    pub(crate) fn page_ranges(&self) -> [Range<u64>; 2] {
+        let data_offset = self.range.start.saturating_add(self.dictionary_len).min(self.range.end);
+        [self.range.start..data_offset, data_offset..self.range.end]
+    }
+
+    fn to_field_chunk(&self) -> FieldChunk {
+        FieldChunk {
+            dictionary_offset: Some(self.range.start),
+            data_page_offset: self.range.start + self.dictionary_len,
+            compressed_size: self.range.end - self.range.start,
+            uncompressed_size: self.uncompressed_len,
+            non_null_count: self.non_null_count,
+        }
+    }
 }
+
+/// Selects the fields to expose in the Parquet schema: those with the most non-null values. SQL names are
+/// case-insensitive, so only the most frequent of names that differ in case is exposed.
+fn select_exposed_fields(groups: &[RowGroupColumns]) -> Vec<&str> {
+    let mut rows: BTreeMap<&str, u64> = BTreeMap::new();
+    for entry in groups.iter().flat_map(RowGroupColumns::stored).filter(|e| e.source == ColumnSource::Field) {
+        *rows.entry(&entry.name).or_default() += entry.non_null_count;
+    }
+    let mut names: Vec<(&str, u64)> = rows.into_iter().collect();
+    names.sort_by_key(|(_, rows)| Reverse(*rows));
+    let mut seen = BTreeSet::new();
+    names.retain(|(name, _)| seen.insert(name.to_lowercase()));
+    names.truncate(MAX_EXPOSED_FIELDS);
+    names.sort_unstable();
+    names.into_iter().map(|(name, _)| name).collect()
+}
+
+#[cfg(test)]
+mod tests;

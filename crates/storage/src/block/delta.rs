@@ -77,14 +77,6 @@ pub(crate) fn pack(values: impl Iterator<Item = u64>, width: u32, out: &mut Vec<
     out.extend_from_slice(&rest[..used.div_ceil(8) as usize]);
 }
 
-/// Appends the 4-bit values in `packed` to `out`. Faster than [`Unpacker`] for this width.
-pub(crate) fn unpack_nibbles(packed: &[u8], out: &mut Vec<u8>) {
-    let start = out.len();
-    out.resize(start + 2 * packed.len(), 0);
-    let pairs = out[start..].as_chunks_mut::<2>().0.iter_mut().zip(packed);
-    pairs.for_each(|(pair, byte)| *pair = [byte & 0xf, byte >> 4]);
-}
-
 /// Decodes values from the start of `bytes` and appends them to `out`. Returns the number of bytes consumed.
 /// Fails if there are more than `limit` values.
 pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<usize> {

@@ -40,7 +40,8 @@ impl FetchedBytes {
         self.buffers.is_empty()
     }
 
-    pub(crate) fn contains(&self, range: &Range<u64>) -> bool {
+    /// Returns `true` if one buffer contains `range`.
+    pub fn contains(&self, range: &Range<u64>) -> bool {
         self.find(range).is_some()
     }
 

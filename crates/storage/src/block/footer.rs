@@ -3,9 +3,10 @@
 //! Numeric field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
 
 use super::format::{
-    Column, Encoding, KEY_PAGES, KEY_VERSION, MAGIC, PageIndexCrc, PhysicalType, READ_COLUMNS, Section,
+    Column, Encoding, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, PageIndexCrc, PhysicalType, READ_COLUMNS,
     VERSION,
 };
+use super::sections::SectionDirectory;
 use super::thrift::{ElementType, ListWriter, Writer};
 
 const CODEC_UNCOMPRESSED: i32 = 0;
@@ -53,7 +54,7 @@ pub(crate) struct RowGroupMeta {
 }
 
 impl RowGroupMeta {
-    /// Returns the file offset of its `line` chunk. The field index stores offsets relative to it.
+    /// Returns the file offset of its `line` chunk. The column directory stores offsets relative to it.
     pub(crate) fn line_offset(&self) -> u64 {
         self.chunks.get(Column::Line as usize).map_or(0, first_offset)
     }
@@ -62,7 +63,7 @@ impl RowGroupMeta {
 /// Prefix of a field's column name in the Parquet schema.
 pub(crate) const FIELD_PREFIX: &str = "field_";
 
-/// Footer metadata of a field column. Only other engines read it; Skald uses the field index.
+/// Footer metadata of a field column. Only other engines read it; Skald uses the column directory.
 #[derive(Clone, Debug)]
 pub(crate) struct FieldColumn {
     /// Field name, without [`FIELD_PREFIX`].
@@ -96,7 +97,7 @@ pub(crate) fn write(
     position: u64,
     groups: &[RowGroupMeta],
     fields: &[FieldColumn],
-    sections: &[(&'static str, Section)],
+    sections: &SectionDirectory,
 ) {
     let mut locations = Vec::new();
     let chunks = || groups.iter().flat_map(|g| &g.chunks);
@@ -173,11 +174,14 @@ fn write_file_metadata(
     groups: &[RowGroupMeta],
     locations: &[PageIndexLocation],
     fields: &FieldColumnSet<'_>,
-    sections: &[(&'static str, Section)],
+    sections: &SectionDirectory,
 ) {
     let columns = fields.columns.len();
-    let mut pairs = vec![(KEY_VERSION, VERSION.to_string()), (KEY_PAGES, page_index_crc(groups).to_string())];
-    pairs.extend(sections.iter().map(|(key, section)| (*key, section.to_footer_value())));
+    let pairs = [
+        (KEY_VERSION, VERSION.to_string()),
+        (KEY_PAGES, page_index_crc(groups).to_string()),
+        (KEY_SECTIONS, sections.to_string()),
+    ];
     let mut locations = locations.iter();
     Writer::write(out, |w| {
         w.i32(1, 2);

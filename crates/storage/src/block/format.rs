@@ -3,67 +3,50 @@
 //! ```text
 //! "PAR1"
 //! row group 0: column chunks in schema order,       rows sorted by labels, stream ID, timestamp
-//!              then field columns                   if field extraction is enabled and lines have fields
+//!              then value columns
 //! row group 1 …
 //! push list                                         if one of several replicas wrote the block
 //! all-null pages                                    for row groups without one of the schema's field columns
-//! ID filter slices, ID filter header
-//! count index                                       in compacted blocks
+//! line indexes
+//! rollup
 //! stream index                                      ← tail_offset
-//! word index
-//! metadata sizes, metadata sets                     if any row has structured metadata
-//! minute index                                      unless rows are too sparse
-//! field index                                       if lines have fields
+//! metadata sizes                                    if any row has structured metadata
+//! column directory
 //! column index, offset index, footer, footer length, "PAR1"
 //! ```
 //!
 //! The *tail* extends from `tail_offset` to the end of the file. Opening a block reads it in one request.
 //!
-//! Plain Parquet readers see six fixed columns and one column for each of the most frequent fields. Skald
-//! locates its own *sections* through the footer's key-value metadata (the `KEY_*` constants). A section's
-//! location is `offset:length:crc32` in decimal. Pages carry the standard Parquet CRC.
+//! Plain Parquet readers see six fixed columns and one column for each of the most frequent fields. Skald locates
+//! its own *sections* through the [`SectionDirectory`](super::SectionDirectory). Pages carry the standard Parquet CRC.
 //!
 //! # Compatibility
-//! All later builds can read version 1. A new section gets a new key, which older builds ignore.
+//! All later builds can read version 2. Version 1 has the same pages and stream index. Its other sections are
+//! ignored, and compaction rewrites such blocks.
 
 use super::error::{Error, Result, corrupt};
+use super::sections::SectionKind;
 
 /// The format version that this build writes.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 /// Footer key for the format version.
 pub const KEY_VERSION: &str = "skald.version";
-/// Footer key for the location of the stream index.
-pub const KEY_STREAMS: &str = "skald.streams";
-/// Footer key for the location of the ID filter slices.
-pub const KEY_ID_SLICES: &str = "skald.id_slices";
-/// Footer key for the location of the ID filter header, which follows the slices.
-pub const KEY_ID_HEAD: &str = "skald.id_head";
-/// Legacy footer key for the location of an ID filter that is stored as a single section.
-pub const KEY_LEGACY_ID_FILTER: &str = "skald.ids";
-/// Legacy footer key for the location of an ID filter that consists of per-page Bloom filters.
-pub const KEY_LEGACY_BLOOM_FILTER: &str = "skald.filter";
-/// Footer key for the location of the word index.
-pub const KEY_WORDS: &str = "skald.words";
-/// Footer key for the location of the per-stream structured metadata sizes.
-pub const KEY_METADATA_SIZES: &str = "skald.metadata";
-/// Footer key for the location of the metadata sets.
-pub const KEY_METADATA_SETS: &str = "skald.metadata_sets";
-/// Legacy footer key for the metadata sets. Builds that look for it cannot read 4-bit set IDs.
-pub const KEY_LEGACY_METADATA_SETS: &str = "skald.sets";
-/// Footer key for the location of the minute index.
-pub const KEY_MINUTES: &str = "skald.minutes";
-/// Footer key for the location of the field index.
-pub const KEY_FIELDS: &str = "skald.field_index";
-/// Legacy footer key for the field index. Builds that look for it cannot read 4-bit dictionary indices.
-pub const KEY_LEGACY_FIELDS: &str = "skald.fields";
-/// Footer key for the location of the count index.
-pub const KEY_COUNTS: &str = "skald.counts";
-/// Footer key for the location of the push list.
-pub const KEY_PUSHES: &str = "skald.pushes";
-
+/// Footer key for the section directory.
+pub const KEY_SECTIONS: &str = "skald.sections";
 /// Footer key for the CRC-32 of the page locations and timestamp bounds. See `PageIndexCrc`.
 pub const KEY_PAGES: &str = "skald.pages";
+
+/// The section of the stream index.
+pub const STREAMS: SectionKind = SectionKind { name: "streams", version: 1 };
+/// The section of the per-stream structured metadata sizes.
+pub const METADATA_SIZES: SectionKind = SectionKind { name: "metadata", version: 1 };
+/// The section of the column directory.
+pub const COLUMNS: SectionKind = SectionKind { name: "columns", version: 1 };
+/// The section of the rollup.
+pub const ROLLUP: SectionKind = SectionKind { name: "rollup", version: 1 };
+/// The section of the push list.
+pub const PUSHES: SectionKind = SectionKind { name: "pushes", version: 1 };
 
 /// The magic bytes at the start and end of a Parquet file.
 pub(crate) const MAGIC: &[u8; 4] = b"PAR1";
@@ -151,44 +134,6 @@ pub(crate) enum Encoding {
     DeltaBinaryPacked = 5,
     DeltaLengthByteArray = 6,
     RleDictionary = 8,
-}
-
-/// Location and checksum of a section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Section {
-    pub(crate) offset: u64,
-    pub(crate) length: u64,
-    pub(crate) crc: u32,
-}
-
-impl Section {
-    /// Describes `bytes` written at file offset `offset`.
-    pub(crate) fn new(bytes: &[u8], offset: u64) -> Self {
-        Self { offset, length: bytes.len() as u64, crc: crc32fast::hash(bytes) }
-    }
-
-    pub(crate) fn byte_range(self) -> std::ops::Range<u64> {
-        self.offset..self.offset.saturating_add(self.length)
-    }
-
-    /// Formats the section as `offset:length:crc32`.
-    pub(crate) fn to_footer_value(self) -> String {
-        format!("{}:{}:{}", self.offset, self.length, self.crc)
-    }
-
-    /// Parses the output of [`Section::to_footer_value`].
-    pub(crate) fn parse(value: &str) -> Result<Self> {
-        let mut parts = value.split(':').map(str::parse::<u64>);
-        let mut next = || {
-            parts
-                .next()
-                .and_then(|p| p.ok())
-                .ok_or_else(|| corrupt("footer", format!("invalid section location {value:?}")))
-        };
-        let (offset, length, crc) = (next()?, next()?, next()?);
-        let crc = u32::try_from(crc).map_err(|_| corrupt("footer", "section checksum exceeds 32 bits"))?;
-        Ok(Self { offset, length, crc })
-    }
 }
 
 /// The columns that queries read.

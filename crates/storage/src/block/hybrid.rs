@@ -16,6 +16,14 @@ pub(crate) fn encode_run(value: u32, n: usize, width: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&value.to_le_bytes()[..width.div_ceil(8) as usize]);
 }
 
+/// Appends the first `n` bits of `words`, padded with zeros, as values of width 1.
+pub(crate) fn encode_bitmap(words: &[u64], n: usize, out: &mut Vec<u8>) {
+    put_varint(out, (n.div_ceil(8) as u64) << 1 | 1);
+    let end = out.len() + n.div_ceil(8);
+    words.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+    out.resize(end, 0);
+}
+
 /// Appends `values` as a single run: RLE if they are all equal, bit-packed otherwise.
 pub(crate) fn encode(values: &[u32], width: u32, out: &mut Vec<u8>) {
     let Some(first) = values.first() else { return };

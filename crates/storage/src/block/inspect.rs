@@ -1,12 +1,13 @@
 //! Human-readable description of a block, for `skald block inspect`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bytes::Bytes;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use skald_model::ColumnSource;
 
 use super::error::Result;
-use super::fields::FieldIndex;
 use super::format::Column;
 use super::meta::BlockMeta;
 
@@ -23,8 +24,7 @@ pub fn inspect(tail: &Bytes, file_size: u64) -> Result<String> {
     let len = u32::from_le_bytes([trailer[0], trailer[1], trailer[2], trailer[3]]);
     let parquet = ParquetMetaDataReader::decode_metadata(&rest[rest.len() - len as usize..])?;
     let mut out = String::new();
-    let (field_index, field_columns) = meta.field_index().map_or(Ok((0, 0)), FieldIndex::compressed_sizes)?;
-    describe(&mut out, &meta, field_index, field_columns, &parquet, u64::from(len) + 8)
+    describe(&mut out, &meta, &meta.column_sizes()?, &parquet, u64::from(len) + 8)
         .expect("writing to a String cannot fail");
     describe_streams(&mut out, &meta)?;
     Ok(out)
@@ -33,8 +33,7 @@ pub fn inspect(tail: &Bytes, file_size: u64) -> Result<String> {
 fn describe(
     out: &mut String,
     meta: &BlockMeta,
-    field_index: u64,
-    field_columns: u64,
+    value_columns: &BTreeMap<(ColumnSource, &str), u64>,
     parquet: &ParquetMetaData,
     footer_len: u64,
 ) -> std::fmt::Result {
@@ -71,35 +70,18 @@ fn describe(
         };
         write_part(&column.path().join("."), encoded as u64, stored as u64, pages)?;
     }
-    let streams = meta.streams().section_len() as u64;
-    let ((id_header, id_slices), ids_in_tail) =
-        (meta.id_filter_sizes(), meta.legacy_id_filter_bytes() as u64);
-    let filter = id_header + id_slices + ids_in_tail;
-    write_part("stream index", streams, streams, None)?;
-    write_part("id filter", filter, filter, meta.id_filter().map(|f| f.pages()))?;
-    let words = meta.word_index().map_or(0, |w| w.section_len()) as u64;
-    write_part("word index", words, words, meta.word_index().map(|w| w.pages()))?;
-    let sets = meta.metadata_sets().map_or(0, |s| s.section_len()) as u64;
-    write_part("metadata sets", sets, sets, None)?;
-    let minutes = meta.minute_index().map_or(0, |m| m.section_len()) as u64;
-    write_part("minute index", minutes, minutes, None)?;
-    write_part("count index", meta.count_index_bytes(), meta.count_index_bytes(), None)?;
-    write_part("field index", field_index, field_index, None)?;
-    write_part("field columns", field_columns, field_columns, None)?;
-    let sections = streams + ids_in_tail + words + sets + minutes + field_index;
-    let page_index = file_size - meta.tail_offset() - sections - footer_len;
+    for ((source, name), bytes) in value_columns {
+        write_part(format!("{source:?} {name}").to_lowercase().trim_end(), *bytes, *bytes, None)?;
+    }
+    let mut sections_end = meta.tail_offset();
+    for (name, _, section) in meta.sections().iter() {
+        write_part(&format!("section {name}"), section.length, section.length, None)?;
+        sections_end = sections_end.max(section.byte_range().end);
+    }
+    let page_index = file_size.saturating_sub(sections_end + footer_len);
     write_part("page index", page_index, page_index, None)?;
     write_part("footer", footer_len, footer_len, None)?;
-    if let Some(f) = meta.id_filter() {
-        let percent = filter as f64 * 100.0 / (totals.raw_bytes as f64).max(1.0);
-        let (empty, pages) = (f.empty_pages(), f.pages());
-        writeln!(out, "\nfilter  {percent:.2} % of the lines, {empty} of {pages} pages without ids")?;
-    }
-    if let Some(w) = meta.word_index() {
-        let (count, overflow, pages) = (w.word_count(), w.overflow_pages(), w.pages());
-        writeln!(out, "words   {count} indexed, {overflow} of {pages} pages with unindexed words")?;
-    }
-    writeln!(out, "memory  {} bytes when cached", meta.memory_bytes())
+    writeln!(out, "\nmemory  {} bytes when cached", meta.memory_bytes())
 }
 
 fn describe_streams(out: &mut String, meta: &BlockMeta) -> Result<()> {

@@ -24,9 +24,9 @@ use std::ops::Range;
 
 use skald_model::{Labels, LabelsRef, StreamId, TimeRange, Timestamp, Verdict};
 
+use super::columns::FieldOptions;
 use super::error::{Error, Result};
 use super::fetched::FetchedBytes;
-use super::fields::FieldOptions;
 use super::meta::BlockMeta;
 use super::writer::BlockOptions;
 use cursor::{Cursor, Position};

@@ -1,5 +1,6 @@
 //! Block metadata: the page locations and indexes that are parsed from the tail of the file.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -9,44 +10,38 @@ use parquet::file::metadata::{
     PageIndexPolicy, ParquetMetaData, ParquetMetaDataPushDecoder, ParquetMetaDataReader,
 };
 use parquet::file::page_index::column_index::ColumnIndexMetaData;
-use skald_model::Timestamp;
+use skald_model::{ColumnSource, TimeRange, Timestamp};
 
+use super::columns::{ColumnDirectory, ColumnEntry, NO_METADATA, RowGroupColumns, UNLISTED_METADATA};
 use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
-use super::fields::FieldIndex;
+use super::footer::FIELD_PREFIX;
 use super::format::{
-    Column, KEY_COUNTS, KEY_FIELDS, KEY_ID_HEAD, KEY_ID_SLICES, KEY_LEGACY_BLOOM_FILTER, KEY_LEGACY_FIELDS,
-    KEY_LEGACY_ID_FILTER, KEY_LEGACY_METADATA_SETS, KEY_METADATA_SETS, KEY_METADATA_SIZES, KEY_MINUTES,
-    KEY_PAGES, KEY_STREAMS, KEY_VERSION, KEY_WORDS, MAGIC, PageIndexCrc, Section, check_version,
+    COLUMNS, Column, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, METADATA_SIZES, PageIndexCrc, ROLLUP,
+    STREAMS, check_version,
 };
-use super::line_index::{IdFilter, IdFilterLocation, LegacyIdFilter, LineIndexKeys, PageProbe, WordIndex};
-use super::metadata_sets::MetadataSets;
-use super::minutes::MinuteIndex;
+use super::line_index::{LINE_INDEXES, LineIndexKeys, LoadedIndex, PageProbe, PageSet};
 use super::row_groups::{RowGroupLayout, row_group_layouts};
+use super::sections::{Section, SectionDirectory, SectionKind};
 use super::stream_index::StreamIndex;
 
 /// Number of bytes to prefetch from the end of a file whose tail offset is unknown.
 pub const TAIL_SIZE_HINT: u64 = 1 << 20;
 
-/// The parsed footer, page index and index sections of a block. Immutable, so it can be shared and cached.
+/// The parsed footer, page index and stream index of a block. Immutable, so it can be shared and cached.
 #[derive(Debug)]
 pub struct BlockMeta {
     file_size: u64,
     tail_offset: u64,
-    /// Length of the count index, which ends at `tail_offset`.
-    count_index_bytes: u64,
-    /// Locations of the ID filter's slices and header, if they precede the tail.
-    id_sections: Option<(Section, Section)>,
     version: u32,
+    sections: SectionDirectory,
     streams: StreamIndex,
     /// `None` if absent or not loaded.
-    id_filter: Option<IdFilter>,
-    /// Per-page Bloom filters, which legacy blocks have instead of the ID filter.
-    legacy_filter: Option<LegacyIdFilter>,
-    word_index: Option<WordIndex>,
-    metadata_sets: Option<MetadataSets>,
-    minute_index: Option<MinuteIndex>,
-    field_index: Option<FieldIndex>,
+    columns: Option<ColumnDirectory>,
+    /// The fields in the Parquet schema, which other engines can read.
+    exposed_fields: Vec<String>,
+    /// Empty unless parsed with [`BlockMeta::parse_for_copy`].
+    pub(crate) line_indexes: Vec<LoadedIndex>,
     pub(crate) pages: ColumnPages,
     pub(crate) row_groups: Vec<RowGroup>,
     /// Empty unless parsed with [`BlockMeta::parse_for_copy`].
@@ -58,9 +53,9 @@ pub struct BlockMeta {
 enum LoadMode {
     /// Only the stream index and the page locations.
     Minimal,
-    /// All indexes in the supplied tail.
+    /// The entire tail.
     Query,
-    /// The row group layouts, and all indexes unless the ID filter and word index exceed this many bytes.
+    /// Also the row group layouts, and the line indexes unless they exceed this many bytes.
     Copy(u64),
 }
 
@@ -104,6 +99,14 @@ impl ColumnPages {
         let (min, max) = self.timestamp_bounds[page];
         (min.saturating_mul(1000), max.saturating_mul(1000).saturating_add(999))
     }
+
+    /// Returns the subranges of `rows` whose timestamp pages overlap `range`.
+    pub(crate) fn prune_by_time(&self, rows: &Range<u32>, range: TimeRange) -> Vec<Range<u32>> {
+        self.timestamp.filter_rows(rows, |page| {
+            let (min, max) = self.time_bounds(page);
+            range.overlaps(min, max)
+        })
+    }
 }
 
 impl PageLocations {
@@ -126,6 +129,13 @@ impl PageLocations {
         self.rows.partition_point(|first| *first <= row) - 1
     }
 
+    /// Splits `rows` at page boundaries, and returns each part with its page.
+    pub(crate) fn split(&self, rows: &Range<u32>) -> impl Iterator<Item = (usize, Range<u32>)> {
+        let first = if rows.is_empty() { self.len() } else { self.page_for_row(rows.start) };
+        let pages = (first..self.len()).take_while(|page| self.rows[*page] < rows.end);
+        pages.map(|page| (page, self.rows[page].max(rows.start)..self.rows[page + 1].min(rows.end)))
+    }
+
     /// Returns the subranges of `rows` in pages that pass `keep_page`, merging adjacent ones.
     pub(crate) fn filter_rows(
         &self,
@@ -133,13 +143,7 @@ impl PageLocations {
         keep_page: impl Fn(usize) -> bool,
     ) -> Vec<Range<u32>> {
         let mut out: Vec<Range<u32>> = Vec::new();
-        if rows.is_empty() {
-            return out;
-        }
-        let pages = self.page_for_row(rows.start)..=self.page_for_row(rows.end - 1);
-        for page in pages.filter(|page| keep_page(*page)) {
-            let page_rows = self.rows(page);
-            let part = page_rows.start.max(rows.start)..page_rows.end.min(rows.end);
+        for (_, part) in self.split(rows).filter(|(page, _)| keep_page(*page)) {
             match out.last_mut() {
                 Some(last) if last.end == part.start => last.end = part.end,
                 _ => out.push(part),
@@ -167,7 +171,7 @@ impl BlockMeta {
         })
     }
 
-    /// Parses only what is needed to read rows. Skips the pruning indexes, which dominate a large tail.
+    /// Parses only what is needed to read rows. Skips the column directory.
     ///
     /// # Errors
     /// Returns [`Error::NotFetched`] with the next missing range. `fetched` may contain any ranges.
@@ -175,10 +179,10 @@ impl BlockMeta {
         Self::read(&Tail { fetched: fetched.clone(), file_size }, LoadMode::Minimal)
     }
 
-    /// Parses the metadata needed to copy row groups, including all indexes. If the ID filter and word index
-    /// exceed `max_filter_bytes`, skips the indexes like [`BlockMeta::parse_minimal`].
-    pub fn parse_for_copy(fetched: &FetchedBytes, file_size: u64, max_filter_bytes: u64) -> Result<Self> {
-        Self::read(&Tail { fetched: fetched.clone(), file_size }, LoadMode::Copy(max_filter_bytes))
+    /// Parses the metadata needed to copy row groups, including the line indexes, unless they exceed
+    /// `max_index_bytes`.
+    pub fn parse_for_copy(fetched: &FetchedBytes, file_size: u64, max_index_bytes: u64) -> Result<Self> {
+        Self::read(&Tail { fetched: fetched.clone(), file_size }, LoadMode::Copy(max_index_bytes))
     }
 
     fn read(tail: &Tail, mode: LoadMode) -> Result<Self> {
@@ -189,112 +193,63 @@ impl BlockMeta {
         };
         let version = footer_value(KEY_VERSION).ok_or(Error::Foreign("footer has no format version"))?;
         let version = check_version(version)?;
-        let streams_section = footer_value(KEY_STREAMS).ok_or(Error::Foreign("no stream index"))?;
-        let streams_section = Section::parse(streams_section)?;
-        let pages_crc = footer_value(KEY_PAGES)
-            .ok_or_else(|| corrupt("footer", "missing page index checksum"))?
-            .to_owned();
-        let section = |key: &str| footer_value(key).map(Section::parse).transpose();
-        let section_or_legacy =
-            |key, legacy_key| section(if footer_value(key).is_some() { key } else { legacy_key });
-        let id_sections = section(KEY_ID_SLICES)?.zip(section(KEY_ID_HEAD)?);
-        let is_legacy = footer_value(KEY_LEGACY_ID_FILTER).is_none();
-        let filter_section = section_or_legacy(KEY_LEGACY_ID_FILTER, KEY_LEGACY_BLOOM_FILTER)?;
-        let words_section = section(KEY_WORDS)?;
-        let sizes_section = section(KEY_METADATA_SIZES)?;
-        let sets_section = section_or_legacy(KEY_METADATA_SETS, KEY_LEGACY_METADATA_SETS)?;
-        let minutes_section = section(KEY_MINUTES)?;
-        let fields_section = section_or_legacy(KEY_FIELDS, KEY_LEGACY_FIELDS)?;
-        let counts_section = section(KEY_COUNTS)?;
-        let sections = [
-            Some(streams_section),
-            filter_section,
-            words_section,
-            sizes_section,
-            sets_section,
-            minutes_section,
-            fields_section,
-        ];
-        let tail_offset = sections.iter().flatten().map(|s| s.offset).min().unwrap_or(streams_section.offset);
-        let filter_bytes = || {
-            let ids = id_sections.iter().flat_map(|(slices, header)| [slices, header]);
-            ids.chain(&filter_section).chain(&words_section).map(|s| s.length).sum::<u64>()
+        let pages_crc = footer_value(KEY_PAGES).and_then(|crc| crc.parse::<u32>().ok());
+        let sections = SectionDirectory::from(footer_value(KEY_SECTIONS).unwrap_or_default().to_owned());
+        let locate = |kind: SectionKind| {
+            // Version 1 has one footer key per section.
+            let legacy = || Section::parse(footer_value(&format!("skald.{}", kind.name))?);
+            if version == 1 { legacy() } else { sections.get(kind) }
         };
-        let load_indexes = match mode {
-            LoadMode::Minimal => false,
-            LoadMode::Query => true,
-            LoadMode::Copy(max_filter_bytes) => filter_bytes() <= max_filter_bytes,
-        };
-        let load = |location: Option<Section>, what| {
-            location.filter(|_| load_indexes).map(|location| tail.section(location, what)).transpose()
-        };
-        let mut streams = StreamIndex::open(tail.section(streams_section, "stream index")?)?;
-        if let Some(location) = sizes_section {
-            streams.set_metadata_sizes(tail.section(location, "metadata sizes")?)?;
+        let streams_section = locate(STREAMS).ok_or_else(|| corrupt("footer", "no stream index"))?;
+        let tail_offset = streams_section.offset;
+        let mut streams = StreamIndex::open(tail.section(streams_section, STREAMS)?)?;
+        if let Some(section) = locate(METADATA_SIZES) {
+            streams.set_metadata_sizes(tail.section(section, METADATA_SIZES)?)?;
         }
-        let (mut id_filter, legacy_filter) = match load(filter_section, "id filter")? {
-            Some(section) if is_legacy => (None, Some(LegacyIdFilter::open(section)?)),
-            Some(section) => (Some(IdFilter::open_single_section(section)?), None),
-            None => (None, None),
-        };
-        // Queries fetch the ID filter separately, and only when they search for an ID.
-        if let Some((slices, header)) = id_sections
-            && load_indexes
-            && (mode != LoadMode::Query || tail.contains(slices))
-        {
-            id_filter = Some(tail.id_filter(slices, header)?);
-        }
-        let groups = metadata.num_row_groups();
-        let word_index = load(words_section, "word index")?.map(|s| WordIndex::open(&s)).transpose()?;
-        let metadata_sets =
-            load(sets_section, "metadata sets")?.map(|s| MetadataSets::open(s, groups)).transpose()?;
-        let minute_index =
-            load(minutes_section, "minute index")?.map(|s| MinuteIndex::open(s, groups)).transpose()?;
+        let columns = sections.get(COLUMNS).filter(|_| mode != LoadMode::Minimal);
+        let columns = columns.map(|section| tail.section(section, COLUMNS)).transpose()?;
+
         let metadata = tail.with_page_index(metadata)?;
         let (pages, row_groups) = read_page_locations(&metadata, tail_offset)?;
-        if pages_crc.parse() != Ok(page_index_crc(&pages, &row_groups)) {
+        if pages_crc != Some(page_index_crc(&pages, &row_groups)) {
             return Err(corrupt("page index", "checksum mismatch"));
         }
-        let rows = pages.timestamp.rows.last().copied().unwrap_or(0);
-        let indexed_rows = streams.totals().rows;
+        let (rows, indexed_rows) = (pages.timestamp.rows.last().copied().unwrap_or(0), streams.totals().rows);
         if u64::from(rows) != indexed_rows {
-            let detail = format!("row count is {rows}, but the stream index has {indexed_rows}");
-            return Err(corrupt("footer", detail));
-        }
-        let filter_pages =
-            id_filter.as_ref().map(IdFilter::pages).or(legacy_filter.as_ref().map(LegacyIdFilter::pages));
-        if filter_pages.is_some_and(|filter_pages| filter_pages != pages.line.len()) {
-            return Err(corrupt("id filter", "page count does not match the page index"));
-        }
-        if word_index.as_ref().is_some_and(|w| w.pages() != pages.line.len()) {
-            return Err(corrupt("word index", "page count does not match the page index"));
+            return Err(corrupt(
+                "footer",
+                format!("row count is {rows}, but the stream index has {indexed_rows}"),
+            ));
         }
         let line_offset =
             |g: &RowGroup| pages.line.offsets.get(pages.line.page_for_row(g.first_row)).copied().unwrap_or(0);
-        let open_fields = |s| FieldIndex::open(s, row_groups.iter().map(line_offset).collect());
-        let field_index = load(fields_section, "field index")?.map(open_fields).transpose()?;
-        let row_group_layouts = match mode {
-            LoadMode::Copy(_) => row_group_layouts(&metadata, field_index.as_ref(), tail_offset),
-            _ => Vec::new(),
-        };
-        let is_before_tail =
-            |location: &Section| location.offset.checked_add(location.length) == Some(tail_offset);
+        let columns = columns
+            .map(|s| ColumnDirectory::open(s, row_groups.iter().map(line_offset).collect()))
+            .transpose()?;
+        let schema = metadata.file_metadata().schema_descr().columns().iter();
+        let exposed_fields =
+            schema.filter_map(|c| c.name().strip_prefix(FIELD_PREFIX)).map(str::to_owned).collect();
+
+        let (mut line_indexes, mut layouts) = (Vec::new(), Vec::new());
+        if let (LoadMode::Copy(max_index_bytes), Some(columns)) = (mode, &columns) {
+            line_indexes = tail.line_indexes(&sections, max_index_bytes)?;
+            if line_indexes.iter().any(|index| index.pages() != pages.line.len()) {
+                return Err(corrupt("line index", "page count does not match the page index"));
+            }
+            layouts = row_group_layouts(&metadata, columns, tail_offset);
+        }
         Ok(Self {
             file_size: tail.file_size,
             tail_offset,
-            count_index_bytes: counts_section.filter(is_before_tail).map_or(0, |location| location.length),
-            id_sections,
             version,
+            sections,
             streams,
-            id_filter,
-            legacy_filter,
-            word_index,
-            metadata_sets,
-            minute_index,
-            field_index,
+            columns,
+            exposed_fields,
+            line_indexes,
             pages,
             row_groups,
-            row_group_layouts,
+            row_group_layouts: layouts,
         })
     }
 
@@ -308,28 +263,9 @@ impl BlockMeta {
         self.tail_offset
     }
 
-    /// Returns the size in bytes of the count index, which ends at the tail offset, or 0 if there is none.
-    pub fn count_index_bytes(&self) -> u64 {
-        self.count_index_bytes
-    }
-
-    /// Returns the sizes in bytes of the ID filter's header and slices, which precede the count index, or
-    /// zeros if there are none.
-    pub fn id_filter_sizes(&self) -> (u64, u64) {
-        self.id_sections.map_or((0, 0), |(slices, header)| (header.length, slices.length))
-    }
-
-    /// Returns the location of the ID filter, if it is stored before the tail.
-    pub fn id_filter_location(&self) -> Option<IdFilterLocation> {
-        self.id_sections.map(|(slices, header)| IdFilterLocation {
-            slices: slices.byte_range(),
-            header: header.byte_range(),
-        })
-    }
-
-    /// Returns `true` if column chunks are stored in schema order.
-    pub fn has_schema_order(&self) -> bool {
-        self.pages.timestamp.offsets.first() <= self.pages.line.offsets.first()
+    /// Returns the section directory.
+    pub fn sections(&self) -> &SectionDirectory {
+        &self.sections
     }
 
     /// Returns the format version.
@@ -342,64 +278,59 @@ impl BlockMeta {
         &self.streams
     }
 
-    /// Returns the ID filter, if present and loaded.
-    pub fn id_filter(&self) -> Option<&IdFilter> {
-        self.id_filter.as_ref()
-    }
-
-    /// Returns the size of a legacy ID filter, which is stored in the tail, or 0 if there is none.
-    pub(crate) fn legacy_id_filter_bytes(&self) -> usize {
-        let single_section =
-            self.id_filter.as_ref().filter(|_| self.id_sections.is_none()).map(IdFilter::header_len);
-        single_section.or(self.legacy_filter.as_ref().map(LegacyIdFilter::memory_bytes)).unwrap_or(0)
-    }
-
-    /// Returns the word index, if present and loaded.
-    pub fn word_index(&self) -> Option<&WordIndex> {
-        self.word_index.as_ref()
-    }
-
-    pub(crate) fn metadata_sets(&self) -> Option<&MetadataSets> {
-        self.metadata_sets.as_ref()
-    }
-
-    pub(crate) fn minute_index(&self) -> Option<&MinuteIndex> {
-        self.minute_index.as_ref()
-    }
-
-    /// Returns `true` if the field index is present and loaded.
-    pub fn has_fields(&self) -> bool {
-        self.field_index.is_some()
-    }
-
-    /// Returns each field that has a column, with the column's compressed size in bytes.
-    pub fn field_columns(&self) -> Result<Vec<(&str, u64)>> {
-        self.field_index.as_ref().map_or(Ok(Vec::new()), FieldIndex::column_sizes)
-    }
-
-    /// Returns the fields in the Parquet schema, which other engines can read.
-    pub(crate) fn exposed_fields(&self) -> Result<Vec<String>> {
-        self.field_index.as_ref().map_or(Ok(Vec::new()), FieldIndex::exposed_fields)
-    }
-
-    pub(crate) fn field_index(&self) -> Option<&FieldIndex> {
-        self.field_index.as_ref()
-    }
-
-    /// Probes the line index for the pages that may contain lines matching `keys`. `ids` is the ID filter, if
-    /// it was fetched separately.
-    pub fn probe(&self, keys: &LineIndexKeys, ids: Option<&IdFilter>) -> PageProbe {
-        match &self.legacy_filter {
-            Some(legacy) => PageProbe::for_legacy_block(legacy, self.word_index.as_ref(), keys),
-            None => PageProbe::new(ids.or(self.id_filter.as_ref()), self.word_index.as_ref(), keys),
+    /// Returns the structured metadata names and fields of a row group, and their columns.
+    ///
+    /// # Errors
+    /// Fails if the column directory is corrupt.
+    pub fn row_group_columns(&self, group: usize) -> Result<&RowGroupColumns> {
+        match &self.columns {
+            Some(columns) => columns.row_group(group),
+            None => Ok(if self.has_metadata() { &UNLISTED_METADATA } else { &NO_METADATA }),
         }
     }
 
-    /// Probes the ID filter for the pages that may contain the structured metadata value `value`. Returns
-    /// `None` if the filter cannot prune for it.
-    pub(crate) fn probe_metadata(&self, value: &str, ids: Option<&IdFilter>) -> Option<PageProbe> {
-        let (filter, keys) = (ids.or(self.id_filter.as_ref())?, LineIndexKeys::for_metadata_value(value));
-        (!keys.is_empty()).then(|| PageProbe::new(Some(filter), None, &keys))
+    pub(crate) fn column_directory(&self) -> Option<&ColumnDirectory> {
+        self.columns.as_ref()
+    }
+
+    /// Returns the compressed size in bytes of each value column, by source and name.
+    ///
+    /// # Errors
+    /// Fails if the column directory is corrupt.
+    pub fn column_sizes(&self) -> Result<BTreeMap<(ColumnSource, &str), u64>> {
+        let mut sizes = BTreeMap::new();
+        for group in 0..self.row_groups.len() {
+            for ColumnEntry { source, name, range, .. } in self.row_group_columns(group)?.stored() {
+                *sizes.entry((*source, name.as_str())).or_default() += range.end - range.start;
+            }
+        }
+        Ok(sizes)
+    }
+
+    /// Returns each field that has a column, with the column's compressed size in bytes.
+    ///
+    /// # Errors
+    /// Fails if the column directory is corrupt.
+    pub fn field_columns(&self) -> Result<Vec<(&str, u64)>> {
+        let fields =
+            self.column_sizes()?.into_iter().filter(|((source, _), _)| *source == ColumnSource::Field);
+        Ok(fields.map(|((_, name), bytes)| (name, bytes)).collect())
+    }
+
+    pub(crate) fn exposed_fields(&self) -> &[String] {
+        &self.exposed_fields
+    }
+
+    /// Returns the pages that may match `keys` according to the loaded line indexes, or `None` for all pages.
+    pub(crate) fn probe(&self, keys: &LineIndexKeys) -> Option<PageSet> {
+        let mut probe = PageProbe::new(keys);
+        self.line_indexes.iter().for_each(|index| probe.apply(keys, index, &FetchedBytes::new()));
+        probe.pages()
+    }
+
+    /// Returns the number of line pages.
+    pub fn line_pages(&self) -> usize {
+        self.pages.line.len()
     }
 
     /// Returns the number of rows.
@@ -419,27 +350,24 @@ impl BlockMeta {
             + self.pages.timestamp_bounds.capacity() * 16
             + self.row_groups.capacity() * size_of::<RowGroup>()
             + self.streams.memory_bytes()
-            + self.id_filter.as_ref().map_or(0, IdFilter::memory_bytes)
-            + self.legacy_filter.as_ref().map_or(0, LegacyIdFilter::memory_bytes)
-            + self.word_index.as_ref().map_or(0, WordIndex::memory_bytes)
-            + self.metadata_sets.as_ref().map_or(0, MetadataSets::memory_bytes)
-            + self.minute_index.as_ref().map_or(0, MinuteIndex::memory_bytes)
-            + self.field_index.as_ref().map_or(0, FieldIndex::memory_bytes)
+            + self.columns.as_ref().map_or(0, ColumnDirectory::memory_bytes)
     }
 
-    /// Returns all byte ranges that queries fetch: pages, the count index and the ID filter.
+    /// Returns the byte ranges that queries fetch from a bucket, apart from the tail.
     pub(crate) fn page_ranges(&self) -> Vec<Range<u64>> {
         let pages =
             self.pages.columns().into_iter().flat_map(|p| (0..p.len()).map(|page| p.byte_range(page)));
-        let counts =
-            (self.count_index_bytes > 0).then(|| self.tail_offset - self.count_index_bytes..self.tail_offset);
-        let ids = self.id_filter_location().map(|location| location.initial_read_range(true));
-        let other_ranges = self.field_index.iter().flat_map(FieldIndex::all_column_ranges).chain(counts);
         let dictionaries = self.row_groups.iter().map(|g| g.nanos_dictionary.clone());
-        pages.chain(dictionaries).chain(other_ranges).chain(ids).collect()
+        let groups = (0..self.row_groups.len()).filter_map(|group| self.row_group_columns(group).ok());
+        let columns = groups.flat_map(RowGroupColumns::stored).map(|entry| entry.range.clone());
+        let indexes = LINE_INDEXES.iter().filter_map(|kind| kind.locate(&self.sections));
+        let indexes = indexes.map(|index| index.initial_range(true));
+        let rollup = self.sections.get(ROLLUP).map(Section::byte_range);
+        pages.chain(dictionaries).chain(columns).chain(indexes).chain(rollup).collect()
     }
 
-    pub(crate) fn row_group_rows(&self, index: usize) -> Range<u32> {
+    /// Returns the rows of a row group.
+    pub fn row_group_rows(&self, index: usize) -> Range<u32> {
         let end = self.row_groups.get(index + 1).map_or(self.rows(), |next| next.first_row);
         self.row_groups[index].first_row..end
     }
@@ -494,26 +422,21 @@ impl Tail {
         Ok(ParquetMetaDataReader::decode_metadata(&footer)?)
     }
 
-    fn contains(&self, location: Section) -> bool {
-        self.fetched.contains(&location.byte_range())
+    fn section(&self, section: Section, kind: SectionKind) -> Result<Bytes> {
+        self.slice(section.byte_range(), kind.name)?;
+        section.read(kind, &self.fetched)
     }
 
-    /// Loads the ID filter with all of its slices.
-    fn id_filter(&self, slices: Section, header: Section) -> Result<IdFilter> {
-        let filter = IdFilter::open(self.section(header, "id filter header")?, header.offset)?;
-        let mut slice_bytes = FetchedBytes::new();
-        slice_bytes.insert(slices.offset, self.section(slices, "id filter slices")?);
-        Ok(filter.with_slices(slice_bytes))
-    }
-
-    fn section(&self, location: Section, what: &'static str) -> Result<Bytes> {
-        let end = location.offset.checked_add(location.length);
-        let end = end.ok_or_else(|| corrupt(what, "end offset overflows"))?;
-        let bytes = self.slice(location.offset..end, what)?;
-        if crc32fast::hash(&bytes) != location.crc {
-            return Err(corrupt(what, "checksum mismatch"));
-        }
-        Ok(bytes)
+    /// Loads all line indexes with their data, or none if they exceed `max_bytes`.
+    fn line_indexes(&self, sections: &SectionDirectory, max_bytes: u64) -> Result<Vec<LoadedIndex>> {
+        let indexes = || LINE_INDEXES.iter().filter_map(|kind| kind.locate(sections));
+        let range =
+            indexes().map(|index| index.full_range()).reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
+        let Some(range) = range.filter(|range| range.end - range.start <= max_bytes) else {
+            return Ok(Vec::new());
+        };
+        self.slice(range, "line index")?;
+        indexes().map(|index| index.load(&self.fetched)).collect()
     }
 
     fn with_page_index(&self, metadata: ParquetMetaData) -> Result<ParquetMetaData> {

@@ -211,22 +211,13 @@ impl Decompressor {
     }
 }
 
-/// Appends `raw` compressed, prefixed with its uncompressed and compressed sizes as `u32`. Appends nothing
-/// and returns `false` if the compressed size exceeds `max_len`.
-pub(crate) fn put_compressed(
-    raw: &[u8],
-    max_len: usize,
-    compressor: &mut Compressor,
-    out: &mut Vec<u8>,
-) -> Result<bool> {
+/// Appends `raw` compressed, prefixed with its uncompressed and compressed sizes as `u32`.
+pub(crate) fn put_compressed(raw: &[u8], compressor: &mut Compressor, out: &mut Vec<u8>) -> Result<()> {
     let compressed = compressor.compress(raw)?;
-    let fits = compressed.len() <= max_len;
-    if fits {
-        out.extend_from_slice(&(raw.len() as u32).to_le_bytes());
-        out.extend_from_slice(&(compressed.len() as u32).to_le_bytes());
-        out.extend_from_slice(compressed);
-    }
-    Ok(fits)
+    out.extend_from_slice(&(raw.len() as u32).to_le_bytes());
+    out.extend_from_slice(&(compressed.len() as u32).to_le_bytes());
+    out.extend_from_slice(compressed);
+    Ok(())
 }
 
 /// The uncompressed size and the compressed bytes of a buffer.

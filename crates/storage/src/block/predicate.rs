@@ -1,9 +1,13 @@
 //! Line predicates prepared for page-level literal search.
+//!
+//! The lines of a page are searched for literals as a single buffer. Only hits are mapped back to lines.
 
 use memchr::memmem::Finder;
 use skald_model::LinePredicate;
 use skald_model::line_filter::LineFilter;
+use std::ops::Range;
 
+use super::decode::LinePage;
 use super::line_index::LineIndexKeys;
 
 /// Maximum number of alternatives in a prefilter clause. Without such a clause, every line is tested.
@@ -55,18 +59,35 @@ impl PreparedPredicate {
         &self.keys
     }
 
-    pub(crate) fn literals(&self) -> &[Finder<'static>] {
-        &self.literals
-    }
-
-    #[inline]
-    pub(crate) fn matches(&self, line: &[u8]) -> bool {
-        self.is_trivial || self.predicate.matches(line)
-    }
-
-    /// Like [`Self::matches`], for a line that is known to contain one of the literals.
-    #[inline]
-    pub(crate) fn matches_hit(&self, line: &[u8]) -> bool {
-        self.is_exact || self.predicate.matches(line)
+    /// Calls `visit` with the `rows` of `page` that match, in order.
+    pub(crate) fn search(&self, page: &LinePage, mut rows: Range<u32>, mut visit: impl FnMut(Range<u32>)) {
+        if self.is_trivial {
+            return visit(rows);
+        }
+        if self.literals.is_empty() {
+            return rows
+                .filter(|row| self.predicate.matches(page.line(*row)))
+                .for_each(|row| visit(row..row + 1));
+        }
+        let Range { start: mut offset, end } = page.data_range(&rows);
+        let data = &page.data()[..end];
+        let find =
+            |literal: &Finder<'_>, from: usize| literal.find(&data[from..]).map_or(end, |found| from + found);
+        // The offset of each literal's next occurrence, or `end`.
+        let mut hits = [end; MAX_LITERALS];
+        hits.iter_mut().zip(&self.literals).for_each(|(hit, literal)| *hit = find(literal, offset));
+        while let Some(hit) = hits[..self.literals.len()].iter().copied().min().filter(|hit| *hit < end) {
+            let row = page.row_at(hit, rows.start);
+            offset = page.data_range(&(row..row + 1)).end;
+            // A hit may extend into the next line.
+            let is_certain = self.is_exact && hit + self.literals[0].needle().len() <= offset;
+            if is_certain || self.predicate.matches(page.line(row)) {
+                visit(row..row + 1);
+            }
+            rows.start = row + 1;
+            for (hit, literal) in hits.iter_mut().zip(&self.literals).filter(|(hit, _)| **hit < offset) {
+                *hit = find(literal, offset);
+            }
+        }
     }
 }

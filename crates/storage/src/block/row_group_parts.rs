@@ -1,7 +1,7 @@
 //! Container format for sections that consist of one part per row group.
 //!
 //! ```text
-//! u32 row group count · per row group: u32 part length, 0 if it is not indexed · parts
+//! u32 row group count · per row group: u32 part length · parts
 //! ```
 
 use std::ops::Range;
@@ -43,13 +43,9 @@ impl RowGroupParts {
         self.ranges.iter().map(|range| &self.section[range.clone()])
     }
 
-    /// Returns the part of a row group, which is empty if the row group is not indexed.
+    /// Returns the part of a row group.
     pub(crate) fn get(&self, group: usize) -> &[u8] {
         self.ranges.get(group).map_or(&[], |range| &self.section[range.clone()])
-    }
-
-    pub(crate) fn section_len(&self) -> usize {
-        self.section.len()
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -65,7 +61,7 @@ pub(crate) struct RowGroupPartsBuilder {
 }
 
 impl RowGroupPartsBuilder {
-    /// Appends the part of the next row group. An empty part marks it as not indexed.
+    /// Appends the part of the next row group.
     pub(crate) fn add(&mut self, part: &[u8]) {
         self.parts.extend_from_slice(part);
         self.lengths.push(part.len() as u32);
@@ -79,11 +75,6 @@ impl RowGroupPartsBuilder {
             (part, rest) = rest.split_at(*length as usize);
             part
         })
-    }
-
-    /// Returns `true` if all parts are empty.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.parts.is_empty()
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -6,7 +6,7 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::file::page_index::column_index::ColumnIndexMetaData;
 use parquet::file::statistics::Statistics;
 
-use super::fields::FieldIndex;
+use super::columns::{ColumnDirectory, ColumnEntry};
 use super::footer::{Bounds, ColumnChunkMeta, PageLocation, RowGroupMeta};
 use super::format::Column;
 
@@ -21,14 +21,14 @@ pub(crate) struct RowGroupLayout {
     pub(crate) line_pages: Range<usize>,
     /// Footer and page index metadata.
     pub(crate) meta: RowGroupMeta,
-    /// Byte ranges of the field column pages.
-    pub(crate) field_pages: Vec<Range<u64>>,
+    /// Byte ranges of the value column pages.
+    pub(crate) value_pages: Vec<Range<u64>>,
 }
 
 /// The column and byte range of a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PageRange {
-    /// `None` for a field column.
+    /// `None` for a value column.
     pub(crate) column: Option<Column>,
     /// Byte range in the file.
     pub(crate) bytes: Range<u64>,
@@ -48,7 +48,7 @@ impl RowGroupLayout {
                 PageRange { column, bytes }
             }));
         }
-        pages.extend(self.field_pages.iter().map(|bytes| PageRange { column: None, bytes: bytes.clone() }));
+        pages.extend(self.value_pages.iter().map(|bytes| PageRange { column: None, bytes: bytes.clone() }));
         pages
     }
 }
@@ -57,7 +57,7 @@ impl RowGroupLayout {
 /// and before `tail_offset`. `metadata` must include the page index.
 pub(crate) fn row_group_layouts(
     metadata: &ParquetMetaData,
-    field_index: Option<&FieldIndex>,
+    directory: &ColumnDirectory,
     tail_offset: u64,
 ) -> Vec<Option<RowGroupLayout>> {
     let Some(index) = metadata.offset_index() else { return Vec::new() };
@@ -66,8 +66,9 @@ pub(crate) fn row_group_layouts(
         let line_pages = line_page..line_page + columns.get(Column::Line as usize)?.page_locations().len();
         line_page = line_pages.end;
         let meta = row_group_meta(metadata, ordinal)?;
-        let field_pages = field_index.map_or(Ok(Vec::new()), |index| index.page_ranges(ordinal)).ok()?;
-        let mut group = RowGroupLayout { ordinal, bytes: 0..0, line_pages, meta, field_pages };
+        let value_pages =
+            directory.row_group(ordinal).ok()?.stored().flat_map(ColumnEntry::page_ranges).collect();
+        let mut group = RowGroupLayout { ordinal, bytes: 0..0, line_pages, meta, value_pages };
         let pages = group.pages();
         let is_contiguous = pages.windows(2).all(|w| w[0].bytes.end == w[1].bytes.start);
         let (first, last) = (pages.first()?, pages.last()?);

@@ -25,7 +25,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use skald_model::{Digest, Labels, MatchOp, Selector, StreamId, TimeRange, Timestamp};
+use skald_model::{DictionaryColumn, Digest, Labels, MatchOp, Selector, StreamId, TimeRange, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use build::{BuiltStream, MetadataSizes, StreamIndexBuilder};
@@ -211,7 +211,7 @@ impl StreamIndex {
         self.section_len() + self.len() * 96 + self.directory.len() * size_of::<DirectoryEntry>()
     }
 
-    pub(crate) fn section_len(&self) -> usize {
+    fn section_len(&self) -> usize {
         self.section.len() + self.metadata_sizes.as_ref().map_or(0, Bytes::len)
     }
 
@@ -228,7 +228,29 @@ impl StreamIndex {
         Ok(page.extent(i))
     }
 
-    pub(crate) fn label_value(&self, ordinal: u32, name: &str) -> Result<Option<&str>> {
+    /// Adds the values of label `name` in `streams` to the dictionary of `column`, and returns each stream's code.
+    /// Without a name, the values are the streams' packed labels.
+    pub(crate) fn encode_labels(
+        &self,
+        streams: impl Iterator<Item = u32>,
+        name: Option<&str>,
+        column: &mut DictionaryColumn,
+    ) -> Result<Vec<u32>> {
+        let (streams, mut codes) = (streams.collect::<Vec<_>>(), Vec::new());
+        for in_page in
+            streams.chunk_by(|a, b| *a as usize / STREAMS_PER_PAGE == *b as usize / STREAMS_PER_PAGE)
+        {
+            let (page, _) = self.locate(in_page[in_page.len() - 1])?;
+            page.encode_labels(in_page, name, column, &mut codes);
+        }
+        Ok(codes)
+    }
+
+    /// Returns the value of label `name` of the stream at `ordinal`.
+    ///
+    /// # Errors
+    /// Same as [`Self::get`].
+    pub fn label_value(&self, ordinal: u32, name: &str) -> Result<Option<&str>> {
         let (page, i) = self.locate(ordinal)?;
         Ok(page.label_value(i, name))
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skald_model::{Digest, LabelsRef, MatchOp, Selector, TimeRange, Timestamp};
 
-use super::{BlockMeta, Result};
+use super::{BlockMeta, Result, SectionDirectory};
 
 /// A summary always lists the values of a label with at most this many distinct values.
 pub const MAX_LOW_CARDINALITY_VALUES: usize = 64;
@@ -32,18 +32,11 @@ pub struct BlockSummary {
     pub max_ts: Timestamp,
     /// File size in bytes.
     pub file_size: u64,
-    /// File offset of the tail (indexes and Parquet footer), which suffices to open the block. The ID filter
-    /// and the count index precede it.
+    /// File offset of the tail (indexes and Parquet footer), which suffices to open the block.
     pub tail_offset: u64,
-    /// Size of the count index, which ends at `tail_offset`, or 0 if there is none.
-    #[serde(rename = "counts_bytes", default, skip_serializing_if = "is_zero")]
-    pub count_index_bytes: u64,
-    /// Size of the ID filter header, which directly precedes the count index, or 0 if there is none.
-    #[serde(rename = "id_head_bytes", default, skip_serializing_if = "is_zero")]
-    pub id_filter_header_bytes: u64,
-    /// Size of the ID filter slices, which directly precede the header.
-    #[serde(rename = "id_slices_bytes", default, skip_serializing_if = "is_zero")]
-    pub id_filter_slices_bytes: u64,
+    /// The locations of the indexes, so that a query can consult them without opening the block.
+    #[serde(default, skip_serializing_if = "SectionDirectory::is_empty")]
+    pub sections: SectionDirectory,
     /// The distinct values of each label, or `None` if there are too many. The empty string represents
     /// streams without the label. If a name is absent, no stream has that label.
     pub label_values: BTreeMap<String, Option<BTreeSet<String>>>,
@@ -55,9 +48,6 @@ pub struct BlockSummary {
     /// CRC-32 of the whole file, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crc32: Option<u32>,
-    /// True if column chunks are stored in schema order. Spark skips row groups of other blocks, so compaction rewrites them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub schema_order: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -82,15 +72,17 @@ impl BlockSummary {
             max_ts: totals.max_ts,
             file_size: meta.file_size(),
             tail_offset: meta.tail_offset(),
-            count_index_bytes: meta.count_index_bytes(),
-            id_filter_header_bytes: meta.id_filter_sizes().0,
-            id_filter_slices_bytes: meta.id_filter_sizes().1,
+            sections: meta.sections().clone(),
             label_values: values.finish(),
             digest: totals.digest,
-            fields: meta.exposed_fields()?,
+            fields: meta.exposed_fields().to_vec(),
             crc32: None,
-            schema_order: meta.has_schema_order(),
         })
+    }
+
+    /// Returns `true` if the block has an older format version, which compaction upgrades.
+    pub fn is_legacy(&self) -> bool {
+        self.sections.is_empty()
     }
 
     /// Returns `true` if the block may contain rows in `range` from streams that match `selector`.

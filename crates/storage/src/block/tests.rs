@@ -1,17 +1,18 @@
 //! Round-trip, scan and corruption tests on complete blocks.
 
-use std::ops::ControlFlow;
+pub(crate) mod fixtures;
+pub(super) mod golden;
 
 use bytes::Bytes;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use proptest::prelude::*;
 use skald_model::line_filter::{LineFilter, Needle};
-use skald_model::time::MINUTE;
 use skald_model::{
-    Digest, Direction, EntryHash, LabelCondition, Labels, LabelsRef, LinePredicate, MatchOp, Matcher,
-    MetadataProjection, Selector, StreamId, TimePrecision, TimeRange,
+    ColumnBatch, ColumnProjection, ColumnSource, Digest, Direction, EntryHash, LabelProjection, Labels,
+    LabelsRef, LinePredicate, MatchOp, Matcher, Selector, StreamId, TimeRange,
 };
 
+use self::fixtures::*;
 use super::*;
 
 /// Index into [`TestBlock::streams`], timestamp, line and structured metadata.
@@ -25,7 +26,16 @@ struct TestBlock {
 
 impl TestBlock {
     fn write(&self, options: &BlockOptions) -> FinishedBlock<Vec<u8>> {
+        self.write_with(BlockWriter::new(options).unwrap())
+    }
+
+    fn write_with_fields(&self, options: &BlockOptions) -> Bytes {
         let mut writer = BlockWriter::new(options).unwrap();
+        writer.enable_field_columns(field_options());
+        self.write_with(writer).output.into()
+    }
+
+    fn write_with(&self, mut writer: BlockWriter<Vec<u8>>) -> FinishedBlock<Vec<u8>> {
         let mut last = None;
         for (stream, ts, line, metadata) in &self.rows {
             if last.replace(*stream) != Some(*stream) {
@@ -50,7 +60,6 @@ impl TestBlock {
 
 struct OpenedBlock {
     meta: BlockMeta,
-    ids: Option<IdFilter>,
     file: Bytes,
     /// Maps the block's stream ordinals to indices into [`TestBlock::streams`].
     streams: Vec<u32>,
@@ -65,89 +74,94 @@ fn open(block: &TestBlock, options: &BlockOptions) -> OpenedBlock {
     assert_eq!(meta.tail_offset(), s.tail_offset);
     let test_stream = |i| (meta.streams().get(i).unwrap().id.0 >> 60) as u32;
     let streams = (0..meta.streams().len() as u32).map(test_stream).collect();
-    let ids = BlockMeta::parse(&file, s.file_size).unwrap().id_filter().cloned();
-    OpenedBlock { meta, ids, file, streams }
+    OpenedBlock { meta, file, streams }
 }
 
 impl OpenedBlock {
-    fn plan(&self, selector: &Selector, range: TimeRange, p: &LinePredicate) -> ScanPlan {
+    fn select(&self, selector: &Selector, range: TimeRange) -> RowSelection {
         let streams = self.meta.streams().select(selector, range).unwrap();
-        self.plan_streams(&streams, range, &PreparedPredicate::new(p), &[], &MetadataProjection::All)
+        RowSelection::for_streams(&self.meta, &streams, range).unwrap()
     }
 
-    fn plan_all(&self, predicate: &LinePredicate) -> ScanPlan {
-        self.plan(&Selector::default(), TimeRange::ALL, predicate)
+    /// Prunes `selection` with the line indexes, fetching only the ranges that they ask for.
+    fn prune(&self, selection: &mut RowSelection, keys: &LineIndexKeys) -> Result<()> {
+        let mut probe = PageProbe::new(keys);
+        for location in LINE_INDEXES.iter().filter_map(|kind| kind.locate(self.meta.sections())) {
+            let index = location.load(&fetch(&self.file, [location.header.byte_range()]))?;
+            probe.apply(keys, &index, &fetch(&self.file, index.missing_ranges(keys)));
+        }
+        probe.pages().iter().for_each(|pages| selection.retain_pages(&self.meta, pages, |_| true));
+        Ok(())
     }
 
-    fn plan_streams(
+    fn scan(&self, selector: &Selector, range: TimeRange, predicate: &LinePredicate) -> Result<Vec<TestRow>> {
+        let (mut selection, predicate) = (self.select(selector, range), PreparedPredicate::new(predicate));
+        self.prune(&mut selection, predicate.keys())?;
+        let (mut rows, mut buffers, mut timestamps) = (vec![], ScanBuffers::default(), vec![]);
+        for (page, mut part) in selection.split_by_page(&self.meta) {
+            let fetched = fetch(&self.file, part.entry_ranges(&self.meta));
+            let mut decoder = BlockDecoder::new(&self.meta, &fetched, &mut buffers);
+            let base = part.runs()[0].rows.start;
+            decoder.read_timestamps(&part, base, &mut timestamps)?;
+            part.retain_time_range(range, base, &timestamps);
+            for run in decoder.search_page(page, &part, &predicate)?.runs() {
+                for row in run.rows.clone() {
+                    let row = decoder.row(run.stream, row)?;
+                    let line = String::from_utf8(row.line.to_vec()).unwrap();
+                    rows.push((
+                        self.streams[run.stream as usize],
+                        row.timestamp,
+                        line,
+                        row.metadata.to_owned(),
+                    ));
+                }
+            }
+        }
+        Ok(rows)
+    }
+
+    fn scan_all(&self) -> Result<Vec<TestRow>> {
+        self.scan(&Selector::default(), TimeRange::ALL, &LinePredicate::default())
+    }
+
+    /// Returns the timestamp, line length, stream labels and metadata of each selected row, without reading lines.
+    fn scan_columns(
         &self,
-        streams: &[u32],
+        selector: &Selector,
         range: TimeRange,
-        predicate: &PreparedPredicate,
-        conditions: &[LabelCondition],
-        metadata: &MetadataProjection,
-    ) -> ScanPlan {
-        let request = ScanRequest { streams, range, predicate, conditions, metadata, ids: self.ids.as_ref() };
-        plan_scan(&self.meta, &request).unwrap()
-    }
-
-    fn fetch(&self, ranges: &[std::ops::Range<u64>]) -> FetchedBytes {
-        let mut fetched = FetchedBytes::new();
-        for r in ranges {
-            fetched.insert(r.start, self.file.slice(r.start as usize..r.end as usize));
+    ) -> Result<Vec<(i64, usize, Labels, Labels)>> {
+        let projection = ColumnProjection { labels: LabelProjection::All, fields: None };
+        let (meta, mut rows, mut buffers) = (&self.meta, vec![], ScanBuffers::default());
+        for (group, mut part) in self.select(selector, range).split_by_row_group(meta) {
+            let (columns, base) = (meta.row_group_columns(group)?, meta.row_group_rows(group).start);
+            assert_eq!(columns.unavailable_metadata(&projection), None);
+            let ranges = part.timestamp_ranges(meta).chain(part.line_length_ranges(meta));
+            let fetched = fetch(&self.file, ranges.chain(columns.byte_ranges(&projection)));
+            let (mut decoder, mut batch) =
+                (BlockDecoder::new(meta, &fetched, &mut buffers), ColumnBatch::default());
+            decoder.read_timestamps(&part, base, &mut batch.timestamps)?;
+            part.retain_time_range(range, base, &batch.timestamps);
+            decoder.read_line_lengths(&part, base, &mut batch.line_lengths)?;
+            decoder.read_columns(group, &part, &projection, &mut batch)?;
+            for row in part.to_indexes(base) {
+                let labels = batch.column(ColumnSource::Stream, "").unwrap().get(row).unwrap();
+                rows.push((
+                    batch.timestamps[row as usize],
+                    batch.line_lengths[row as usize] as usize,
+                    Labels::from_packed(labels).unwrap(),
+                    batch.pack_labels(ColumnSource::Metadata, row, &mut vec![]).to_owned(),
+                ));
+            }
         }
-        fetched
-    }
-
-    fn scan(&self, plan: &ScanPlan) -> Result<Vec<TestRow>> {
-        let (mut out, mut buffers) = (vec![], ScanBuffers::new());
-        for part in plan.parts(&self.meta, 200) {
-            let fetched = self.fetch(&plan.part_ranges(&self.meta, &part));
-            let visit = |row: Row<'_>| {
-                out.push(self.test_row(row.stream, row.timestamp, row.line, row.metadata));
-                ControlFlow::Continue(())
-            };
-            let _ = scan_pages(&self.meta, plan, &part, &fetched, &mut buffers, visit)?;
-        }
-        Ok(out)
-    }
-
-    fn top(
-        &self,
-        plan: ScanPlan,
-        direction: Direction,
-        limit: usize,
-        accepts_all: bool,
-    ) -> Result<Vec<TestRow>> {
-        let mut search = TopRows::new(plan, direction, limit, accepts_all);
-        let (mut fetched, mut buffers) = (FetchedBytes::new(), ScanBuffers::new());
-        while let TopStep::Fetch(ranges) =
-            search.step(&self.meta, &fetched, &mut buffers, |r| accepts_all || r.timestamp % 3 != 0)?
-        {
-            fetched = self.fetch(&ranges);
-        }
-        let row = |r: TopRow| self.test_row(r.stream, r.timestamp, &r.line, r.metadata.as_ref());
-        Ok(search.into_rows().into_iter().map(row).collect())
-    }
-
-    fn test_row(&self, stream: u32, timestamp: i64, line: &[u8], metadata: LabelsRef<'_>) -> TestRow {
-        let line = String::from_utf8(line.to_vec()).unwrap();
-        (self.streams[stream as usize], timestamp, line, metadata.to_owned())
+        Ok(rows)
     }
 }
 
 /// Uses small pages and row groups, so that a few rows cross many boundaries.
 fn arb_options() -> impl Strategy<Value = BlockOptions> {
-    (20usize..300, 1usize..12, 3usize..40, prop_oneof![Just(0.0), Just(6.0)], any::<bool>()).prop_map(
-        |(line_page_bytes, page_rows, row_group_rows, filter_bits_per_key, word_index)| BlockOptions {
-            zstd_level: 1,
-            line_page_bytes,
-            filter_bits_per_key,
-            word_index,
-            row_group_rows,
-            page_rows,
-        },
-    )
+    (20usize..300, 1usize..12, 3usize..40).prop_map(|(line_page_bytes, page_rows, row_group_rows)| {
+        BlockOptions { zstd_level: 1, line_page_bytes, row_group_rows, page_rows }
+    })
 }
 
 fn arb_metadata() -> impl Strategy<Value = Labels> {
@@ -173,7 +187,7 @@ fn arb_block() -> impl Strategy<Value = TestBlock> {
 
 fn arb_predicate() -> impl Strategy<Value = LinePredicate> {
     let contains = |s: String| LineFilter::Contains(Needle::new(s.as_bytes()));
-    let needle = || "(GET|G|id=|[0-9a-f]{8}|a|ba|)";
+    let needle = || "(GET|G|id=|[0-9a-f]{8}|a|ba|getGET|)";
     let filter = prop_oneof![
         needle().prop_map(contains),
         needle().prop_map(|s| LineFilter::NotContains(Needle::new(s.as_bytes()))),
@@ -203,117 +217,55 @@ proptest! {
         predicate in arb_predicate(),
     ) {
         let opened = open(&block, &options);
-        let plan = opened.plan(&selector, range, &predicate);
-        prop_assert_eq!(opened.scan(&plan).unwrap(), block.expected(&selector, range, &predicate));
+        prop_assert_eq!(opened.scan(&selector, range, &predicate).unwrap(), block.expected(&selector, range, &predicate));
     }
 
     #[test]
-    fn top_k_matches_full_sort(
+    fn narrowed_range_keeps_first_rows(
         block in arb_block(), options in arb_options(), selector in arb_selector(), range in arb_range(),
-        predicate in arb_predicate(), limit in 0usize..20, forward in any::<bool>(), accepts_all in any::<bool>(),
+        limit in 0usize..20, forward in any::<bool>(),
     ) {
         let opened = open(&block, &options);
-        let plan = opened.plan(&selector, range, &predicate);
         let direction = if forward { Direction::Forward } else { Direction::Backward };
-        let mut expected = block.expected(&selector, range, &predicate);
-        expected.retain(|r| accepts_all || r.1 % 3 != 0);
-        expected.sort_by_key(|r| r.1);
-        if !forward {
-            expected.reverse();
-        }
-        expected.truncate(limit);
-        prop_assert_eq!(opened.top(plan, direction, limit, accepts_all).unwrap(), expected);
+        let narrowed = opened.select(&selector, range).range_of_first_rows(&opened.meta, range, direction, limit).unwrap();
+        let first_rows = |range| {
+            let mut rows = block.expected(&selector, range, &LinePredicate::default());
+            rows.sort_by_key(|r| if forward { r.1 } else { -r.1 });
+            rows.truncate(limit);
+            rows
+        };
+        prop_assert_eq!(first_rows(narrowed), first_rows(range));
     }
 
-    /// Only rows that fail a condition are pruned, whichever index is used.
     #[test]
-    fn conditions_prune_only_failing_rows(
-        block in arb_block(), options in arb_options(), range in arb_range(), predicate in arb_predicate(),
-        conditions in prop::collection::vec(("(app|x|a|b|bc)", "([a-cx]?|trace[0-9]{4})", any::<bool>()), 0..3), limit in 0usize..20,
-    ) {
-        let conditions: Vec<LabelCondition> = conditions.into_iter()
-            .map(|(name, value, equal)| if equal {
-                LabelCondition::equal(&name, &value)
-            } else {
-                LabelCondition::new(&name, move |v| v != value)
-            })
-            .collect();
-        let opened = open(&block, &options);
-        let streams = opened.meta.streams().select(&Selector::default(), range).unwrap();
-        let prepared = PreparedPredicate::new(&predicate);
-        let request = ScanRequest {
-            streams: &streams, range, predicate: &prepared, conditions: &conditions, metadata: &MetadataProjection::All, ids: None,
+    fn selection_behaves_like_set_of_rows(rows in prop::collection::vec(any::<[bool; 2]>(), 0..40), base in 0u32..9) {
+        let select = |keep: fn(&[bool; 2]) -> bool| {
+            let mut selection = RowSelection::default();
+            rows.iter().zip(base..).filter(|(r, _)| keep(r)).for_each(|(_, row)| selection.push(row / 7, row..row + 1));
+            selection
         };
-        let plan = plan_scan(&opened.meta, &request).unwrap();
-        let satisfies = |r: &TestRow| {
-            let value = |name: &str| block.streams[r.0 as usize].get(name).or(r.3.get(name)).unwrap_or_default().to_owned();
-            conditions.iter().all(|c| c.matches(&value(c.name())))
-        };
-        let mut expected = block.expected(&Selector::default(), range, &predicate);
-        expected.retain(satisfies);
-        prop_assert_eq!(opened.scan(&plan).unwrap(), expected.clone());
-        expected.sort_by_key(|r| r.1);
-        expected.truncate(limit);
-        prop_assert_eq!(opened.top(plan, Direction::Forward, limit, true).unwrap(), expected);
+        let (mut left, both) = (select(|r| r[0]), select(|r| r[0] && r[1]));
+        prop_assert_eq!(&left.with_indexes(base, &both.to_indexes(base)), &both);
+        left.subtract(&select(|r| r[1]));
+        prop_assert_eq!(left, select(|r| r[0] && !r[1]));
     }
 
     #[test]
     fn column_scan_matches_brute_force(
         block in arb_block(), options in arb_options(), selector in arb_selector(), range in arb_range(),
-        lengths in any::<bool>(),
     ) {
-        let opened = open(&block, &options);
-        let plan = opened.plan(&selector, range, &LinePredicate::default());
-        prop_assert!(plan.can_scan_columns(), "low-cardinality names should be in the metadata sets");
-        let columns = plan.column_sources(&opened.meta, TimePrecision::Multiples(1), lengths);
-        let fetched = opened.fetch(&plan.column_ranges(&opened.meta, columns));
-        let mut found = vec![];
-        scan_columns(&opened.meta, &plan, &fetched, &mut ScanBuffers::new(), columns, |stream, rows| {
-            for (i, time) in rows.times.iter().enumerate() {
-                let set = rows.sets.get(i).copied().unwrap_or(0);
-                let length = rows.lengths.get(i).copied();
-                found.push((opened.streams[stream as usize], *time, length, rows.metadata[usize::from(set)].clone()));
-            }
-        }).unwrap();
         let expected: Vec<_> = block.expected(&selector, range, &LinePredicate::default())
-            .into_iter().map(|r| (r.0, r.1, lengths.then_some(r.2.len() as u32), r.3)).collect();
-        prop_assert_eq!(found, expected);
+            .into_iter().map(|r| (r.1, r.2.len(), block.streams[r.0 as usize].clone(), r.3)).collect();
+        prop_assert_eq!(open(&block, &options).scan_columns(&selector, range).unwrap(), expected);
     }
 
-    /// For minute-aligned windows, the minute index gives the same row counts and bytes as the pages.
     #[test]
-    fn minute_index_counts_without_page_reads(
-        mut block in arb_block(), options in arb_options(), selector in arb_selector(),
-        (from, minutes) in (0i64..250, 0i64..120), unit in prop::sample::select(vec![1, MINUTE, 5 * MINUTE]),
-    ) {
-        // Spread the generated rows from microseconds apart to seconds apart.
-        let base = 1_750_000_000_000_000_000;
-        block.rows.iter_mut().for_each(|row| row.1 = base + (row.1 - base) * 7_000);
-        let opened = open(&block, &options);
-        let align = |time: i64| time.div_euclid(unit) * unit + 1;
-        let range = TimeRange::new(align(base + from * MINUTE), align(base + (from + minutes) * MINUTE));
-        let streams = opened.meta.streams().select(&selector, range).unwrap();
-        // No row has this name.
-        let projection = MetadataProjection::Names(["level".to_owned()].into());
-        let plan = opened.plan_streams(&streams, range, &PreparedPredicate::all(), &[], &projection);
-        let columns = plan.column_sources(&opened.meta, TimePrecision::Multiples(unit), true);
-        let ranges = plan.column_ranges(&opened.meta, columns);
-        prop_assert!(unit < 5 * MINUTE || ranges.is_empty());
-        // With a unit of 1 ns, each timestamp is its own window.
-        let window = |time: i64| (time - 1).div_euclid(unit);
-        let mut sums = std::collections::BTreeMap::<_, (usize, usize)>::new();
-        for (stream, time, line, _) in block.expected(&selector, range, &LinePredicate::default()) {
-            let (rows, bytes) = sums.entry((stream, window(time))).or_default();
-            (*rows, *bytes) = (*rows + 1, *bytes + line.len());
-        }
-        let mut found = std::collections::BTreeMap::<_, (usize, usize)>::new();
-        scan_columns(&opened.meta, &plan, &opened.fetch(&ranges), &mut ScanBuffers::new(), columns, |stream, rows| {
-            for (time, length) in rows.times.iter().zip(rows.lengths) {
-                let (count, bytes) = found.entry((opened.streams[stream as usize], window(*time))).or_default();
-                (*count, *bytes) = (*count + 1, *bytes + *length as usize);
-            }
-        }).unwrap();
-        prop_assert_eq!(found, sums);
+    fn sections_match_rows(mut block in arb_block(), options in arb_options()) {
+        // Spread the rows over 25 minutes.
+        block.rows.iter_mut().for_each(|row| row.1 += row.1 % 1_000_000_000 * 700_000);
+        let file = block.write_with_fields(&options);
+        prop_assert_eq!(parse_with_indexes(&file).sections().get(format::ROLLUP).is_some(), !block.rows.is_empty());
+        assert_sections_match_rows(&file);
     }
 
     #[test]
@@ -352,25 +304,26 @@ proptest! {
 
     #[test]
     fn corruption_never_panics_or_returns_wrong_rows(
-        block in arb_block(), options in arb_options(), offset in any::<prop::sample::Index>(), flip in 1u8..=255,
-        cut in any::<prop::sample::Index>(),
+        block in arb_block(), options in arb_options(), predicate in arb_predicate(), corruption in arb_corruption(),
     ) {
-        let good = open(&block, &options);
-        let expected = good.scan(&good.plan_all(&LinePredicate::default())).unwrap();
-        let mut bytes = good.file.to_vec();
-        let i = offset.index(bytes.len());
-        bytes[i] ^= flip;
-        let file = Bytes::from(bytes);
-        if let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) {
-            let opened = OpenedBlock { meta, ids: None, file: file.clone(), streams: good.streams.clone() };
-            if let Ok(rows) = opened.scan(&opened.plan_all(&LinePredicate::default())) {
-                prop_assert_eq!(rows, expected);
-            }
-            let _ = inspect(&file, file.len() as u64);
+        let (good, selector, range) = (open(&block, &options), Selector::default(), TimeRange::ALL);
+        let file = Bytes::from(corruption.apply(&good.file));
+        let _ = BlockMeta::parse(&file, good.file.len() as u64);
+        let _ = BlockMeta::parse_for_copy(&FetchedBytes::from_file(file.clone()), file.len() as u64, u64::MAX);
+        let _ = inspect(&file, file.len() as u64);
+        let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) else { return Ok(()) };
+        prop_assert_eq!(file.len(), good.file.len(), "accepted a truncated file");
+        // The footer has no checksum, so it may locate sections outside the file, which fails to fetch them.
+        prop_assume!(meta.sections().iter().all(|(.., section)| section.byte_range().end <= file.len() as u64));
+        let opened = OpenedBlock { meta, file, streams: good.streams.clone() };
+        if let Ok(rows) = opened.scan(&selector, range, &predicate) {
+            prop_assert_eq!(rows, block.expected(&selector, range, &predicate));
         }
-        let truncated = good.file.slice(..cut.index(good.file.len()));
-        prop_assert!(BlockMeta::parse(&truncated, truncated.len() as u64).is_err());
-        let _ = BlockMeta::parse(&truncated, good.file.len() as u64);
+        if opened.meta.column_directory().is_some() && let Ok(rows) = opened.scan_columns(&selector, range) {
+            // Line lengths are read without their page's checksum.
+            let checked = |rows: Vec<(i64, usize, Labels, Labels)>| Vec::from_iter(rows.into_iter().map(|r| (r.0, r.2, r.3)));
+            prop_assert_eq!(checked(rows), checked(good.scan_columns(&selector, range).unwrap()));
+        }
     }
 }
 
@@ -414,11 +367,11 @@ fn rejects_foreign_file_and_newer_version() {
     let mut newer = one_row().write(&BlockOptions::default()).output;
     let offset = memchr::memmem::find(&newer, b"skald.version").unwrap() + "skald.version".len();
     // Skip the value's Thrift field header and length, and overwrite its only digit.
-    newer[offset + 2] = b'2';
+    newer[offset + 2] = b'3';
     let newer = Bytes::from(newer);
     assert!(matches!(
         BlockMeta::parse(&newer, newer.len() as u64),
-        Err(Error::UnsupportedVersion { found: 2, supported: 1 })
+        Err(Error::UnsupportedVersion { found: 3, supported: 2 })
     ));
 }
 
@@ -441,9 +394,7 @@ fn rejects_out_of_order_rows() {
 fn reads_empty_block() {
     let block = TestBlock { streams: vec![], rows: vec![] };
     let opened = open(&block, &BlockOptions::default());
-    let plan = opened.plan_all(&LinePredicate::default());
-    assert!(plan.is_empty());
-    assert_eq!(opened.scan(&plan).unwrap(), []);
+    assert_eq!(opened.scan_all().unwrap(), []);
 }
 
 #[test]
@@ -452,8 +403,7 @@ fn round_trips_negative_and_extreme_timestamps() {
     let rows = times.iter().map(|t| (0, *t, "x".to_owned(), Labels::empty())).collect::<Vec<_>>();
     let block = TestBlock { streams: one_row().streams, rows };
     let opened = open(&block, &BlockOptions::default());
-    let plan = opened.plan_all(&LinePredicate::default());
-    assert_eq!(opened.scan(&plan).unwrap(), block.rows);
+    assert_eq!(opened.scan_all().unwrap(), block.rows);
 }
 
 #[test]
@@ -463,34 +413,25 @@ fn round_trips_empty_and_very_long_lines() {
     rows.push((0, 40_001, "end".into(), Labels::empty()));
     let block = TestBlock { streams: one_row().streams, rows };
     let opened = open(&block, &BlockOptions::default());
-    let needle = LinePredicate { all: vec![LineFilter::Contains(Needle::new(b"a"))] };
-    for p in [LinePredicate::default(), needle] {
-        let plan = opened.plan_all(&p);
-        assert_eq!(opened.scan(&plan).unwrap(), block.expected(&Selector::default(), TimeRange::ALL, &p));
+    let (selector, range) = (Selector::default(), TimeRange::ALL);
+    for p in [LinePredicate::default(), contains("a")] {
+        assert_eq!(opened.scan(&selector, range, &p).unwrap(), block.expected(&selector, range, &p));
     }
 }
 
 #[test]
-fn top_k_reads_few_pages() {
+fn narrowed_range_selects_few_pages() {
     let rows = (0..2u32)
-        .flat_map(|s| (0..5000i64).map(move |i| (s, i, format!("line {i:040}"), Labels::empty())))
+        .flat_map(|s| (0..5000i64).map(move |i| (s, i * 1000, "x".to_owned(), Labels::empty())))
         .collect();
     let streams = ["a", "b"].map(|v| Labels::from_pairs([("app", v)])).to_vec();
-    let options = BlockOptions { line_page_bytes: 4096, ..Default::default() };
+    let options = BlockOptions { page_rows: 100, ..Default::default() };
     let opened = open(&TestBlock { streams, rows }, &options);
-    let count = |p: &LinePredicate, limit, accepts_all| {
-        let plan = opened.plan_all(p);
-        let pages = plan.pages();
-        let mut search = TopRows::new(plan, Direction::Backward, limit, accepts_all);
-        let fetched = FetchedBytes::from_file(opened.file.clone());
-        search.step(&opened.meta, &fetched, &mut ScanBuffers::new(), |_| true).unwrap();
-        (search.stats().pages as usize, pages)
-    };
-    let (read, planned) = count(&LinePredicate::default(), 10, true);
-    assert_eq!(read, 2, "{planned} pages planned");
-    let every_tenth = LinePredicate { all: vec![LineFilter::Contains(Needle::new(b"7"))] };
-    let (read, planned) = count(&every_tenth, 10, false);
-    assert!(read <= 4, "{read} of {planned}");
+    let all = opened.select(&Selector::default(), TimeRange::ALL);
+    for direction in [Direction::Forward, Direction::Backward] {
+        let range = all.range_of_first_rows(&opened.meta, TimeRange::ALL, direction, 10).unwrap();
+        assert_eq!(opened.select(&Selector::default(), range).row_count(), 200, "one page per stream");
+    }
 }
 
 #[test]
@@ -498,7 +439,7 @@ fn inspect_describes_block() {
     let file = Bytes::from(one_row().write(&BlockOptions::default()).output);
     let text = inspect(&file, file.len() as u64).unwrap();
     for part in
-        ["block format 1", "2025-06-15T15:06:40.123456789Z", "metadata.key_value.value", r#"{app="a\"b"}"#]
+        ["block format 2", "2025-06-15T15:06:40.123456789Z", "metadata.key_value.value", r#"{app="a\"b"}"#]
     {
         assert!(text.contains(part), "{part} in {text}");
     }
@@ -518,84 +459,13 @@ fn records_metadata_size_per_stream() {
     let OpenedBlock { meta, file, .. } = open(&block, &BlockOptions::default());
     assert_eq!(sizes(&meta), [20, 0, 10]);
 
-    // Simulate a legacy block without the metadata sizes section by changing its footer key.
+    // Early blocks have no metadata sizes. Readers ignore the section once it has an unknown name.
     let mut legacy = file.to_vec();
-    let offset = memchr::memmem::find(&legacy, b"skald.metadata").unwrap();
+    let offset = memchr::memmem::find(&legacy, b"metadata:1:").unwrap();
     legacy[offset] = b'x';
     let meta = BlockMeta::parse(&Bytes::from(legacy), file.len() as u64).unwrap();
     let packed = metadata.packed().len() as u64 * 3;
     assert_eq!(sizes(&meta), [packed / 2, packed / 4, packed / 4]);
-}
-
-/// High-cardinality names are excluded from the metadata sets, but remain readable from the map column.
-#[test]
-fn excludes_high_cardinality_metadata_from_sets() {
-    let rows: Vec<TestRow> = (0..3000i64)
-        .map(|i| {
-            let (level, trace, span) =
-                (["info", "error"][(i % 7 == 0) as usize], i.to_string(), (i / 2).to_string());
-            let metadata = Labels::from_pairs([("level", level), ("trace", &trace), ("span", &span)]);
-            (0, i, "x".to_owned(), metadata)
-        })
-        .collect();
-    let block = TestBlock { streams: one_row().streams, rows };
-    let opened = open(&block, &BlockOptions { row_group_rows: 1000, ..BlockOptions::default() });
-    let predicate = PreparedPredicate::all();
-    let plan = |metadata| opened.plan_streams(&[0], TimeRange::ALL, &predicate, &[], &metadata);
-    let names = |names: &[&str]| MetadataProjection::Names(names.iter().map(|n| (*n).to_owned()).collect());
-    assert!(!plan(names(&["trace"])).can_scan_columns() && !plan(MetadataProjection::All).can_scan_columns());
-    let levels = plan(names(&["level", "other"]));
-    let columns = levels.column_sources(&opened.meta, TimePrecision::Multiples(1), false);
-    let fetched = opened.fetch(&levels.column_ranges(&opened.meta, columns));
-    let (mut errors, mut buffers) = (0, ScanBuffers::new());
-    scan_columns(&opened.meta, &levels, &fetched, &mut buffers, columns, |_, rows| {
-        let is_error = |set: u8| rows.metadata[usize::from(set)].get("level") == Some("error");
-        errors += rows.sets.iter().filter(|set| is_error(**set)).count();
-    })
-    .unwrap();
-    assert_eq!(errors, 3000usize.div_ceil(7));
-    assert_eq!(opened.scan(&plan(MetadataProjection::All)).unwrap(), block.rows);
-}
-
-/// If every row has a new metadata name, the writer omits the sets, so its cost does not grow with the names.
-#[test]
-fn unique_metadata_names_disable_sets() {
-    let rows = (0..5000i64).map(|i| {
-        let name = format!("n{i}");
-        (0, i, "x".to_owned(), Labels::from_pairs([(name.as_str(), "v")]))
-    });
-    let block = TestBlock { streams: one_row().streams, rows: rows.collect() };
-    let opened = open(&block, &BlockOptions::default());
-    let plan = opened.plan_all(&LinePredicate::default());
-    assert!(!plan.can_scan_columns());
-    assert_eq!(opened.scan(&plan).unwrap(), block.rows);
-}
-
-/// Covers both legacy formats: per-page Bloom filters, and an ID filter stored in the tail.
-#[test]
-fn reads_legacy_id_filters() {
-    for file in [
-        &include_bytes!("../../tests/golden/old-id-filter.parquet")[..],
-        include_bytes!("../../tests/golden/id-filter-in-tail.parquet"),
-    ] {
-        assert_id_filter_prunes(&Bytes::from_static(file));
-    }
-}
-
-fn assert_id_filter_prunes(file: &Bytes) {
-    let meta = BlockMeta::parse(file, file.len() as u64).unwrap();
-    assert!(meta.legacy_id_filter_bytes() > 0 && meta.id_filter_sizes() == (0, 0));
-    let may_contain = |needle: &str| {
-        let predicate = LinePredicate { all: vec![LineFilter::Contains(Needle::new(needle.as_bytes()))] };
-        meta.probe(PreparedPredicate::new(&predicate).keys(), None).may_match_any()
-    };
-    let id = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
-    for present in ["id=4bf92f3577b34da6a3ce929d0e0e4736 ", "user-7f3a9c2e41", " ORD20260101", id, "words"] {
-        assert!(may_contain(present), "{present}");
-    }
-    for absent in ["id=5bf92f3577b34da6a3ce929d0e0e4736 ", "user-7f3a9c2e42\"", " ORD20990102", "sword"] {
-        assert!(!may_contain(absent), "{absent}");
-    }
 }
 
 /// A trace ID that occurs only in structured metadata still prunes pages.
@@ -610,10 +480,16 @@ fn line_index_prunes_by_metadata_id() {
         .collect();
     let block = TestBlock { streams: one_row().streams, rows };
     let opened = open(&block, &BlockOptions { line_page_bytes: 4096, ..BlockOptions::default() });
-    let conditions = [LabelCondition::equal("trace_id", &trace(2500))];
-    let (predicate, metadata) = (PreparedPredicate::all(), MetadataProjection::All);
-    let plan = opened.plan_streams(&[0], TimeRange::ALL, &predicate, &conditions, &metadata);
-    assert!((1..4).contains(&plan.pages()), "{} pages", plan.pages());
-    let found = opened.scan(&plan).unwrap();
-    assert!(block.rows[2499..2502].iter().all(|row| found.contains(row)), "{found:?}");
+    let mut selection = opened.select(&Selector::default(), TimeRange::ALL);
+    opened.prune(&mut selection, &LineIndexKeys::for_value(&trace(2500))).unwrap();
+    assert!(selection.split_by_page(&opened.meta).len() < 4, "{selection:?}");
+    assert!((2499..2502).all(|row| selection.to_indexes(0).contains(&row)), "{selection:?}");
+}
+
+#[test]
+fn directory_ignores_unknown_and_malformed_sections() {
+    let directory =
+        SectionDirectory::from("new:1:1:2:3,rollup:99:4:5:6,columns:1:7,,streams:1:8:9:10".to_owned());
+    assert_eq!([format::ROLLUP, format::COLUMNS].map(|kind| directory.get(kind)), [None, None]);
+    assert_eq!(directory.get(format::STREAMS), Some(Section { offset: 8, length: 9, crc: 10 }));
 }

@@ -1,7 +1,7 @@
 //! Streaming block writer.
 
-mod columns;
 mod copy;
+mod fixed;
 mod line;
 mod totals;
 
@@ -9,31 +9,27 @@ use std::io::Write;
 
 use skald_model::{EntryHash, Labels, LabelsRef, StreamId, Timestamp};
 
-use columns::FixedColumns;
+use fixed::FixedColumns;
 use line::LineColumn;
 pub(crate) use totals::RowTotals;
 
-use super::count_index::CountIndexBuilder;
+use super::columns::{ColumnsBuilder, FieldOptions};
 use super::error::{Error, Result};
-use super::fields::{FieldOptions, FieldsBuilder};
 use super::footer::{self, RowGroupMeta};
-use super::format::{
-    KEY_COUNTS, KEY_FIELDS, KEY_ID_HEAD, KEY_ID_SLICES, KEY_METADATA_SETS, KEY_METADATA_SIZES, KEY_MINUTES,
-    KEY_PUSHES, KEY_STREAMS, KEY_WORDS, MAGIC, MAX_BLOCK_ROWS, MAX_ROW_BYTES, Section,
-};
-use super::line_index::{BuiltIdFilter, IdFilterBuilder, PageMasks, WordIndexBuilder};
-use super::metadata_sets::MetadataSetsBuilder;
-use super::minutes::MinuteIndexBuilder;
+use super::format::{COLUMNS, MAGIC, MAX_BLOCK_ROWS, MAX_ROW_BYTES, METADATA_SIZES, PUSHES, ROLLUP, STREAMS};
+use super::line_index::{IndexBuilder, LINE_INDEXES, PageMasks, PageText};
 use super::page::Compressor;
 use super::pushes::{PushList, PushListLocation};
+use super::rollup::RollupBuilder;
+use super::sections::{Section, SectionDirectory, SectionKind};
 use super::stream_index::{BuiltStream, MetadataSizes, StreamIndexBuilder};
 use super::summary::{BlockSummary, LabelValues};
 
 /// Estimated memory for one page's location and statistics.
 const PAGE_METADATA_BYTES: usize = 96;
 
-/// A row group ends early at this many bytes of compressed lines, which bounds the writer's buffer.
-pub(crate) const ROW_GROUP_LINE_BYTES: usize = 8 << 20;
+/// A row group ends early at this many bytes of compressed lines and structured metadata, which bounds the writer's buffer.
+pub(crate) const ROW_GROUP_DATA_BYTES: usize = 8 << 20;
 
 /// Options for writing a block.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -42,29 +38,18 @@ pub struct BlockOptions {
     /// takes five times as long.
     pub zstd_level: i32,
     /// Uncompressed size of a line page in bytes. Larger pages compress better; smaller pages make single
-    /// rows cheaper to read.
+    /// rows cheaper to read. A page also ends when its structured metadata reaches half this size.
     pub line_page_bytes: usize,
-    /// ID filter bits per key, or 0 to omit the filter. Fewer bits cause more false positives.
-    pub filter_bits_per_key: f64,
-    /// Whether to build a word index, which takes a few hundredths of a percent of the line bytes.
-    pub word_index: bool,
     /// Maximum rows per row group. It hardly affects file size, but other engines parallelize by row group.
     pub row_group_rows: usize,
-    /// Rows per page in all fixed columns except `line`. More rows slow down single-row reads; fewer rows
+    /// Rows per page in the fixed columns other than `line` and `metadata`. More rows slow down single-row reads; fewer rows
     /// enlarge the page index.
     pub page_rows: usize,
 }
 
 impl Default for BlockOptions {
     fn default() -> Self {
-        Self {
-            zstd_level: 1,
-            line_page_bytes: 256 << 10,
-            filter_bits_per_key: 7.0,
-            word_index: true,
-            row_group_rows: 65_536,
-            page_rows: 4096,
-        }
+        Self { zstd_level: 1, line_page_bytes: 256 << 10, row_group_rows: 65_536, page_rows: 4096 }
     }
 }
 
@@ -84,40 +69,50 @@ pub struct FinishedBlock<W> {
 /// The writer buffers one compressed row group, the line index, and the labels and totals of each stream. Column chunks
 /// are written in schema order, because Spark locates a row group by the offset of its first column.
 pub struct BlockWriter<W: Write> {
-    output: Checksummed<W>,
-    position: u64,
+    output: Output<W>,
+    page_bytes: usize,
     compressor: Compressor,
     lines: LineColumn,
     fixed: FixedColumns,
     masks: PageMasks,
-    id_filter: Option<IdFilterBuilder>,
-    word_index: Option<WordIndexBuilder>,
+    /// Indexed like [`LINE_INDEXES`].
+    line_indexes: Vec<Box<dyn IndexBuilder>>,
+    /// See [`PageText::metadata`].
+    page_metadata: Vec<u8>,
+    /// The packed structured metadata of the previous row in the page.
+    previous_metadata: Vec<u8>,
     row_groups: Vec<RowGroupMeta>,
     stream_index: StreamIndexBuilder,
     label_values: LabelValues,
     stream: Option<CurrentStream>,
     metadata_bytes: u64,
     metadata_sizes: MetadataSizes,
-    metadata_sets: MetadataSetsBuilder,
-    minute_index: MinuteIndexBuilder,
-    counts: Option<CountIndexBuilder>,
-    fields: FieldsBuilder,
+    rollup: RollupBuilder,
+    columns: ColumnsBuilder,
     rows: u64,
     rows_in_group: usize,
     row_group_rows: usize,
     pushes: PushList,
 }
 
-/// A writer that computes the CRC-32 of everything written.
-struct Checksummed<W> {
+/// The file being written, with its size, its CRC-32 and its sections so far.
+struct Output<W> {
     inner: W,
+    position: u64,
     crc: crc32fast::Hasher,
+    sections: Vec<(SectionKind, Section)>,
 }
 
-impl<W: Write> Checksummed<W> {
+impl<W: Write> Output<W> {
     fn write_all(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.crc.update(bytes);
+        self.position += bytes.len() as u64;
         self.inner.write_all(bytes)
+    }
+
+    fn write_section(&mut self, kind: SectionKind, bytes: &[u8]) -> std::io::Result<()> {
+        self.sections.push((kind, Section::new(bytes, self.position)));
+        self.write_all(bytes)
     }
 }
 
@@ -151,28 +146,27 @@ impl BlockWriter<Vec<u8>> {
 impl<W: Write> BlockWriter<W> {
     /// Creates a writer that streams the block to `output`.
     pub fn with_output(output: W, options: &BlockOptions) -> Result<Self> {
-        let mut output = Checksummed { inner: output, crc: crc32fast::Hasher::new() };
+        let mut output =
+            Output { inner: output, position: 0, crc: crc32fast::Hasher::new(), sections: Vec::new() };
         output.write_all(MAGIC)?;
-        let has_id_filter = options.filter_bits_per_key > 0.0;
         Ok(Self {
             output,
-            position: MAGIC.len() as u64,
+            page_bytes: options.line_page_bytes,
             compressor: Compressor::new(options.zstd_level)?,
             lines: LineColumn::new(options.line_page_bytes),
             fixed: FixedColumns::new(options.page_rows.max(1)),
             masks: PageMasks::default(),
-            id_filter: has_id_filter.then(|| IdFilterBuilder::new(options.filter_bits_per_key)),
-            word_index: options.word_index.then(WordIndexBuilder::default),
+            line_indexes: LINE_INDEXES.iter().map(|kind| kind.new_builder()).collect(),
+            page_metadata: Vec::new(),
+            previous_metadata: Vec::new(),
             row_groups: vec![],
             stream_index: StreamIndexBuilder::default(),
             label_values: LabelValues::default(),
             stream: None,
             metadata_bytes: 0,
             metadata_sizes: MetadataSizes::default(),
-            metadata_sets: MetadataSetsBuilder::default(),
-            minute_index: MinuteIndexBuilder::default(),
-            counts: None,
-            fields: FieldsBuilder::default(),
+            rollup: RollupBuilder::default(),
+            columns: ColumnsBuilder::default(),
             rows: 0,
             rows_in_group: 0,
             row_group_rows: options.row_group_rows.max(1),
@@ -187,12 +181,7 @@ impl<W: Write> BlockWriter<W> {
 
     /// Enables extracting fields from lines into columns. Must be called before the first row.
     pub fn enable_field_columns(&mut self, options: FieldOptions) {
-        self.fields.enable(options);
-    }
-
-    /// Enables the count index. Must be called before the first row.
-    pub fn enable_count_index(&mut self) {
-        self.counts = Some(CountIndexBuilder::default());
+        self.columns.enable_fields(options);
     }
 
     /// Starts the next stream.
@@ -207,10 +196,7 @@ impl<W: Write> BlockWriter<W> {
         }
         self.end_stream()?;
         self.fixed.begin_stream();
-        self.minute_index.begin_stream();
-        if let Some(counts) = &mut self.counts {
-            counts.begin_stream(labels);
-        }
+        self.rollup.begin_stream(labels);
         self.stream = Some(CurrentStream {
             labels: labels.clone(),
             id,
@@ -237,6 +223,9 @@ impl<W: Write> BlockWriter<W> {
         metadata: LabelsRef<'_>,
         hash: EntryHash,
     ) -> Result<()> {
+        if !self.lines.has_capacity(line.len()) || self.fixed.metadata_page_bytes() > self.page_bytes / 2 {
+            self.flush_line_page()?;
+        }
         let Some(stream) = &mut self.stream else {
             return Err(Error::OutOfOrder("row before the first stream".into()));
         };
@@ -255,49 +244,51 @@ impl<W: Write> BlockWriter<W> {
         }
         stream.added.add_row(timestamp, line, metadata, hash);
         self.fixed.add_row(timestamp, &stream.labels, stream.id, metadata, &mut self.compressor)?;
-        let same_metadata = self.metadata_sets.add_row(metadata);
-        self.minute_index.add_row(timestamp, line.len());
-        if let Some(counts) = &mut self.counts {
-            counts.add_row(timestamp, line.len(), metadata, same_metadata);
-        }
-        self.fields.add_row(line);
+        self.rollup.add_row(timestamp, line.len(), metadata);
+        self.columns.add_row(line, metadata);
+        self.add_page_metadata(metadata);
+        self.lines.push(line);
         self.metadata_bytes += metadata.packed().len() as u64;
         self.rows += 1;
         self.rows_in_group += 1;
-        if !self.lines.has_capacity(line.len()) {
-            self.flush_line_page()?;
-        }
-        if let Some(id_filter) = &mut self.id_filter
-            && (!same_metadata || self.lines.is_empty())
-        {
-            id_filter.add_metadata(metadata);
-        }
-        self.lines.push(line);
-        let is_full =
-            self.rows_in_group == self.row_group_rows || self.lines.buffered_bytes() >= ROW_GROUP_LINE_BYTES;
+        let is_full = self.rows_in_group == self.row_group_rows || self.data_bytes() >= ROW_GROUP_DATA_BYTES;
         if is_full { self.flush_row_group() } else { Ok(()) }
     }
 
-    /// Returns the bytes written so far, including the buffered lines of the current row group.
+    /// Adds a row's metadata values to the text of the page, except those that repeat the previous row's.
+    fn add_page_metadata(&mut self, metadata: LabelsRef<'_>) {
+        if self.previous_metadata == metadata.packed() {
+            return;
+        }
+        let mut previous =
+            LabelsRef::from_trusted(&self.previous_metadata).iter_bytes().map(|(_, value)| value);
+        for (_, value) in metadata.iter_bytes().filter(|(_, value)| previous.next() != Some(value)) {
+            self.page_metadata.extend_from_slice(value);
+            self.page_metadata.push(b' ');
+        }
+        drop(previous);
+        metadata.packed().clone_into(&mut self.previous_metadata);
+    }
+
+    /// Returns the compressed size of the row group's finished line and metadata pages.
+    fn data_bytes(&self) -> usize {
+        self.lines.buffered_bytes() + self.fixed.metadata_chunk_bytes()
+    }
+
+    /// Returns the bytes written so far, including the buffered pages of the current row group.
     pub fn bytes_written(&self) -> u64 {
-        self.position + self.lines.buffered_bytes() as u64
+        self.output.position + self.data_bytes() as u64
     }
 
     /// Returns the approximate memory in bytes that is held until the block is finished: indexes, page
     /// locations and the fixed columns of the current row group. Indexes count twice, because finishing them
     /// makes a copy.
     pub fn memory_bytes(&self) -> usize {
-        let id_filter = self.id_filter.as_ref().map_or(0, IdFilterBuilder::memory_bytes);
-        let word_index = self.word_index.as_ref().map_or(0, WordIndexBuilder::memory_bytes);
+        let line_indexes: usize = self.line_indexes.iter().map(|index| index.memory_bytes()).sum();
         let pages =
             |g: &RowGroupMeta| g.chunks.iter().map(|c| c.pages.len() * PAGE_METADATA_BYTES).sum::<usize>();
-        let (metadata_sets, minute_index) =
-            (self.metadata_sets.memory_bytes(), self.minute_index.memory_bytes());
-        let fields = self.fields.memory_bytes();
-        let counts = self.counts.as_ref().map_or(0, CountIndexBuilder::memory_bytes);
-        (id_filter + word_index + self.stream_index.memory_bytes() + metadata_sets + minute_index + fields)
-            * 2
-            + counts
+        (line_indexes + self.stream_index.memory_bytes() + self.columns.memory_bytes()) * 2
+            + self.rollup.memory_bytes()
             + self.row_groups.iter().map(pages).sum::<usize>()
             + self.fixed.memory_bytes()
     }
@@ -306,58 +297,38 @@ impl<W: Write> BlockWriter<W> {
     pub fn finish(mut self) -> Result<FinishedBlock<W>> {
         self.end_stream()?;
         self.flush_row_group()?;
-        let pushes = if self.pushes.is_empty() { None } else { Some(self.pushes.encode()?) };
-        let pushes = pushes.map(|list| self.write_section(&list)).transpose()?;
-        let fields =
-            std::mem::take(&mut self.fields).finish(&self.row_groups, self.position, &mut self.compressor)?;
-        if let Some(fields) = &fields {
-            self.output.write_all(&fields.null_pages)?;
-            self.position += fields.null_pages.len() as u64;
+        let Self { mut output, mut compressor, .. } = self;
+        if !self.pushes.is_empty() {
+            output.write_section(PUSHES, &self.pushes.encode()?)?;
         }
-        let ids = match self.id_filter.take().map(IdFilterBuilder::finish) {
-            Some(BuiltIdFilter { slices, header }) => {
-                Some((self.write_section(&slices)?, self.write_section(&header)?))
-            }
-            None => None,
-        };
-        let counts = self.counts.take().map(|counts| counts.finish(self.position, &mut self.compressor));
-        let counts = counts.transpose()?.flatten().map(|index| self.write_section(&index)).transpose()?;
-        let tail_offset = self.position;
+        let rollup = self
+            .columns
+            .metadata_names()
+            .map(|names| self.rollup.finish(output.position, names, &mut compressor));
+        let columns = self.columns.finish(&self.row_groups, output.position, &mut compressor)?;
+        output.write_all(&columns.null_pages)?;
+        for (kind, builder) in LINE_INDEXES.iter().zip(self.line_indexes) {
+            let (header, data) = builder.finish()?;
+            kind.data.map_or(Ok(()), |section| output.write_section(section, &data))?;
+            output.write_section(kind.header, &header)?;
+        }
+        if let Some(rollup) = rollup.transpose()?.flatten() {
+            output.write_section(ROLLUP, &rollup)?;
+        }
+
+        let tail_offset = output.position;
         let (streams, totals) = self.stream_index.finish(self.metadata_bytes)?;
-        let mut sections = Vec::new();
-        let (output, position) = (&mut self.output, &mut self.position);
-        // Build and write the sections one at a time to limit peak memory.
-        let mut append_section = |key: &'static str, section: Vec<u8>| {
-            sections.push((key, Section::new(&section, *position)));
-            *position += section.len() as u64;
-            output.write_all(&section)
-        };
-        append_section(KEY_STREAMS, streams)?;
-        if let Some(word_index) = self.word_index {
-            append_section(KEY_WORDS, word_index.finish())?;
-        }
+        output.write_section(STREAMS, &streams)?;
         if let Some(sizes) = self.metadata_sizes.finish() {
-            append_section(KEY_METADATA_SIZES, sizes)?;
+            output.write_section(METADATA_SIZES, &sizes)?;
         }
-        if let Some(metadata_sets) = self.metadata_sets.finish() {
-            append_section(KEY_METADATA_SETS, metadata_sets)?;
-        }
-        if let Some(minute_index) = self.minute_index.finish() {
-            append_section(KEY_MINUTES, minute_index)?;
-        }
-        let mut exposed = Vec::new();
-        if let Some(fields) = fields {
-            append_section(KEY_FIELDS, fields.index)?;
-            exposed = fields.exposed;
-        }
-        sections.extend(
-            ids.into_iter().flat_map(|(slices, header)| [(KEY_ID_SLICES, slices), (KEY_ID_HEAD, header)]),
-        );
-        sections.extend(counts.map(|section| (KEY_COUNTS, section)));
-        sections.extend(pushes.map(|section| (KEY_PUSHES, section)));
-        let mut footer = Vec::new();
-        footer::write(&mut footer, self.position, &self.row_groups, &exposed, &sections);
-        self.output.write_all(&footer)?;
+        output.write_section(COLUMNS, &columns.directory)?;
+        let (sections, mut footer) = (SectionDirectory::new(&output.sections), Vec::new());
+        footer::write(&mut footer, output.position, &self.row_groups, &columns.exposed, &sections);
+        output.write_all(&footer)?;
+
+        let to_location = |Section { offset, length, crc }| PushListLocation { offset, length, crc };
+        let pushes = sections.get(PUSHES).map(to_location);
         let summary = BlockSummary {
             rows: totals.rows,
             raw_bytes: totals.raw_bytes,
@@ -365,26 +336,15 @@ impl<W: Write> BlockWriter<W> {
             streams: totals.streams,
             min_ts: totals.min_ts,
             max_ts: totals.max_ts,
-            file_size: self.position + footer.len() as u64,
+            file_size: output.position,
             tail_offset,
-            count_index_bytes: counts.map_or(0, |section| section.length),
-            id_filter_header_bytes: ids.map_or(0, |(_, header)| header.length),
-            id_filter_slices_bytes: ids.map_or(0, |(slices, _)| slices.length),
+            sections,
             label_values: self.label_values.finish(),
             digest: totals.digest,
-            fields: exposed.into_iter().map(|field| field.name).collect(),
-            crc32: Some(self.output.crc.finalize()),
-            schema_order: true,
+            fields: columns.exposed.into_iter().map(|field| field.name).collect(),
+            crc32: Some(output.crc.finalize()),
         };
-        let to_location = |Section { offset, length, crc }| PushListLocation { offset, length, crc };
-        Ok(FinishedBlock { output: self.output.inner, summary, pushes: pushes.map(to_location) })
-    }
-
-    fn write_section(&mut self, section: &[u8]) -> Result<Section> {
-        self.output.write_all(section)?;
-        let location = Section::new(section, self.position);
-        self.position += location.length;
-        Ok(location)
+        Ok(FinishedBlock { output: output.inner, summary, pushes })
     }
 
     /// Adds the current stream to the indexes, unless it is empty.
@@ -409,16 +369,15 @@ impl<W: Write> BlockWriter<W> {
     }
 
     fn flush_line_page(&mut self) -> Result<()> {
-        if !self.lines.is_empty() && (self.id_filter.is_some() || self.word_index.is_some()) {
-            let data = self.lines.data();
-            self.masks.fill(data, self.lines.lengths());
-            if let Some(id_filter) = &mut self.id_filter {
-                id_filter.add_page(data, &self.masks);
-            }
-            if let Some(word_index) = &mut self.word_index {
-                word_index.add_page(data, &self.masks);
-            }
+        if self.lines.is_empty() {
+            return Ok(());
         }
+        self.masks.fill(self.lines.data(), self.lines.lengths());
+        let page = PageText { lines: self.lines.data(), masks: &self.masks, metadata: &self.page_metadata };
+        self.line_indexes.iter_mut().for_each(|index| index.add_page(&page));
+        self.page_metadata.clear();
+        self.previous_metadata.clear();
+        self.fixed.flush_metadata(&mut self.compressor)?;
         self.lines.finish_page(&mut self.compressor)
     }
 
@@ -427,17 +386,13 @@ impl<W: Write> BlockWriter<W> {
             return Ok(());
         }
         self.flush_line_page()?;
-        let line_bytes = self.lines.buffered_bytes() as u64;
-        let chunks = self.fixed.finish_row_group(&mut self.lines, self.position, &mut self.compressor)?;
+        let data_bytes = self.data_bytes();
+        let chunks =
+            self.fixed.finish_row_group(&mut self.lines, self.output.position, &mut self.compressor)?;
         self.output.write_all(&chunks.bytes)?;
-        self.position += chunks.bytes.len() as u64;
         let group = RowGroupMeta { num_rows: self.rows_in_group as u64, chunks: chunks.metadata };
-        let fields_offset = self.position - group.line_offset();
-        let columns = self.fields.finish_row_group(line_bytes, fields_offset, &mut self.compressor)?;
-        self.output.write_all(&columns)?;
-        self.position += columns.len() as u64;
-        self.metadata_sets.finish_group(&mut self.compressor)?;
-        self.minute_index.finish_group(&mut self.compressor)?;
+        let offset = self.output.position - group.line_offset();
+        self.output.write_all(&self.columns.finish_row_group(data_bytes, offset, &mut self.compressor)?)?;
         self.row_groups.push(group);
         self.rows_in_group = 0;
         Ok(())

@@ -55,7 +55,7 @@ impl Catalog {
                 continue;
             }
             if verdict == Verdict::Keep
-                && summary.schema_order
+                && !summary.is_legacy()
                 && range.covers(summary.min_ts, summary.max_ts)
             {
                 blocks.push(self.copy_block(tenant, &block, target, &block.path).await?);

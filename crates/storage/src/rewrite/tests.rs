@@ -10,6 +10,7 @@ use skald_model::time::{DAY, SECOND, epoch_day};
 use skald_model::{EntryHash, Labels, LabelsRef, StreamId, Timestamp, Verdict};
 
 use super::*;
+use crate::block::tests::fixtures::{assert_sections_match_rows, field_options};
 use crate::block::{BlockWriter, PushList, scan_all};
 use crate::store::fault::{Fault, FaultConfig, FaultHandle, FaultStore, Request};
 use crate::store::retry::{RetryPolicy, RetryStore};
@@ -80,9 +81,12 @@ impl Fixture {
         rewrite(&self.catalog, &self.tenant, runs, removal, options).await.unwrap()
     }
 
+    async fn file(&self, path: &str) -> bytes::Bytes {
+        self.memory.get(&self.catalog.location(&self.tenant, path)).await.unwrap().bytes().await.unwrap()
+    }
+
     async fn rows(&self, path: &str) -> Vec<(String, Timestamp)> {
-        let location = self.catalog.location(&self.tenant, path);
-        let file = self.memory.get(&location).await.unwrap().bytes().await.unwrap();
+        let file = self.file(path).await;
         let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
         let mut rows = Vec::new();
         let visit = |r: block::Row<'_>| {
@@ -180,6 +184,31 @@ async fn drops_removed_rows() {
     assert_eq!(written.blocks[0].summary.digest.count, 1);
 }
 
+/// A field of IDs has a column only while it has priority, which the rewrite must take from the block.
+#[tokio::test]
+async fn delete_keeps_field_columns() {
+    let fixture = fixture();
+    let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
+    let fields = FieldOptions { budget_percent: 200, ..field_options() };
+    writer.enable_field_columns(FieldOptions { queried: ["id".to_owned()].into(), ..fields.clone() });
+    writer.begin_stream(&Labels::from_pairs([("app", "b")]), StreamId(1)).unwrap();
+    for n in 0..2000 {
+        let line = format!("b={} id={:032x}", n % 3, EntryHash::new(n, b"", LabelsRef::EMPTY).0);
+        writer.add_row(i64::from(DATE) * DAY + n, line.as_bytes(), LabelsRef::EMPTY).unwrap();
+    }
+    let (finished, path) = (writer.finish().unwrap(), block_path(DATE, "ids"));
+    fixture.catalog.put_block(&fixture.tenant, &path, finished.output.into()).await.unwrap();
+    let origin = BlockOrigin { max_received: 1, ..BlockOrigin::default() };
+    let block = Arc::new(BlockEntry { path, date: DATE, summary: finished.summary, origin });
+
+    let options = RewriteOptions::for_single_block(&block, Some(fields), 32 << 20, "c".into());
+    let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));
+    let written = fixture.rewrite(&[vec![block]], &removal, &options).await.blocks.remove(0);
+    assert_eq!(written.summary.rows, 1000);
+    assert_eq!(written.summary.fields, ["b", "id"]);
+    assert_sections_match_rows(&fixture.file(&written.path).await);
+}
+
 #[tokio::test]
 async fn resets_delete_generation_in_other_table() {
     let (fixture, other) = (fixture(), fixture());
@@ -260,7 +289,7 @@ async fn uploads_large_block_in_parts() {
         .await
         .unwrap();
     assert_eq!((written.stats.rows_copied, written.stats.rows_read), (rows as u64, 0));
-    assert_eq!(written.blocks[0].summary, summary);
+    assert_eq!(written.blocks[0].summary.digest, summary.digest);
     assert!(written.bytes_read < summary.file_size + summary.file_size / 8, "{}", written.bytes_read);
 }
 

@@ -1,14 +1,12 @@
 //! Verifies one block against its entry in the Delta log.
 
-use std::ops::ControlFlow;
-
 use skald_model::{Digest, EntryHash, FieldReaderFactory, TenantId};
 
 use super::catalog::Catalog;
 use super::entry::BlockEntry;
 use super::error::{Error, Result};
 use crate::block::{
-    self, BlockMeta, BlockSummary, CountIndex, FieldVerifier, Row, ScanBuffers, plan_all, scan_pages,
+    self, BlockDecoder, BlockMeta, BlockSummary, Row, ScanBuffers, select_all, verify_columns,
 };
 
 /// Compressed bytes read per request.
@@ -21,7 +19,7 @@ pub enum VerifyDepth {
     Footer,
     /// Every byte, using the file's CRC-32. A block without one is decoded instead.
     Checksum,
-    /// Every row against the digest, and the field columns against the lines.
+    /// Every row against the digest, and the value columns against the rows.
     Rows(FieldReaderFactory),
 }
 
@@ -96,14 +94,20 @@ impl Catalog {
         Ok(crc.finalize())
     }
 
-    /// Verifies the indexes that [`Self::open_block`] does not read.
+    /// Verifies the checksums of the sections that [`Self::open_block`] does not read.
     async fn verify_sections(&self, tenant: &TenantId, block: &BlockEntry, meta: &BlockMeta) -> Result<()> {
-        let with_id_filter = |fetched: &_, size| BlockMeta::parse_for_copy(fetched, size, u64::MAX);
-        self.read_footer(tenant, &block.path, block.size(), with_id_filter).await?;
-        if meta.count_index_bytes() > 0 {
-            let range = meta.tail_offset() - meta.count_index_bytes()..meta.tail_offset();
-            let section = self.read_range(tenant, &block.path, range).await?;
-            CountIndex::read(&section).map_err(|e| Error::unreadable(tenant, &block.path, e))?;
+        let before_tail =
+            meta.sections().iter().filter(|(.., s)| s.length > 0 && s.offset < meta.tail_offset());
+        for (name, _, section) in before_tail.collect::<Vec<_>>() {
+            if crc32fast::hash(&self.read_range(tenant, &block.path, section.byte_range()).await?)
+                != section.crc
+            {
+                return Err(Error::unreadable(
+                    tenant,
+                    &block.path,
+                    format!("checksum mismatch in section {name}"),
+                ));
+            }
         }
         Ok(())
     }
@@ -114,7 +118,8 @@ impl Catalog {
         Ok(self.read_footer(tenant, path, size, BlockMeta::parse_minimal).await?.0)
     }
 
-    /// Visits every row and verifies the digest in the footer. With `readers` it also compares field columns with the lines.
+    /// Visits every row and verifies the digest in the footer.
+    /// With `readers`, also compares the value columns with the rows.
     pub(super) async fn scan_rows(
         &self,
         tenant: &TenantId,
@@ -124,26 +129,23 @@ impl Catalog {
         mut visit: impl FnMut(&Row<'_>, EntryHash),
     ) -> Result<()> {
         let corrupt = |e: block::Error| Error::unreadable(tenant, path, e);
-        let plan = plan_all(meta).map_err(corrupt)?;
-        let (mut buffers, mut digest) = (Box::new(ScanBuffers::new()), Digest::default());
-        let mut fields = readers.map(|readers| Box::new(FieldVerifier::new(readers)));
-        for part in plan.parts(meta, READ_CHUNK_BYTES) {
-            let mut ranges = plan.part_ranges(meta, &part);
-            if fields.is_some() {
-                ranges.extend(plan.part_field_ranges(meta, &part).map_err(corrupt)?);
-            }
-            let fetched = self.fetch(tenant, path, &ranges).await?;
-            let mut compared = Ok(());
-            let scanned = scan_pages(meta, &plan, &part, &fetched, &mut buffers, |row| {
+        let (mut buffers, mut digest) = (Box::<ScanBuffers>::default(), Digest::default());
+        for (group, selection) in select_all(meta).map_err(corrupt)?.split_by_row_group(meta) {
+            let columns = meta.row_group_columns(group).map_err(corrupt)?;
+            let mut ranges = selection.entry_ranges(meta);
+            ranges.extend(columns.stored().filter(|_| readers.is_some()).map(|entry| entry.range.clone()));
+            let requests = block::coalesce(&block::sort_and_dedup(ranges), 0, READ_CHUNK_BYTES);
+            let fetched = self.fetch(tenant, path, &requests).await?;
+            let rows = meta.row_group_rows(group).len();
+            let verify = readers.map(|readers| verify_columns(columns, rows, &fetched, readers));
+            let mut verify = verify.transpose().map_err(corrupt)?;
+            let scanned = BlockDecoder::new(meta, &fetched, &mut buffers).for_each_row(&selection, |row| {
                 let hash = EntryHash::new(row.timestamp, row.line, row.metadata);
                 digest.add(hash);
                 visit(&row, hash);
-                if let Some(fields) = &mut fields {
-                    compared = fields.verify_row(meta, &fetched, row.row, row.line);
-                }
-                if compared.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                verify.as_mut().map_or(Ok(()), |verify| verify(row.line, row.metadata))
             });
-            scanned.and(compared).map_err(corrupt)?;
+            scanned.map_err(corrupt)?;
         }
         if digest != meta.streams().totals().digest {
             return Err(Error::unreadable(tenant, path, "the rows do not match the digest in the footer"));
@@ -158,9 +160,6 @@ fn first_mismatch(file: &BlockSummary, log: &BlockSummary) -> Option<&'static st
     // Either side may omit the values of a high-cardinality label.
     let mut values = file.label_values.values().zip(log.label_values.values());
     let same_values = values.all(|(a, b)| a.is_none() || b.is_none() || a == b);
-    let offsets = |s: &BlockSummary| {
-        (s.tail_offset, s.count_index_bytes, s.id_filter_header_bytes, s.id_filter_slices_bytes)
-    };
     let properties = [
         ("the number of rows", file.rows == log.rows),
         ("the uncompressed size", file.raw_bytes == log.raw_bytes),
@@ -168,7 +167,7 @@ fn first_mismatch(file: &BlockSummary, log: &BlockSummary) -> Option<&'static st
         ("the time range", (file.min_ts, file.max_ts) == (log.min_ts, log.max_ts)),
         ("the digest", file.digest == log.digest),
         ("the labels", file.label_values.keys().eq(log.label_values.keys()) && same_values),
-        ("the index offsets", offsets(file) == offsets(log)),
+        ("the index offsets", (file.tail_offset, &file.sections) == (log.tail_offset, &log.sections)),
     ];
     properties.into_iter().find(|(_, is_equal)| !is_equal).map(|(name, _)| name)
 }

@@ -20,7 +20,7 @@ const DIVERGENCE_STEP: i64 = 40;
 /// Pushes training logs and has every engine join them with the runs. Returns `true` if all are correct.
 pub(super) fn run(binary: &Path) -> Result<bool> {
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
-    // By default, field columns are created only during compaction.
+    // The engines read field columns from a flushed block.
     let config = "auth_enabled: false\ningester: {field_columns: true}\n";
     let setup = Setup::new(binary, directory.path(), config)?;
     let server = setup.start()?;

@@ -14,7 +14,14 @@ fn stream_labels(stream: Labels) -> Arc<EntryLabels> {
 
 fn entry(timestamp: i64, line: &'static str, labels: &Arc<EntryLabels>) -> LogEntry {
     let line = Bytes::from_static(line.as_bytes());
-    LogEntry { timestamp, line, labels: labels.clone(), stream: StreamId(1), identity: EntryHash(0) }
+    LogEntry {
+        timestamp,
+        line,
+        labels: labels.clone(),
+        stream: StreamId(1),
+        identity: EntryHash(0),
+        sequence: 0,
+    }
 }
 
 async fn encode(data: QueryData, flags: &str, warnings: &[&str]) -> String {
@@ -26,7 +33,7 @@ async fn encode(data: QueryData, flags: &str, warnings: &[&str]) -> String {
         warnings: warnings.iter().map(|w| (*w).to_owned()).collect(),
         ..QueryResponse::new(data, QueryStats::default())
     };
-    let response = respond(response, &EncodingFlags::from_headers(&headers));
+    let response = respond(response, &EncodingFlags::from_headers(&headers), false);
     assert_eq!(response.headers()["content-type"], "application/json; charset=UTF-8");
     let body = response.into_body().collect().await.unwrap().to_bytes();
     String::from_utf8(body.to_vec()).unwrap()
@@ -107,7 +114,7 @@ async fn streams_large_response_in_chunks() {
     let line: &'static str = "0123456789".repeat(100).leak();
     let entries: Vec<_> = (0..500).map(|t| entry(t, line, &labels)).collect();
     let response = QueryResponse::new(QueryData::Streams(entries), QueryStats::default());
-    let mut body = respond(response, &EncodingFlags::default()).into_body();
+    let mut body = respond(response, &EncodingFlags::default(), false).into_body();
     let (mut chunks, mut bytes) = (0, Vec::new());
     while let Some(frame) = body.frame().await {
         let data = frame.unwrap().into_data().unwrap();

@@ -1,144 +1,101 @@
 //! ID filter: a probabilistic inverted index from ID-like tokens to the line pages that may contain them.
 //!
-//! A token is a maximal run of ASCII letters and digits within one line, compared case-insensitively. It is
-//! ID-like if it has at least eight characters, including a digit. The filter indexes two *anchors* per
-//! ID-like token: its first and its last eight bytes. It also stores the set of lengths of each page's
-//! ID-like tokens.
+//! A token is a maximal run of ASCII letters and digits within one line or structured metadata value, compared
+//! case-insensitively. It is ID-like if it has at least eight characters, including a digit. The filter indexes
+//! *anchors*, which are substrings of eight bytes: the first and the last of each ID-like token. For a *long* token
+//! of more than 32 bytes, such as a SHA-256 hash, it also indexes the *sampled* anchors: the eighth of all
+//! substrings that a hash of their content selects.
 //!
 //! # No false negatives
 //!
-//! If a line contains a needle, each ID-like run of the needle is a substring of a token of that line, and
-//! that token is ID-like too. So for a run `t` of the needle and a page with such a line:
+//! If a page contains a search string, each ID-like token `t` of the string is a substring of an ID-like token of
+//! the page. If the string continues before or after `t`, the page's token starts or ends where `t` does, so that
+//! anchor of `t` is indexed. In addition, one of these holds:
 //!
-//! * If another character of the needle precedes `t`, a token starts where `t` does, so the first anchor of
-//!   `t` is indexed.
-//! * If another character of the needle follows `t`, a token ends where `t` does, so the last anchor of `t`
-//!   is indexed.
-//! * Otherwise the token may extend beyond `t`, and the page has a token at least as long. If it has no
-//!   longer token, the token is `t` itself, and both anchors are indexed.
+//! * The page's token is `t`, and both anchors are indexed.
+//! * It is longer, but not long. The filter stores the maximum length of such tokens per page.
+//! * It is long, and the sampled anchors of `t` are indexed.
+//! * It is one of many *blobs* in the page, which are too expensive to sample. The stored length is then unbounded.
 //!
-//! This holds wherever the needle occurs in the line, and for any substring of an ID.
+//! A field value may also be hidden by JSON escapes such as `\u0041`. Such pages are flagged.
 //!
 //! # Format
 //!
-//! Consecutive pages are grouped into *windows*. A window hashes its anchors into buckets and stores a
-//! posting list of pages per bucket. The lists are short, so for an absent ID the lists of its two anchors
-//! rarely intersect.
-//!
-//! The posting lists of adjacent buckets form a *slice* of about 1 KB, and the header locates the slices. A
-//! lookup reads the header once, and then two slices per ID and window.
+//! Consecutive pages are grouped into *windows*. A window hashes its anchors into buckets and stores a posting list
+//! of pages per bucket. The posting lists of adjacent buckets form a *slice* of about 1 KB, and the header locates
+//! the slices. A lookup reads the header once, and then one slice per anchor and window.
 //!
 //! ```text
-//! header: u32 CRC-32 of the rest · u32 pages · u32 windows
+//! header: u32 pages · u32 windows
 //!         · per window: u32 pages, buckets, Rice parameter, byte length of its slices
-//!         · per page: u64 bitset of token lengths (bit 63: 63 or more)
+//!         · per page: u8 maximum length of unsampled tokens | 0x40 with long tokens | 0x80 with escapes
 //!         · per window and slice: u32 end offset, u32 CRC-32 of the slice
-//! slices: concatenated in window order
+//! data:   the slices, in window order
 //! ```
 //!
-//! A posting is the integer `bucket within the slice * pages in the window + page`. A slice covers as many
-//! buckets as keeps all postings below 32,768. Postings are sorted, and each gap minus one is Golomb-Rice
-//! coded: the quotient in unary (zeros, then a one), followed by the low `rice_bits` bits. Bits are packed
-//! LSB first.
-//!
-//! Legacy blocks store header and slices in one section, with smaller slices and without these checksums.
+//! A posting is the integer `bucket within the slice * pages in the window + page`. A slice covers as many buckets
+//! as keeps all postings below 32,768. Postings are sorted, and each gap minus one is Golomb-Rice coded: the
+//! quotient in unary (zeros, then a one), followed by the low `rice_bits` bits. Bits are packed LSB first.
 
 mod build;
 
-use std::ops::Range;
-use std::sync::Arc;
+use std::ops::{BitAnd, Range};
 
 use bytes::Bytes;
+use skald_model::Step;
 
-pub use build::{BuiltIdFilter, IdFilterBuilder};
-
-use super::keys::IdRun;
-use super::page_set::PageSet;
-use super::{LineIndexKeys, MIN_ID_LEN};
-use crate::block::error::{Error, Result, corrupt};
+use super::keys::{Literal, LiteralKind};
+use super::tokenizer::MIN_ID_LEN;
+use super::{IndexKind, PageIndex, PageMasks, PageSet};
+use crate::block::delta::load_u64_le;
+use crate::block::error::{Result, corrupt};
 use crate::block::fetched::FetchedBytes;
-use crate::cache::Weigh;
+use crate::block::sections::SectionKind;
 
-/// Size of the header's checksum, in bytes.
-const CRC_LEN: usize = 4;
-/// Size of the page count and the window count that follow the checksum, in bytes.
+pub(super) static ID_FILTER: IndexKind = IndexKind {
+    header: SectionKind { name: "ids", version: 1 },
+    data: Some(SectionKind { name: "id_slices", version: 1 }),
+    step: Step::IdFilter,
+    requirement: "no filter requires an ID of eight or more letters and digits",
+    can_prune: |literal| !id_tokens(literal).is_empty(),
+    new_builder: || Box::<build::IdFilterBuilder>::default(),
+    open: |header, data_offset| Ok(Box::new(IdFilter::open(header, data_offset)?)),
+};
+
 const HEADER_PREFIX_LEN: usize = 8;
 const WINDOW_ENTRY_LEN: usize = 16;
+const SLICE_ENTRY_LEN: usize = 8;
 /// Maximum pages per window, about 1 GiB of lines. Bounds the number of keys that the builder buffers.
 const MAX_WINDOW_PAGES: usize = 4096;
+/// The number of distinct postings that a slice can represent.
+const SLICE_CAPACITY: u32 = 32_768;
 
-/// A filter up to this size is read from object storage in full, which saves a request.
-const MAX_FULL_READ_BYTES_REMOTE: u64 = 1 << 20;
-/// The same threshold for a local directory.
-const MAX_FULL_READ_BYTES_LOCAL: u64 = 64 << 10;
+/// Longer tokens are long. Trace IDs, the most frequent IDs, have this length.
+const MAX_SHORT_TOKEN_LEN: usize = 32;
+/// Longer tokens are blobs, such as encoded binary data. A SHA-512 hash has this length.
+const MAX_HASH_LEN: usize = 128;
+/// Only this many bytes of blobs are sampled per page, because their anchors take a ninth of their size.
+const MAX_SAMPLED_BLOB_BYTES: usize = 4096;
+/// The stored token length of a page with unsampled blobs.
+const UNBOUNDED_LEN: usize = 0x3f;
+const HAS_LONG_TOKENS: u8 = 0x40;
+const HAS_ESCAPES: u8 = 0x80;
+/// Limits on what one search string looks up. More would cost reads and hardly prune further.
+const MAX_TOKENS: usize = 4;
+const MAX_SAMPLED_ANCHORS: usize = 3;
 
-/// The byte ranges of an ID filter in a block file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IdFilterLocation {
-    /// The slices.
-    pub slices: Range<u64>,
-    /// The header, which directly follows the slices.
-    pub header: Range<u64>,
-}
-
-impl IdFilterLocation {
-    /// Returns the location of a filter that ends at file offset `end`, or `None` if the header is empty or
-    /// the sizes exceed `end`.
-    pub fn new(end: u64, header_bytes: u64, slices_bytes: u64) -> Option<Self> {
-        let start = end.checked_sub(header_bytes).filter(|_| header_bytes > 0)?;
-        Some(Self { slices: start.checked_sub(slices_bytes)?..start, header: start..end })
-    }
-
-    /// Returns the range to fetch first: all of a small filter, or the header of a large one. `is_remote`
-    /// selects the size threshold for object storage.
-    pub fn initial_read_range(&self, is_remote: bool) -> Range<u64> {
-        let max_bytes = if is_remote { MAX_FULL_READ_BYTES_REMOTE } else { MAX_FULL_READ_BYTES_LOCAL };
-        let is_small = self.header.end - self.slices.start <= max_bytes;
-        if is_small { self.slices.start..self.header.end } else { self.header.clone() }
-    }
-}
-
-/// The ID filter of one block, queried in its encoded form. Clones share the underlying bytes.
-#[derive(Clone, Debug)]
-pub struct IdFilter {
+/// The header of an ID filter, queried in its encoded form.
+#[derive(Debug)]
+struct IdFilter {
     header: Bytes,
-    pages: usize,
-    windows: Arc<[Window]>,
-    /// The slices fetched so far. A missing slice prunes no pages.
-    slices: FetchedBytes,
-}
-
-/// The on-disk layout of a filter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Layout {
-    /// The header and the slices are separate sections.
-    Split,
-    /// The legacy layout, with both in one section.
-    SingleSection,
-}
-
-impl Layout {
-    /// Returns the number of distinct postings that a slice can represent.
-    const fn slice_capacity(self) -> u32 {
-        match self {
-            Self::Split => 32_768,
-            Self::SingleSection => 4096,
-        }
-    }
-
-    /// Returns the size of a slice's entry in the header, in bytes.
-    const fn slice_entry_len(self) -> usize {
-        match self {
-            Self::Split => 8,
-            Self::SingleSection => 4,
-        }
-    }
+    /// The token length and flags of each page.
+    page_flags: Bytes,
+    windows: Vec<Window>,
 }
 
 /// A range of consecutive pages that share one set of buckets.
 #[derive(Clone, Debug)]
 struct Window {
-    layout: Layout,
     pages: Range<usize>,
     buckets: u32,
     /// The Rice parameter: how many low bits of each gap are stored verbatim.
@@ -148,118 +105,131 @@ struct Window {
     slices: Range<u64>,
 }
 
-impl IdFilter {
-    /// Opens a filter from `fetched`, which must contain the header and may contain the slices.
-    ///
-    /// # Errors
-    /// Fails if the header was not fetched or is corrupt.
-    pub fn read(location: &IdFilterLocation, fetched: FetchedBytes) -> Result<Self> {
-        let (start, end) = (location.header.start, location.header.end);
-        let header = fetched.get_bytes(&location.header).ok_or(Error::NotFetched { start, end })?;
-        let filter = Self::open(header, start)?;
-        Ok(if fetched.contains(&location.slices) { filter.with_slices(fetched) } else { filter })
-    }
+/// An ID-like token of a search string, with the hashes of its anchors.
+struct IdToken {
+    len: usize,
+    first: u64,
+    last: u64,
+    sampled: Vec<u64>,
+    /// Whether the page's token must start and end where this one does.
+    is_start: bool,
+    is_end: bool,
+}
 
-    /// Opens a filter from its header, which starts at file offset `offset`, directly after the slices.
-    ///
-    /// # Errors
-    /// Fails if the header is corrupt.
-    pub fn open(mut header: Bytes, offset: u64) -> Result<Self> {
-        if header.len() < CRC_LEN {
-            return Err(corrupt_filter("truncated header"));
-        }
-        let crc = header.split_to(CRC_LEN);
-        if crc != crc32fast::hash(&header).to_le_bytes()[..] {
-            return Err(corrupt_filter("header checksum mismatch"));
-        }
-        let (pages, mut windows, header_end) = read_windows(&header, Layout::Split)?;
-        let bytes = windows.last().map_or(0, |w| w.slices.end);
-        if header_end != header.len() || bytes > offset {
-            return Err(corrupt_filter("length does not match header"));
-        }
-        windows.iter_mut().for_each(|w| w.shift(offset - bytes));
-        Ok(Self { header, pages, windows: windows.into(), slices: FetchedBytes::new() })
-    }
-
-    /// Opens a filter in the legacy single-section layout. The caller must have verified its checksum.
-    ///
-    /// # Errors
-    /// Fails if the section is malformed.
-    pub fn open_single_section(section: Bytes) -> Result<Self> {
-        let (pages, mut windows, header_end) = read_windows(&section, Layout::SingleSection)?;
-        if header_end as u64 + windows.last().map_or(0, |w| w.slices.end) != section.len() as u64 {
-            return Err(corrupt_filter("length does not match header"));
-        }
-        windows.iter_mut().for_each(|w| w.shift(header_end as u64));
-        let slices = FetchedBytes::from_file(section.clone());
-        Ok(Self { header: section, pages, windows: windows.into(), slices })
-    }
-
-    /// Returns a copy of the filter that reads its slices from `slices`.
-    #[must_use]
-    pub fn with_slices(&self, slices: FetchedBytes) -> Self {
-        Self { slices, ..self.clone() }
-    }
-
-    #[cfg(test)]
-    pub(super) fn slices(&self) -> &FetchedBytes {
-        &self.slices
-    }
-
-    /// Returns the byte ranges of the unfetched slices that a lookup of `keys` needs.
-    pub fn missing_slices<'a>(&self, keys: impl IntoIterator<Item = &'a LineIndexKeys>) -> Vec<Range<u64>> {
-        let runs = keys.into_iter().flat_map(LineIndexKeys::ids);
-        let anchors: Vec<u64> = runs.flat_map(|run| [run.first_anchor, run.last_anchor]).collect();
-        let ranges = self.windows.iter().flat_map(|window| {
-            anchors.iter().filter_map(|anchor| self.slice_range(window, window.locate_anchor(*anchor).0))
+fn id_tokens(literal: &Literal) -> Vec<IdToken> {
+    let (text, is_whole) = (&literal.text[..], literal.kind == LiteralKind::Value);
+    let (mut masks, mut tokens) = (PageMasks::default(), Vec::new());
+    masks.fill(text, &[]);
+    masks.for_each_id(|start, end| {
+        let (is_start, is_end) = (is_whole || start > 0, is_whole || end < text.len());
+        let sampled = if is_start && is_end { 0 } else { MAX_SAMPLED_ANCHORS };
+        tokens.push(IdToken {
+            len: end - start,
+            first: anchor_hash(load_u64_le(text, start)),
+            last: anchor_hash(load_u64_le(text, end - MIN_ID_LEN)),
+            sampled: sampled_anchors(&text[start..end]).take(sampled).collect(),
+            is_start,
+            is_end,
         });
-        ranges.map(|(range, _)| range).filter(|r| !r.is_empty() && !self.slices.contains(r)).collect()
+    });
+    tokens.truncate(MAX_TOKENS);
+    tokens
+}
+
+/// Lowercases eight ASCII letters or digits. Setting bit 5 leaves digits unchanged.
+#[inline]
+fn fold_case(anchor: u64) -> u64 {
+    anchor | 0x2020_2020_2020_2020
+}
+
+/// Hashes an anchor, loaded as a little-endian integer.
+#[inline]
+fn anchor_hash(anchor: u64) -> u64 {
+    let mut x = fold_case(anchor).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    x ^= x >> 32;
+    x = x.wrapping_mul(0xd6e8_feb8_6659_fd93);
+    x ^ (x >> 32)
+}
+
+/// Returns the hashes of a token's sampled anchors.
+#[inline]
+fn sampled_anchors(token: &[u8]) -> impl Iterator<Item = u64> {
+    let anchors = token.windows(MIN_ID_LEN).map(|bytes| load_u64_le(bytes, 0));
+    anchors
+        .filter(|anchor| fold_case(*anchor).wrapping_mul(0xa076_1d64_78bd_642f) >> 61 == 0)
+        .map(anchor_hash)
+}
+
+impl IdFilter {
+    fn open(header: Bytes, data_offset: u64) -> Result<Self> {
+        let malformed = || corrupt("ids", "malformed header");
+        let read_u32 = |offset: usize| read_u32(&header, offset).map(|n| n as usize).ok_or_else(malformed);
+        let (pages, count) = (read_u32(0)?, read_u32(4)?);
+        let flags_offset = HEADER_PREFIX_LEN + count * WINDOW_ENTRY_LEN;
+        let (mut first_page, mut slice_entries_offset, mut slices_offset) =
+            (0, flags_offset + pages, data_offset);
+        let mut windows = Vec::new();
+        for offset in (HEADER_PREFIX_LEN..flags_offset).step_by(WINDOW_ENTRY_LEN) {
+            let (pages, buckets) = (read_u32(offset)?, read_u32(offset + 4)? as u32);
+            let (rice_bits, bytes) = (read_u32(offset + 8)? as u32, read_u32(offset + 12)? as u64);
+            if pages == 0 || pages > MAX_WINDOW_PAGES || buckets == 0 || rice_bits > 16 {
+                return Err(malformed());
+            }
+            let slices = slices_offset..slices_offset.saturating_add(bytes);
+            let window = Window {
+                pages: first_page..first_page + pages,
+                buckets,
+                rice_bits,
+                slice_entries_offset,
+                slices,
+            };
+            (first_page, slices_offset) = (window.pages.end, window.slices.end);
+            slice_entries_offset += window.slice_count() * SLICE_ENTRY_LEN;
+            windows.push(window);
+        }
+        if first_page != pages || slice_entries_offset != header.len() {
+            return Err(malformed());
+        }
+        Ok(Self { page_flags: header.slice(flags_offset..flags_offset + pages), header, windows })
     }
 
-    /// Returns the number of line pages.
-    pub fn pages(&self) -> usize {
-        self.pages
+    /// Returns the sampled anchors that a lookup of `token` needs in this block.
+    fn needed_samples<'t>(&self, token: &'t IdToken) -> &'t [u64] {
+        if self.page_flags.iter().any(|flags| flags & HAS_LONG_TOKENS != 0) { &token.sampled } else { &[] }
     }
 
-    /// Returns the size of the header in bytes, or of the entire filter in the single-section layout.
-    pub(crate) fn header_len(&self) -> usize {
-        self.header.len()
-    }
-
-    /// Returns the filter's memory usage, in bytes.
-    pub fn memory_bytes(&self) -> usize {
-        self.weight()
-    }
-
-    /// Returns the number of pages without ID-like tokens.
-    pub fn empty_pages(&self) -> usize {
-        (0..self.pages).filter(|page| self.token_lengths(*page) == 0).count()
-    }
-
-    /// Returns the pages that may contain `run`.
-    pub(super) fn candidate_pages(&self, run: &IdRun) -> PageSet {
-        let (first, last) =
-            (self.pages_with_anchor(run.first_anchor), self.pages_with_anchor(run.last_anchor));
+    fn pages_with_token(&self, token: &IdToken, data: &FetchedBytes) -> PageSet {
+        let [first, last] = [token.first, token.last].map(|anchor| self.pages_with_anchor(anchor, data));
+        let sampled = self.needed_samples(token).iter().map(|anchor| self.pages_with_anchor(*anchor, data));
+        let sampled = sampled.reduce(BitAnd::bitand);
         let may_contain = |page: &usize| {
-            run.may_occur(self.token_lengths(*page), || first.contains(*page), || last.contains(*page))
+            let (flags, has_first, has_last) =
+                (self.page_flags[*page], first.contains(*page), last.contains(*page));
+            let max_short_len = usize::from(flags & !(HAS_LONG_TOKENS | HAS_ESCAPES));
+            let in_short = max_short_len == UNBOUNDED_LEN
+                || max_short_len > token.len
+                || (max_short_len == token.len && has_first && has_last);
+            let in_long =
+                flags & HAS_LONG_TOKENS != 0 && sampled.as_ref().is_none_or(|pages| pages.contains(*page));
+            (has_first || !token.is_start) && (has_last || !token.is_end) && (in_short || in_long)
         };
-        (0..self.pages).filter(may_contain).collect()
+        (0..self.pages()).filter(may_contain).collect()
     }
 
     /// Returns the pages that may contain the anchor with this hash.
-    fn pages_with_anchor(&self, hash: u64) -> PageSet {
+    fn pages_with_anchor(&self, hash: u64, data: &FetchedBytes) -> PageSet {
         let mut found = PageSet::default();
-        for window in &*self.windows {
+        for window in &self.windows {
             let (slice, bucket) = window.locate_anchor(hash);
             let pages = window.pages.len() as u32;
             let postings = bucket * pages..(bucket + 1) * pages;
-            let Some(slice) = self.slice(window, slice) else {
-                window.pages.clone().for_each(|page| found.insert(page as u32));
+            let Some(slice) = self.slice(window, slice, data) else {
+                window.pages.clone().for_each(|page| found.insert(page));
                 continue;
             };
             for_each_posting(slice, window.rice_bits, |posting| {
                 if postings.contains(&posting) {
-                    found.insert(window.pages.start as u32 + posting - postings.start);
+                    found.insert(window.pages.start + (posting - postings.start) as usize);
                 }
                 posting < postings.end
             });
@@ -267,105 +237,73 @@ impl IdFilter {
         found
     }
 
-    /// Returns the lengths of the page's ID-like tokens as a bitset.
-    fn token_lengths(&self, page: usize) -> u64 {
-        let offset = HEADER_PREFIX_LEN + self.windows.len() * WINDOW_ENTRY_LEN + page * 8;
-        u64::from_le_bytes(self.header[offset..offset + 8].try_into().expect("slice is 8 bytes long"))
-    }
-
     /// Returns a slice, or `None` if it was not fetched or is corrupt.
-    fn slice(&self, window: &Window, index: usize) -> Option<&[u8]> {
+    fn slice<'d>(&self, window: &Window, index: usize, data: &'d FetchedBytes) -> Option<&'d [u8]> {
         let (range, crc) = self.slice_range(window, index)?;
-        let slice = self.slices.get(range).ok()?;
-        crc.is_none_or(|crc| crc32fast::hash(slice) == crc).then_some(slice)
+        let slice = if range.is_empty() { &[] } else { data.get(range).ok()? };
+        (crc32fast::hash(slice) == crc).then_some(slice)
     }
 
-    /// Returns the byte range of a slice, and its checksum if the layout stores one.
-    fn slice_range(&self, window: &Window, index: usize) -> Option<(Range<u64>, Option<u32>)> {
-        let entry = |index: usize| {
-            let offset = window.slice_entries_offset + index * window.layout.slice_entry_len();
-            self.header.get(offset..offset + window.layout.slice_entry_len())
-        };
-        let read_u32 =
-            |entry: &[u8], offset: usize| Some(u32::from_le_bytes(*entry.get(offset..)?.first_chunk()?));
-        let slice_end = |index: usize| read_u32(entry(index)?, 0).map(u64::from);
-        let start = if index == 0 { 0 } else { slice_end(index - 1)? };
-        let range = window.slices.start + start..window.slices.start + slice_end(index)?;
-        let crc = read_u32(entry(index)?, 4);
-        (range.start <= range.end && range.end <= window.slices.end).then_some((range, crc))
+    /// Returns the byte range of a slice and its checksum.
+    fn slice_range(&self, window: &Window, index: usize) -> Option<(Range<u64>, u32)> {
+        let entry = window.slice_entries_offset + index * SLICE_ENTRY_LEN;
+        let start = if index == 0 { 0 } else { read_u32(&self.header, entry - SLICE_ENTRY_LEN)? };
+        let [start, end] =
+            [start, read_u32(&self.header, entry)?].map(|n| window.slices.start.saturating_add(n.into()));
+        (start <= end && end <= window.slices.end).then_some((start..end, read_u32(&self.header, entry + 4)?))
     }
 }
 
-impl Weigh for IdFilter {
-    fn weight(&self) -> usize {
-        self.header.len() + self.slices.len() + self.windows.len() * size_of::<Window>()
+impl PageIndex for IdFilter {
+    fn pages(&self) -> usize {
+        self.page_flags.len()
     }
-}
 
-/// Parses a header into the page count, the windows and the offset at which the header ends. Slice ranges are
-/// relative to the first slice.
-fn read_windows(header: &[u8], layout: Layout) -> Result<(usize, Vec<Window>, usize)> {
-    let read_u32 = |offset: usize| {
-        let bytes = header.get(offset..).and_then(<[u8]>::first_chunk);
-        let bytes = bytes.ok_or_else(|| corrupt_filter("truncated header"))?;
-        Ok::<_, Error>(u32::from_le_bytes(*bytes) as usize)
-    };
-    let (pages, count) = (read_u32(0)?, read_u32(4)?);
-    if count > pages {
-        return Err(corrupt_filter("more windows than pages"));
-    }
-    let mut windows = Vec::with_capacity(count.min(header.len() / WINDOW_ENTRY_LEN));
-    let mut first_page = 0;
-    let mut slice_entries_offset = HEADER_PREFIX_LEN + count * WINDOW_ENTRY_LEN + pages * 8;
-    let mut slices_offset = 0;
-    for i in 0..count {
-        let offset = HEADER_PREFIX_LEN + i * WINDOW_ENTRY_LEN;
-        let (pages, buckets) = (read_u32(offset)?, read_u32(offset + 4)? as u32);
-        let (rice_bits, bytes) = (read_u32(offset + 8)? as u32, read_u32(offset + 12)? as u64);
-        if pages == 0 || pages > MAX_WINDOW_PAGES || buckets == 0 || rice_bits > 16 {
-            return Err(corrupt_filter("invalid window parameters"));
+    fn data_ranges(&self, literal: &Literal) -> Vec<Range<u64>> {
+        let mut ranges = Vec::new();
+        for token in id_tokens(literal) {
+            for anchor in [token.first, token.last].iter().chain(self.needed_samples(&token)) {
+                let slices =
+                    self.windows.iter().filter_map(|w| self.slice_range(w, w.locate_anchor(*anchor).0));
+                ranges.extend(slices.map(|(range, _)| range));
+            }
         }
-        let pages = first_page..first_page + pages;
-        let slices = slices_offset..slices_offset + bytes;
-        let window = Window { layout, pages, buckets, rice_bits, slice_entries_offset, slices };
-        first_page = window.pages.end;
-        slice_entries_offset += window.slice_count() * layout.slice_entry_len();
-        slices_offset += bytes;
-        windows.push(window);
+        ranges
     }
-    if first_page != pages || slice_entries_offset > header.len() {
-        return Err(corrupt_filter("length does not match header"));
+
+    fn candidate_pages(&self, literal: &Literal, data: &FetchedBytes) -> PageSet {
+        let sets = id_tokens(literal).into_iter().map(|token| self.pages_with_token(&token, data));
+        let found = sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages()).collect());
+        let may_be_escaped =
+            |page: &usize| literal.kind == LiteralKind::Value && self.page_flags[*page] & HAS_ESCAPES != 0;
+        found | (0..self.pages()).filter(may_be_escaped).collect()
     }
-    Ok((pages, windows, slice_entries_offset))
+
+    fn memory_bytes(&self) -> usize {
+        self.header.len() + self.windows.len() * size_of::<Window>()
+    }
 }
 
-fn corrupt_filter(detail: &str) -> Error {
-    corrupt("ID filter", detail)
+fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
 impl Window {
-    fn buckets_per_slice(&self) -> u32 {
-        buckets_per_slice(self.layout, self.pages.len())
-    }
-
     fn slice_count(&self) -> usize {
-        self.buckets.div_ceil(self.buckets_per_slice()) as usize
+        self.buckets.div_ceil(buckets_per_slice(self.pages.len())) as usize
     }
 
     /// Returns the index of the slice that holds an anchor's bucket, and the bucket's index within it.
     fn locate_anchor(&self, hash: u64) -> (usize, u32) {
-        let bucket = bucket_index(bucket_key(hash), self.buckets);
-        ((bucket / self.buckets_per_slice()) as usize, bucket % self.buckets_per_slice())
-    }
-
-    fn shift(&mut self, offset: u64) {
-        self.slices = self.slices.start + offset..self.slices.end + offset;
+        let (bucket, per_slice) =
+            (bucket_index(bucket_key(hash), self.buckets), buckets_per_slice(self.pages.len()));
+        ((bucket / per_slice) as usize, bucket % per_slice)
     }
 }
 
 /// Returns the number of buckets per slice for a window of `pages` pages.
-fn buckets_per_slice(layout: Layout, pages: usize) -> u32 {
-    (layout.slice_capacity() / pages as u32).max(1)
+fn buckets_per_slice(pages: usize) -> u32 {
+    (SLICE_CAPACITY / pages as u32).max(1)
 }
 
 /// Returns the bits of an anchor's hash that select its bucket.

@@ -4,51 +4,31 @@ use std::ops::{BitAnd, BitOr};
 
 /// A bitset of line page indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PageSet(Vec<u64>);
+pub struct PageSet(Vec<u64>);
 
 impl PageSet {
-    pub(super) fn all(pages: u32) -> Self {
-        let mut set = Self(vec![u64::MAX; pages.div_ceil(64) as usize]);
-        if let Some(last) = set.0.last_mut()
-            && !pages.is_multiple_of(64)
-        {
-            *last = (1 << (pages % 64)) - 1;
-        }
-        set
-    }
+    pub(super) const EMPTY: Self = Self(Vec::new());
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns `true` if the set has no pages.
+    pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
-    pub(super) fn len(&self) -> usize {
+    /// Returns the number of pages.
+    pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.0.len() * 8
-    }
-
-    pub(crate) fn contains(&self, page: usize) -> bool {
+    /// Returns `true` if the set has `page`.
+    pub fn contains(&self, page: usize) -> bool {
         self.0.get(page / 64).is_some_and(|w| w >> (page % 64) & 1 == 1)
     }
 
-    pub(super) fn insert(&mut self, page: u32) {
-        let word = page as usize / 64;
-        if word >= self.0.len() {
-            self.0.resize(word + 1, 0);
+    pub(super) fn insert(&mut self, page: usize) {
+        if page / 64 >= self.0.len() {
+            self.0.resize(page / 64 + 1, 0);
         }
-        self.0[word] |= 1 << (page % 64);
-    }
-
-    pub(super) fn union_with(&mut self, other: &Self) {
-        self.0.resize(self.0.len().max(other.0.len()), 0);
-        self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a |= b);
-    }
-
-    pub(super) fn intersect_with(&mut self, other: &Self) {
-        self.0.truncate(other.0.len());
-        self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a &= b);
+        self.0[page / 64] |= 1 << (page % 64);
     }
 
     /// Appends the set as a bitmap of exactly `len` bytes, LSB first.
@@ -72,7 +52,8 @@ impl BitAnd for PageSet {
     type Output = Self;
 
     fn bitand(mut self, other: Self) -> Self {
-        self.intersect_with(&other);
+        self.0.truncate(other.0.len());
+        self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a &= b);
         self
     }
 }
@@ -82,7 +63,8 @@ impl BitOr for PageSet {
     type Output = Self;
 
     fn bitor(mut self, other: Self) -> Self {
-        self.union_with(&other);
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a |= b);
         self
     }
 }
@@ -90,7 +72,7 @@ impl BitOr for PageSet {
 impl FromIterator<usize> for PageSet {
     fn from_iter<T: IntoIterator<Item = usize>>(pages: T) -> Self {
         let mut set = Self::default();
-        pages.into_iter().for_each(|page| set.insert(page as u32));
+        pages.into_iter().for_each(|page| set.insert(page));
         set
     }
 }

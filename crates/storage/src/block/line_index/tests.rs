@@ -1,55 +1,76 @@
 use proptest::prelude::*;
+use proptest::sample::Index;
 use skald_model::LinePredicate;
-use skald_model::line_filter::{LineFilter, LineRegex, Needle};
-use skald_model::regex::{Mode, Regex};
+use skald_model::line_filter::LineFilter;
 
+use super::ids::ID_FILTER;
+use super::terms::TERM_INDEX;
 use super::*;
-use crate::block::fetched::FetchedBytes;
+use crate::block::tests::fixtures::{arb_corruption, contains, fetch, folded_keys, substring_keys};
 
-fn build_id_filter(pages: &[Vec<Vec<u8>>], bits: f64) -> IdFilter {
-    let mut builder = IdFilterBuilder::new(bits);
-    for lines in pages {
-        let (data, masks) = tokenize(lines);
-        builder.add_page(&data, &masks);
-    }
-    builder.finish().open().unwrap()
+/// The lines of a page.
+type Page = Vec<String>;
+
+fn page(lines: &[&str]) -> Page {
+    lines.iter().map(|line| (*line).to_owned()).collect()
 }
 
-fn build_word_index(pages: &[Vec<Vec<u8>>]) -> WordIndex {
-    let mut builder = WordIndexBuilder::default();
-    for lines in pages {
-        let (data, masks) = tokenize(lines);
-        builder.add_page(&data, &masks);
-    }
-    WordIndex::open(&builder.finish().into()).unwrap()
+fn add_page(builder: &mut dyn IndexBuilder, lines: &[String], metadata: &str) {
+    let (text, mut masks) = (lines.concat(), PageMasks::default());
+    masks.fill(text.as_bytes(), &Vec::from_iter(lines.iter().map(|line| line.len() as u32)));
+    builder.add_page(&PageText { lines: text.as_bytes(), masks: &masks, metadata: metadata.as_bytes() });
 }
 
-fn tokenize(lines: &[Vec<u8>]) -> (Vec<u8>, PageMasks) {
-    let (data, mut masks) = (lines.concat(), PageMasks::default());
-    masks.fill(&data, &lines.iter().map(|l| l.len() as u32).collect::<Vec<_>>());
-    (data, masks)
+/// Returns the header and the data.
+fn encode(kind: &IndexKind, pages: &[Page]) -> (Vec<u8>, Vec<u8>) {
+    let mut builder = kind.new_builder();
+    pages.iter().for_each(|lines| add_page(&mut *builder, lines, ""));
+    builder.finish().unwrap()
 }
 
-fn ids_may_match(filter: &IdFilter, keys: &LineIndexKeys, page: usize) -> bool {
-    PageProbe::new(Some(filter), None, keys).may_match(page)
+fn load(kind: &'static IndexKind, header: &[u8], data: &[u8]) -> Result<LoadedIndex> {
+    let location = IndexLocation {
+        kind,
+        header: Section::new(header, data.len() as u64),
+        data: kind.data.map(|_| Section::new(data, 0)),
+    };
+    location.load(&FetchedBytes::from_file([data, header].concat().into()))
 }
 
-fn words_may_match(index: &WordIndex, keys: &LineIndexKeys, page: usize) -> bool {
-    PageProbe::new(None, Some(index), keys).may_match(page)
+fn finish(kind: &'static IndexKind, builder: Box<dyn IndexBuilder>) -> LoadedIndex {
+    let (header, data) = builder.finish().unwrap();
+    load(kind, &header, &data).unwrap()
 }
 
-fn contains(needle: &[u8]) -> LineIndexKeys {
-    LineIndexKeys::new(&LinePredicate { all: vec![LineFilter::Contains(Needle::new(needle))] })
+fn build(kind: &'static IndexKind, pages: &[Page]) -> LoadedIndex {
+    let (header, data) = encode(kind, pages);
+    load(kind, &header, &data).unwrap()
 }
 
-fn page(lines: &[&str]) -> Vec<Vec<u8>> {
-    lines.iter().map(|l| l.as_bytes().to_vec()).collect()
+/// Returns the pages that none of `indexes` prunes.
+fn candidates(indexes: &[&LoadedIndex], keys: &LineIndexKeys) -> Vec<usize> {
+    let mut probe = PageProbe::new(keys);
+    indexes.iter().for_each(|index| probe.apply(keys, index, &FetchedBytes::new()));
+    let pages = probe.pages();
+    (0..indexes[0].pages()).filter(|page| pages.as_ref().is_none_or(|pages| pages.contains(*page))).collect()
+}
+
+fn search(index: &LoadedIndex, needle: &str) -> Vec<usize> {
+    candidates(&[index], &substring_keys(needle))
+}
+
+fn hash(n: usize) -> u128 {
+    xxhash_rust::xxh3::xxh3_128(&(n as u64).to_le_bytes())
+}
+
+fn id(n: usize) -> String {
+    format!("id={:032x}", hash(n))
 }
 
 #[test]
 fn prunes_by_anchors_and_token_lengths() {
-    let filter = build_id_filter(&[page(&["id=4bf92f3577b34da6 ok", "short ab12"])], 16.0);
-    let probe = |needle: &str| ids_may_match(&filter, &contains(needle.as_bytes()), 0);
+    let filter = build(&ID_FILTER, &[page(&["id=4bf92f3577b34da6 ok", "short ab12"])]);
+    let probe = |needle: &str| search(&filter, needle) == [0];
     assert!(probe("4bf92f3577b34da6"));
     assert!(probe("=4bf92f35"), "prefix at a token boundary");
     assert!(probe("77b34da6 "), "suffix at a token boundary");
@@ -69,118 +90,152 @@ fn matches_words_at_boundaries() {
         page(&["beefcafe 17 unicode"]),
         page(&["timeouts"]),
     ];
-    let index = build_word_index(&pages);
-    let probe = |needle: &str| {
-        (0..3).map(|p| words_may_match(&index, &contains(needle.as_bytes()), p)).collect::<Vec<_>>()
-    };
-    assert_eq!(probe("code"), [true, true, false], "anywhere in a word");
-    assert_eq!(probe(" code"), [true, false, false], "prefix of a word");
-    assert_eq!(probe("code=t"), [true, true, false], "suffix of a word; the other run is too short");
-    assert_eq!(probe("=timeout,"), [true, false, false], "complete word");
-    assert_eq!(probe("=timeouts,"), [false, false, true]);
-    assert_eq!(probe("=outs,"), [false, false, false]);
-    assert_eq!(probe("outs"), [false, false, true]);
-    assert_eq!(probe("get"), [false, false, false], "lookup is case-sensitive");
-    assert_eq!(probe("GET the"), [true, false, false], "both words, in any order");
-    assert_eq!(probe("beefcafe"), [true, true, true], "may be a fragment of an ID");
-    assert_eq!(probe("17"), [true, true, true], "not a word");
-    assert_eq!(probe("the"), [true, false, false], "first word in the dictionary");
+    let index = build(&TERM_INDEX, &pages);
+    let probe = |needle: &str| search(&index, needle);
+    assert_eq!(probe("code"), [0, 1], "anywhere in a word");
+    assert_eq!(probe(" code"), [0], "prefix of a word");
+    assert_eq!(probe("code=t"), [0, 1], "suffix of a word; the other run is too short");
+    assert_eq!(probe("=timeout,"), [0], "complete word");
+    assert_eq!(probe("=timeouts,"), [2]);
+    assert_eq!(probe("=outs,"), [0; 0]);
+    assert_eq!(probe("outs"), [2]);
+    assert_eq!(probe("get"), [0; 0], "lookup is case-sensitive");
+    assert_eq!(probe("GET the"), [0], "both words, in any order");
+    assert_eq!(probe("beefcafe"), [0, 1, 2], "may be a fragment of an ID");
+    assert_eq!(probe("17"), [0, 1, 2], "not a word");
+    assert_eq!(probe("GET"), [0], "first word in the dictionary");
 }
 
 #[test]
 fn matches_words_case_insensitively() {
-    let index = build_word_index(&[page(&["Connection REFUSED"]), page(&["unused"])]);
-    let probe = |text: &str| {
-        let regex = Regex::new(&format!("(?i){text}"), Mode::Search).unwrap();
-        let regex = LineRegex { regex, required: vec![], folded: vec![vec![text.as_bytes().into()]] };
-        let keys = LineIndexKeys::new(&LinePredicate { all: vec![LineFilter::Matches(regex)] });
-        (0..2).map(|p| words_may_match(&index, &keys, p)).collect::<Vec<_>>()
+    let index = build(&TERM_INDEX, &[page(&["Connection REFUSED"]), page(&["unused"])]);
+    let probe = |text: &str| candidates(&[&index], &folded_keys(text));
+    assert_eq!(probe("refused"), [0]);
+    assert_eq!(probe("connection refused"), [0]);
+    assert_eq!(probe("used"), [0, 1]);
+    assert_eq!(probe(" used"), [0; 0]);
+}
+
+/// Page `n` has items `100 * n..100 * (n + 1)` of each kind, among the other kinds and a timestamp.
+#[test]
+fn prunes_for_typical_search_strings() {
+    const PAGES: usize = 20;
+    // Kubernetes generates names from these characters.
+    let suffix = |n: usize, len: usize| -> String {
+        hash(n).to_le_bytes()[..len]
+            .iter()
+            .map(|b| char::from(b"bcdfghjklmnpqrstvwxz2456789"[*b as usize % 27]))
+            .collect()
     };
-    assert_eq!(probe("refused"), [true, false]);
-    assert_eq!(probe("connection refused"), [true, false]);
-    assert_eq!(probe("used"), [true, true]);
-    assert_eq!(probe(" used"), [false, false]);
-}
-
-#[test]
-fn keeps_pages_with_long_or_overflowing_words() {
-    let long = "q".repeat(100);
-    let index = build_word_index(&[page(&[&long, "one"]), page(&["two"])]);
-    let probe = |index: &WordIndex, needle: &str, p| words_may_match(index, &contains(needle.as_bytes()), p);
-    assert!(probe(&index, "qqq", 0) && !probe(&index, "qqq", 1));
-    assert!(probe(&index, "zzz", 0), "may be a substring of the long word");
-    assert!(!probe(&index, " zzz ", 0), "a complete short word cannot be the long word");
-    let index = build_word_index(&[page(&[&format!("7{long}7")]), page(&["two"])]);
-    assert!(probe(&index, &format!("7{long}7"), 0), "complete long word");
-    assert!(!probe(&index, &format!("7{long}7"), 1));
-
-    let random: Vec<String> = (0..40_000u64)
-        .map(|i| format!("{:x}", hash(i)).bytes().map(|b| char::from(b | 0x40)).collect())
-        .collect();
-    let random = random.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
-    let index = build_word_index(&[page(&["first"]), page(&[&random]), page(&["last"])]);
-    assert!(index.section_len() < 100 << 10, "{}", index.section_len());
-    assert_eq!(index.overflow_pages(), 1, "the random page exceeds the dictionary budget");
-    assert!(probe(&index, "first", 0) && probe(&index, "first", 1) && probe(&index, "last", 2));
-    assert!(!probe(&index, "last", 0) && !probe(&index, "first", 2));
-}
-
-#[test]
-fn round_trips_all_posting_list_encodings() {
-    let pages: Vec<_> = (0..200)
-        .map(|i| {
-            let mut lines = vec!["everywhere"];
-            lines.extend((i % 2 == 0).then_some("often"));
-            lines.extend((i == 77).then_some("once"));
-            page(&lines)
-        })
-        .collect();
-    let index = build_word_index(&pages);
-    for p in 0..200 {
-        assert!(words_may_match(&index, &contains(b"everywhere"), p));
-        assert_eq!(words_may_match(&index, &contains(b"often"), p), p % 2 == 0);
-        assert_eq!(words_may_match(&index, &contains(b"once"), p), p == 77);
-        assert!(!words_may_match(&index, &contains(b"never"), p));
+    let kinds: [&dyn Fn(usize) -> String; 9] = [
+        &|n| hash(n).to_le_bytes()[..7].iter().map(|b| char::from(b'g' + b % 20)).collect(),
+        &|n| format!("10.{}.{}.17", n / 100, n % 100),
+        &|n| format!("checkout-7d9f8b6c5d-{}", suffix(n, 5)),
+        &|n| format!("exp_{}", 4000 + n),
+        &|n| format!("worker-{}", 4000 + n),
+        &|n| format!("{:032x}", hash(n)),
+        &|n| format!("{:032x}{:032x}", hash(!n), hash(n << 20)),
+        &|n| format!("{:08x}-{:04x}-4abc-8def-{:012x}", hash(n) as u32, n, hash(!n) >> 80),
+        &|n| format!("order=ORD{}", 20_260_101 + 7919 * n),
+    ];
+    let line =
+        |n: usize| format!("2026-01-15T10:00:{:02}.{n}Z {}", n % 60, kinds.map(|kind| kind(n)).join(" "));
+    let pages: Vec<Page> =
+        (0..PAGES).map(|page| (100 * page..100 * (page + 1)).map(line).collect()).collect();
+    let indexes = LINE_INDEXES.map(|kind| build(kind, &pages));
+    for kind in kinds {
+        let mut false_positives = 0;
+        // The second half is absent.
+        for n in (0..200 * PAGES).step_by(40) {
+            let found = candidates(&indexes.each_ref(), &substring_keys(kind(n)));
+            assert!(n >= 100 * PAGES || found.contains(&(n / 100)), "{}", kind(n));
+            false_positives += found.iter().filter(|page| **page != n / 100).count();
+        }
+        assert!(false_positives < 100 * PAGES / 8, "{false_positives} for strings like {}", kind(0));
     }
+}
+
+#[test]
+fn keeps_overflow_page_for_its_class_only() {
+    let word = |n: usize| format!("{:x} ", hash(n)).replace(|c: char| c.is_ascii_digit(), "z");
+    let pages = [page(&["first"]), (0..4000).map(word).collect(), page(&["last 10.0.0.1"])];
+    let (header, _) = encode(&TERM_INDEX, &pages);
+    assert!(header.len() < 200, "{}", header.len());
+    let (index, mut copy) = (build(&TERM_INDEX, &pages), TERM_INDEX.new_builder());
+    assert_eq!([search(&index, "first"), search(&index, "last")], [[0, 1], [1, 2]]);
+    assert_eq!(search(&index, "10.0.0.1"), [2]);
+    copy.copy_pages(&index, 1..3).unwrap();
+    assert_eq!(search(&finish(&TERM_INDEX, copy), "first"), [0]);
+}
+
+#[test]
+fn round_trips_dense_and_sparse_posting_lists() {
+    let words = |n: usize| {
+        ["everywhere", if n.is_multiple_of(2) { "often" } else { "" }, if n % 277 == 7 { "rare" } else { "" }]
+    };
+    let index = build(&TERM_INDEX, &Vec::from_iter((0..300).map(|n| page(&words(n)))));
+    assert_eq!(search(&index, "everywhere"), Vec::from_iter(0..300));
+    assert_eq!(search(&index, "often"), Vec::from_iter((0..300).step_by(2)));
+    assert_eq!(search(&index, "rare"), [7, 284]);
 }
 
 #[test]
 fn evaluates_conjunctions_and_disjunctions() {
-    let filter = build_id_filter(&[page(&["id=aaaaaaa1 id=bbbbbbb2"])], 16.0);
-    let literal = |s: &str| LineFilter::Contains(Needle::new(s.as_bytes()));
-    let probe = |all: Vec<LineFilter>| ids_may_match(&filter, &LineIndexKeys::new(&LinePredicate { all }), 0);
-    assert!(probe(vec![literal("aaaaaaa1"), literal("bbbbbbb2")]));
-    assert!(!probe(vec![literal("aaaaaaa1"), literal("ccccccc3")]));
-    assert!(probe(vec![LineFilter::Any(vec![literal("ccccccc3"), literal("bbbbbbb2")])]));
-    assert!(!probe(vec![LineFilter::Any(vec![literal("ccccccc3"), literal("ddddddd2")])]));
-    assert!(
-        probe(vec![LineFilter::Any(vec![literal("ccccccc3"), literal("x")])]),
-        "one alternative has no keys"
-    );
+    let indexes =
+        LINE_INDEXES.map(|kind| build(kind, &[page(&["id=aaaaaaa1 id=bbbbbbb2"]), page(&["word"])]));
+    let probe = |clauses: &[&[&str]]| {
+        let any =
+            |clause: &&[&str]| LineFilter::Any(clause.iter().flat_map(|text| contains(text).all).collect());
+        let predicate = LinePredicate { all: clauses.iter().map(any).collect() };
+        candidates(&indexes.each_ref(), &LineIndexKeys::new(&predicate))
+    };
+    assert_eq!(probe(&[&["aaaaaaa1"], &["bbbbbbb2"]]), [0]);
+    assert_eq!(probe(&[&["aaaaaaa1"], &["word"]]), [0; 0]);
+    assert_eq!(probe(&[&["ccccccc3", "bbbbbbb2"]]), [0]);
+    assert_eq!(probe(&[&["ccccccc3", "other"]]), [0; 0]);
+    assert_eq!(probe(&[&["aaaaaaa1", "word"]]), [0, 1], "alternatives in different indexes");
+    assert_eq!(probe(&[&["ccccccc3", "x"]]), [0, 1], "one alternative has no keys");
 }
 
 #[test]
-fn caps_token_length_at_63() {
-    let long = format!("{}7", "a".repeat(80));
-    let filter = build_id_filter(&[page(&[&long]), page(&["nothing"])], 16.0);
-    for len in [62, 63, 64, 70] {
-        let needle = &long.as_bytes()[81 - len..];
-        assert!(ids_may_match(&filter, &contains(needle), 0), "{len}");
-        assert!(!ids_may_match(&filter, &contains(needle), 1), "{len}");
+fn finds_parts_of_long_tokens() {
+    let sha = |n: usize| format!("{:032x}{:032x}", hash(n), hash(!n));
+    let filter = build(&ID_FILTER, &Vec::from_iter((0..40).map(|n| vec![sha(n)])));
+    for range in [0..8, 0..33, 5..60, 31..64, 0..64] {
+        assert!(search(&filter, &sha(7)[range.clone()]).contains(&7), "{range:?}");
     }
+    assert!(search(&filter, &sha(7)[5..60]).len() < 5, "sampled anchors should prune for an infix");
+}
+
+#[test]
+fn does_not_sample_pages_of_binary_data() {
+    let blob = |n: usize| String::from_iter((0..20).map(|part| format!("{:032x}", hash(20 * n + part))));
+    let filter = build(&ID_FILTER, &[(0..400).map(blob).collect(), vec![blob(400)]]);
+    assert!(filter.memory_bytes() < 2000, "{}", filter.memory_bytes());
+    for range in [100..140, 100..400, 0..640] {
+        assert_eq!(search(&filter, &blob(399)[range.clone()]), [0]);
+        assert!(search(&filter, &blob(400)[range]).contains(&1));
+    }
+}
+
+#[test]
+fn finds_values_in_metadata_and_behind_escapes() {
+    let mut builder = ID_FILTER.new_builder();
+    add_page(&mut *builder, &page(&["none"]), "info 4bf92f3577b34da6 ");
+    add_page(&mut *builder, &page(&[r#"{"id":"4bf92f35\u0037\u0037b34da6"}"#]), "");
+    add_page(&mut *builder, &page(&[r#"{"id":"4bf92f3577b34da6"}"#]), "");
+    add_page(&mut *builder, &page(&[r#"{"id":"4bf92f3577b34da6ff \u003c"}"#]), "");
+    let (filter, terms) = (finish(&ID_FILTER, builder), build(&TERM_INDEX, &vec![page(&["none"]); 4]));
+    let probe = |value| candidates(&[&filter, &terms], &LineIndexKeys::for_value(value));
+    assert_eq!(probe("4bf92f3577b34da6"), [0, 1, 2]);
+    assert_eq!(probe("info"), [0, 1, 2, 3], "the term index has no metadata");
 }
 
 #[test]
 fn meets_false_positive_rate_and_size_targets() {
-    let pages: Vec<_> = (0..20u64)
-        .map(|p| (0..1000u64).map(|i| format!("id={:032x}", hash(p * 1000 + i)).into_bytes()).collect())
-        .collect();
-    let filter = build_id_filter(&pages, 7.0);
-    let mut hits = 0;
-    for i in 0..1000u64 {
-        let keys = contains(format!("{:032x}", hash(1 << 40 | i)).as_bytes());
-        hits += (0..20).filter(|p| ids_may_match(&filter, &keys, *p)).count();
-    }
+    let pages: Vec<Page> = (0..20).map(|page| (0..1000).map(|n| id(page * 1000 + n)).collect()).collect();
+    let filter = build(&ID_FILTER, &pages);
+    let hits: usize = (0..1000).map(|n| search(&filter, &id(1 << 30 | n)[3..]).len()).sum();
     // Two anchors with a false positive rate of 3% each give 0.1%, or 20 in 20,000.
     assert!(hits < 60, "{hits}");
     let keys = 20 * 2 * 1000;
@@ -190,14 +245,14 @@ fn meets_false_positive_rate_and_size_targets() {
 #[test]
 fn prunes_across_multiple_windows() {
     const PAGES: usize = 9000;
-    let id = |p: usize| format!("id={:032x}", hash(p as u64));
-    let pages: Vec<_> = (0..PAGES).map(|p| page(&[&id(p), "no id"])).collect();
-    let filter = build_id_filter(&pages, 7.0);
-    let (mut found, mut lookups) = (0, 0);
-    for p in (0..PAGES).step_by(191) {
-        let probe = PageProbe::new(Some(&filter), None, &contains(id(p).as_bytes()));
-        assert!(probe.may_match(p), "{p}");
-        found += (0..PAGES).filter(|page| probe.may_match(*page)).count();
+    let source = build(&ID_FILTER, &Vec::from_iter((0..PAGES).map(|n| page(&[&id(n), "no id"]))));
+    let mut copy = ID_FILTER.new_builder();
+    [0..100, 100..5000, 5000..PAGES].into_iter().for_each(|pages| copy.copy_pages(&source, pages).unwrap());
+    let (copy, mut found, mut lookups) = (finish(&ID_FILTER, copy), 0, 0);
+    for n in (0..PAGES).step_by(191) {
+        let pages = search(&source, &id(n));
+        assert!(pages.contains(&n) && pages == search(&copy, &id(n)), "{n}");
+        found += pages.len();
         lookups += 1;
     }
     // With so few IDs there are few buckets, so both anchors of an ID sometimes share one.
@@ -205,158 +260,122 @@ fn prunes_across_multiple_windows() {
 }
 
 #[test]
-fn lookup_reads_two_slices_per_window() {
-    let id = |p: u64| format!("id={:032x}", hash(p));
-    let pages: Vec<_> =
-        (0..300u64).map(|p| (0..200).map(|i| id(p * 200 + i).into_bytes()).collect()).collect();
-    let full = build_id_filter(&pages, 7.0);
-    let keys = contains(id(777).as_bytes());
-    let ranges = full.with_slices(FetchedBytes::new()).missing_slices([&keys]);
-    assert_eq!(ranges.len(), 2, "{ranges:?}");
-    let mut partial = FetchedBytes::new();
-    for range in &ranges {
-        assert!(range.end - range.start < 2000, "{range:?}");
-        partial.insert(range.start, full.slices().get_bytes(range).unwrap());
-    }
-    let [unfetched, partial] = [FetchedBytes::new(), partial].map(|slices| full.with_slices(slices));
-    for p in 0..pages.len() {
-        assert_eq!(ids_may_match(&partial, &keys, p), ids_may_match(&full, &keys, p), "{p}");
-        assert!(ids_may_match(&unfetched, &keys, p), "unfetched slices must not prune");
-    }
-}
+fn lookup_reads_two_slices_and_distrusts_missing_or_corrupt_ones() {
+    let pages: Vec<Page> = (0..300).map(|page| (0..200).map(|n| id(page * 200 + n)).collect()).collect();
+    let (header, data) = encode(&ID_FILTER, &pages);
+    let (full, keys) = (load(&ID_FILTER, &header, &data).unwrap(), substring_keys(id(777)));
+    let (expected, loaded_ranges) = (candidates(&[&full], &keys), full.missing_ranges(&keys));
+    assert!(expected.len() < 5 && loaded_ranges.is_empty());
 
-#[test]
-fn corrupt_slice_prunes_nothing() {
-    let mut builder = IdFilterBuilder::new(7.0);
-    let (data, masks) = tokenize(&page(&["id=4bf92f3577b34da6"]));
-    builder.add_page(&data, &masks);
-    let BuiltIdFilter { mut slices, header } = builder.finish();
-    let (keys, offset) = (contains(b"id=5bf92f3577b34da6"), slices.len() as u64);
-    let open_with = |slices: &[u8]| {
-        let slices = FetchedBytes::from_file(slices.to_vec().into());
-        IdFilter::open(header.clone().into(), offset).unwrap().with_slices(slices)
+    let index = LoadedIndex { data: FetchedBytes::new(), ..full };
+    let ranges = index.missing_ranges(&keys);
+    assert!(ranges.len() == 2 && ranges.iter().all(|range| range.end - range.start < 2000), "{ranges:?}");
+    let probe = |fetched: FetchedBytes| {
+        let mut probe = PageProbe::new(&keys);
+        probe.apply(&keys, &index, &fetched);
+        probe.pages().unwrap()
     };
-    assert!(!ids_may_match(&open_with(&slices), &keys, 0));
-    slices.iter_mut().for_each(|byte| *byte = !*byte);
-    assert!(ids_may_match(&open_with(&slices), &keys, 0));
+    let corrupt: Bytes = data.iter().map(|byte| !byte).collect();
+    assert_eq!(probe(fetch(&data.into(), ranges.clone())), expected.into_iter().collect());
+    assert_eq!(probe(FetchedBytes::new()).len(), 300);
+    assert_eq!(probe(fetch(&corrupt, ranges)).len(), 300);
 }
 
-fn hash(i: u64) -> u128 {
-    xxhash_rust::xxh3::xxh3_128(&i.to_le_bytes())
+/// Generates pages of terms and tokens that run into each other, also across lines.
+fn arb_pages() -> impl Strategy<Value = Vec<Page>> {
+    let line = prop_oneof![
+        "([a-zA-Z]{1,9}|[a-z]{60,70}|[0-9A-Fa-f]{6,70}|[ é\n=:\"K._-]|[a-f]{7}[0-9]|[0-9]{1,3}){0,10}",
+        "([0-2]{1,2}[.]|exp_|pod-|[xXa1.-]){0,16}",
+    ];
+    prop::collection::vec(prop::collection::vec(line, 1..5), 1..8)
 }
 
-fn arb_line() -> impl Strategy<Value = String> {
-    "([a-z]{1,9}|[a-z]{30,36}|[0-9A-Fa-f]{6,40}|[ é\n=:\"K]|[a-f]{7}[0-9]){0,10}"
+/// Selects a line, and a start and a length in it.
+fn arb_picks() -> impl Strategy<Value = Vec<(Index, Index, usize)>> {
+    prop::collection::vec((any::<Index>(), any::<Index>(), prop_oneof![1usize..12, 1usize..90]), 1..40)
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-
-    /// Pages copied from another block's filter are pruned for exactly the same needles.
-    #[test]
-    fn copied_pages_prune_identically(
-        ids in proptest::collection::vec(proptest::collection::vec(0u64..500, 0..30), 1..300),
-        splits in any::<[prop::sample::Index; 3]>(),
-        bits in 2.0f64..10.0,
-    ) {
-        let id = |n: u64| format!("id={:032x}", hash(n)).into_bytes();
-        let pages: Vec<Vec<Vec<u8>>> = ids.iter().map(|ids| ids.iter().map(|n| id(*n)).collect()).collect();
-        let source = build_id_filter(&pages, bits);
-        let mut splits = splits.map(|c| c.index(pages.len() + 1));
-        splits.sort_unstable();
-        let mut copy = IdFilterBuilder::new(bits);
-        let (data, masks) = tokenize(&page(&["a page of its own: id=aaaaaaa1"]));
-        copy.add_page(&data, &masks);
-        copy.copy_pages(&source, splits[0]..splits[1]);
-        copy.copy_pages(&source, splits[1]..splits[2]);
-        copy.add_page(&data, &masks);
-        let copy = copy.finish().open().unwrap();
-        prop_assert_eq!(copy.pages(), splits[2] - splits[0] + 2);
-        for n in (0..500).step_by(25) {
-            let keys = contains(&id(n));
-            let [copied, original] = [&copy, &source].map(|f| PageProbe::new(Some(f), None, &keys));
-            for page in splits[0]..splits[2] {
-                prop_assert_eq!(copied.may_match(page - splits[0] + 1), original.may_match(page));
-            }
-        }
-        let own = contains(b"id=aaaaaaa1");
-        prop_assert!(ids_may_match(&copy, &own, 0) && ids_may_match(&copy, &own, copy.pages() - 1));
-    }
+fn needles<'a>(pages: &'a [Page], picks: &[(Index, Index, usize)]) -> Vec<&'a [u8]> {
+    let lines: Vec<&String> = pages.iter().flatten().collect();
+    let needle = |(line, start, len): &(Index, Index, usize)| {
+        let line = lines[line.index(lines.len())];
+        let start = start.index(line.len().max(1));
+        &line.as_bytes()[start..line.len().min(start + len)]
+    };
+    picks.iter().map(needle).collect()
 }
 
 proptest! {
-    /// Every substring of a line matches the line's page. The ID filter also matches it in upper case.
     #[test]
-    fn no_false_negatives(
-        lines in proptest::collection::vec(arb_line(), 1..20),
-        per_page in 1usize..5,
-        picks in proptest::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1usize..60), 1..30),
-        bits in 2.0f64..10.0,
-    ) {
-        let lines: Vec<Vec<u8>> = lines.into_iter().map(String::into_bytes).collect();
-        let pages: Vec<Vec<Vec<u8>>> = lines.chunks(per_page).map(<[_]>::to_vec).collect();
-        let (filter, index) = (build_id_filter(&pages, bits), build_word_index(&pages));
-        for (line, start, len) in picks {
-            let i = line.index(lines.len());
-            let text = &lines[i];
-            if text.is_empty() { continue; }
-            let start = start.index(text.len());
-            let needle = &text[start..text.len().min(start + len)];
-            prop_assert!(ids_may_match(&filter, &contains(needle), i / per_page));
-            prop_assert!(words_may_match(&index, &contains(needle), i / per_page));
-            prop_assert!(ids_may_match(&filter, &contains(&needle.to_ascii_uppercase()), i / per_page));
-            // Every page that contains the needle must be a candidate.
-            for (p, lines) in pages.iter().enumerate() {
-                if lines.iter().any(|l| memchr::memmem::find(l, needle).is_some()) {
-                    prop_assert!(ids_may_match(&filter, &contains(needle), p));
-                    prop_assert!(words_may_match(&index, &contains(needle), p));
+    fn never_prunes_page_with_substring(pages in arb_pages(), picks in arb_picks()) {
+        let indexes = LINE_INDEXES.map(|kind| build(kind, &pages));
+        for needle in needles(&pages, &picks) {
+            let [exact, folded] = [substring_keys(needle), folded_keys(needle)].map(|keys| candidates(&indexes.each_ref(), &keys));
+            for (page, lines) in pages.iter().enumerate() {
+                for window in lines.iter().flat_map(|line| line.as_bytes().windows(needle.len().max(1))) {
+                    prop_assert!(window != needle || exact.contains(&page), "{}", needle.escape_ascii());
+                    prop_assert!(!window.eq_ignore_ascii_case(needle) || folded.contains(&page), "{}", needle.escape_ascii());
                 }
             }
         }
     }
 
     #[test]
-    fn corrupt_word_index_never_panics(offset in any::<prop::sample::Index>(), byte in any::<u8>()) {
-        let mut builder = WordIndexBuilder::default();
-        for lines in [page(&["one two", "three"]), page(&["two"])] {
-            let (data, masks) = tokenize(&lines);
-            builder.add_page(&data, &masks);
+    fn never_prunes_page_with_value(values in prop::collection::vec("([0-9a-fA-Z]{1,40}[-_.:]?){1,3}", 1..8)) {
+        let indexes = LINE_INDEXES.map(|kind| {
+            let mut builder = kind.new_builder();
+            for value in &values {
+                add_page(&mut *builder, &page(&["line"]), &format!("other {value} "));
+                add_page(&mut *builder, &page(&[&format!("key={value}"), "next"]), "");
+            }
+            finish(kind, builder)
+        });
+        for (n, value) in values.iter().enumerate() {
+            let pages = candidates(&indexes.each_ref(), &LineIndexKeys::for_value(value));
+            prop_assert!(pages.contains(&(2 * n)) && pages.contains(&(2 * n + 1)), "{value}");
         }
-        let mut section = builder.finish();
-        let offset = offset.index(section.len());
-        section[offset] = byte;
-        let _ = WordIndex::open(&section.into()).map(|index| words_may_match(&index, &contains(b" two "), 1));
     }
 
+    /// Pages copied from another block's index are pruned for exactly the same needles.
     #[test]
-    fn random_sections_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-        let _ = WordIndex::open(&bytes.clone().into()).map(|index| words_may_match(&index, &contains(b"=code"), 0));
-        let keys = contains(b"=4bf92f35");
-        let _ = LegacyIdFilter::open(bytes.clone().into()).map(|f| PageProbe::for_legacy_block(&f, None, &keys).may_match(0));
-        let _ = IdFilter::open_single_section(bytes.clone().into()).map(|f| ids_may_match(&f, &keys, 0));
-        let header = [&crc32fast::hash(&bytes).to_le_bytes()[..], &bytes].concat();
-        let slices = FetchedBytes::from_file(bytes.into());
-        let _ = IdFilter::open(header.into(), 50).map(|f| ids_may_match(&f.with_slices(slices), &keys, 0));
+    fn copied_pages_prune_identically(pages in arb_pages(), picks in arb_picks(), splits in any::<[Index; 4]>()) {
+        let mut splits = splits.map(|split| split.index(pages.len() + 1));
+        splits.sort_unstable();
+        let (ranges, own) = ([splits[0]..splits[1], splits[2]..splits[3]], "a page of its own: id=aaaaaaa1");
+        let copied: Vec<usize> = ranges.iter().cloned().flatten().collect();
+        for kind in LINE_INDEXES {
+            let (source, mut copy) = (build(kind, &pages), kind.new_builder());
+            add_page(&mut *copy, &page(&[own]), "");
+            ranges.iter().for_each(|range| copy.copy_pages(&source, range.clone()).unwrap());
+            add_page(&mut *copy, &page(&[own]), "");
+            let copy = finish(kind, copy);
+            prop_assert_eq!(copy.pages(), copied.len() + 2);
+            for keys in needles(&pages, &picks).into_iter().map(substring_keys) {
+                let [before, after] = [&source, &copy].map(|index| candidates(&[index], &keys));
+                for (position, page) in copied.iter().enumerate() {
+                    prop_assert_eq!(after.contains(&(position + 1)), before.contains(page));
+                }
+            }
+            let found = search(&copy, own);
+            prop_assert!(found.contains(&0) && found.contains(&(copied.len() + 1)));
+        }
     }
 
+    /// The section checksums match, so the corrupt bytes reach the parsers.
     #[test]
-    fn corrupt_id_filter_never_panics(position in any::<prop::sample::Index>(), byte in any::<u8>()) {
-        let mut builder = IdFilterBuilder::new(4.0);
-        for _ in 0..3 {
-            let (data, masks) = tokenize(&page(&["id=4bf92f3577b34da6 id=aaaaaaa1", "id=bbbbbbb2"]));
-            builder.add_page(&data, &masks);
+    fn corrupt_index_never_panics(pages in arb_pages(), corruption in arb_corruption()) {
+        for kind in LINE_INDEXES {
+            let (header, data) = encode(kind, &pages);
+            let inner = if kind.data.is_some() {
+                load(kind, &header, &corruption.apply(&data))
+            } else {
+                load(kind, &corruption.apply_decompressed(&header), &data)
+            };
+            for index in [load(kind, &corruption.apply(&header), &data), inner].into_iter().flatten() {
+                pages.iter().flatten().for_each(|line| _ = search(&index, line));
+                let mut copy = kind.new_builder();
+                let _ = copy.copy_pages(&index, 0..index.pages()).and_then(|()| copy.finish());
+            }
         }
-        let BuiltIdFilter { mut slices, mut header } = builder.finish();
-        let position = position.index(header.len() + slices.len());
-        match position.checked_sub(header.len()) {
-            Some(position) => slices[position] = byte,
-            None => header[position] = byte,
-        }
-        let crc = crc32fast::hash(&header[4..]).to_le_bytes();
-        header[..4].copy_from_slice(&crc);
-        let offset = slices.len() as u64;
-        let slices = FetchedBytes::from_file(slices.into());
-        let filter = IdFilter::open(header.into(), offset).map(|f| f.with_slices(slices));
-        let _ = filter.map(|f| ids_may_match(&f, &contains(b"=4bf92f35"), 1));
     }
 }

@@ -1,15 +1,39 @@
-//! Bit-parallel tokenizer: finds the ID-like tokens and the words of a page, 64 bytes at a time.
+//! Bit-parallel tokenizer: finds the ID-like tokens and the terms of a page, 64 bytes at a time.
 //!
 //! It computes three bitmasks with one bit per byte. The first marks digits. The second marks bytes that
 //! *continue* a token: the byte and its predecessor are letters or digits in the same line. The third marks
 //! bytes that continue a word: both are letters. A token of at least eight bytes is then a clear bit followed
 //! by seven set bits, which shifts and ANDs find for 64 positions at once.
 
-use super::{MIN_ID_LEN, MIN_WORD_LEN};
+use std::ops::Range;
+
+/// Minimum length of an ID-like token, in bytes.
+pub(super) const MIN_ID_LEN: usize = 8;
+/// Minimum length of a term, in bytes.
+const MIN_TERM_LEN: usize = 3;
+/// A short ID is cut off at this length.
+const MAX_SHORT_ID_LEN: usize = 8;
+
+/// The kinds of terms that the [term index](super::terms) defines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TermClass {
+    Word,
+    DottedNumber,
+    ShortId,
+}
+
+impl TermClass {
+    pub(super) const COUNT: usize = 3;
+
+    /// Returns `false` for a word of hexadecimal digits, which is usually a fragment of an ID.
+    pub(super) fn is_indexed(self, term: &[u8]) -> bool {
+        self != Self::Word || !term.iter().all(u8::is_ascii_hexdigit)
+    }
+}
 
 /// Character class bitmasks of a line page, with one bit per byte. The buffers are reused across pages.
 #[derive(Default)]
-pub struct PageMasks {
+pub(crate) struct PageMasks {
     continues_token: Vec<u64>,
     digits: Vec<u64>,
     continues_word: Vec<u64>,
@@ -17,7 +41,7 @@ pub struct PageMasks {
 
 impl PageMasks {
     /// Computes the masks for `data`, which holds concatenated lines of the given byte `lengths`.
-    pub fn fill(&mut self, data: &[u8], lengths: &[u32]) {
+    pub(crate) fn fill(&mut self, data: &[u8], lengths: &[u32]) {
         self.classify(data);
         let mut offset = 0;
         for length in lengths {
@@ -35,10 +59,7 @@ impl PageMasks {
     /// Calls `visit` with the start and end offset of every ID-like token in the page.
     pub(super) fn for_each_id(&self, mut visit: impl FnMut(usize, usize)) {
         for i in 0..self.continues_token.len().saturating_sub(1) {
-            let mut starts = self.long_token_starts(i);
-            while starts != 0 {
-                let start = i * 64 + starts.trailing_zeros() as usize;
-                starts &= starts - 1;
+            for start in set_bits(self.long_token_starts(i)).map(|bit| i * 64 + bit) {
                 let end = self.token_end(start);
                 if self.has_digit(start, end) {
                     visit(start, end);
@@ -47,22 +68,55 @@ impl PageMasks {
         }
     }
 
-    /// Calls `visit` with the offset and length of every run of at least [`MIN_WORD_LEN`] letters in the
-    /// page. A reported length of 64 or more is only a lower bound.
+    /// Calls `visit` with the class and byte range of every term of `data`, from which the masks were filled.
+    ///
+    /// A term may extend into an adjacent line. That is harmless, because a lookup matches parts of terms.
     #[inline]
-    pub(super) fn for_each_word(&self, mut visit: impl FnMut(usize, usize)) {
-        for (i, pair) in self.continues_word.windows(2).enumerate() {
+    pub(super) fn for_each_term(&self, data: &[u8], mut visit: impl FnMut(TermClass, Range<usize>)) {
+        let run_len =
+            |from: usize, is_part: fn(&u8) -> bool| data[from..].iter().take_while(|b| is_part(b)).count();
+        let (mut digit_carry, mut dotted_end) = (0, 0);
+        for (i, (pair, digits)) in self.continues_word.windows(2).zip(&self.digits).enumerate() {
             let (current, next) = (pair[0], pair[1]);
             let mut starts = !current;
-            for n in 1..MIN_WORD_LEN {
+            for n in 1..MIN_TERM_LEN {
                 starts &= (current >> n) | (next << (64 - n));
             }
-            while starts != 0 {
-                let bit = starts.trailing_zeros();
-                starts &= starts - 1;
+            for bit in set_bits(starts) {
                 // The mask bits of the 64 bytes after the first letter.
-                let following = ((current >> bit) >> 1) | (next << (63 - bit));
-                visit(i * 64 + bit as usize, 1 + following.trailing_ones() as usize);
+                let following = (((current >> bit) >> 1) | (next << (63 - bit))).trailing_ones() as usize;
+                let start = i * 64 + bit;
+                let len =
+                    if following < 64 { 1 + following } else { run_len(start, u8::is_ascii_alphabetic) };
+                visit(TermClass::Word, start..start + len);
+            }
+
+            let number_starts = digits & !((digits << 1) | digit_carry);
+            digit_carry = digits >> 63;
+            for number in set_bits(number_starts).map(|bit| i * 64 + bit) {
+                let is_name = match data[..number] {
+                    [.., b'.'] if number >= dotted_end => {
+                        let is_part = |byte: &u8| byte.is_ascii_digit() || *byte == b'.';
+                        dotted_end = number + run_len(number, is_part);
+                        if data[number..dotted_end].windows(2).any(|w| w[0] == b'.' && w[1] != b'.') {
+                            let start =
+                                number - data[..number].iter().rev().take_while(|b| is_part(b)).count();
+                            visit(TermClass::DottedNumber, start..dotted_end);
+                        }
+                        false
+                    }
+                    // The letters exclude dates and most parts of UUIDs.
+                    [.., a, b, b'-'] => a.is_ascii_alphabetic() && b.is_ascii_alphabetic(),
+                    [.., before] => matches!(before, b'g'..=b'z' | b'G'..=b'Z' | b'_'),
+                    [] => false,
+                };
+                if is_name {
+                    let rest = data[number..].iter().take(MAX_SHORT_ID_LEN - 1);
+                    let term = number - 1..number + rest.take_while(|b| b.is_ascii_alphanumeric()).count();
+                    if term.len() >= MIN_TERM_LEN {
+                        visit(TermClass::ShortId, term);
+                    }
+                }
             }
         }
     }
@@ -134,6 +188,16 @@ impl PageMasks {
             word = self.digits[i];
         }
     }
+}
+
+/// Iterates over the positions of the set bits, lowest first.
+#[inline]
+fn set_bits(mut mask: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let bit = (mask != 0).then(|| mask.trailing_zeros() as usize);
+        mask &= mask.wrapping_sub(1);
+        bit
+    })
 }
 
 /// Returns two masks over 64 bytes: the ASCII alphanumerics and the digits.
@@ -212,11 +276,13 @@ mod tests {
             let lengths: Vec<u32> = lines.iter().map(|l| l.len() as u32).collect();
             let (mut masks, mut found, mut expected, mut base) = (PageMasks::default(), vec![], vec![], 0);
             masks.fill(&lines.concat(), &lengths);
-            masks.for_each_word(|s, len| found.push((s, len)));
+            masks.for_each_term(&lines.concat(), |class, term| {
+                found.extend((class == TermClass::Word).then_some((term.start, term.len())));
+            });
             for line in &lines {
                 let mut offset = base;
                 for word in line.split(|b| !b.is_ascii_alphabetic()) {
-                    if word.len() >= MIN_WORD_LEN {
+                    if word.len() >= MIN_TERM_LEN {
                         expected.push((offset, word.len().min(64)));
                     }
                     offset += word.len() + 1;

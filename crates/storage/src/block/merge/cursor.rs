@@ -9,12 +9,11 @@ use skald_model::{Labels, LabelsRef, StreamId, TimeRange, Timestamp, Verdict};
 use super::fetch::FetchPlan;
 use super::window::{Selection, TotalsMode, Window, WindowStream};
 use super::{MergeOptions, MergeStats, RowFilter, StreamFilter};
-use crate::block::columns::ScanBuffers;
+use crate::block::decode::ScanBuffers;
 use crate::block::error::Result;
 use crate::block::fetched::FetchedBytes;
 use crate::block::line_index::{LineIndexKeys, PageSet};
 use crate::block::meta::{BlockMeta, PageLocations};
-use crate::block::plan::prune_by_time;
 use crate::block::stream_index::{StreamInfo, StreamReader};
 use crate::block::writer::RowTotals;
 
@@ -103,7 +102,7 @@ impl Cursor {
             spans: VecDeque::new(),
             row: 0,
             fetched: FetchedBytes::new(),
-            buffers: ScanBuffers::new(),
+            buffers: ScanBuffers::default(),
             line_rows: 0..0,
         }
     }
@@ -304,8 +303,7 @@ impl Cursor {
     fn candidate_rows(&mut self, rows: &Range<u32>, keys: &[Arc<LineIndexKeys>]) -> Vec<Range<u32>> {
         for keys in keys {
             if !self.probe_cache.iter().any(|(cached, _)| Arc::ptr_eq(cached, keys)) {
-                let probe = self.meta.probe(keys, None);
-                let pages = (0..self.meta.pages.line.len()).filter(|page| probe.may_match(*page)).collect();
+                let pages = self.meta.probe(keys).unwrap_or_else(|| (0..self.meta.line_pages()).collect());
                 self.probe_cache.push((keys.clone(), pages));
             }
         }
@@ -383,8 +381,11 @@ impl Cursor {
             let span = &self.spans[index];
             let start = if index == 0 { self.row } else { span.rows.start };
             let rows = start..span.rows.end;
-            let row_ranges =
-                if span.needs_time_filter { prune_by_time(&self.meta, rows, self.range) } else { vec![rows] };
+            let row_ranges = if span.needs_time_filter {
+                self.meta.pages.prune_by_time(&rows, self.range)
+            } else {
+                vec![rows]
+            };
             if !row_ranges.into_iter().all(|rows| plan.add(&self.meta, rows)) {
                 break;
             }

@@ -7,8 +7,8 @@ use skald_model::{EntryHash, Labels, LabelsRef, StreamId, Timestamp};
 
 use super::cursor::RowSink;
 use super::{MergeOptions, MergeStep, MergedBlock};
+use crate::block::columns::FieldOptions;
 use crate::block::error::Result;
-use crate::block::fields::FieldOptions;
 use crate::block::meta::BlockMeta;
 use crate::block::pushes::PushList;
 use crate::block::row_groups::RowGroupLayout;
@@ -67,7 +67,6 @@ impl OpenBlock {
             Some(block) => Ok(block),
             none => {
                 let mut writer = BlockWriter::new(options)?;
-                writer.enable_count_index();
                 if let Some(options) = fields {
                     writer.enable_field_columns(options.clone());
                 }
@@ -195,12 +194,6 @@ impl Output {
             block.stream_ids = Some((min.min(signed), max.max(signed)));
         }
         Ok(block)
-    }
-
-    /// Returns `true` if row groups of `source` can be copied: its line index sections match the output's.
-    pub(super) fn can_copy(&self, source: &BlockMeta) -> bool {
-        self.block_options.word_index == source.word_index().is_some()
-            && (self.block_options.filter_bits_per_key > 0.0) == source.id_filter().is_some()
     }
 
     /// Starts copying a row group. The caller then describes its rows with [`Output::add_copied_rows`] and

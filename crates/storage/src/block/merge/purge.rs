@@ -19,10 +19,11 @@ use super::{MergeOptions, MergeStats, MergeStep, Rewriter, StreamFilter};
 use crate::block::error::{Result, corrupt};
 use crate::block::fetched::FetchedBytes;
 use crate::block::format::Column;
+use crate::block::line_index::LINE_INDEXES;
 use crate::block::meta::BlockMeta;
 use crate::block::page;
 use crate::block::row_groups::{PageRange, RowGroupLayout};
-use crate::block::writer::{ROW_GROUP_LINE_BYTES, RowTotals};
+use crate::block::writer::{ROW_GROUP_DATA_BYTES, RowTotals};
 
 /// The index of the only input.
 const INPUT: usize = 0;
@@ -143,8 +144,8 @@ impl Purge {
     /// Creates a purge of a block opened with [`BlockMeta::parse_for_copy`]. With `skip_if_unchanged`, a
     /// purge that removes no rows writes nothing and returns [`MergeStep::Unchanged`].
     ///
-    /// Returns `None` if the row groups cannot be copied: the block's line index has different sections than
-    /// `options` require or was too large to load, or its column chunks are not in schema order.
+    /// Returns `None` if the row groups cannot be copied: the block lacks one of the line indexes, or they
+    /// were too large to load.
     pub fn new(
         mut meta: BlockMeta,
         stream_filter: StreamFilter,
@@ -154,10 +155,10 @@ impl Purge {
         // A purge only removes rows, so its output always fits in one block. Disable rollover.
         let options =
             MergeOptions { target_bytes: u64::MAX / 2, max_writer_bytes: usize::MAX, ..options.clone() };
-        let output = Output::new(&options);
-        if !output.can_copy(&meta) || !meta.has_schema_order() {
+        if meta.line_indexes.len() != LINE_INDEXES.len() {
             return None;
         }
+        let output = Output::new(&options);
         let groups = std::mem::take(&mut meta.row_group_layouts);
         Some(Box::new(Self {
             cursor: Cursor::new(INPUT, meta, stream_filter, &options),
@@ -233,7 +234,7 @@ impl Purge {
         let can_copy = self.groups.get(group_index).and_then(Option::as_ref).is_some_and(|group| {
             rows.len() >= self.options.block.row_group_rows / MIN_COPY_SIZE_DIVISOR
                 || group.bytes.end - group.bytes.start
-                    >= (ROW_GROUP_LINE_BYTES / MIN_COPY_SIZE_DIVISOR) as u64
+                    >= (ROW_GROUP_DATA_BYTES / MIN_COPY_SIZE_DIVISOR) as u64
         });
         let window = Window { rows, first_stream: self.first_stream, selection: Selection::MaybeRetained };
         cursor.set_window(window.clone());

@@ -6,9 +6,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use skald_model::{FieldReader, FieldReaderFactory, LineFormat, LinePredicate, Selector};
+use skald_model::Selector;
 
 use super::*;
+use crate::block::format::ROLLUP;
+use crate::block::tests::fixtures::*;
+use crate::block::tests::golden;
 use crate::block::{BlockSummary, BlockWriter, scan_all};
 
 /// Stream, timestamp, line and structured metadata.
@@ -27,30 +30,9 @@ fn labels(stream: u8) -> Labels {
     }
 }
 
-/// Extracts one field: the first letter of the line.
-struct FirstLetter;
-
-impl FieldReader for FirstLetter {
-    fn read(&mut self, line: &[u8], visit: &mut dyn FnMut(&str, Option<&str>) -> bool) -> LineFormat {
-        let first = std::str::from_utf8(line).unwrap().get(..1);
-        first.map(|letter| visit("first", Some(letter)));
-        LineFormat::Json
-    }
-}
-
-fn first_letter_options() -> FieldOptions {
-    FieldOptions {
-        readers: FieldReaderFactory(|| Box::new(FirstLetter)),
-        budget_percent: 5,
-        preferred: [].into(),
-        queried: [].into(),
-        excluded: [].into(),
-    }
-}
-
 fn write_block(rows: &[Row], options: &BlockOptions) -> (Bytes, BlockSummary) {
     let mut writer = BlockWriter::new(options).unwrap();
-    writer.enable_field_columns(first_letter_options());
+    writer.enable_field_columns(field_options());
     let mut last = None;
     for (stream, ts, line, metadata) in rows {
         if last.replace(*stream) != Some(*stream) {
@@ -144,10 +126,10 @@ fn model(inputs: &[Vec<Row>]) -> Vec<Row> {
 }
 
 fn arb_row() -> impl Strategy<Value = Row> {
-    let metadata = prop_oneof![3 => Just(Labels::empty()), 1 => "[xy]".prop_map(|v| Labels::from_pairs([("m", v.as_str())]))];
+    let metadata = prop_oneof![3 => Just(Labels::empty()), 1 => "[xy]|trace000[0-9]".prop_map(|v| Labels::from_pairs([("m", v.as_str())]))];
     // Few distinct timestamps and lines produce many duplicates. The wider range adds long sequences.
     let ts = prop_oneof![0i64..6, 0i64..400];
-    (0u8..6, ts, "(a|b|id=[0-9a-f]{8}|one two){0,2}", metadata)
+    (0u8..6, ts, "(a|b|id=[0-9a-f]{8}|one two| ip=10[.]0[.][0-9][.]1 exp_4[0-9] ){0,2}", metadata)
         .prop_map(|(s, ts, line, m)| (s, ts * 999, line, m))
 }
 
@@ -169,7 +151,7 @@ fn arb_options() -> impl Strategy<Value = MergeOptions> {
     ];
     (block, range, 0u64..4000, 1usize..2000, prop_oneof![Just(1u64 << 20), 200u64..3000]).prop_map(
         |(block, range, fetch_bytes, output_bytes, target_bytes)| MergeOptions {
-            fields: Some(first_letter_options()),
+            fields: Some(field_options()),
             block,
             range,
             target_bytes,
@@ -214,11 +196,12 @@ proptest! {
         prop_assert_eq!(stats.duplicates as usize, retained - expected.len());
         // Summaries are correct, and rows with the same stream and timestamp are never split across blocks.
         for (file, block) in files.iter().zip(&blocks) {
-            let (rewritten, summary) = write_block(&read_rows(file), &BlockOptions::default());
+            let (_, summary) = write_block(&read_rows(file), &BlockOptions::default());
             prop_assert_eq!(&block.summary.digest, &summary.digest);
             prop_assert_eq!(&block.summary.label_values, &summary.label_values);
             prop_assert_eq!(block.summary.file_size, file.len() as u64);
-            prop_assert!(!rewritten.is_empty());
+            prop_assert!(block.summary.sections.get(ROLLUP).is_some());
+            assert_sections_match_rows(file);
         }
         let bounds: Vec<_> = files.iter().map(|f| { let r = read_rows(f); let (a, b) = (&r[0], &r[r.len() - 1]); ((a.0, a.1), (b.0, b.1)) }).collect();
         prop_assert!(bounds.windows(2).all(|w| w[0].1 < w[1].0), "{:?}", bounds);
@@ -239,6 +222,19 @@ proptest! {
         let mut expected = model(&[older_rows, newer_rows]);
         expected.retain(|r| range.contains(r.1));
         prop_assert_eq!(merged, expected);
+    }
+}
+
+#[test]
+fn upgrades_version_1() {
+    for old in golden::EARLY_V1.into_iter().chain([golden::V1]) {
+        let options = MergeOptions { fields: Some(field_options()), ..MergeOptions::default() };
+        let purge = Purge::new(parse_with_indexes(&old), Box::new(|_, _, _| Verdict::Keep), true, &options);
+        assert!(purge.is_none(), "row groups of version 1 must not be copied");
+        let (files, blocks, _) = merge(&[vec![old.clone()]], |_| Verdict::Keep, options);
+        assert!(!blocks[0].summary.is_legacy());
+        assert_eq!(read_entries(&files[0]), read_entries(&old));
+        assert_sections_match_rows(&files[0]);
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use skald_model::{Digest, Labels, LabelsRef, Matcher, Selector, StreamId, TimeRange, Timestamp};
+use skald_model::{
+    DictionaryColumn, Digest, Labels, LabelsRef, Matcher, Selector, StreamId, TimeRange, Timestamp,
+};
 
 use crate::block::error::{Result, corrupt};
 use crate::block::page::Decompressor;
@@ -218,6 +220,36 @@ impl StreamPage {
             bytes: s.bytes,
             metadata_bytes: 0,
             digest: s.digest,
+        }
+    }
+
+    /// See [`super::StreamIndex::encode_labels`]. The streams with these `ordinals` must be in this page.
+    pub(super) fn encode_labels(
+        &self,
+        ordinals: &[u32],
+        name: Option<&str>,
+        column: &mut DictionaryColumn,
+        codes: &mut Vec<u32>,
+    ) {
+        let named = name.map(|name| self.pair_ids_for_name(name));
+        let mut code_by_pair = vec![0; named.as_ref().map_or(0, Range::len)];
+        for repeats in ordinals.chunk_by(|a, b| a == b) {
+            let i = repeats[0] as usize % STREAMS_PER_PAGE;
+            let code = match &named {
+                None => column.push_value(self.stream_pairs(i)),
+                Some(named) => {
+                    let mut pair_ids =
+                        self.pair_ids[element_range(&self.stream_ends, i)].iter().map(|id| *id as usize);
+                    pair_ids.find(|id| named.contains(id)).map_or(0, |id| {
+                        let code = &mut code_by_pair[id - named.start];
+                        if *code == 0 {
+                            *code = column.push_value(self.pair(id).map(|(_, value)| value.as_bytes()));
+                        }
+                        *code
+                    })
+                }
+            };
+            codes.extend(std::iter::repeat_n(code, repeats.len()));
         }
     }
 

@@ -23,26 +23,14 @@ impl<W: Write> BlockWriter<W> {
                 limit: MAX_BLOCK_ROWS,
             });
         }
-        let pages = group.line_pages.clone();
-        if let Some(filter) = &mut self.id_filter {
-            let source_filter = source.id_filter().ok_or_else(|| corrupt("id filter", "not loaded"))?;
-            filter.copy_pages(source_filter, pages.clone());
+        for (builder, index) in self.line_indexes.iter_mut().zip(&source.line_indexes) {
+            builder.copy_pages(index, group.line_pages.clone())?;
         }
-        if let Some(words) = &mut self.word_index {
-            let source_words = source.word_index().ok_or_else(|| corrupt("word index", "not loaded"))?;
-            words.copy_pages(source_words, pages);
-        }
-        self.metadata_sets
-            .copy_group(source.metadata_sets().map_or(&[], |sets| sets.part_bytes(group.ordinal)));
-        self.minute_index
-            .copy_group(source.minute_index().map_or(&[], |minutes| minutes.part_bytes(group.ordinal)));
-        self.fields
-            .copy_row_group(source.field_index().map_or(&[], |fields| fields.part_bytes(group.ordinal)));
-        // The count index is not partitioned by row group, so it cannot be copied.
-        if let Some(counts) = &mut self.counts {
-            counts.disable();
-        }
-        let relocate = |offset: u64| offset - group.bytes.start + self.position;
+        let directory = source.column_directory().ok_or_else(|| corrupt("columns", "not loaded"))?;
+        self.columns.copy_row_group(directory.part_bytes(group.ordinal));
+        // The rollup is not partitioned by row group, so it cannot be copied.
+        self.rollup.disable();
+        let relocate = |offset: u64| offset - group.bytes.start + self.output.position;
         let mut chunks = group.meta.chunks.clone();
         for chunk in &mut chunks {
             chunk.dictionary_offset = chunk.dictionary_offset.map(relocate);
@@ -81,7 +69,6 @@ impl<W: Write> BlockWriter<W> {
     /// metadata that they contain.
     pub(crate) fn copy_bytes(&mut self, bytes: &[u8], metadata_bytes: u64) -> Result<()> {
         self.output.write_all(bytes)?;
-        self.position += bytes.len() as u64;
         self.metadata_bytes += metadata_bytes;
         Ok(())
     }

@@ -1,6 +1,9 @@
 //! Tests that the table check detects inconsistent field columns.
 
-use skald_model::{FieldReader, FieldReaderFactory, Labels, LabelsRef, LineFormat, StreamId};
+use std::sync::LazyLock;
+
+use skald_model::line_fields::Field;
+use skald_model::{FieldReader, FieldReaderFactory, FieldValues, Labels, LabelsRef, LineFormat, StreamId};
 
 use super::*;
 use crate::block::{BlockOptions, BlockWriter, FieldOptions};
@@ -9,22 +12,29 @@ use crate::block::{BlockOptions, BlockWriter, FieldOptions};
 struct LevelReader<const BUG: char>;
 
 impl<const BUG: char> FieldReader for LevelReader<BUG> {
-    fn read(&mut self, line: &[u8], each: &mut dyn FnMut(&str, Option<&str>) -> bool) -> LineFormat {
-        let line = std::str::from_utf8(line).unwrap();
-        let mut each = |name, value| _ = each(name, value);
-        match line.strip_prefix("level=") {
-            Some(level) if !level.starts_with(BUG) => each("level", Some(level)),
-            Some(_) if BUG == 'v' => each("level", Some("another")),
-            Some(_) if BUG == 'n' => each("name", Some("another")),
+    fn read(&mut self, line: &[u8], values: &mut FieldValues) -> LineFormat {
+        values.clear();
+        match std::str::from_utf8(line).unwrap().strip_prefix("level=") {
+            Some(level) if !level.starts_with(BUG) => values.push(0, level.as_bytes()),
+            Some(_) if BUG == 'v' => values.push(0, b"another"),
             Some(level) if BUG == 'e' => {
-                each("level", Some(level));
-                each("extra", Some("1"));
+                values.push(0, level.as_bytes());
+                values.push(1, b"1");
             }
             Some(_) if BUG == 'f' => return LineFormat::Unknown,
             _ => {}
         }
-        LineFormat::Logfmt
+        LineFormat::Text
     }
+
+    fn fields(&self) -> &[Field] {
+        static FIELDS: LazyLock<[Field; 2]> = LazyLock::new(|| {
+            ["level", "extra"].map(|name| Field { name: name.to_owned(), json_path: Some(String::new()) })
+        });
+        &*FIELDS
+    }
+
+    fn skip(&mut self, _: u32) {}
 }
 
 /// Writes a block whose fields are extracted by `readers`, checks the table, and returns the reported errors.
@@ -69,14 +79,13 @@ async fn detects_field_columns_that_differ_from_lines() {
     ] {
         found.extend(check_errors(readers).await);
     }
-    let expected = |row: usize, what: &str| format!("corrupt block: field index: row {row}: {what}");
-    assert_eq!(
-        found,
-        [
-            expected(1, "field \"level\" does not match the line"),
-            expected(2, "field \"level\" does not match the line"),
-            expected(3, "line format mismatch: line parses as Logfmt"),
-            expected(4, "line has no field \"extra\""),
-        ]
-    );
+    let expected = [
+        r#"Field column "level""#,
+        r#"Field column "level""#,
+        r#"Format column """#,
+        r#"Field column "extra""#,
+    ];
+    let message =
+        |(column, row)| format!("corrupt block: columns: {column} does not match row {row} of its row group");
+    assert_eq!(found, Vec::from_iter(expected.into_iter().zip(1..).map(message)));
 }

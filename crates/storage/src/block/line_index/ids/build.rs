@@ -2,30 +2,29 @@
 
 use std::ops::Range;
 
-use skald_model::LabelsRef;
+use memchr::memmem;
+use skald_model::RequiredValue;
 
 use super::{
-    CRC_LEN, HEADER_PREFIX_LEN, IdFilter, Layout, MAX_WINDOW_PAGES, MIN_ID_LEN, bucket_index, bucket_key,
-    buckets_per_slice, for_each_posting,
+    HAS_ESCAPES, HAS_LONG_TOKENS, IdFilter, MAX_HASH_LEN, MAX_SAMPLED_BLOB_BYTES, MAX_SHORT_TOKEN_LEN,
+    MAX_WINDOW_PAGES, MIN_ID_LEN, SLICE_CAPACITY, UNBOUNDED_LEN, WINDOW_ENTRY_LEN, anchor_hash, bucket_index,
+    bucket_key, buckets_per_slice, for_each_posting, sampled_anchors,
 };
 use crate::block::delta::load_u64_le;
-use crate::block::error::Result;
-use crate::block::fetched::FetchedBytes;
-use crate::block::line_index::{PageMasks, anchor_hash};
+use crate::block::error::{Result, corrupt};
+use crate::block::line_index::{IndexBuilder, LoadedIndex, PageMasks, PageText};
 
-/// Bits that a key costs in addition to log2 of the mean gap.
-const RICE_OVERHEAD_BITS: f64 = 2.0;
+/// Target mean gap between consecutive postings. It costs 7 bits per anchor and page, and gives a false positive rate
+/// per page of 3% for an absent anchor and 0.1% for an absent ID.
+const MEAN_GAP: f64 = 32.0;
 
 /// Builds the ID filter of a block.
-pub struct IdFilterBuilder {
-    /// Target mean gap between consecutive postings. The false positive rate per anchor is about its inverse.
-    mean_gap: f64,
+#[derive(Default)]
+pub(super) struct IdFilterBuilder {
     /// The distinct keys of each page in the current window, concatenated.
     keys: Vec<u32>,
     /// The end offset in `keys` of each page in the current window.
     page_ends: Vec<u32>,
-    /// The current page's metadata values that are long enough to contain an ID, separated by spaces.
-    metadata: Vec<u8>,
     metadata_masks: PageMasks,
     hashes: Vec<u64>,
     /// Open-addressing hash set that deduplicates the keys of a page.
@@ -34,29 +33,9 @@ pub struct IdFilterBuilder {
     copied: Option<CopiedWindow>,
     /// Encoded output: the three tables of the header, and the slices.
     window_entries: Vec<u8>,
-    token_lengths: Vec<u8>,
+    page_flags: Vec<u8>,
     slice_entries: Vec<u8>,
     slices: Vec<u8>,
-}
-
-/// The two encoded sections of an ID filter.
-#[derive(Debug)]
-pub struct BuiltIdFilter {
-    /// The slices, which come first in the file.
-    pub slices: Vec<u8>,
-    /// The header, which directly follows the slices.
-    pub header: Vec<u8>,
-}
-
-impl BuiltIdFilter {
-    /// Opens the filter in memory, with all slices loaded.
-    ///
-    /// # Errors
-    /// Fails if the header is corrupt.
-    pub fn open(self) -> Result<IdFilter> {
-        let filter = IdFilter::open(self.header.into(), self.slices.len() as u64)?;
-        Ok(filter.with_slices(FetchedBytes::from_file(self.slices.into())))
-    }
 }
 
 /// A window whose postings are copied from another block's filter.
@@ -67,58 +46,45 @@ struct CopiedWindow {
     postings: Vec<(u32, u16)>,
 }
 
-impl IdFilterBuilder {
-    /// Creates a builder that spends `bits_per_key` bits on each distinct anchor of a page. With 7 bits, the
-    /// false positive rate per page is 3% for an absent anchor and 0.1% for an absent ID.
-    pub fn new(bits_per_key: f64) -> Self {
-        Self {
-            mean_gap: (bits_per_key - RICE_OVERHEAD_BITS).exp2().max(1.0),
-            keys: vec![],
-            page_ends: vec![],
-            metadata: vec![],
-            metadata_masks: PageMasks::default(),
-            hashes: vec![],
-            seen: vec![],
-            copied: None,
-            window_entries: vec![],
-            token_lengths: vec![],
-            slice_entries: vec![],
-            slices: vec![],
-        }
-    }
-
-    /// Adds the structured metadata of one row of the next line page.
-    pub(crate) fn add_metadata(&mut self, metadata: LabelsRef<'_>) {
-        for (_, value) in metadata.iter().filter(|(_, value)| value.len() >= MIN_ID_LEN) {
-            self.metadata.extend_from_slice(value.as_bytes());
-            self.metadata.push(b' ');
-        }
-    }
-
-    /// Adds the next line page. `masks` must have been filled from `data`.
-    pub fn add_page(&mut self, data: &[u8], masks: &PageMasks) {
+impl IndexBuilder for IdFilterBuilder {
+    fn add_page(&mut self, page: &PageText<'_>) {
         self.hashes.clear();
-        let mut token_lengths = add_anchors(data, masks, &mut self.hashes);
-        if !self.metadata.is_empty() {
-            self.metadata_masks.fill(&self.metadata, &[self.metadata.len() as u32]);
-            token_lengths |= add_anchors(&self.metadata, &self.metadata_masks, &mut self.hashes);
-            self.metadata.clear();
+        let (mut max_short_len, mut flags) = (0, if has_escapes(page.lines) { HAS_ESCAPES } else { 0 });
+        let mut blob_bytes = 0;
+        self.metadata_masks.fill(page.metadata, &[]);
+        for (text, masks) in [(page.lines, page.masks), (page.metadata, &self.metadata_masks)] {
+            masks.for_each_id(|start, end| {
+                self.hashes.push(anchor_hash(load_u64_le(text, start)));
+                if end - start > MIN_ID_LEN {
+                    self.hashes.push(anchor_hash(load_u64_le(text, end - MIN_ID_LEN)));
+                }
+                let is_blob = end - start > MAX_HASH_LEN;
+                blob_bytes += if is_blob { end - start } else { 0 };
+                if is_blob && blob_bytes > MAX_SAMPLED_BLOB_BYTES {
+                    max_short_len = UNBOUNDED_LEN;
+                } else if end - start > MAX_SHORT_TOKEN_LEN {
+                    self.hashes.extend(sampled_anchors(&text[start..end]));
+                    flags |= HAS_LONG_TOKENS;
+                } else {
+                    max_short_len = max_short_len.max(end - start);
+                }
+            });
         }
         if self.copied.is_some() {
             self.flush_window();
         }
         self.add_distinct_keys();
         self.page_ends.push(self.keys.len() as u32);
-        self.token_lengths.extend_from_slice(&token_lengths.to_le_bytes());
+        self.page_flags.push(flags | max_short_len as u8);
         if self.page_ends.len() == MAX_WINDOW_PAGES {
             self.flush_window();
         }
     }
 
-    /// Copies the postings of `pages` from another block's filter. Consecutive ranges of one source window
-    /// are merged back into one window.
-    pub(crate) fn copy_pages(&mut self, filter: &IdFilter, pages: Range<usize>) {
-        for window in &*filter.windows {
+    /// Consecutive ranges of one source window are merged back into one window.
+    fn copy_pages(&mut self, source: &LoadedIndex, pages: Range<usize>) -> Result<()> {
+        let filter: &IdFilter = source.downcast()?;
+        for window in &filter.windows {
             let overlap = window.pages.start.max(pages.start)..window.pages.end.min(pages.end);
             if overlap.is_empty() {
                 continue;
@@ -138,10 +104,13 @@ impl IdFilterBuilder {
                 rice_bits,
                 postings: vec![],
             });
-            let (window_pages, per_slice) = (window.pages.len(), window.buckets_per_slice());
+            let (window_pages, per_slice) = (window.pages.len(), buckets_per_slice(window.pages.len()));
             let source_pages = overlap.start - window.pages.start..overlap.end - window.pages.start;
             for slice in 0..window.slice_count() {
-                for_each_posting(filter.slice(window, slice).unwrap_or_default(), rice_bits, |posting| {
+                let bytes = filter
+                    .slice(window, slice, &source.data)
+                    .ok_or_else(|| corrupt("ids", "invalid slice"))?;
+                for_each_posting(bytes, rice_bits, |posting| {
                     let (bucket, page) = (posting / window_pages as u32, posting as usize % window_pages);
                     if source_pages.contains(&page) {
                         let page = copied.pages + page - source_pages.start;
@@ -151,12 +120,28 @@ impl IdFilterBuilder {
                 });
             }
             copied.pages += overlap.len();
-            overlap.for_each(|page| {
-                self.token_lengths.extend_from_slice(&filter.token_lengths(page).to_le_bytes())
-            });
+            self.page_flags.extend_from_slice(&filter.page_flags[overlap]);
         }
+        Ok(())
     }
 
+    fn memory_bytes(&self) -> usize {
+        let buffers = [&self.window_entries, &self.page_flags, &self.slice_entries, &self.slices];
+        let copied = self.copied.as_ref().map_or(0, |c| c.postings.capacity() * size_of::<(u32, u16)>());
+        buffers.iter().map(|part| part.capacity()).sum::<usize>() + self.keys.capacity() * 4 + copied
+    }
+
+    fn finish(mut self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)> {
+        self.flush_window();
+        let counts = [self.page_flags.len(), self.window_entries.len() / WINDOW_ENTRY_LEN]
+            .map(|n| (n as u32).to_le_bytes());
+        let header =
+            [counts.as_flattened(), &self.window_entries, &self.page_flags, &self.slice_entries].concat();
+        Ok((header, self.slices))
+    }
+}
+
+impl IdFilterBuilder {
     /// Deduplicates the keys of `hashes` and appends them to the current window.
     fn add_distinct_keys(&mut self) {
         let capacity = (self.hashes.len() * 2).next_power_of_two();
@@ -187,7 +172,7 @@ impl IdFilterBuilder {
         if page_ends.is_empty() {
             return;
         }
-        let buckets = (keys.len() as f64 * self.mean_gap / page_ends.len() as f64).ceil().max(1.0) as u32;
+        let buckets = (keys.len() as f64 * MEAN_GAP / page_ends.len() as f64).ceil().max(1.0) as u32;
         // Counting sort by bucket. Keys arrive in page order, so each posting list comes out sorted.
         let mut starts = vec![0u32; buckets as usize + 1];
         keys.iter().for_each(|key| starts[bucket_index(*key, buckets) as usize + 1] += 1);
@@ -212,8 +197,7 @@ impl IdFilterBuilder {
         });
         // With this Rice parameter, the unary quotient averages about 1.5 bits.
         let mean_gap = page_ends.len() as f64 * f64::from(buckets) / keys.len().max(1) as f64;
-        let rice_bits =
-            (mean_gap * 0.7).log2().clamp(0.0, f64::from(Layout::Split.slice_capacity().ilog2())) as u32;
+        let rice_bits = (mean_gap * 0.7).log2().clamp(0.0, f64::from(SLICE_CAPACITY.ilog2())) as u32;
         self.write_window(page_ends.len(), buckets, rice_bits, postings);
         (self.keys, self.page_ends) = (keys, page_ends);
         self.keys.clear();
@@ -229,7 +213,7 @@ impl IdFilterBuilder {
         postings: impl Iterator<Item = (u32, u16)>,
     ) {
         let window_start = self.slices.len();
-        let per_slice = buckets_per_slice(Layout::Split, pages);
+        let per_slice = buckets_per_slice(pages);
         let (mut slice, mut next) = (0, 0);
         let mut out = BitWriter::default();
         let mut slice_start = window_start;
@@ -263,42 +247,14 @@ impl IdFilterBuilder {
             self.window_entries.extend_from_slice(&value.to_le_bytes());
         }
     }
-
-    /// Returns the builder's approximate memory usage, in bytes.
-    pub fn memory_bytes(&self) -> usize {
-        let buffers = [&self.window_entries, &self.token_lengths, &self.slice_entries, &self.slices];
-        let copied = self.copied.as_ref().map_or(0, |c| c.postings.capacity() * size_of::<(u32, u16)>());
-        buffers.iter().map(|part| part.capacity()).sum::<usize>() + self.keys.capacity() * 4 + copied
-    }
-
-    /// Flushes the last window and returns the encoded filter.
-    pub fn finish(mut self) -> BuiltIdFilter {
-        self.flush_window();
-        let parts = [&self.window_entries, &self.token_lengths, &self.slice_entries];
-        let mut header =
-            Vec::with_capacity(CRC_LEN + HEADER_PREFIX_LEN + parts.iter().map(|p| p.len()).sum::<usize>());
-        header.extend_from_slice(&[0; CRC_LEN]);
-        header.extend_from_slice(&((self.token_lengths.len() / 8) as u32).to_le_bytes());
-        header
-            .extend_from_slice(&((self.window_entries.len() / super::WINDOW_ENTRY_LEN) as u32).to_le_bytes());
-        parts.iter().for_each(|part| header.extend_from_slice(part));
-        let crc = crc32fast::hash(&header[CRC_LEN..]);
-        header[..CRC_LEN].copy_from_slice(&crc.to_le_bytes());
-        BuiltIdFilter { slices: self.slices, header }
-    }
 }
 
-/// Appends the anchor hashes of `data` to `hashes`. Returns the lengths of its ID-like tokens as a bitset.
-fn add_anchors(data: &[u8], masks: &PageMasks, hashes: &mut Vec<u64>) -> u64 {
-    let mut token_lengths = 0;
-    masks.for_each_id(|start, end| {
-        hashes.push(anchor_hash(load_u64_le(data, start)));
-        if end - start > MIN_ID_LEN {
-            hashes.push(anchor_hash(load_u64_le(data, end - MIN_ID_LEN)));
-        }
-        token_lengths |= 1 << (end - start).min(63);
-    });
-    token_lengths
+/// Returns `true` if `lines` has a JSON escape for a byte that is normally written verbatim.
+fn has_escapes(lines: &[u8]) -> bool {
+    memmem::find_iter(lines, br"\u00").any(|offset| {
+        let digits = lines.get(offset + 4..offset + 6).and_then(|digits| std::str::from_utf8(digits).ok());
+        digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).is_some_and(RequiredValue::is_verbatim)
+    })
 }
 
 /// Packs bits LSB first.

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use skald_model::line_filter::{LineFilter, Needle};
-
 use super::*;
-use crate::block::LineIndexKeys;
+use crate::block::{LINE_INDEXES, SectionDirectory};
 
 /// Selects the rows to remove, by stream, timestamp and line.
 #[derive(Clone, Debug)]
@@ -33,7 +31,7 @@ impl RemovalSpec {
 
     fn stream_filter(&self) -> StreamFilter {
         let spec = self.clone();
-        let keys = spec.use_line_index.then(|| Arc::new(contains_keys(spec.needle)));
+        let keys = spec.use_line_index.then(|| Arc::new(substring_keys(spec.needle)));
         Box::new(move |l, first, last| {
             assert!(first <= last);
             let stream = (0..8).find(|n| labels(*n).as_ref() == l).unwrap();
@@ -107,21 +105,6 @@ fn parse_meta(file: &Bytes) -> BlockMeta {
     BlockMeta::parse(file, file.len() as u64).unwrap()
 }
 
-fn contains_keys(needle: &str) -> LineIndexKeys {
-    LineIndexKeys::new(&LinePredicate { all: vec![LineFilter::Contains(Needle::new(needle.as_bytes()))] })
-}
-
-/// Asserts that the line index finds the page of every line.
-fn assert_no_false_negatives(file: &Bytes) {
-    let meta = parse_meta(file);
-    let rows = read_rows(file);
-    for (row, (_, _, line, _)) in rows.iter().enumerate() {
-        let keys = contains_keys(line);
-        let page = meta.pages.line.page_for_row(row as u32);
-        assert!(meta.probe(&keys, None).may_match(page), "page {page} was pruned but contains {line:?}");
-    }
-}
-
 proptest! {
     /// The result does not depend on which row groups are copied, checked or re-encoded.
     #[test]
@@ -146,7 +129,7 @@ proptest! {
         // The summary and the indexes match those of a freshly written block.
         let (fresh, summary) = write_block(&expected, &options.block);
         let actual = &blocks[0].summary;
-        let without_sizes = |s: &BlockSummary| BlockSummary { crc32: None, file_size: 0, tail_offset: 0, count_index_bytes: 0, id_filter_header_bytes: 0, id_filter_slices_bytes: 0, ..s.clone() };
+        let without_sizes = |s: &BlockSummary| BlockSummary { crc32: None, file_size: 0, tail_offset: 0, sections: SectionDirectory::default(), ..s.clone() };
         prop_assert_eq!(without_sizes(actual), without_sizes(&summary));
         prop_assert_eq!(actual.file_size, purged.len() as u64);
         let (meta, fresh) = (parse_meta(purged), parse_meta(&fresh));
@@ -154,18 +137,22 @@ proptest! {
         for stream in 0..fresh.streams().len() as u32 {
             prop_assert_eq!(meta.streams().get(stream).unwrap(), fresh.streams().get(stream).unwrap());
         }
-        assert_no_false_negatives(purged);
+        assert_sections_match_rows(purged);
     }
 
-    /// The output is byte-identical, including the line index, the page index and the footer.
+    /// The row groups and the line indexes are byte-identical. Only the rollup, which follows them, is lost.
     #[test]
-    fn keeping_all_rows_reproduces_file(rows in arb_rows(), options in arb_options()) {
+    fn keeping_all_rows_copies_pages_and_indexes(rows in arb_rows(), options in arb_options()) {
         let (file, summary) = write_block(&rows, &options.block);
         let (files, blocks, stats) = purge(&file, &RemovalSpec::KEEP_ALL, &copy_all_groups(&options));
         prop_assert_eq!(stats.rows_copied as usize, rows.len());
         prop_assert_eq!(stats.rows_read, 0);
-        prop_assert_eq!(&blocks[0].summary, &summary);
-        prop_assert_eq!(&files[0], &file);
+        let rollup_offset = summary.sections.get(ROLLUP).unwrap().offset as usize;
+        prop_assert_eq!(&files[0][..rollup_offset], &file[..rollup_offset]);
+        // Without a rollup, the page index and the footer are reproduced too.
+        let (again, ..) = purge(&files[0], &RemovalSpec::KEEP_ALL, &copy_all_groups(&options));
+        prop_assert_eq!(&again, &files);
+        prop_assert_eq!((blocks[0].summary.digest, &blocks[0].summary.fields), (summary.digest, &summary.fields));
     }
 }
 
@@ -241,17 +228,31 @@ fn preserves_duplicates_when_reusing_totals() {
 }
 
 #[test]
-fn requires_matching_line_index() {
+fn keeps_pruning_in_copied_and_reencoded_row_groups() {
     let (file, _, options) = four_groups();
-    let can_purge = |max_index_bytes, block| {
-        let options = MergeOptions { block, ..options.clone() };
-        let meta = open_for_copy(&file, max_index_bytes);
+    let spec =
+        RemovalSpec { dropped_stream: 2, filtered_stream: 0, needle: "id00000050", ..RemovalSpec::KEEP_ALL };
+    let (files, _, stats) = purge(&file, &spec, &options);
+    assert_eq!((stats.rows_copied, stats.rows_written), (200, 299));
+    let meta = parse_with_indexes(&files[0]);
+    let pages = |n: u32| meta.probe(&substring_keys(format!(" id{n:08} "))).unwrap().len();
+    assert_eq!([20, 50, 150, 250, 350].map(pages), [1, 0, 1, 0, 1]);
+}
+
+#[test]
+fn requires_all_line_indexes() {
+    let (file, _, options) = four_groups();
+    let can_purge = |file: &Bytes, max_index_bytes| {
+        let meta = open_for_copy(file, max_index_bytes);
         Purge::new(meta, RemovalSpec::KEEP_ALL.stream_filter(), false, &options).is_some()
     };
-    assert!(can_purge(u64::MAX, options.block));
-    assert!(!can_purge(10, options.block), "line index is too large to load");
-    assert!(!can_purge(u64::MAX, BlockOptions { word_index: false, ..options.block }));
-    assert!(!can_purge(u64::MAX, BlockOptions { filter_bits_per_key: 0.0, ..options.block }));
+    assert!(can_purge(&file, u64::MAX));
+    assert!(!can_purge(&file, 10), "line indexes are too large to load");
+    for kind in LINE_INDEXES {
+        let (mut renamed, entry) = (file.to_vec(), format!("{}:{}:", kind.header.name, kind.header.version));
+        renamed[memchr::memmem::rfind(&file, entry.as_bytes()).unwrap()] = b'x';
+        assert!(!can_purge(&renamed.into(), u64::MAX), "{entry}");
+    }
 }
 
 #[test]

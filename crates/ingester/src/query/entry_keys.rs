@@ -1,0 +1,43 @@
+//! Lists the keys of in-memory entries, for deduplication across sources.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use skald_model::{Result, StreamId};
+use skald_rpc::memory::QueryReservation;
+use skald_rpc::tasks::{EntryKey, EntryKeysTask};
+use skald_runtime::pool::Cancellation;
+
+use super::removals;
+use crate::segment::Segment;
+
+/// Returns the distinct keys of the task's entries up to `read_lsn`, sorted. They grow `reservation`.
+pub(crate) fn entry_keys(
+    segments: &[Arc<Segment>],
+    task: &EntryKeysTask,
+    read_lsn: u64,
+    reservation: &mut QueryReservation,
+    cancellation: &Cancellation,
+) -> Result<Vec<EntryKey>> {
+    let stream_ids: HashSet<StreamId> = task.streams.iter().copied().collect();
+    let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+    let mut found = Vec::new();
+    for segment in segments {
+        let batches = segment.batches();
+        for stream in segment.streams().iter().filter(|s| stream_ids.contains(&s.id)) {
+            cancellation.check()?;
+            let rows = removals::retained_rows(&mut delete_filter, segment, stream, &task.range, read_lsn);
+            for row in rows.iter().filter(|r| batches.get(r.batch).lsn <= read_lsn) {
+                found.push(EntryKey {
+                    stream: stream.id,
+                    timestamp: row.timestamp,
+                    hash: batches.identity(row),
+                });
+            }
+            reservation.grow_to(size_of_val(&found[..]))?;
+        }
+    }
+    found.sort_unstable();
+    found.dedup();
+    Ok(found)
+}

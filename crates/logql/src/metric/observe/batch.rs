@@ -1,0 +1,154 @@
+//! Aggregates column batches, without reading lines.
+
+use skald_model::{ColumnBatch, ColumnSource, Error};
+
+use super::{RangeObserver, Sample};
+use crate::metric::aggregate::AccumulatorKind;
+use crate::metric::plan::RangeLeaf;
+use crate::pipeline::{Category, NeedsLine, RowClasses};
+
+/// The rows of a batch, grouped for one range aggregation. Created by [`RangeLeaf::group_rows`].
+pub struct RowGroups<'a> {
+    classes: RowClasses<'a>,
+    /// Indexed by class.
+    outcomes: Vec<Outcome>,
+    /// Set once a row of an order-sensitive aggregation has needed its line. All later rows then need theirs.
+    is_suspended: bool,
+}
+
+/// What the pipeline does with the rows of a class.
+#[derive(Clone, Copy)]
+enum Outcome {
+    Unknown,
+    Dropped,
+    NeedsLine,
+    /// Each row adds 1, or its length, to the series. `pending` is the sum for the current bucket.
+    Count {
+        series: u32,
+        pending: u64,
+    },
+    /// Each row has a sample from [`RowClasses::samples`], or else `value`.
+    Sample {
+        series: u32,
+        column: Option<u8>,
+        value: f64,
+    },
+}
+
+impl RangeLeaf {
+    /// Groups `rows` of a batch that has the [columns](Self::columns) of the aggregation. Returns `None` if the
+    /// aggregation does not support columns.
+    pub fn group_rows<'a>(&'a self, batch: &'a ColumnBatch, rows: &[u32]) -> Option<RowGroups<'a>> {
+        let to_sample = |text: &str| {
+            super::convert(self.unwrap.as_ref()?.conversion, text)
+                .ok()
+                .filter(|v| !v.is_nan() && !text.is_empty())
+        };
+        let classes = self.column_plan.as_ref().ok()?.classify(batch, rows, &to_sample);
+        Some(RowGroups { outcomes: vec![Outcome::Unknown; classes.count], classes, is_suspended: false })
+    }
+}
+
+impl RangeObserver {
+    /// Adds `rows`, a subset of the grouped rows that match the leaf's selector and predicate. The batch must have
+    /// their timestamps and, [if needed](RangeLeaf::needs_line_length), their line lengths.
+    ///
+    /// Returns the rows that the caller must pass to [`Self::observe`] instead.
+    ///
+    /// `reserve` receives the observer's size in bytes whenever a series may have been added.
+    ///
+    /// # Errors
+    /// Fails if the series limit is exceeded or `reserve` fails.
+    pub fn observe_batch(
+        &mut self,
+        groups: &mut RowGroups<'_>,
+        rows: &[u32],
+        reserve: &mut dyn FnMut(usize) -> Result<(), Error>,
+    ) -> Result<Vec<u32>, Error> {
+        if groups.is_suspended {
+            return Ok(rows.to_vec());
+        }
+        let (batch, needs_lengths) = (groups.classes.batch, self.leaf.needs_line_length());
+        let (mut needs_line, mut counted, mut rest) = (Vec::new(), Vec::new(), rows);
+        while let Some(first) = rest.first() {
+            let first_timestamp = batch.timestamps[*first as usize];
+            let (bucket, span) = (self.bucket(first_timestamp), self.current_span);
+            let (run, after) = rest.split_at(
+                rest[1..].iter().take_while(|row| span.contains(batch.timestamps[**row as usize])).count()
+                    + 1,
+            );
+            let Some(bucket) = bucket else {
+                rest = after;
+                continue;
+            };
+            for (position, row) in run.iter().map(|row| *row as usize).enumerate() {
+                let class = groups.classes.classes[row] as usize;
+                if let Outcome::Unknown = groups.outcomes[class] {
+                    groups.outcomes[class] = self.evaluate_class(&mut groups.classes, row as u32)?;
+                    reserve(self.memory_bytes())?;
+                }
+                match &mut groups.outcomes[class] {
+                    Outcome::Unknown | Outcome::Dropped => {}
+                    Outcome::NeedsLine if self.accumulator.is_order_sensitive() => {
+                        groups.is_suspended = true;
+                        return Ok(rest[position..].to_vec());
+                    }
+                    Outcome::NeedsLine => needs_line.push(row as u32),
+                    Outcome::Count { pending, .. } => {
+                        if *pending == 0 {
+                            counted.push(class);
+                        }
+                        *pending += if needs_lengths { batch.line_lengths[row].into() } else { 1 };
+                    }
+                    Outcome::Sample { series, column, value } => {
+                        let stored = column.map(|index| {
+                            let (_, column, samples) = &groups.classes.samples[usize::from(index)];
+                            samples[column.codes[row] as usize]
+                        });
+                        self.add(
+                            *series,
+                            bucket,
+                            batch.timestamps[row],
+                            stored.filter(|v| !v.is_nan()).unwrap_or(*value),
+                        );
+                    }
+                }
+            }
+            for class in counted.drain(..) {
+                if let Outcome::Count { series, pending } = &mut groups.outcomes[class] {
+                    self.add(*series, bucket, first_timestamp, std::mem::take(pending) as f64);
+                }
+            }
+            rest = after;
+        }
+        reserve(self.memory_bytes())?;
+        Ok(needs_line)
+    }
+
+    #[inline(never)]
+    fn evaluate_class(&mut self, classes: &mut RowClasses<'_>, row: u32) -> Result<Outcome, Error> {
+        let sample = match classes.evaluate(&mut self.task, row) {
+            Ok(true) => self.take_sample(0)?,
+            Ok(false) => Sample::Dropped,
+            Err(NeedsLine) => Sample::Failed,
+        };
+        Ok(match sample {
+            Sample::Dropped => Outcome::Dropped,
+            // The error message lists labels that the batch does not have.
+            Sample::Failed => Outcome::NeedsLine,
+            Sample::Value(series, _) if self.unwrap.is_none() && self.accumulator == AccumulatorKind::Sum => {
+                Outcome::Count { series, pending: 0 }
+            }
+            Sample::Value(series, value) => {
+                let origin = self.unwrap.as_ref().and_then(|unwrap| self.task.state.category(unwrap.label));
+                let source = origin.map(|category| match category {
+                    Category::Stream => ColumnSource::Label,
+                    Category::Metadata => ColumnSource::Metadata,
+                    Category::Parsed => ColumnSource::Field,
+                });
+                let column = classes.samples.iter().position(|(found, ..)| Some(*found) == source);
+                Outcome::Sample { series, column: column.map(|index| index as u8), value }
+            }
+        })
+    }
+}

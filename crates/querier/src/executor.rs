@@ -1,0 +1,326 @@
+//! The executor: runs an operator over the selected rows of one block.
+//!
+//! Work is a queue of *units*, each with the byte ranges that it needs. The driver fetches the ranges of several
+//! units at once and processes them on the work pool. An operator is synchronous and does no I/O: when it finds
+//! that it needs more bytes, it queues another unit.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures::future::try_join;
+use skald_logql::ColumnFilter;
+use skald_model::{
+    Cancellation, ColumnBatch, ColumnProjection, Labels, QueryBounds, QueryStats, Result, Step, TenantId,
+};
+use skald_rpc::memory::{QueryReservation, SCAN_HEADROOM_BYTES};
+use skald_storage::block::{BlockDecoder, PreparedPredicate, RowGroupColumns, RowSelection, ScanBuffers};
+use tokio::time::Instant;
+
+use crate::blocks::{Block, Pages};
+use crate::{Optimizations, Querier};
+
+/// A fetch ends after this many bytes.
+const FETCH_BYTES: u64 = 4 << 20;
+/// The number of units in the first fetch. It doubles as long as all fetched units are used.
+const INITIAL_FETCH_UNITS: usize = 16;
+/// A scan that fetches at most this much at a time needs no permit. A search for a rare term thus takes one round
+/// trip, whatever the number of candidate blocks.
+const SMALL_FETCH_BYTES: u64 = 1 << 20;
+
+/// Some rows of one row group, and what to do with them.
+pub(crate) struct Unit<S> {
+    pub(crate) group: usize,
+    pub(crate) rows: RowSelection,
+    /// The byte ranges that processing the unit reads.
+    pub(crate) ranges: Vec<Range<u64>>,
+    pub(crate) stage: S,
+}
+
+/// The pending units of a scan, next first.
+pub(crate) type Queue<S> = VecDeque<Unit<S>>;
+
+/// Consumes the rows of a block.
+pub(crate) trait Operator: Send + 'static {
+    /// Distinguishes the kinds of units.
+    type Stage: Send + 'static;
+
+    /// Processes a unit. May add units to `queue`, or clear it to end the scan.
+    fn process(
+        &mut self,
+        unit: Unit<Self::Stage>,
+        queue: &mut Queue<Self::Stage>,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()>;
+
+    /// Returns the memory that the operator holds between units, in bytes.
+    fn memory_bytes(&self) -> usize;
+}
+
+/// The resources of an operator while it processes a unit.
+pub(crate) struct ScanContext<'a> {
+    pub(crate) block: &'a Block,
+    pub(crate) decoder: BlockDecoder<'a>,
+    pub(crate) bounds: QueryBounds,
+    pub(crate) cancellation: &'a Cancellation,
+    pub(crate) stats: &'a mut QueryStats,
+    pub(crate) reservation: &'a mut QueryReservation,
+    /// The ordinal and labels of the stream that was looked up last.
+    stream: &'a mut Option<(u32, Labels)>,
+}
+
+/// The statistics, memory and limits of a task's work on one block.
+pub(crate) struct BlockTask<'q> {
+    pub(crate) querier: &'q Querier,
+    pub(crate) tenant: &'q TenantId,
+    pub(crate) stats: QueryStats,
+    /// The uncompressed line bytes that may be read.
+    pub(crate) max_bytes: u64,
+}
+
+/// The state of a scan, which moves between the driver and the work pool.
+struct Scan<O: Operator> {
+    block: Arc<Block>,
+    operator: O,
+    queue: Queue<O::Stage>,
+    buffers: ScanBuffers,
+    stream: Option<(u32, Labels)>,
+    stats: QueryStats,
+    reservation: QueryReservation,
+}
+
+impl<'q> BlockTask<'q> {
+    pub(crate) fn new(querier: &'q Querier, tenant: &'q TenantId, max_bytes: u64) -> Self {
+        Self { querier, tenant, stats: QueryStats::default(), max_bytes }
+    }
+
+    /// Runs CPU-bound `work` on the pool, or inline if it is short.
+    pub(crate) async fn compute<T: Send + 'static>(
+        &mut self,
+        is_short: bool,
+        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (result, queue_seconds) = self.querier.pool.run_inline_if(is_short, self.tenant, work).await?;
+        self.stats.queue_seconds += queue_seconds;
+        Ok(result)
+    }
+
+    /// Runs `operator` until its queue is empty. Returns it with a reservation for its memory.
+    pub(crate) async fn scan<O: Operator>(
+        &mut self,
+        block: &Arc<Block>,
+        operator: O,
+        queue: Queue<O::Stage>,
+    ) -> Result<(O, QueryReservation)> {
+        let Self { querier, tenant, .. } = *self;
+        let mut scan = Box::new(Scan {
+            block: block.clone(),
+            operator,
+            queue,
+            buffers: ScanBuffers::default(),
+            stream: None,
+            stats: std::mem::take(&mut self.stats),
+            reservation: querier.memory.new_tenant_reservation(tenant),
+        });
+        let (mut permit, mut max_units, mut is_sequential) = (None, INITIAL_FETCH_UNITS, false);
+        let mut read_ahead: Option<(Vec<Range<u64>>, Pages)> = None;
+        while !scan.queue.is_empty() {
+            let (units, ranges) = plan_fetch(&scan.queue, 0, max_units);
+            if permit.is_none() && total_bytes(ranges.iter().cloned()) > SMALL_FETCH_BYTES {
+                let (acquired, waited) = querier.scan_queue.acquire(tenant, querier.max_scans()).await?;
+                permit = Some(acquired);
+                scan.stats.queue_seconds += waited.as_secs_f64();
+            }
+            // Pages must not be held while waiting: other scans may need their budget to make progress. For the same
+            // reason, only a scan with a permit reads ahead.
+            let needed_bytes = scan.memory_bytes() + SCAN_HEADROOM_BYTES;
+            read_ahead = read_ahead
+                .filter(|(fetched, _)| *fetched == ranges && scan.reservation.grow_to(needed_bytes).is_ok());
+            let pages = match read_ahead.take() {
+                Some((_, pages)) => pages,
+                None => {
+                    scan.reservation.resize(needed_bytes).await?;
+                    querier.blocks.fetch(block, ranges, &mut scan.stats).await?
+                }
+            };
+
+            let next_ranges = plan_fetch(&scan.queue, units, 2 * max_units).1;
+            let mut read_ahead_stats = QueryStats::default();
+            let fetch_next = async {
+                if permit.is_none() || !is_sequential || !querier.blocks.is_remote() || next_ranges.is_empty()
+                {
+                    return Ok(None);
+                }
+                let pages = querier.blocks.fetch(block, next_ranges.clone(), &mut read_ahead_stats).await?;
+                Ok(Some((next_ranges, pages)))
+            };
+            let bounds = querier.memory.bounds();
+            let process =
+                move |cancellation: &Cancellation| Ok((scan.process(&pages, bounds, cancellation)?, scan));
+            let (processed, queue_seconds);
+            (((processed, scan), queue_seconds), read_ahead) =
+                try_join(querier.pool.run_for(tenant, process), fetch_next).await?;
+            scan.stats.merge(&QueryStats { queue_seconds, ..read_ahead_stats });
+            if scan.stats.block_bytes > self.max_bytes {
+                return Err(crate::bytes_limit_error(scan.stats.block_bytes));
+            }
+            // If the operator needed other bytes first, the rest of the fetch was wasted.
+            is_sequential = processed >= units;
+            max_units =
+                if is_sequential { max_units.saturating_mul(2).min(1 << 16) } else { processed.max(1) };
+        }
+        let Scan { operator, stats, mut reservation, .. } = *scan;
+        self.stats = stats;
+        reservation.resize(operator.memory_bytes()).await?;
+        Ok((operator, reservation))
+    }
+}
+
+/// Returns the number of units to fetch together after the first `skip`, and their byte ranges.
+fn plan_fetch<S>(queue: &Queue<S>, skip: usize, max_units: usize) -> (usize, Vec<Range<u64>>) {
+    let (mut count, mut bytes, mut ranges) = (0, 0, Vec::new());
+    for unit in queue.iter().skip(skip).take(max_units) {
+        count += 1;
+        ranges.extend_from_slice(&unit.ranges);
+        bytes += total_bytes(unit.ranges.iter().cloned());
+        if bytes >= FETCH_BYTES {
+            break;
+        }
+    }
+    (count, ranges)
+}
+
+pub(crate) fn total_bytes(ranges: impl Iterator<Item = Range<u64>>) -> u64 {
+    ranges.map(|range| range.end - range.start).sum()
+}
+
+impl<O: Operator> Scan<O> {
+    /// Processes units as long as `pages` has their bytes. Returns their number.
+    fn process(&mut self, pages: &Pages, bounds: QueryBounds, cancellation: &Cancellation) -> Result<usize> {
+        let Self { block, operator, queue, buffers, stream, stats, reservation } = self;
+        let decoder = BlockDecoder::new(&block.meta, &pages.fetched, buffers);
+        let mut context = ScanContext { block, decoder, bounds, cancellation, stats, reservation, stream };
+        let is_fetched =
+            |unit: &Unit<O::Stage>| unit.ranges.iter().all(|range| pages.fetched.contains(range));
+        let mut processed = 0;
+        // The first unit always runs, so a truncated file causes an error instead of an endless loop.
+        while let Some(unit) = queue.pop_front_if(|unit| processed == 0 || is_fetched(unit)) {
+            cancellation.check()?;
+            operator.process(unit, queue, &mut context)?;
+            processed += 1;
+        }
+        Ok(processed)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let unit_bytes = |unit: &Unit<O::Stage>| unit.rows.memory_bytes() + size_of_val(&unit.ranges[..]);
+        self.operator.memory_bytes() + self.queue.iter().map(unit_bytes).sum::<usize>()
+    }
+}
+
+/// Returns the indexes of the filters that a row group's columns can evaluate, and adds their byte ranges.
+pub(crate) fn plan_filters(
+    filters: &[ColumnFilter],
+    columns: &RowGroupColumns,
+    optimizations: Optimizations,
+    stats: &mut QueryStats,
+    ranges: &mut Vec<Range<u64>>,
+) -> Vec<usize> {
+    let mut usable = Vec::new();
+    for (index, filter) in filters.iter().enumerate() {
+        match optimizations.plan_column_filter(filter.projection(), columns) {
+            Ok(()) => {
+                usable.push(index);
+                ranges.extend(columns.byte_ranges(filter.projection()));
+            }
+            Err(reason) => stats.explain.reject(Step::ColumnFilter, &reason),
+        }
+    }
+    usable
+}
+
+impl ScanContext<'_> {
+    /// Grows the reservation to cover an operator of `bytes` bytes and the scan's buffers.
+    pub(crate) fn reserve(&mut self, bytes: usize) -> Result<()> {
+        if bytes + SCAN_HEADROOM_BYTES / 2 <= self.reservation.bytes() {
+            return Ok(());
+        }
+        self.reservation.grow_to(bytes + SCAN_HEADROOM_BYTES)
+    }
+
+    /// Adds work that began at `started` to a step of the plan.
+    pub(crate) fn record(&mut self, step: Step, started: Instant, rows: u64, bytes: u64) {
+        let stats = self.stats.explain.step(step);
+        stats.blocks = 1;
+        stats.rows += rows;
+        stats.bytes += bytes;
+        stats.seconds += started.elapsed().as_secs_f64();
+    }
+
+    /// Returns the labels of a stream. Rows are grouped by stream, so only the last is cached.
+    pub(crate) fn stream_labels(&mut self, stream: u32) -> Result<Labels> {
+        if let Some((_, labels)) = self.stream.as_ref().filter(|(cached, _)| *cached == stream) {
+            return Ok(labels.clone());
+        }
+        let info = self.block.check(self.block.meta.streams().get(stream))?;
+        Ok(self.stream.insert((stream, info.labels)).1.clone())
+    }
+
+    /// Adds the columns of `projection` to the batch of a row group. Returns their compressed size.
+    pub(crate) fn read_columns(
+        &mut self,
+        group: usize,
+        rows: &RowSelection,
+        projection: &ColumnProjection,
+        batch: &mut ColumnBatch,
+    ) -> Result<u64> {
+        self.block.check(self.decoder.read_columns(group, rows, projection, batch))?;
+        self.reservation.grow_to(batch.memory_bytes())?;
+        Ok(total_bytes(self.block.check(self.block.meta.row_group_columns(group))?.byte_ranges(projection)))
+    }
+
+    /// Removes the rows of a row group that fail one of `filters`.
+    pub(crate) fn apply_filters<'f>(
+        &mut self,
+        filters: impl ExactSizeIterator<Item = &'f ColumnFilter>,
+        group: usize,
+        rows: &mut RowSelection,
+        batch: &mut ColumnBatch,
+    ) -> Result<()> {
+        if filters.len() == 0 {
+            return Ok(());
+        }
+        let (started, base) = (Instant::now(), self.block.meta.row_group_rows(group).start);
+        let (mut indexes, mut bytes) = (rows.to_indexes(base), 0);
+        let candidates = indexes.len();
+        for filter in filters {
+            if !indexes.is_empty() {
+                bytes += self.read_columns(group, rows, filter.projection(), batch)?;
+                filter.apply(batch, &mut indexes, self.bounds, self.cancellation);
+            }
+        }
+        if indexes.len() < candidates {
+            *rows = rows.with_indexes(base, &indexes);
+        }
+        self.stats.block_lines += (candidates - indexes.len()) as u64;
+        self.record(Step::ColumnFilter, started, indexes.len() as u64, bytes);
+        self.cancellation.check()
+    }
+
+    /// Decompresses a line page and returns those of `rows`, all in that page, that match `predicate`.
+    pub(crate) fn search_page(
+        &mut self,
+        page: usize,
+        rows: &RowSelection,
+        predicate: &PreparedPredicate,
+    ) -> Result<RowSelection> {
+        self.cancellation.check()?;
+        let matches = self.block.check(self.decoder.search_page(page, rows, predicate))?;
+        self.stats.blocks = 1;
+        self.stats.block_lines += rows.row_count();
+        self.stats.block_bytes += self.decoder.line_bytes(rows);
+        self.stats.post_filter_lines += matches.row_count();
+        self.stats.explain.step(Step::Lines).pages += 1;
+        Ok(matches)
+    }
+}

@@ -1,0 +1,301 @@
+//! Top-k operator: finds the newest or oldest matching entries of a block.
+//!
+//! Rows are sorted by stream, so the newest rows are spread across the pages. The operator first applies the column
+//! filters and reads the timestamps, which ranks each line page by its best candidate. It then visits the pages in
+//! rank order, keeping the best rows in a heap, until the next page cannot beat the worst of them. It therefore
+//! decompresses only pages that could contribute, once each.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use skald_logql::{PipelineTask, PlainLabels, ProcessedEntry};
+use skald_model::{ColumnBatch, Direction, EntryHash, Labels, LogEntry, Result, Step, TimeRange, Timestamp};
+use skald_rpc::memory::QueryReservation;
+use skald_rpc::tasks::LogTask;
+use skald_storage::block::{RowRun, RowSelection};
+use tokio::time::Instant;
+
+use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit, plan_filters, total_bytes};
+use crate::query_cache::CompiledLogQuery;
+use crate::removals::BlockDeleteFilter;
+use crate::select::{MAX_INLINE_STREAMS, SelectedRows};
+
+/// Candidate pages up to this total size are fetched together with the timestamps, which saves a round trip.
+const MAX_PREFETCH_BYTES: u64 = 1 << 20;
+
+struct TopK {
+    compiled: Arc<CompiledLogQuery>,
+    direction: Direction,
+    limit: usize,
+    range: TimeRange,
+    sequence: u32,
+    delete_filter: Option<BlockDeleteFilter>,
+    pipeline: Option<PipelineTask>,
+    /// The ranked pages, until all row groups are ranked.
+    pages: Vec<Unit<Stage>>,
+    /// The best rows so far, worst on top.
+    heap: BinaryHeap<Reverse<Candidate>>,
+    /// The result, once the last unit is processed.
+    entries: Vec<LogEntry>,
+    /// Memory used by the three collections.
+    bytes: usize,
+}
+
+enum Stage {
+    /// Apply these column filters to a row group, and rank its pages.
+    Rank { filters: Vec<usize> },
+    /// Search a line page.
+    Search { page: usize, best: Rank },
+}
+
+/// The sort key of a row; greater is better. Ties follow storage order, reversed for backward queries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank(i64, u32);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    rank: Rank,
+    stream: u32,
+    timestamp: Timestamp,
+    line: Bytes,
+    metadata: Labels,
+}
+
+/// Returns the first `task.limit` entries among the selected rows, and a reservation for their memory.
+pub(super) async fn first_entries(
+    block_task: &mut BlockTask<'_>,
+    SelectedRows { block, mut rows, mut range, delete_filter }: SelectedRows,
+    compiled: &Arc<CompiledLogQuery>,
+    task: &LogTask,
+    sequence: u32,
+) -> Result<(Vec<LogEntry>, QueryReservation)> {
+    let (direction, limit, query) = (task.direction, task.limit, &compiled.query);
+    if query.predicate.is_trivial()
+        && delete_filter.is_none()
+        && !query.pipeline.as_ref().is_some_and(|p| p.has_filters())
+    {
+        // Every selected row is a result, so page statistics bound the time range that has the first ones.
+        let (block, is_short) = (block.clone(), rows.runs().len() <= MAX_INLINE_STREAMS);
+        let narrow = move |_: &_| {
+            let range = block.check(rows.range_of_first_rows(&block.meta, range, direction, limit))?;
+            let streams: Vec<u32> =
+                rows.runs().chunk_by(|a, b| a.stream == b.stream).map(|runs| runs[0].stream).collect();
+            Ok((block.check(RowSelection::for_streams(&block.meta, &streams, range))?, range))
+        };
+        (rows, range) = block_task.compute(is_short, narrow).await?;
+    }
+
+    let meta = &block.meta;
+    let prefetches_pages =
+        total_bytes(rows.line_ranges(meta).chain(rows.metadata_ranges(meta))) <= MAX_PREFETCH_BYTES;
+    let mut queue = Queue::new();
+    for (group, rows) in rows.split_by_row_group(meta) {
+        let mut ranges =
+            if prefetches_pages { rows.entry_ranges(meta) } else { rows.timestamp_ranges(meta).collect() };
+        let (columns, optimizations) =
+            (block.check(meta.row_group_columns(group))?, block_task.querier.optimizations);
+        let filters =
+            plan_filters(&query.column_filters, columns, optimizations, &mut block_task.stats, &mut ranges);
+        queue.push_back(Unit { group, rows, ranges, stage: Stage::Rank { filters } });
+    }
+    let operator = TopK {
+        compiled: compiled.clone(),
+        direction,
+        limit,
+        range,
+        sequence,
+        delete_filter,
+        pipeline: query.pipeline.as_ref().map(|pipeline| pipeline.task()),
+        pages: Vec::new(),
+        heap: BinaryHeap::new(),
+        entries: Vec::new(),
+        bytes: 0,
+    };
+    let (operator, reservation) = block_task.scan(&block, operator, queue).await?;
+    Ok((operator.entries, reservation))
+}
+
+impl Operator for TopK {
+    type Stage = Stage;
+
+    fn process(
+        &mut self,
+        unit: Unit<Stage>,
+        queue: &mut Queue<Stage>,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.set_bounds(scan.bounds, scan.cancellation);
+        }
+        match unit.stage {
+            Stage::Rank { filters } => {
+                self.rank_pages(unit.group, unit.rows, &filters, scan)?;
+                if queue.is_empty() {
+                    self.pages.sort_unstable_by_key(|unit| Reverse(unit.stage.best()));
+                    queue.extend(self.pages.drain(..));
+                    self.bytes = 0;
+                }
+            }
+            Stage::Search { page, .. } => self.search_page(page, unit.rows, scan)?,
+        }
+        if queue.front().is_none_or(|next| next.stage.best().is_some_and(|best| !self.qualifies(best))) {
+            queue.clear();
+            self.finish(scan)?;
+        }
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Stage {
+    fn best(&self) -> Option<Rank> {
+        if let Stage::Search { best, .. } = self { Some(*best) } else { None }
+    }
+}
+
+impl Candidate {
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.line.len() + self.metadata.packed().len()
+    }
+}
+
+impl TopK {
+    fn rank(&self, timestamp: Timestamp, row: u32) -> Rank {
+        // Bitwise negation reverses the order.
+        if self.direction == Direction::Backward { Rank(timestamp, row) } else { Rank(!timestamp, !row) }
+    }
+
+    /// Returns the row that a better one would evict, once there are enough.
+    fn worst(&self) -> Option<&Candidate> {
+        self.heap.peek().filter(|_| self.heap.len() == self.limit).map(|Reverse(worst)| worst)
+    }
+
+    fn qualifies(&self, rank: Rank) -> bool {
+        self.worst().is_none_or(|worst| rank > worst.rank)
+    }
+
+    fn rank_pages(
+        &mut self,
+        group: usize,
+        mut rows: RowSelection,
+        filters: &[usize],
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
+        let (block, mut batch) = (scan.block, ColumnBatch::default());
+        let filters = filters.iter().map(|index| &self.compiled.query.column_filters[*index]);
+        scan.apply_filters(filters, group, &mut rows, &mut batch)?;
+
+        let (started, base) = (Instant::now(), block.meta.row_group_rows(group).start);
+        let bytes = total_bytes(rows.timestamp_ranges(&block.meta));
+        block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
+        rows.retain_time_range(self.range, base, &batch.timestamps);
+        for (page, rows) in rows.split_by_page(&block.meta) {
+            // Timestamps ascend, so the best row of a run is its first or its last.
+            let ends = rows.runs().iter().flat_map(|run| [run.rows.start, run.rows.end - 1]);
+            let Some(best) = ends.map(|row| self.rank(batch.timestamps[(row - base) as usize], row)).max()
+            else {
+                continue;
+            };
+            self.bytes += rows.memory_bytes();
+            self.pages.push(Unit {
+                group,
+                ranges: rows.entry_ranges(&block.meta),
+                rows,
+                stage: Stage::Search { page, best },
+            });
+        }
+        scan.record(Step::Columns, started, rows.row_count(), bytes);
+        Ok(())
+    }
+
+    fn search_page(&mut self, page: usize, mut rows: RowSelection, scan: &mut ScanContext<'_>) -> Result<()> {
+        let (started, block, mut timestamps) = (Instant::now(), scan.block, Vec::new());
+        let bytes = total_bytes(rows.line_ranges(&block.meta).chain(rows.metadata_ranges(&block.meta)));
+        if let Some(worst) = self.worst().map(|worst| worst.timestamp) {
+            let base = rows.runs()[0].rows.start;
+            block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;
+            let is_backward = self.direction == Direction::Backward;
+            let range = if is_backward {
+                TimeRange::new(worst, self.range.end)
+            } else {
+                TimeRange::inclusive(self.range.start, worst)
+            };
+            rows.retain_time_range(range, base, &timestamps);
+        }
+        let matches = scan.search_page(page, &rows, &self.compiled.filter.predicate)?;
+        // Visiting the best rows first avoids copying rows that a later one would evict.
+        let mut ranked = Vec::new();
+        for RowRun { stream, rows } in matches.runs() {
+            for row in rows.clone() {
+                ranked.push((self.rank(block.check(scan.decoder.timestamp(row))?, row), *stream, row));
+            }
+        }
+        ranked.sort_unstable();
+        while let Some((rank, stream, row)) = ranked.pop().filter(|(rank, ..)| self.qualifies(*rank)) {
+            self.offer(rank, stream, row, scan)?;
+        }
+        scan.record(Step::Lines, started, matches.row_count(), bytes);
+        Ok(())
+    }
+
+    /// Adds a row to the heap if it passes the delete filter and the pipeline's filters.
+    fn offer(&mut self, rank: Rank, stream: u32, row: u32, scan: &mut ScanContext<'_>) -> Result<()> {
+        let is_filtered = self.pipeline.is_some() || self.delete_filter.is_some();
+        let labels = is_filtered.then(|| scan.stream_labels(stream)).transpose()?;
+        let row = scan.block.check(scan.decoder.row(stream, row))?;
+        if let Some(labels) = &labels {
+            if self.delete_filter.as_mut().is_some_and(|filter| !filter.keeps(labels, &row)) {
+                return Ok(());
+            }
+            if let Some(pipeline) = &mut self.pipeline
+                && !pipeline.accepts(row.timestamp, row.line, labels, row.metadata)?
+            {
+                return Ok(());
+            }
+        }
+        let (line, metadata) = (Bytes::copy_from_slice(row.line), row.metadata.to_owned());
+        let candidate = Candidate { rank, stream, timestamp: row.timestamp, line, metadata };
+        self.bytes += candidate.memory_bytes();
+        self.heap.push(Reverse(candidate));
+        if self.heap.len() > self.limit {
+            self.bytes -= self.heap.pop().map_or(0, |Reverse(evicted)| evicted.memory_bytes());
+        }
+        scan.reserve(self.bytes)
+    }
+
+    /// Runs the pipeline on the rows of the heap. It can enlarge them, so the reservation may grow.
+    fn finish(&mut self, scan: &mut ScanContext<'_>) -> Result<()> {
+        let (started, block, mut plain) = (Instant::now(), scan.block, PlainLabels::default());
+        let mut candidates: Vec<_> = self.heap.drain().map(|Reverse(candidate)| candidate).collect();
+        // Labels are decoded once per stream.
+        candidates.sort_unstable_by_key(|candidate| candidate.stream);
+        let mut entries = Vec::with_capacity(candidates.len());
+        for candidate in candidates {
+            self.bytes -= candidate.memory_bytes();
+            let Candidate { rank, stream, timestamp, line, metadata } = candidate;
+            let (labels, identity) =
+                (scan.stream_labels(stream)?, EntryHash::new(timestamp, &line, metadata.as_ref()));
+            let processed = match &mut self.pipeline {
+                Some(pipeline) => pipeline.process(timestamp, &line, &labels, metadata.as_ref())?,
+                None => Some(ProcessedEntry { line, labels: plain.labels(&labels, metadata.as_ref()) }),
+            };
+            let Some(ProcessedEntry { line, labels }) = processed else { continue };
+            let stream = block.check(block.meta.streams().id(stream))?;
+            let entry = LogEntry { timestamp, line, labels, stream, identity, sequence: self.sequence };
+            self.bytes += entry.memory_bytes();
+            scan.reserve(self.bytes)?;
+            entries.push((rank, entry));
+        }
+        entries.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+        self.entries = entries.into_iter().map(|(_, entry)| entry).collect();
+        if !self.entries.is_empty() {
+            scan.record(Step::Lines, started, 0, 0);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,289 @@
+//! Aggregation operator: computes the partial aggregate of one block.
+//!
+//! In each row group, column filters narrow the selection, and the remaining rows are aggregated from columns. Lines
+//! are read only to apply line filters and delete requests, and for rows that the columns cannot serve.
+
+use std::sync::Arc;
+
+use skald_logql::{PartialAggregate, RangeLeaf, RangeObserver, RowGroups, Steps};
+use skald_model::{ColumnBatch, ColumnProjection, ColumnSource, QueryStats, Result, Step, TimeRange};
+use skald_rpc::memory::QueryReservation;
+use skald_storage::block::{RowRun, RowSelection};
+use tokio::time::Instant;
+
+use crate::Optimizations;
+use crate::blocks::Block;
+use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit, plan_filters, total_bytes};
+use crate::planner::check_fields;
+use crate::removals::BlockDeleteFilter;
+use crate::select::{RowFilter, SelectedRows};
+
+struct Aggregate {
+    leaf: Arc<RangeLeaf>,
+    filter: Arc<RowFilter>,
+    observer: RangeObserver,
+    range: TimeRange,
+    delete_filter: Option<BlockDeleteFilter>,
+    /// The labels that the pipeline reads when it runs on lines.
+    labels: ColumnProjection,
+    /// Whether any timestamp of the block gives the same result.
+    is_timeless: bool,
+}
+
+/// How a unit is processed.
+#[derive(Clone, Default)]
+struct Stage {
+    /// The column filters to apply first.
+    filters: Vec<usize>,
+    /// Whether rows are aggregated from columns where possible.
+    uses_columns: bool,
+    /// Whether the unit's ranges include its lines. If it needs them and they do not, it is queued again.
+    has_lines: bool,
+}
+
+/// Aggregates the selected rows at `steps`. Also returns a reservation for the result.
+pub(super) async fn aggregate_rows(
+    task: &mut BlockTask<'_>,
+    SelectedRows { block, rows, range, delete_filter }: SelectedRows,
+    leaf: &Arc<RangeLeaf>,
+    filter: &Arc<RowFilter>,
+    steps: Steps,
+) -> Result<(PartialAggregate, QueryReservation)> {
+    let totals = block.meta.streams().totals();
+    let operator = Aggregate {
+        observer: leaf.observer(steps)?,
+        is_timeless: !leaf.needs_timestamps()
+            && range.covers(totals.min_ts, totals.max_ts)
+            && leaf.window_granularity(steps, totals.min_ts, totals.max_ts).is_none(),
+        labels: ColumnProjection { labels: leaf.labels().clone(), fields: None },
+        leaf: leaf.clone(),
+        filter: filter.clone(),
+        range,
+        delete_filter,
+    };
+    let mut queue = Queue::new();
+    for (group, rows) in rows.split_by_row_group(&block.meta) {
+        queue.push_back(operator.plan(&block, group, rows, task.querier.optimizations, &mut task.stats)?);
+    }
+    let (operator, reservation) = task.scan(&block, operator, queue).await?;
+    Ok((operator.observer.finish(), reservation))
+}
+
+impl Aggregate {
+    /// Chooses the access path for the rows of one row group.
+    fn plan(
+        &self,
+        block: &Block,
+        group: usize,
+        rows: RowSelection,
+        optimizations: Optimizations,
+        stats: &mut QueryStats,
+    ) -> Result<Unit<Stage>> {
+        let (columns, mut filter_ranges) = (block.check(block.meta.row_group_columns(group))?, Vec::new());
+        let filters =
+            plan_filters(&self.leaf.column_filters, columns, optimizations, stats, &mut filter_ranges);
+        let projection = optimizations.plan_columns(&self.leaf, columns);
+        let coverage = projection.clone().and_then(|projection| check_fields(projection, columns));
+        if let Err(reason) = &coverage {
+            stats.explain.reject(Step::Columns, reason);
+        }
+        // After a column filter, only the pages of the remaining rows are fetched.
+        let has_lines = filters.is_empty() && (coverage.is_err() || self.filters_lines(&rows));
+        let mut unit =
+            self.unit(block, group, rows, Stage { filters, uses_columns: projection.is_ok(), has_lines })?;
+        unit.ranges.extend(filter_ranges);
+        Ok(unit)
+    }
+
+    fn unit(&self, block: &Block, group: usize, rows: RowSelection, stage: Stage) -> Result<Unit<Stage>> {
+        let (meta, columns) = (&block.meta, block.check(block.meta.row_group_columns(group))?);
+        let mut ranges: Vec<_> = columns.byte_ranges(self.projection(&stage)).collect();
+        if stage.has_lines || !self.is_timeless {
+            ranges.extend(rows.timestamp_ranges(meta));
+        }
+        if stage.has_lines {
+            ranges.extend(rows.line_ranges(meta));
+            if self.reads_metadata_map(block, group, &rows)? {
+                ranges.extend(rows.metadata_ranges(meta));
+            }
+        } else if self.leaf.needs_line_length() {
+            ranges.extend(rows.line_length_ranges(meta));
+        }
+        Ok(Unit { group, rows, ranges, stage })
+    }
+
+    /// Queues a unit that needs its lines. At the back, it is fetched together with others, but runs out of order.
+    fn requeue(&self, queue: &mut Queue<Stage>, unit: Unit<Stage>) {
+        if self.leaf.needs_timestamps() { queue.push_front(unit) } else { queue.push_back(unit) }
+    }
+
+    fn projection(&self, stage: &Stage) -> &ColumnProjection {
+        self.leaf.columns().ok().filter(|_| stage.uses_columns).unwrap_or(&self.labels)
+    }
+
+    fn applies_deletes(&self, rows: &RowSelection) -> bool {
+        self.delete_filter
+            .as_ref()
+            .is_some_and(|filter| rows.runs().iter().any(|run| filter.applies_to(run.stream)))
+    }
+
+    /// Returns `true` if a row cannot be aggregated before its line is checked.
+    fn filters_lines(&self, rows: &RowSelection) -> bool {
+        !self.filter.predicate.is_trivial() || self.applies_deletes(rows)
+    }
+
+    fn reads_metadata_map(&self, block: &Block, group: usize, rows: &RowSelection) -> Result<bool> {
+        let columns = block.check(block.meta.row_group_columns(group))?;
+        Ok(self.applies_deletes(rows) || columns.unavailable_metadata(&self.labels).is_some())
+    }
+
+    /// Aggregates `rows` from columns, and returns those that need their lines.
+    fn observe_columns(
+        &mut self,
+        groups: &mut RowGroups<'_>,
+        base: u32,
+        rows: &RowSelection,
+        indexes: &[u32],
+        scan: &mut ScanContext<'_>,
+    ) -> Result<RowSelection> {
+        let rest = self.observer.observe_batch(groups, indexes, &mut |bytes| scan.reserve(bytes))?;
+        scan.stats.explain.step(Step::Columns).rows += (indexes.len() - rest.len()) as u64;
+        Ok(rows.with_indexes(base, &rest))
+    }
+
+    /// Searches the pages of `rows`. Matching rows are aggregated from `groups` if possible, or else from their lines.
+    fn observe_lines(
+        &mut self,
+        group: usize,
+        rows: &RowSelection,
+        batch: &ColumnBatch,
+        mut groups: Option<RowGroups<'_>>,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
+        let (started, block, mut buffer) = (Instant::now(), scan.block, Vec::new());
+        let (base, reads_map) =
+            (block.meta.row_group_rows(group).start, self.reads_metadata_map(block, group, rows)?);
+        let mut matched = 0;
+        for (page, rows) in rows.split_by_page(&block.meta) {
+            let mut rows = scan.search_page(page, &rows, &self.filter.predicate)?;
+            if self.applies_deletes(&rows) {
+                rows = self.retained_rows(&rows, scan)?;
+            }
+            matched += rows.row_count();
+            if let Some(groups) = &mut groups {
+                rows = self.observe_columns(groups, base, &rows, &rows.to_indexes(base), scan)?;
+            }
+            for RowRun { stream, rows } in rows.runs().iter().cloned() {
+                let labels = scan.stream_labels(stream)?;
+                for row in rows {
+                    let (line, metadata) = if reads_map {
+                        let row = block.check(scan.decoder.row(stream, row))?;
+                        (row.line, row.metadata)
+                    } else {
+                        (
+                            scan.decoder.line(row),
+                            batch.pack_labels(ColumnSource::Metadata, row - base, &mut buffer),
+                        )
+                    };
+                    self.observer.observe(
+                        batch.timestamps[(row - base) as usize],
+                        line,
+                        &labels,
+                        metadata,
+                    )?;
+                    // Labels that the query extracts can be long, so the reservation is checked for every row.
+                    scan.reserve(self.observer.memory_bytes())?;
+                }
+            }
+        }
+        scan.record(Step::Lines, started, matched, total_bytes(rows.line_ranges(&block.meta)));
+        Ok(())
+    }
+
+    /// Returns those of `rows`, which are in the page searched last, that are neither deleted nor expired.
+    fn retained_rows(&mut self, rows: &RowSelection, scan: &mut ScanContext<'_>) -> Result<RowSelection> {
+        let mut retained = RowSelection::default();
+        for RowRun { stream, rows } in rows.runs().iter().cloned() {
+            let labels = scan.stream_labels(stream)?;
+            for index in rows {
+                let row = scan.block.check(scan.decoder.row(stream, index))?;
+                if self.delete_filter.as_mut().is_none_or(|filter| filter.keeps(&labels, &row)) {
+                    retained.push(stream, index..index + 1);
+                }
+            }
+        }
+        Ok(retained)
+    }
+}
+
+impl Operator for Aggregate {
+    type Stage = Stage;
+
+    fn process(
+        &mut self,
+        unit: Unit<Stage>,
+        queue: &mut Queue<Stage>,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
+        let Unit { group, mut rows, stage, .. } = unit;
+        let (block, leaf, mut batch) = (scan.block, self.leaf.clone(), ColumnBatch::default());
+        scan.stats.blocks = 1;
+        self.observer.set_bounds(scan.bounds, scan.cancellation);
+        scan.apply_filters(
+            stage.filters.iter().map(|index| &leaf.column_filters[*index]),
+            group,
+            &mut rows,
+            &mut batch,
+        )?;
+
+        let (started, group_rows, mut bytes) = (Instant::now(), block.meta.row_group_rows(group), 0);
+        let base = group_rows.start;
+        if self.is_timeless && !stage.has_lines {
+            batch.timestamps = vec![block.meta.streams().totals().min_ts; group_rows.len()];
+        } else {
+            bytes += total_bytes(rows.timestamp_ranges(&block.meta));
+            block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
+            rows.retain_time_range(self.range, base, &batch.timestamps);
+        }
+        let reads_lines_first = !stage.uses_columns || self.filters_lines(&rows);
+        if rows.is_empty() {
+            return Ok(());
+        } else if reads_lines_first && !stage.has_lines {
+            self.requeue(
+                queue,
+                self.unit(block, group, rows, Stage { filters: Vec::new(), has_lines: true, ..stage })?,
+            );
+            return Ok(());
+        }
+
+        bytes += scan.read_columns(group, &rows, self.projection(&stage), &mut batch)?;
+        if stage.uses_columns && leaf.needs_line_length() {
+            block.check(scan.decoder.read_line_lengths(&rows, base, &mut batch.line_lengths))?;
+        }
+        let indexes = if stage.uses_columns { rows.to_indexes(base) } else { Vec::new() };
+        let mut groups = stage.uses_columns.then(|| leaf.group_rows(&batch, &indexes)).flatten();
+        if let Some(mut groups) = groups.take_if(|_| !reads_lines_first) {
+            rows = self.observe_columns(&mut groups, base, &rows, &indexes, scan)?;
+            let observed = indexes.len() as u64 - rows.row_count();
+            scan.stats.block_lines += observed;
+            scan.stats.post_filter_lines += observed;
+        }
+        scan.record(Step::Columns, started, 0, bytes);
+        if stage.has_lines && !rows.is_empty() {
+            self.observe_lines(group, &rows, &batch, groups, scan)?;
+        } else if !rows.is_empty() {
+            if scan.stats.explain.rejections.iter().all(|rejection| rejection.step != Step::Columns) {
+                scan.stats.explain.reject(Step::Columns, "some rows have an error or another format");
+            }
+            self.requeue(
+                queue,
+                self.unit(block, group, rows, Stage { has_lines: true, ..Stage::default() })?,
+            );
+        }
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.observer.memory_bytes()
+    }
+}

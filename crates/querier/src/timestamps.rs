@@ -1,0 +1,58 @@
+//! An operator that visits the timestamps of the selected rows.
+
+use std::sync::Arc;
+
+use skald_model::{Result, Timestamp};
+use skald_storage::block::{RowRun, RowSelection};
+
+use crate::blocks::Block;
+use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit};
+
+/// Receives the timestamps of a scan, in storage order.
+pub(crate) trait TimestampVisitor: Send + 'static {
+    fn visit(&mut self, run: &RowRun, timestamps: &[Timestamp]) -> Result<()>;
+}
+
+struct TimestampScan<V> {
+    visitor: V,
+    timestamps: Vec<Timestamp>,
+}
+
+impl BlockTask<'_> {
+    /// Passes the timestamps of `rows` to `visitor`, and returns it.
+    pub(crate) async fn scan_timestamps<V: TimestampVisitor>(
+        &mut self,
+        block: &Arc<Block>,
+        rows: &RowSelection,
+        visitor: V,
+    ) -> Result<V> {
+        let to_unit = |(group, rows): (usize, RowSelection)| Unit {
+            group,
+            ranges: rows.timestamp_ranges(&block.meta).collect(),
+            rows,
+            stage: (),
+        };
+        let queue = rows.split_by_row_group(&block.meta).into_iter().map(to_unit).collect();
+        Ok(self.scan(block, TimestampScan { visitor, timestamps: Vec::new() }, queue).await?.0.visitor)
+    }
+}
+
+impl<V: TimestampVisitor> Operator for TimestampScan<V> {
+    type Stage = ();
+
+    fn process(&mut self, unit: Unit<()>, _: &mut Queue<()>, scan: &mut ScanContext<'_>) -> Result<()> {
+        let base = scan.block.meta.row_group_rows(unit.group).start;
+        scan.block.check(scan.decoder.read_timestamps(&unit.rows, base, &mut self.timestamps))?;
+        let visit = |run: &RowRun| {
+            self.visitor.visit(
+                run,
+                &self.timestamps[(run.rows.start - base) as usize..(run.rows.end - base) as usize],
+            )
+        };
+        unit.rows.runs().iter().try_for_each(visit)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of_val(&self.timestamps[..])
+    }
+}

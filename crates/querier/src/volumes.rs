@@ -1,0 +1,113 @@
+//! Volume tasks: entries and bytes per stream and time step.
+//!
+//! The stream index has the totals of each stream. If a step or the time range ends within a stream, its timestamps
+//! are counted, and its bytes are prorated by those counts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skald_model::{Cancellation, Result, StepVolume, TimeRange, Timestamp, VolumeCollector, VolumeSpec};
+use skald_removal::RemovalRules;
+use skald_rpc::querier::BlockRef;
+use skald_rpc::tasks::VolumesTask;
+use skald_storage::block::{RowRun, RowSelection};
+
+use crate::blocks::Block;
+use crate::executor::BlockTask;
+use crate::removals::{entry_source, remaining_chunk};
+use crate::timestamps::TimestampVisitor;
+
+impl BlockTask<'_> {
+    /// Adds the volumes of one block to `collector`.
+    pub(crate) async fn add_volumes(
+        &mut self,
+        reference: &BlockRef,
+        block: Arc<Block>,
+        task: &VolumesTask,
+        rules: &RemovalRules,
+        mut collector: VolumeCollector,
+    ) -> Result<VolumeCollector> {
+        let (streams, spec, rules, source) =
+            (task.streams.clone(), task.spec.clone(), rules.clone(), entry_source(reference));
+        let opened = block.clone();
+        let add_totals = move |cancellation: &Cancellation| {
+            let (index, mut split_rows) = (opened.meta.streams(), RowSelection::default());
+            for stream in opened.check(index.select_any(&streams.selectors, streams.range))? {
+                cancellation.check()?;
+                let info = opened.check(index.get(stream))?;
+                let Some(chunk) = remaining_chunk(&rules, &source, &info, info.bytes + info.metadata_bytes)
+                else {
+                    continue;
+                };
+                let is_split = !streams.range.covers(info.min_ts, info.max_ts)
+                    || spec.step_index(info.min_ts) != spec.step_index(info.max_ts);
+                // Loki prorates by time. So does Skald if some of the entries are deleted or expired.
+                if is_split && !spec.round_to_kib && chunk.entries == info.rows.len() as u64 {
+                    opened.check(split_rows.add_stream(&opened.meta, stream, streams.range))?;
+                } else {
+                    collector.add_chunk(&info.labels, &chunk)?;
+                }
+            }
+            Ok((collector, split_rows))
+        };
+        let (collector, split_rows) = self.compute(false, add_totals).await?;
+        let counter = StepCounter {
+            block: block.clone(),
+            range: task.streams.range,
+            spec: task.spec.clone(),
+            collector,
+            stream: 0,
+            counts: BTreeMap::new(),
+        };
+        let mut counter = self.scan_timestamps(&block, &split_rows, counter).await?;
+        counter.finish_stream()?;
+        Ok(counter.collector)
+    }
+}
+
+struct StepCounter {
+    block: Arc<Block>,
+    range: TimeRange,
+    spec: VolumeSpec,
+    collector: VolumeCollector,
+    /// The current stream, and its number of entries by step.
+    stream: u32,
+    counts: BTreeMap<i64, u64>,
+}
+
+impl TimestampVisitor for StepCounter {
+    fn visit(&mut self, run: &RowRun, timestamps: &[Timestamp]) -> Result<()> {
+        if run.stream != self.stream {
+            self.finish_stream()?;
+            self.stream = run.stream;
+        }
+        let mut rest = &timestamps[self.range.index_range(timestamps)];
+        while let Some(first) = rest.first() {
+            let step = self.spec.step_index(*first);
+            let count = rest.partition_point(|timestamp| *timestamp < self.spec.step_end(step)).max(1);
+            *self.counts.entry(step).or_default() += count as u64;
+            rest = &rest[count..];
+        }
+        Ok(())
+    }
+}
+
+impl StepCounter {
+    fn finish_stream(&mut self) -> Result<()> {
+        if self.counts.is_empty() {
+            return Ok(());
+        }
+        let info = self.block.check(self.block.meta.streams().get(self.stream))?;
+        // Rounding errors cancel out in differences of prefixes.
+        let prefix_bytes = |entries: u64| {
+            (u128::from(info.bytes + info.metadata_bytes) * u128::from(entries) / info.rows.len() as u128)
+                as u64
+        };
+        let mut seen = 0;
+        let steps = std::mem::take(&mut self.counts).into_iter().map(|(step, entries)| {
+            seen += entries;
+            StepVolume { step, chunks: 1, entries, bytes: prefix_bytes(seen) - prefix_bytes(seen - entries) }
+        });
+        self.collector.add_exact(&info.labels, steps.collect())
+    }
+}

@@ -1,0 +1,427 @@
+//! Differential test of the read path: random tasks over random tables must return what a plain scan returns,
+//! whichever optimizations and caches serve them.
+//!
+//! `SKALD_SEEDS=N` runs N tables per test. A failure names its seed and its query.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
+
+mod model;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skald_logql::Steps;
+use skald_model::removal::RemovalSpec;
+use skald_model::time::SECOND;
+use skald_model::{
+    Direction, Explain, Labels, LogEntry, Result, Step, TimeRange, Verdict, VolumeGroups, VolumeSpec,
+};
+use skald_querier::{Config, Optimizations, Querier};
+use skald_removal::RemovalRules;
+use skald_rpc::Querier as _;
+use skald_rpc::querier::BlockRef;
+use skald_rpc::tasks::{EntryKey, FindEntriesTask, LogTask, MetricTask, StreamsTask, VolumesTask};
+
+use model::random::Generator;
+use model::{
+    Entry, Samples, Table, compile_metric, log_task, merge_results, metric_task, rewrite_options, scan_logs,
+    scan_metric, tenant,
+};
+
+const QUERIES_PER_TABLE: usize = 40;
+
+/// A random table, and queriers that differ in their optimizations.
+struct Fixture {
+    random: Generator,
+    table: Table,
+    blocks: Vec<BlockRef>,
+    removals: Arc<RemovalSpec>,
+    /// Without a results cache.
+    uncached: Vec<(String, Querier)>,
+    cached: Querier,
+}
+
+/// What the tasks of a test have done.
+#[derive(Default)]
+struct Report {
+    failures: Vec<String>,
+    explain: Explain,
+    rejections: BTreeSet<(Step, String)>,
+    queries: usize,
+    queries_with_results: usize,
+}
+
+#[tokio::test]
+async fn log_queries_match_plain_scan() {
+    let mut report = Report::default();
+    for seed in seeds() {
+        let mut fixture = Fixture::new(seed).await;
+        for _ in 0..QUERIES_PER_TABLE {
+            fixture.check_log_query(seed, &mut report).await;
+        }
+    }
+    report.assert_success(&[
+        Step::ResultsCache,
+        Step::IdFilter,
+        Step::TermIndex,
+        Step::ColumnFilter,
+        Step::Lines,
+    ]);
+}
+
+#[tokio::test]
+async fn metric_queries_match_plain_scan() {
+    let mut report = Report::default();
+    for seed in seeds() {
+        let mut fixture = Fixture::new(seed).await;
+        for _ in 0..QUERIES_PER_TABLE {
+            fixture.check_metric_query(seed, &mut report).await;
+        }
+    }
+    // The first two steps run in the query frontend.
+    report.assert_success(&Step::ALL[2..]);
+    for (step, reason) in [
+        (Step::Rollup, "duplicates"),
+        (Step::Rollup, "not aligned"),
+        (Step::Rollup, "delete request"),
+        (Step::Rollup, "does not have the label"),
+        (Step::ColumnFilter, "has no column"),
+        (Step::Columns, "without field columns"),
+        (Step::Columns, "structured metadata"),
+        (Step::Columns, "some rows"),
+    ] {
+        let is_rejected =
+            report.rejections.iter().any(|(found, text)| *found == step && text.contains(reason));
+        assert!(is_rejected, "no query fell back from {step:?} because of {reason:?}");
+    }
+}
+
+/// The plain scan of a metric query extracts only the labels that it needs. A log query extracts all of them.
+#[tokio::test]
+async fn plain_scan_counts_the_entries_of_the_log_query() {
+    let mut failures = Vec::new();
+    for seed in seeds() {
+        let mut random = Generator::new(seed);
+        let table = random.table().await;
+        let (mut entries, end) = (table.entries(None), 86_400 * SECOND);
+        // A parser stops once it has all needed labels, so it misses an error or an unterminated object after them.
+        let count = |entry: &Entry, byte: u8| entry.line.iter().filter(|found| **found == byte).count();
+        entries.retain(|entry| count(entry, b'{') == count(entry, b'}'));
+        let queries = (0..QUERIES_PER_TABLE).map(|_| (random.log_query(), random.name()));
+        for (log, name) in queries.filter(|(log, _)| !log.contains("| __error__")) {
+            let mut expected = Samples::new();
+            for LogEntry { labels, .. } in scan_logs(&entries, &log_task(&log, 0)) {
+                let value = [&labels.parsed, &labels.structured_metadata, &labels.stream]
+                    .iter()
+                    .find_map(|l| l.get(name));
+                let series = Labels::from_pairs(value.filter(|v| !v.is_empty()).map(|value| (name, value)));
+                *expected.entry((series.to_string(), end)).or_default() += 1.0;
+            }
+            let query = format!("sum by ({name}) (count_over_time({log} | drop __error__ [1d]))");
+            let actual = scan_metric(&entries, &compile_metric(&query), Steps::instant(end));
+            let difference = compare_samples(&actual, &Ok(expected));
+            failures.extend(difference.map(|difference| format!("seed {seed}: {query}\n{difference}")));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+#[tokio::test]
+async fn kept_labels_distinguish_series_without_a_grouping() {
+    let mut table = Table::new();
+    table.flush([Entry::new(1, "level=info"), Entry::new(2, "level=warn")]).await;
+    let (text, steps) =
+        (r#"count_over_time({app="a"} | logfmt | keep level [1m])"#, Steps::instant(9 * SECOND));
+    let querier = table.querier(&Config::default());
+    let result = querier.query_metric(metric_task(text, steps), table.blocks(), Vec::new()).await.unwrap();
+    assert_eq!(result.stats.explain.get(Step::Columns).unwrap().rows, 2);
+    assert_eq!(merge_results(&compile_metric(text), &[result], steps).unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn finds_exactly_the_retained_entries() {
+    for seed in seeds() {
+        let Fixture { mut random, table, blocks, removals, cached, .. } = Fixture::new(seed).await;
+        for (removals, percent) in [(None, 1), (None, 100), (Some(removals), 50)] {
+            let mut entries = BTreeSet::new();
+            for entry in table.entries(None).into_iter().filter(|_| random.chance(percent)) {
+                entries.extend([entry.key(), Entry { line: "absent".into(), ..entry.clone() }.key()]);
+            }
+            let retained: BTreeSet<EntryKey> =
+                table.entries(removals.as_deref()).iter().map(|e| e.key()).collect();
+            let task =
+                FindEntriesTask { tenant: tenant(), entries: entries.iter().copied().collect(), removals };
+            let mut found = cached.find_entries(task, blocks.clone()).await.unwrap();
+            found.sort_unstable();
+            assert!(
+                found.iter().eq(entries.intersection(&retained)),
+                "seed {seed}, {percent}% of the entries"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn index_tasks_list_every_stream_with_retained_entries() {
+    for seed in seeds() {
+        let Fixture { table, blocks, removals, cached, .. } = Fixture::new(seed).await;
+        let task = StreamsTask { removals: Some(removals.clone()), ..streams_task(TimeRange::ALL) };
+        let streams = cached.streams(task.clone(), blocks.clone()).await.unwrap();
+        let retained = table.entries(Some(&removals));
+        for entry in &retained {
+            let stream = streams.iter().find(|stream| stream.labels == entry.stream);
+            assert!(stream.is_some_and(|s| (s.min_ts..=s.max_ts).contains(&entry.timestamp)), "seed {seed}");
+        }
+        // Only the lines can tell whether a delete request has left a stream empty.
+        if removals.deletes.is_empty() {
+            assert_eq!(streams.len(), retained.iter().map(|e| &e.stream).collect::<BTreeSet<_>>().len());
+        }
+        let volumes =
+            cached.volumes(VolumesTask { streams: task, spec: volume_spec(0) }, blocks).await.unwrap();
+        assert!(volumes.iter().map(|v| &v.labels).eq(streams.iter().map(|s| &s.labels)), "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn volumes_count_the_entries_of_each_step() {
+    for seed in seeds() {
+        let Fixture { mut random, table, blocks, cached, .. } = Fixture::new(seed).await;
+        for step in [0, 7, 60, 900] {
+            let task = VolumesTask { streams: streams_task(random.range()), spec: volume_spec(step) };
+            // Volumes are not deduplicated.
+            let mut expected: BTreeMap<(&Labels, i64), u64> = BTreeMap::new();
+            for entry in table.runs.iter().flat_map(|run| &run.entries) {
+                if task.streams.range.contains(entry.timestamp) {
+                    *expected.entry((&entry.stream, task.spec.step_index(entry.timestamp))).or_default() += 1;
+                }
+            }
+            let volumes = cached.volumes(task, blocks.clone()).await.unwrap();
+            let actual =
+                volumes.iter().flat_map(|v| v.steps.iter().map(|s| ((&v.labels, s.step), s.entries)));
+            assert_eq!(actual.collect::<BTreeMap<_, _>>(), expected, "seed {seed}, step {step}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn volume_of_a_burst_survives_compaction() {
+    let mut table = Table::new();
+    table.flush([Entry::new(0, "0000")]).await;
+    table.flush((0..2000).map(|n| Entry::new(1830, &format!("{n:04}")))).await;
+    table.flush([Entry::new(5000, "0000")]).await;
+    table.compact(3, &rewrite_options()).await;
+    let task = VolumesTask { streams: streams_task(TimeRange::ALL), spec: volume_spec(60) };
+    let volumes = table.querier(&Config::default()).volumes(task, table.blocks()).await.unwrap();
+    let steps: Vec<_> = volumes[0].steps.iter().map(|s| (s.step, s.entries, s.bytes)).collect();
+    assert_eq!(steps, [(0, 1, 4), (30, 2000, 8000), (83, 1, 4)]);
+}
+
+#[expect(clippy::disallowed_methods, reason = "longer runs set the number of seeds")]
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("SKALD_SEEDS").map_or(16, |count| count.parse().unwrap())
+}
+
+fn streams_task(range: TimeRange) -> StreamsTask {
+    StreamsTask { tenant: tenant(), range, selectors: [].into(), removals: None }
+}
+
+fn volume_spec(step_seconds: i64) -> VolumeSpec {
+    VolumeSpec { step: step_seconds * SECOND, groups: VolumeGroups::Streams, round_to_kib: false }
+}
+
+impl Fixture {
+    async fn new(seed: u64) -> Self {
+        let mut random = Generator::new(seed);
+        let (table, removals) = (random.table().await, random.removals());
+        let all = Optimizations::default();
+        let uncached = [
+            all,
+            Optimizations { rollup: false, ..all },
+            Optimizations { line_indexes: false, ..all },
+            Optimizations { column_filters: false, ..all },
+            Optimizations { columns: false, ..all },
+            Optimizations { rollup: false, line_indexes: false, column_filters: false, columns: false },
+        ];
+        let config = Config { results_cache_bytes: 0, ..Config::default() };
+        let mut uncached =
+            Vec::from(uncached.map(|o| (format!("{o:?}"), table.querier(&config).with_optimizations(o))));
+        let small = Config { max_concurrent: 1, max_fetch_bytes: 8000, block_cache_bytes: 50_000, ..config };
+        uncached.push(("bucket with small budgets".to_owned(), table.bucket_querier(&small).await));
+        let results_cache_bytes = random.pick(&[20_000, 32 << 20, 32 << 20]);
+        let cached = table.querier(&Config { results_cache_bytes, ..config });
+        Self { blocks: table.blocks(), random, table, removals, uncached, cached }
+    }
+
+    /// Returns the blocks that a query frontend passes to tasks: those that are not entirely removed.
+    fn candidates(&self, removals: Option<&RemovalSpec>) -> Vec<BlockRef> {
+        let rules = removals.map_or_else(RemovalRules::default, |spec| RemovalRules::compile(spec).unwrap());
+        let entries = self.table.runs.iter().flat_map(|run| &run.blocks);
+        let candidates =
+            entries.zip(&self.blocks).filter(|(entry, _)| rules.block_verdict(entry) != Verdict::Drop);
+        candidates.map(|(_, block)| block.clone()).collect()
+    }
+
+    async fn check_log_query(&mut self, seed: u64, report: &mut Report) {
+        let query = self.random.log_query();
+        let stored = self.table.runs.iter().flat_map(|run| &run.entries);
+        let mut seen = BTreeSet::new();
+        let duplicates: BTreeSet<EntryKey> =
+            stored.map(Entry::key).filter(|key| !seen.insert(*key)).collect();
+        // The later rounds find what the earlier ones cached, for other ranges and rules.
+        for round in 0..3 {
+            let task = LogTask {
+                range: self.random.range(),
+                direction: self.random.pick(&[Direction::Forward, Direction::Backward]),
+                removals: self.random.chance(35).then(|| self.removals.clone()),
+                ..log_task(&query, self.random.pick(&[1, 7, 100, 5000]))
+            };
+            let expected = scan_logs(&self.table.entries(task.removals.as_deref()), &task);
+            let blocks = self.candidates(task.removals.as_deref());
+            report.add_query(!expected.is_empty());
+            for (name, querier) in self.queriers(round) {
+                let result = querier.query_logs(task.clone(), blocks.clone()).await;
+                let difference = result.map_or_else(
+                    |error| Some(error.to_string()),
+                    |result| {
+                        report.add_plan(&result.stats.explain);
+                        compare_logs(&result.entries, &expected, task.limit, &duplicates)
+                    },
+                );
+                if let Some(difference) = difference {
+                    let LogTask { range, direction, limit, removals, .. } = &task;
+                    let context =
+                        format!("{range:?} {direction:?}, limit {limit}, rules: {}", removals.is_some());
+                    return report
+                        .failures
+                        .push(format!("seed {seed}: {query}\n{context}, {name}\n{difference}"));
+                }
+            }
+        }
+    }
+
+    async fn check_metric_query(&mut self, seed: u64, report: &mut Report) {
+        let (text, first_steps) = self.random.metric_query();
+        let query = compile_metric(&text);
+        // The later rounds find what the earlier ones cached, for shifted steps and other rules.
+        for round in 0..3 {
+            let shift = round * first_steps.step().max(60 * SECOND);
+            let steps =
+                Steps::range(first_steps.start() + shift, first_steps.end() + shift, first_steps.step());
+            let removals = self.random.chance(30).then(|| self.removals.clone());
+            let task = MetricTask { removals, ..metric_task(&text, steps) };
+            let expected = scan_metric(&self.table.entries(task.removals.as_deref()), &query, steps);
+            let blocks = self.candidates(task.removals.as_deref());
+            // Ties between blocks follow the order of the merge, so each task gets consecutive blocks.
+            let blocks_per_task = self.random.pick(&[1, 2, usize::MAX]);
+            report.add_query(expected.as_ref().is_ok_and(|samples| !samples.is_empty()));
+            for (name, querier) in self.queriers(round) {
+                let actual = async {
+                    let mut results = Vec::new();
+                    for own in blocks.chunks(blocks_per_task) {
+                        let others = blocks.iter().filter(|block| !own.contains(block)).cloned().collect();
+                        let result = querier.query_metric(task.clone(), own.to_vec(), others).await?;
+                        report.add_plan(&result.stats.explain);
+                        results.push(result);
+                    }
+                    merge_results(&query, &results, steps)
+                };
+                if let Some(difference) = compare_samples(&actual.await, &expected) {
+                    let context = format!("{steps:?}, rules: {}", task.removals.is_some());
+                    return report
+                        .failures
+                        .push(format!("seed {seed}: {text}\n{context}, {name}\n{difference}"));
+                }
+            }
+        }
+    }
+
+    /// Returns the queriers to compare in a round. The one with a cache occurs twice, so that it is also warm.
+    fn queriers(&self, round: i64) -> impl Iterator<Item = (&str, &Querier)> {
+        let uncached = self.uncached.iter().filter(move |_| round == 0);
+        let cached = [("results cache", &self.cached), ("warm results cache", &self.cached)];
+        uncached.map(|(name, querier)| (name.as_str(), querier)).chain(cached)
+    }
+}
+
+/// Describes how `actual` differs from the first `limit` of `expected`. Entries with equal timestamps must be in
+/// arrival order within a result stream, except for `duplicates`, which have arrived more than once.
+fn compare_logs(
+    actual: &[LogEntry],
+    expected: &[LogEntry],
+    limit: usize,
+    duplicates: &BTreeSet<EntryKey>,
+) -> Option<String> {
+    let key = |e: &LogEntry| EntryKey { stream: e.stream, timestamp: e.timestamp, hash: e.identity };
+    let (actual_by_key, expected_by_key): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        (actual.iter().map(|e| (key(e), e)).collect(), expected.iter().map(|e| (key(e), e)).collect());
+    for entry in actual {
+        let counterpart = expected_by_key.get(&key(entry));
+        if counterpart.is_none_or(|e| (&e.line, &e.labels) != (&entry.line, &entry.labels)) {
+            return Some(format!("got {entry:?}, expected {counterpart:?}"));
+        }
+    }
+    let first = &expected[..limit.min(expected.len())];
+    if actual_by_key.len() != actual.len()
+        || !actual.iter().map(|e| e.timestamp).eq(first.iter().map(|e| e.timestamp))
+    {
+        let missing = first.iter().find(|e| !actual_by_key.contains_key(&key(e)));
+        return Some(format!(
+            "got {} entries, expected {}, among them {missing:?}",
+            actual.len(),
+            first.len()
+        ));
+    }
+    let ties = |entries: &[LogEntry]| {
+        let mut ties: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for e in entries.iter().filter(|e| !duplicates.contains(&key(e))) {
+            ties.entry((e.timestamp, e.stream, e.labels.stream.clone())).or_default().push(e.identity);
+        }
+        ties
+    };
+    let expected_ties = ties(expected);
+    let unordered = ties(actual).into_iter().find(|(tie, order)| !expected_ties[tie].starts_with(order));
+    unordered.map(|(tie, _)| format!("entries are out of order at {tie:?}"))
+}
+
+/// Describes how two results differ, apart from rounding and the entry that a pipeline error names.
+fn compare_samples(actual: &Result<Samples>, expected: &Result<Samples>) -> Option<String> {
+    let (actual, expected) = match (actual, expected) {
+        (Ok(actual), Ok(expected)) => (actual, expected),
+        (Err(a), Err(b)) if [a, b].iter().all(|e| e.message.contains("pipeline error")) => return None,
+        _ => return Some(format!("got {:?}, expected {:?}", actual.as_ref().err(), expected.as_ref().err())),
+    };
+    let is_close =
+        |a: f64, b: f64| a == b || (a.is_nan() && b.is_nan()) || (a - b).abs() / a.abs().max(1.0) < 1e-7;
+    actual.keys().chain(expected.keys()).find_map(|key| match (actual.get(key), expected.get(key)) {
+        (Some(a), Some(b)) if is_close(*a, *b) => None,
+        (a, b) => Some(format!("got {a:?}, expected {b:?} for {key:?}")),
+    })
+}
+
+impl Report {
+    fn add_query(&mut self, has_results: bool) {
+        self.queries += 1;
+        self.queries_with_results += usize::from(has_results);
+    }
+
+    fn add_plan(&mut self, explain: &Explain) {
+        self.explain.merge(explain);
+        // A merged plan keeps only the first rejections.
+        self.rejections.extend(explain.rejections.iter().map(|r| (r.step, r.reason.clone())));
+    }
+
+    /// Asserts that all results were right, that enough were not empty, and that `steps` contributed to them.
+    fn assert_success(&self, steps: &[Step]) {
+        let Self { failures, queries, queries_with_results, .. } = self;
+        let first_failures = failures[..failures.len().min(20)].join("\n\n");
+        assert!(failures.is_empty(), "{} queries failed:\n{first_failures}", failures.len());
+        assert!(
+            4 * queries_with_results > *queries,
+            "{queries_with_results} of {queries} queries had results"
+        );
+        for step in steps {
+            let stats = self.explain.get(*step).copied().unwrap_or_default();
+            let work = if *step == Step::ResultsCache { stats.blocks } else { stats.rows + stats.pages };
+            assert!(work > 0, "no query used {step:?}");
+        }
+    }
+}

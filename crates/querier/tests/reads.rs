@@ -1,0 +1,238 @@
+//! Tests that tasks read no more than they need. Statistics and unreadable blocks detect unnecessary reads.
+//! `differential.rs` tests the results.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
+
+mod model;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use skald_logql::Steps;
+use skald_model::removal::{DeleteRule, NEVER, RemovalSpec};
+use skald_model::time::SECOND;
+use skald_model::{Labels, QueryStats, Result, Step, TimeRange};
+use skald_querier::{Config, Querier};
+use skald_rpc::Querier as _;
+use skald_rpc::querier::BlockRef;
+use skald_rpc::tasks::{LogTask, MetricTask};
+use skald_storage::block::format::ROLLUP;
+use skald_storage::block::{BlockOptions, SectionDirectory};
+
+use model::{Entry, Samples, Table, compile_metric, field_options, log_task, merge_results, metric_task};
+
+/// Its line filter makes this query read lines.
+const COUNT_LINES: &str = r#"count_over_time({app="a"} |= "plain" [4s])"#;
+const COUNT: &str = r#"sum(count_over_time({app="a"}[1m]))"#;
+
+/// Writes one block per range of seconds, with one entry per second.
+async fn plain_blocks(ranges: impl IntoIterator<Item = Range<i64>>) -> (Querier, Vec<BlockRef>) {
+    let mut table = Table::new();
+    for seconds in ranges {
+        table.flush(seconds.map(|second| Entry::new(second, "plain"))).await;
+    }
+    (table.querier(&Config::default()), table.blocks())
+}
+
+fn steps(start_seconds: i64, count: i64, step_seconds: i64) -> Steps {
+    Steps::range(
+        start_seconds * SECOND,
+        (start_seconds + count * step_seconds) * SECOND,
+        step_seconds * SECOND,
+    )
+}
+
+async fn run(querier: &Querier, blocks: &[BlockRef], task: MetricTask) -> Result<(Samples, QueryStats)> {
+    let (query, steps) = (compile_metric(&task.query), Steps::range(task.start, task.end, task.step));
+    let result = querier.query_metric(task, blocks.to_vec(), Vec::new()).await?;
+    let stats = result.stats.clone();
+    Ok((merge_results(&query, &[result], steps)?, stats))
+}
+
+#[tokio::test]
+async fn negative_cache_skips_blocks_without_matches() {
+    let (querier, blocks) = plain_blocks([1..10, 10..20]).await;
+    let blocks_read = async |count: usize, start_seconds: i64| {
+        // No index can prune a negative filter.
+        let range = TimeRange::new(start_seconds * SECOND, 100 * SECOND);
+        let task = LogTask { range, ..log_task(r#"{app="a"} != "plain""#, 10) };
+        querier.query_logs(task, blocks[..count].to_vec()).await.unwrap().stats.blocks
+    };
+    assert_eq!(blocks_read(1, 5).await, 1);
+    assert_eq!(blocks_read(1, 0).await, 1, "the block was only partially searched");
+    assert_eq!(blocks_read(1, 0).await, 0);
+    assert_eq!(blocks_read(2, 5).await, 1, "only the new block is read");
+    assert_eq!(blocks_read(2, 0).await, 0);
+}
+
+#[tokio::test]
+async fn skips_older_blocks_once_limit_is_reached() {
+    let (querier, mut blocks) = plain_blocks([10..20, 1..10]).await;
+    blocks[1].path = "date=1970-01-01/missing.parquet".into();
+    let result = querier.query_logs(log_task(r#"{app="a"}"#, 10), blocks.clone()).await.unwrap();
+    assert_eq!((result.entries.len(), result.stats.blocks_pruned), (10, 1));
+    let result = querier.query_logs(log_task(r#"{app="a"}"#, 11), blocks).await;
+    assert!(result.is_err(), "the missing block must be opened");
+}
+
+/// These ID filters are large enough that only the slices for the queried ID are read.
+#[tokio::test]
+async fn id_filter_prunes_blocks_before_opening() {
+    let id =
+        |block: u64, row: u64| format!("{:016x}", (block << 32 | row).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mut table = Table::new();
+    for block in [1, 2] {
+        let line = |row: u64| format!("{} {}", id(block, 2 * row), id(block, 2 * row + 1));
+        table.flush((0..50_000).map(|row| Entry::new(row as i64, &line(row)))).await;
+    }
+    let (querier, mut blocks) = (table.querier(&Config::default()), table.blocks());
+    // The wrong size makes opening this block fail.
+    blocks[1].size += 1;
+    let task = |id: &str| log_task(&format!(r#"{{app="a"}} |= "{id}""#), 10);
+    let result = querier.query_logs(task(&id(1, 77)), blocks.clone()).await.unwrap();
+    assert_eq!((result.entries.len(), result.stats.blocks_pruned), (1, 1));
+    assert!(querier.query_logs(task(&id(2, 77)), blocks).await.is_err(), "the corrupt block must be opened");
+}
+
+/// Returns a querier over a block of several pages. Its stream `a` has JSON lines, and `b` has logfmt lines.
+async fn structured_block() -> (Querier, Vec<BlockRef>) {
+    let entries = (0..600).flat_map(|row| {
+        let (status, ms, level) = (200 + 100 * (row % 4), row * 37 % 211, row % 3);
+        let json = format!(r#"{{"status":{status},"req":{{"ms":{ms}}},"level":"l{level}"}}"#);
+        let logfmt = format!("status={status} took={ms}ms level=l{level}");
+        let metadata = Labels::from_pairs([("user", row.to_string().as_str())]);
+        let stream = Labels::from_pairs([("app", "b")]);
+        [Entry { metadata, ..Entry::new(row, &json) }, Entry { stream, ..Entry::new(row, &logfmt) }]
+    });
+    let (mut table, options) =
+        (Table::new(), BlockOptions { line_page_bytes: 2000, ..BlockOptions::default() });
+    table.flush_with(entries, &options, Some(field_options()), 0).await;
+    (table.querier(&Config::default()), table.blocks())
+}
+
+#[tokio::test]
+async fn metric_queries_on_columns_read_no_lines() {
+    let (querier, blocks) = structured_block().await;
+    for query in [
+        r#"sum(count_over_time({app="a"} | json | status >= 300 | status < 500 [20s]))"#,
+        r#"sum(count_over_time({app="b"} | logfmt | took > 100ms | level="l1" [20s]))"#,
+        r#"sum by (user) (count_over_time({app="a"} [20s]))"#,
+        r#"sum by (level) (rate({app=~"a|b"} | json | logfmt | drop __error__, __error_details__ [20s]))"#,
+        r#"sum(rate({app="b"} | logfmt | keep level [20s]))"#,
+        r#"sum(bytes_over_time({app="a"} | json | level="l1" [20s]))"#,
+        r#"quantile_over_time(0.9, {app="a"} | json ms="req.ms" | unwrap ms [20s]) by (app)"#,
+        r#"avg_over_time({app="b"} | logfmt | unwrap duration(took) [20s]) by (app)"#,
+    ] {
+        let (samples, stats) = run(&querier, &blocks, metric_task(query, steps(20, 10, 20))).await.unwrap();
+        assert!(!samples.is_empty() && stats.block_bytes == 0, "{query}: {:?}", stats.explain);
+    }
+}
+
+#[tokio::test]
+async fn column_filters_leave_only_matching_lines() {
+    let (querier, blocks) = structured_block().await;
+    for (query, count) in [
+        (r#"{app="a"} | user="77""#, 1),
+        (r#"{app="a"} | json | status >= 400"#, 300),
+        (r#"{app="a"} | json | status >= 400 | req_ms < 100 | level="l1""#, 48),
+        (r#"{app="b"} | logfmt | took > 200ms"#, 29),
+    ] {
+        let result = querier.query_logs(log_task(query, 1000), blocks.clone()).await.unwrap();
+        let lines_read = result.stats.explain.get(Step::Lines).unwrap().rows;
+        assert_eq!((result.entries.len(), lines_read), (count, count as u64), "{query}");
+    }
+}
+
+#[tokio::test]
+async fn rollup_serves_counts_without_opening_the_block() {
+    let (querier, mut blocks) = plain_blocks(Some(1..601)).await;
+    // The wrong size makes opening this block fail.
+    blocks[0].size += 1;
+    let (samples, stats) = run(&querier, &blocks, metric_task(COUNT, steps(60, 9, 60))).await.unwrap();
+    assert_eq!(samples.into_values().collect::<Vec<_>>(), [60.0; 10]);
+    assert_eq!((stats.block_lines, stats.streams), (600, 1));
+}
+
+#[tokio::test]
+async fn corrupt_rollup_falls_back_to_a_scan() {
+    let mut table = Table::new();
+    table.flush((1..601).map(|second| Entry::new(second, "plain"))).await;
+    let blocks = table.blocks();
+    let rollup = SectionDirectory::from(blocks[0].sections.clone()).get(ROLLUP).unwrap();
+    table.corrupt(&blocks[0], rollup.byte_range().start).await;
+    let task = metric_task(COUNT, steps(60, 9, 60));
+    let (samples, stats) = run(&table.querier(&Config::default()), &blocks, task).await.unwrap();
+    assert_eq!(samples.into_values().collect::<Vec<_>>(), [60.0; 10]);
+    assert!(stats.explain.rejections.iter().any(|r| r.reason == "the rollup is corrupt"), "{stats:?}");
+}
+
+#[tokio::test]
+async fn late_entry_keeps_the_rollup_in_use() {
+    let mut table = Table::new();
+    table.flush((1..601).map(|second| Entry::new(second, "plain"))).await;
+    table.flush([Entry::new(30, "late"), Entry::new(500, "late")]).await;
+    let task = metric_task(COUNT, steps(60, 9, 60));
+    let (samples, stats) = run(&table.querier(&Config::default()), &table.blocks(), task).await.unwrap();
+    assert_eq!((samples.values().sum::<f64>(), stats.explain.get(Step::Rollup).unwrap().blocks), (602.0, 2));
+}
+
+#[tokio::test]
+async fn reads_only_uncached_blocks() {
+    let (querier, blocks) = plain_blocks([1..10, 10..20, 20..30, 29..40]).await;
+    let stats = async |count: usize, task: MetricTask| run(&querier, &blocks[..count], task).await.unwrap().1;
+    let task = |start_seconds| metric_task(COUNT_LINES, steps(start_seconds, 12, 4));
+    assert_eq!(stats(2, task(0)).await.blocks, 2);
+    let repeated = stats(2, task(0)).await;
+    assert_eq!((repeated.blocks, repeated.block_bytes, repeated.compressed_bytes), (0, 0, 0));
+    assert_eq!(stats(2, task(4)).await.blocks, 0, "a shift by one step hits the cache");
+    assert_eq!(stats(3, task(4)).await.blocks, 1, "only the new block is read");
+    assert_eq!(stats(3, task(1)).await.blocks, 3, "unaligned steps miss the cache");
+    let delete = DeleteRule {
+        generation: 1,
+        accepted: 9,
+        range: TimeRange::new(0, 5 * SECOND),
+        query: r#"{app="a"}"#.into(),
+    };
+    let removals = RemovalSpec { generation: 1, deletes: vec![delete], cutoffs: Vec::new(), cutoff: NEVER };
+    let with_delete = MetricTask { removals: Some(Arc::new(removals)), ..task(0) };
+    assert_eq!(stats(3, with_delete).await.blocks, 1, "the delete request affects only the first block");
+    let overlapping = stats(4, task(0)).await;
+    assert_eq!((overlapping.blocks, overlapping.duplicates, overlapping.block_lines), (1, 1, 10));
+}
+
+#[tokio::test]
+async fn fills_cache_once_partial_scans_cost_full_scan() {
+    let (querier, blocks) = plain_blocks(Some(0..40)).await;
+    let mut lines_read = Vec::new();
+    for start in 1..7 {
+        let task = metric_task(COUNT_LINES, steps(4 * start, 2, 4));
+        lines_read.push(run(&querier, &blocks, task).await.unwrap().1.block_lines);
+    }
+    assert_eq!(lines_read, [12, 12, 12, 40, 0, 0]);
+}
+
+#[tokio::test]
+async fn pipeline_error_fails_only_queries_covering_entry() {
+    let mut table = Table::new();
+    table.flush((0..40).map(|s| Entry::new(s, if s == 0 { "plain" } else { r#"{"user":"eve"}"# }))).await;
+    let (querier, blocks) = (table.querier(&Config::default()), table.blocks());
+    let query = r#"sum by (user) (count_over_time({app="a"} | json [4s]))"#;
+    // One of these queries scans the whole block to fill the cache.
+    for start in [4, 8, 12, 16, 20, 0] {
+        let result = run(&querier, &blocks, metric_task(query, steps(start, 2, 4))).await;
+        assert_eq!(result.is_err(), start == 0, "{start}");
+    }
+}
+
+#[tokio::test]
+async fn byte_limit_counts_only_uncached_blocks() {
+    let (querier, blocks) = plain_blocks([1..10, 10..20]).await;
+    let limited = async |start_seconds: i64, max_bytes: u64| {
+        let task = MetricTask { max_bytes, ..metric_task(COUNT_LINES, steps(start_seconds, 12, 4)) };
+        run(&querier, &blocks, task).await.map(|(_, stats)| stats.block_bytes)
+    };
+    let bytes = limited(0, u64::MAX).await.unwrap();
+    assert_eq!(limited(-4, 1).await.unwrap(), 0);
+    assert_eq!(limited(1, bytes).await.unwrap(), bytes);
+    let error = limited(2, bytes - 1).await.unwrap_err();
+    assert!(error.message.contains("max_query_bytes_read"), "{error}");
+}

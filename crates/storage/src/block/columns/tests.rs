@@ -1,0 +1,230 @@
+use parquet::file::reader::{FileReader as _, SerializedFileReader};
+use parquet::record::Field;
+use proptest::prelude::*;
+use skald_model::{Labels, StreamId};
+
+use super::*;
+use crate::block::page::Compressor;
+use crate::block::tests::fixtures::*;
+use crate::block::{BlockMeta, BlockOptions, BlockWriter};
+
+/// A line and its structured metadata.
+type TestRow = (String, Labels);
+
+/// Writes a block in which the first half of the rows is one stream, and the second half another.
+fn write_block(rows: &[TestRow], row_group_rows: usize, fields: FieldOptions) -> (BlockMeta, Bytes) {
+    let mut writer = BlockWriter::new(&BlockOptions { row_group_rows, ..BlockOptions::default() }).unwrap();
+    writer.enable_field_columns(fields);
+    let (first, second) = rows.split_at(rows.len() / 2);
+    for (name, rows) in [("a", first), ("b", second)] {
+        writer.begin_stream(&Labels::from_pairs([(name, "label")]), StreamId(1)).unwrap();
+        for ((line, metadata), time) in rows.iter().zip(0..) {
+            writer.add_row(time, line.as_bytes(), metadata.as_ref()).unwrap();
+        }
+    }
+    let file = Bytes::from(writer.finish().unwrap().output);
+    (BlockMeta::parse(&file, file.len() as u64).unwrap(), file)
+}
+
+fn lines(count: usize, line: impl Fn(usize) -> String) -> Vec<TestRow> {
+    (0..count).map(|n| (line(n), Labels::empty())).collect()
+}
+
+fn hash(n: usize) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&(n as u64).to_le_bytes())
+}
+
+/// Labels, metadata and fields share their names.
+fn arb_rows() -> impl Strategy<Value = Vec<TestRow>> {
+    let metadata = prop::collection::btree_map("[a-d]", "[0-2é]", 0..4)
+        .prop_map(|pairs| Labels::from_pairs(pairs.iter().map(|(name, value)| (&**name, &**value))));
+    prop::collection::vec(("[?]?( [a-d]=([0-3]|x{0,2})){0,4}", metadata), 1..150)
+}
+
+fn encode_chunk(codes: &[u32]) -> (Vec<String>, chunk::EncodedChunk) {
+    let values: Vec<String> = (0..*codes.iter().max().unwrap()).map(|n| format!("v{n:03}é")).collect();
+    let dictionary: Vec<&[u8]> = values.iter().map(String::as_bytes).collect();
+    let levels: Vec<u32> = codes.iter().map(|code| u32::from(*code != 0)).collect();
+    let indices: Vec<u32> = codes.iter().filter_map(|code| code.checked_sub(1)).collect();
+    let validity: Vec<u64> = levels
+        .chunks(64)
+        .map(|bits| bits.iter().rev().fold(0, |word, bit| word << 1 | u64::from(*bit)))
+        .collect();
+    let chunk =
+        chunk::write(&dictionary, levels.len(), &validity, &indices, &mut Compressor::new(1).unwrap())
+            .unwrap();
+    (values, chunk)
+}
+
+/// Generates the codes of a column with at least one value.
+fn arb_codes() -> impl Strategy<Value = Vec<u32>> {
+    prop::sample::select(vec![0..2u32, 1..2, 0..4, 1..7, 0..20, 0..300])
+        .prop_flat_map(|codes| prop::collection::vec(codes, 1..80))
+        .prop_filter("all null", |codes| codes.iter().any(|code| *code != 0))
+}
+
+proptest! {
+    #[test]
+    fn columns_match_lines_and_metadata(rows in arb_rows(), row_group_rows in 1usize..150) {
+        let (_, file) = write_block(&rows, row_group_rows, field_options());
+        prop_assert_eq!(check_columns(&file), [""; 0]);
+    }
+
+    #[test]
+    fn chunk_round_trips(codes in arb_codes()) {
+        let (values, chunk) = encode_chunk(&codes);
+        let column = chunk::read(&chunk.bytes, chunk.dictionary_len, codes.len(), &mut Decompressor::default()).unwrap();
+        prop_assert_eq!(&column.codes, &codes);
+        for code in codes {
+            prop_assert_eq!(column.value(code), code.checked_sub(1).map(|index| values[index as usize].as_bytes()));
+        }
+    }
+
+    #[test]
+    fn corrupt_chunk_never_panics(codes in arb_codes(), corruption in arb_corruption(), rows in 1usize..100) {
+        let (_, chunk) = encode_chunk(&codes);
+        // The directory and the footer supply the other arguments, which may be wrong too.
+        for (bytes, dictionary_len, rows) in [
+            (&corruption.apply(&chunk.bytes), chunk.dictionary_len, codes.len()),
+            (&chunk.bytes, rows, codes.len()),
+            (&chunk.bytes, chunk.dictionary_len, rows),
+        ] {
+            if let Ok(column) = chunk::read(bytes, dictionary_len, rows, &mut Decompressor::default()) {
+                (0..rows as u32).for_each(|row| _ = column.get(row));
+            }
+        }
+    }
+
+    #[test]
+    fn corrupt_directory_never_panics(rows in arb_rows(), corruption in arb_corruption()) {
+        let (meta, file) = write_block(&rows, usize::MAX, field_options());
+        let (directory, fetched) = (meta.column_directory().unwrap(), FetchedBytes::from_file(file));
+        let section = meta.sections().get(crate::block::format::COLUMNS).unwrap();
+        let section = corruption.apply(fetched.get(section.byte_range()).unwrap());
+        let _ = ColumnDirectory::open(section.into(), vec![0]).map(|directory| directory.row_group(0).is_ok());
+        let part = corruption.apply_decompressed(directory.part_bytes(0));
+        if let Ok(columns) = RowGroupColumns::decode(&part, directory.base_offsets[0]) {
+            for entry in columns.stored() {
+                let _ = (entry.page_ranges(), entry.read(&fetched, rows.len(), &mut Decompressor::default()));
+            }
+        }
+    }
+}
+
+#[test]
+fn omits_columns_of_ids_but_not_of_numbers() {
+    let row = |n: usize| {
+        let (id, user) = (format!("{:016x}", hash(n)), format!("u{}", hash(n) % 500));
+        (
+            format!("level=info ms={} id={id}", n % 900),
+            Labels::from_pairs([("trace", &*id), ("user", &*user)]),
+        )
+    };
+    let (_, file) = write_block(&Vec::from_iter((0..9000).map(row)), usize::MAX, field_options());
+    assert_eq!(check_columns(&file), ["id", "trace"]);
+}
+
+#[test]
+fn honors_preferred_queried_and_excluded_fields() {
+    let rows = lines(2000, |n| format!("level=info a={0:016x} b={0:016x} c={0:016x}", hash(n)));
+    let names = |name: &str| [name.to_owned()].into();
+    let fields = FieldOptions {
+        budget_percent: 200,
+        preferred: names("a"),
+        queried: names("b"),
+        excluded: names("level"),
+        ..field_options()
+    };
+    assert_eq!(check_columns(&write_block(&rows, usize::MAX, fields).1), ["c", "level"]);
+}
+
+#[test]
+fn omits_largest_columns_over_budget() {
+    let rows = lines(4000, |n| format!("large={:x} level=l{}", hash(n) >> 32, hash(n) % 3));
+    let unavailable = |budget_percent| {
+        check_columns(&write_block(&rows, usize::MAX, FieldOptions { budget_percent, ..field_options() }).1)
+    };
+    assert_eq!(unavailable(5), ["large"]);
+    assert_eq!(unavailable(200), [""; 0]);
+}
+
+/// `late` is abandoned in the middle of the first row group. The second starts afresh.
+#[test]
+fn never_writes_partial_column() {
+    let rows =
+        lines(4000, |n| if n < 1000 { format!("late={:016x}", hash(n)) } else { "late=1 new=1".to_owned() });
+    let (meta, file) = write_block(&rows, 2000, field_options());
+    assert_eq!(check_columns(&file), ["late"]);
+    assert_eq!(meta.row_group_columns(1).unwrap().unavailable_fields(&projection(&[], &["late"])).count(), 0);
+}
+
+#[test]
+fn omits_column_with_more_values_than_codes() {
+    let rows = lines(66_000, |n| format!("n={n}"));
+    let fields = FieldOptions { budget_percent: 255, preferred: ["n".to_owned()].into(), ..field_options() };
+    assert_eq!(write_block(&rows, usize::MAX, fields.clone()).0.field_columns().unwrap(), []);
+    assert_eq!(check_columns(&write_block(&rows, 65_536, fields).1), [""; 0]);
+}
+
+#[test]
+fn serves_json_path_only_if_it_matches() {
+    let (meta, _) = write_block(&lines(2, |_| "a_b=1".to_owned()), usize::MAX, field_options());
+    let is_available = |path: &str| {
+        let field = FieldRef { name: "a_b".to_owned(), json_path: Some(path.to_owned()) };
+        let projection = ColumnProjection { fields: Some(vec![field]), ..projection(&[], &[]) };
+        meta.row_group_columns(0).unwrap().unavailable_fields(&projection).count() == 0
+    };
+    assert_eq!([r#"a_b""#, r#"a"b""#].map(is_available), [true, false]);
+}
+
+#[test]
+fn reports_unlisted_metadata_as_unavailable() {
+    let row = |n: usize| (String::new(), Labels::from_pairs([("level", "info"), (&*format!("n{n}"), "v")]));
+    let (meta, file) = write_block(&Vec::from_iter((0..300).map(row)), usize::MAX, field_options());
+    let unavailable = check_columns(&file);
+    assert!(unavailable.contains(&"n299".to_owned()));
+    assert!(meta.row_group_columns(0).unwrap().unavailable_metadata(&projection(&["absent"], &[])).is_some());
+    assert_eq!(
+        meta.sections().get(crate::block::format::ROLLUP),
+        None,
+        "cannot list the names that it excludes"
+    );
+}
+
+/// Reads a column with the `parquet` crate. Returns `None` if the column does not exist.
+fn read_parquet_column(file: &Bytes, name: &str) -> Option<Vec<Option<String>>> {
+    let reader = SerializedFileReader::new(file.clone()).unwrap();
+    let rows = reader.get_row_iter(None).unwrap().map(|row| {
+        let field = row.unwrap().into_columns().into_iter().find(|(column, _)| column == name)?.1;
+        Some(if let Field::Str(text) = field { Some(text) } else { None })
+    });
+    rows.collect()
+}
+
+#[test]
+fn exposes_frequent_fields_in_parquet_schema() {
+    let rows = lines(80, |n| format!("level=l{} {}=1", n % 3, if n < 40 { "LEVEL" } else { "other" }));
+    let (meta, file) = write_block(&rows, 40, field_options());
+    assert_eq!(meta.exposed_fields(), ["level", "other"]);
+    let levels = (0..80).map(|n| Some(format!("l{}", n % 3)));
+    assert_eq!(read_parquet_column(&file, "field_level"), Some(levels.collect()));
+    let others = (0..80).map(|n| (n >= 40).then(|| "1".to_owned()));
+    assert_eq!(read_parquet_column(&file, "field_other"), Some(others.collect()));
+    assert_eq!(read_parquet_column(&file, "field_LEVEL"), None, "would collide with field_level in SQL");
+}
+
+#[test]
+fn size_is_bounded_for_many_names() {
+    let bytes = |names: usize| {
+        let row = |n: usize| {
+            (
+                format!("k{0}=1 level=info", n % names),
+                Labels::from_pairs([(&*format!("m{}", n % names), "v")]),
+            )
+        };
+        let (meta, _) = write_block(&Vec::from_iter((0..20_000).map(row)), usize::MAX, field_options());
+        meta.column_sizes().unwrap().values().sum::<u64>()
+            + meta.column_directory().unwrap().part_bytes(0).len() as u64
+    };
+    assert!(bytes(20_000) < 2 * bytes(100), "{} for 20,000 names, {} for 100", bytes(20_000), bytes(100));
+}

@@ -1,0 +1,182 @@
+//! Term index: an inverted index from the words, IP addresses and short IDs of a block to its line pages.
+//!
+//! | Class | Term | Example |
+//! |---|---|---|
+//! | Word | A maximal run of three or more ASCII letters, not all of them hexadecimal digits | `Timeout` |
+//! | Dotted number | A maximal run of digits and dots with two dots that a digit follows | `10.0.3.17` |
+//! | Short ID | Up to eight letters and digits, from the byte before a number in a name | `_4242`, `x7k2p` |
+//!
+//! Other numbers are not indexed. Timestamps and measurements make them about as large as the lines.
+//!
+//! # No false negatives
+//!
+//! The same tokenizer runs on lines and on search strings. Each definition is monotonic: if a string has a term,
+//! any line that contains the string has a term of the same class that contains it. A lookup is therefore a
+//! substring search in the dictionary, anchored at each end where the search string continues past the term.
+//!
+//! A page whose terms of one class would be too expensive, such as the "words" of Base64, is recorded as an
+//! *overflow page* for that class, which then never prunes it.
+//!
+//! ```text
+//! pages · dictionary · lengths · postings; each as u32 raw length · u32 compressed length · zstd
+//! pages:      varint page count · per class: bitmap of overflow pages
+//! dictionary: newline · sorted terms, each followed by a newline
+//! lengths:    per term: varint length of its posting list
+//! postings:   per term and page: varint gap to the previous page
+//! ```
+
+mod build;
+
+use std::ops::{BitAnd, Range};
+
+use bytes::Bytes;
+use memchr::memmem;
+use skald_model::Step;
+use skald_model::varint::take_varint;
+
+use super::keys::{Literal, LiteralKind};
+use super::tokenizer::TermClass;
+use super::{IndexKind, PageIndex, PageMasks, PageSet};
+use crate::block::error::{Result, corrupt};
+use crate::block::fetched::FetchedBytes;
+use crate::block::page::{Decompressor, take_compressed};
+use crate::block::sections::SectionKind;
+
+pub(super) static TERM_INDEX: IndexKind = IndexKind {
+    header: SectionKind { name: "terms", version: 1 },
+    data: None,
+    step: Step::TermIndex,
+    requirement: "no line filter requires a word, an IP address or a short ID",
+    can_prune: |literal| !patterns(literal).is_empty(),
+    new_builder: || Box::<build::TermIndexBuilder>::default(),
+    open: |header, _| Ok(Box::new(TermIndex::open(&header)?)),
+};
+
+const SEPARATOR: u8 = b'\n';
+/// Maximum number of terms of one search string that are looked up. The longest are the most selective.
+const MAX_PATTERNS: usize = 8;
+
+#[derive(Debug)]
+struct TermIndex {
+    pages: usize,
+    /// The overflow pages of each class.
+    overflow: [PageSet; TermClass::COUNT],
+    dictionary: Vec<u8>,
+    /// The offset of each separator in `dictionary`. Term `i` follows separator `i`.
+    separators: Vec<u32>,
+    postings: Vec<u8>,
+    /// The offset of each term's list in `postings`, followed by the total length.
+    posting_offsets: Vec<u32>,
+}
+
+/// Returns the terms of a search string, each with a separator on the sides where it must end a dictionary term.
+fn patterns(literal: &Literal) -> Vec<(TermClass, Vec<u8>)> {
+    // A value may be structured metadata, which is not indexed.
+    if literal.kind == LiteralKind::Value {
+        return Vec::new();
+    }
+    let (text, mut masks, mut patterns) = (&literal.text[..], PageMasks::default(), Vec::new());
+    masks.fill(text, &[]);
+    masks.for_each_term(text, |class, term| {
+        if class.is_indexed(&text[term.clone()]) {
+            let is_at_start = term.start > 0 || class == TermClass::ShortId;
+            let (before, after) =
+                (is_at_start.then_some(SEPARATOR), (term.end < text.len()).then_some(SEPARATOR));
+            let pattern: Vec<u8> =
+                before.into_iter().chain(text[term].iter().copied()).chain(after).collect();
+            patterns.push((class, pattern));
+        }
+    });
+    patterns.sort_by_key(|(_, pattern)| std::cmp::Reverse(pattern.len()));
+    patterns.truncate(MAX_PATTERNS);
+    patterns
+}
+
+impl TermIndex {
+    fn open(section: &Bytes) -> Result<Self> {
+        let malformed = || corrupt("terms", "malformed");
+        let (mut rest, mut decompressor, mut parts) =
+            (&section[..], Decompressor::default(), [const { Vec::new() }; 4]);
+        for part in &mut parts {
+            let ((raw_len, compressed), after) = take_compressed(rest).ok_or_else(malformed)?;
+            decompressor.decompress(compressed, raw_len, part)?;
+            rest = after;
+        }
+        let [pages, dictionary, lengths, postings] = parts;
+        Self::from_parts(&pages, dictionary, &lengths, postings).ok_or_else(malformed)
+    }
+
+    fn from_parts(
+        mut bitmaps: &[u8],
+        dictionary: Vec<u8>,
+        mut lengths: &[u8],
+        postings: Vec<u8>,
+    ) -> Option<Self> {
+        let pages = usize::try_from(take_varint(&mut bitmaps)?).ok()?;
+        let mut overflow = [const { PageSet::EMPTY }; TermClass::COUNT];
+        for set in &mut overflow {
+            *set = PageSet::from_bitmap(bitmaps.split_off(..pages.div_ceil(8))?);
+        }
+        let separators: Vec<u32> =
+            memchr::memchr_iter(SEPARATOR, &dictionary).map(|offset| offset as u32).collect();
+        let (mut posting_offsets, mut end) = (Vec::with_capacity(separators.len()), 0u32);
+        posting_offsets.push(0);
+        while !lengths.is_empty() {
+            end = end.checked_add(u32::try_from(take_varint(&mut lengths)?).ok()?)?;
+            posting_offsets.push(end);
+        }
+        let is_valid = [dictionary.first(), dictionary.last()] == [Some(&SEPARATOR); 2]
+            && separators.len() == posting_offsets.len()
+            && end as usize == postings.len();
+        is_valid.then_some(Self { pages, overflow, dictionary, separators, postings, posting_offsets })
+    }
+
+    fn term_count(&self) -> usize {
+        self.separators.len() - 1
+    }
+
+    fn term(&self, term: usize) -> &[u8] {
+        &self.dictionary[self.separators[term] as usize + 1..self.separators[term + 1] as usize]
+    }
+
+    /// Iterates over the pages within `pages` that contain a term, in ascending order.
+    fn term_pages(&self, term: usize, pages: Range<usize>) -> impl Iterator<Item = usize> {
+        let mut list =
+            &self.postings[self.posting_offsets[term] as usize..self.posting_offsets[term + 1] as usize];
+        let mut next = 0usize;
+        let all = std::iter::from_fn(move || {
+            let page = next.checked_add(usize::try_from(take_varint(&mut list)?).ok()?)?;
+            next = page.checked_add(1)?;
+            Some(page)
+        });
+        all.take_while(move |page| *page < pages.end).filter(move |page| *page >= pages.start)
+    }
+}
+
+impl PageIndex for TermIndex {
+    fn pages(&self) -> usize {
+        self.pages
+    }
+
+    fn candidate_pages(&self, literal: &Literal, _: &FetchedBytes) -> PageSet {
+        let lowercase =
+            (literal.kind == LiteralKind::FoldedSubstring).then(|| self.dictionary.to_ascii_lowercase());
+        let dictionary = lowercase.as_ref().unwrap_or(&self.dictionary);
+        let pattern_pages = |(class, pattern): (TermClass, Vec<u8>)| {
+            let (finder, mut pages) = (memmem::Finder::new(&pattern), self.overflow[class as usize].clone());
+            let mut offset = 0;
+            while let Some(found) = finder.find(&dictionary[offset..]) {
+                let term = self.separators.partition_point(|s| *s as usize <= offset + found) - 1;
+                self.term_pages(term, 0..self.pages).for_each(|page| pages.insert(page));
+                offset = self.separators[term + 1] as usize;
+            }
+            pages
+        };
+        let sets = patterns(literal).into_iter().map(pattern_pages);
+        sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages).collect())
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.dictionary.len() + self.postings.len() + 8 * self.separators.len()
+    }
+}

@@ -1,0 +1,171 @@
+//! Term index builder. Processes one line page at a time.
+
+use std::ops::Range;
+
+use skald_model::StringInterner;
+use skald_model::varint::put_varint;
+
+use super::{SEPARATOR, TermIndex};
+use crate::block::error::Result;
+use crate::block::line_index::tokenizer::TermClass;
+use crate::block::line_index::{IndexBuilder, LoadedIndex, PageSet, PageText};
+use crate::block::page::{Compressor, put_compressed};
+
+/// Sorted terms compress better at this level than at the one for lines, and there are few of them.
+const ZSTD_LEVEL: i32 = 3;
+/// Slots in the direct-mapped cache of the current page's terms, a power of two. It fits in the CPU's L1 cache.
+const RECENT_SLOTS: usize = 2048;
+/// Terms of up to this length are cached.
+const MAX_RECENT_LEN: usize = 16;
+/// Estimated encoded bytes that each class may spend initially, which lets it learn a large vocabulary.
+const BASE_BUDGET_BYTES: usize = 256 << 10;
+/// The budget that each page adds for each class: about 1% of its lines.
+const BUDGET_BYTES_PER_PAGE: usize = 3 << 10;
+/// The most that one page may spend on one class. Random text exceeds it, and so does not drain the budget.
+const MAX_BYTES_PER_PAGE: usize = 24 << 10;
+
+/// Builds the term index of a block.
+#[derive(Default)]
+pub(super) struct TermIndexBuilder {
+    pages: usize,
+    dictionary: StringInterner,
+    /// The term and page of each posting, in page order for each term. Appending here and sorting once is cheaper than
+    /// appending to a list per term, which misses the CPU cache.
+    postings: Vec<(u32, u32)>,
+    /// For each term, one past the last page for which it was staged.
+    staged_until: Vec<u32>,
+    classes: [ClassState; TermClass::COUNT],
+    /// Zero-padded terms that occurred in the current page. Most terms repeat, and a hit saves a hash lookup.
+    recent: Vec<u128>,
+}
+
+/// The budget of a class, and its terms in the current page. They are staged until their cost is known.
+#[derive(Default)]
+struct ClassState {
+    overflow: PageSet,
+    spent_bytes: usize,
+    known_terms: Vec<u32>,
+    new_terms: Vec<Range<usize>>,
+    staged_bytes: usize,
+}
+
+impl TermIndexBuilder {
+    #[inline(never)]
+    fn stage(&mut self, class: TermClass, text: &[u8], term: Range<usize>) {
+        let state = &mut self.classes[class as usize];
+        if state.staged_bytes > MAX_BYTES_PER_PAGE || !class.is_indexed(&text[term.clone()]) {
+            return;
+        }
+        let Some(id) = self.dictionary.find(&text[term.clone()]) else {
+            state.staged_bytes += 1 + term.len() / 2;
+            return state.new_terms.push(term);
+        };
+        let staged_until = &mut self.staged_until[id as usize];
+        if std::mem::replace(staged_until, self.pages as u32 + 1) <= self.pages as u32 {
+            state.staged_bytes += 1;
+            state.known_terms.push(id);
+        }
+    }
+
+    fn intern(&mut self, term: &[u8]) -> u32 {
+        let id = self.dictionary.intern(term);
+        self.staged_until.resize(self.dictionary.len(), 0);
+        id
+    }
+}
+
+impl IndexBuilder for TermIndexBuilder {
+    fn add_page(&mut self, page: &PageText<'_>) {
+        let text = page.lines;
+        self.recent.clear();
+        self.recent.resize(RECENT_SLOTS, 0);
+        page.masks.for_each_term(text, |class, term| {
+            if let Some(bytes) = text[term.start..].first_chunk().filter(|_| term.len() <= MAX_RECENT_LEN) {
+                let padded = u128::from_le_bytes(*bytes) & (u128::MAX >> (128 - 8 * term.len()));
+                let hash = (padded as u64 ^ ((padded >> 64) as u64).rotate_left(29))
+                    .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                if std::mem::replace(&mut self.recent[(hash >> 48) as usize % RECENT_SLOTS], padded) == padded
+                {
+                    return;
+                }
+            }
+            self.stage(class, text, term);
+        });
+
+        let budget = BASE_BUDGET_BYTES + (self.pages + 1) * BUDGET_BYTES_PER_PAGE;
+        for class in 0..TermClass::COUNT {
+            let mut state = std::mem::take(&mut self.classes[class]);
+            if state.staged_bytes <= MAX_BYTES_PER_PAGE.min(budget - state.spent_bytes) {
+                state.spent_bytes += state.staged_bytes;
+                state.known_terms.extend(state.new_terms.iter().map(|term| self.intern(&text[term.clone()])));
+                self.postings.extend(state.known_terms.iter().map(|id| (*id, self.pages as u32)));
+            } else {
+                state.overflow.insert(self.pages);
+            }
+            state.known_terms.clear();
+            state.new_terms.clear();
+            self.classes[class] = ClassState { staged_bytes: 0, ..state };
+        }
+        self.pages += 1;
+    }
+
+    fn copy_pages(&mut self, source: &LoadedIndex, pages: Range<usize>) -> Result<()> {
+        let source: &TermIndex = source.downcast()?;
+        let (old_start, new_start) = (pages.start, self.pages);
+        let remap = |page: usize| page - old_start + new_start;
+        for (state, overflow) in self.classes.iter_mut().zip(&source.overflow) {
+            pages
+                .clone()
+                .filter(|page| overflow.contains(*page))
+                .for_each(|page| state.overflow.insert(remap(page)));
+        }
+        for term in 0..source.term_count() {
+            let mut id = None;
+            for page in source.term_pages(term, pages.clone()) {
+                let id = *id.get_or_insert_with(|| self.intern(source.term(term)));
+                self.postings.push((id, remap(page) as u32));
+            }
+        }
+        self.pages += pages.len();
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.dictionary.memory_bytes() + size_of_val(&self.postings[..]) + size_of_val(&self.staged_until[..])
+    }
+
+    fn finish(self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)> {
+        let (mut pages, mut dictionary, mut lengths, mut postings) =
+            (vec![], vec![SEPARATOR], vec![], vec![]);
+        put_varint(&mut pages, self.pages as u64);
+        self.classes.iter().for_each(|state| state.overflow.write_bitmap(self.pages.div_ceil(8), &mut pages));
+        // A counting sort groups the pages by term. It leaves `ends[id]` at the end of that term's pages.
+        let mut ends = vec![0; self.dictionary.len() + 1];
+        self.postings.iter().for_each(|(id, _)| ends[*id as usize + 1] += 1);
+        (1..ends.len()).for_each(|id| ends[id] += ends[id - 1]);
+        let mut term_pages = vec![0; self.postings.len()];
+        for (id, page) in self.postings {
+            term_pages[ends[id as usize]] = page;
+            ends[id as usize] += 1;
+        }
+        for (term, id) in self.dictionary.sorted() {
+            dictionary.extend_from_slice(term);
+            dictionary.push(SEPARATOR);
+            let (start, first, mut next_page) =
+                (postings.len(), id.checked_sub(1).map_or(0, |id| ends[id as usize]), 0);
+            for page in &term_pages[first..ends[id as usize]] {
+                // A new term may have been staged twice for a page.
+                if let Some(gap) = page.checked_sub(next_page) {
+                    put_varint(&mut postings, gap.into());
+                }
+                next_page = page + 1;
+            }
+            put_varint(&mut lengths, (postings.len() - start) as u64);
+        }
+        let (mut header, mut compressor) = (Vec::new(), Compressor::new(ZSTD_LEVEL)?);
+        for part in [pages, dictionary, lengths, postings] {
+            put_compressed(&part, &mut compressor, &mut header)?;
+        }
+        Ok((header, Vec::new()))
+    }
+}

@@ -1,0 +1,199 @@
+//! Rollup: pre-aggregated row counts per minute and line bytes per five minutes, grouped by
+//! low-cardinality labels.
+//!
+//! Most counting queries group by such labels: application, namespace, level. Rows with the same values for
+//! them form a *class*. A thousand streams may have only a hundred classes, and a query that sums classes
+//! needs no other part of the block. The Delta log records its position, so the rollup costs one small read.
+//!
+//! ```text
+//! classes · rows · bytes; each as u32 raw length · u32 compressed length · zstd
+//! classes: varint excluded name count · each: varint length, name · i64 first minute · varint minute count
+//!          · varint class count · each: varint length, labels · varint length, metadata
+//!            · varint count of streams whose first row is in the class
+//! rows:    per class and minute: varint row count
+//! bytes:   per class and five-minute bucket: varint line bytes + 1, or 0 if there are no rows
+//! ```
+//!
+//! Like the range windows of queries, minutes and buckets exclude their start and include their end.
+
+mod build;
+
+use skald_model::time::MINUTE;
+use skald_model::{Labels, Timestamp};
+
+pub(crate) use build::RollupBuilder;
+
+use super::codec::{take_length_prefixed, take_string};
+use super::error::{Error, Result, corrupt};
+use super::page::{Decompressor, take_compressed};
+use skald_model::varint::take_varint;
+
+/// The interval over which line bytes are summed. Sums per minute would take more than twice the space.
+const SUM_INTERVAL_MINUTES: i64 = 5;
+/// Maximum number of classes in a block.
+const MAX_CLASSES: usize = 256;
+/// Maximum minutes in a block. Minutes include their end, so a day's first nanosecond has one to itself.
+const MINUTES_PER_BLOCK: usize = 24 * 60 + 1;
+/// Counters of up to this size can be summed in under a millisecond.
+const SMALL_INDEX_BYTES: usize = 64 << 10;
+
+/// The rollup of a block.
+#[derive(Debug)]
+pub struct Rollup {
+    excluded_names: Vec<String>,
+    classes: Vec<RowClass>,
+    /// End of the first minute, in minutes since the Unix epoch.
+    first_minute: i64,
+    rows: ClassCounters,
+    bytes: ClassCounters,
+}
+
+/// The rows of a block that have equal labels and structured metadata, ignoring the excluded names.
+#[derive(Debug)]
+pub struct RowClass {
+    /// Stream labels, without the excluded names.
+    pub labels: Labels,
+    /// Structured metadata, without the excluded names.
+    pub metadata: Labels,
+    /// Number of streams whose first row is in this class.
+    pub streams: u64,
+    index: usize,
+}
+
+/// Varint-encoded counters, the same number for each class.
+#[derive(Debug)]
+struct ClassCounters {
+    data: Vec<u8>,
+    /// End offset of each class's counters in `data`.
+    ends: Vec<usize>,
+    /// Sum of each class's counters.
+    totals: Vec<u64>,
+}
+
+fn corrupt_rollup(detail: &str) -> Error {
+    corrupt("rollup", detail)
+}
+
+/// Returns the five-minute bucket that contains `minute`.
+fn bucket_for_minute(minute: i64) -> i64 {
+    (minute - 1).div_euclid(SUM_INTERVAL_MINUTES) + 1
+}
+
+impl Rollup {
+    /// Decodes a checksum-verified section.
+    ///
+    /// # Errors
+    /// Returns [`Error::Corrupt`] if the section is malformed.
+    pub fn read(section: &[u8]) -> Result<Self> {
+        let truncated = || corrupt_rollup("truncated");
+        let mut rest = section;
+        let (mut decompressor, mut buffers) = (Decompressor::default(), [const { Vec::new() }; 3]);
+        for data in &mut buffers {
+            let ((uncompressed_len, compressed), after) = take_compressed(rest).ok_or_else(truncated)?;
+            decompressor.decompress(compressed, uncompressed_len, data)?;
+            rest = after;
+        }
+        let [classes, rows, bytes] = buffers;
+        Self::decode(&classes, rows, bytes).ok_or_else(|| corrupt_rollup("malformed"))
+    }
+
+    fn decode(mut classes: &[u8], rows: Vec<u8>, bytes: Vec<u8>) -> Option<Self> {
+        let rest = &mut classes;
+        let excluded_names = (0..take_varint(rest)?).map(|_| take_string(rest)).collect::<Option<_>>()?;
+        let (first_minute, after) = rest.split_first_chunk::<8>()?;
+        let first_minute = i64::from_le_bytes(*first_minute);
+        // Reject values that would overflow a timestamp.
+        let is_in_range =
+            first_minute.unsigned_abs() < i64::MAX as u64 / MINUTE as u64 - 2 * MINUTES_PER_BLOCK as u64;
+        *rest = after;
+        let minutes = usize::try_from(take_varint(rest)?)
+            .ok()
+            .filter(|n| is_in_range && (1..=MINUTES_PER_BLOCK).contains(n))?;
+        let count = usize::try_from(take_varint(rest)?).ok().filter(|n| *n <= MAX_CLASSES)?;
+        let class = |index| {
+            let labels = Labels::from_packed(take_length_prefixed(rest)?)?;
+            let metadata = Labels::from_packed(take_length_prefixed(rest)?)?;
+            Some(RowClass { labels, metadata, streams: take_varint(rest)?, index })
+        };
+        let classes = (0..count).map(class).collect::<Option<_>>()?;
+        let buckets =
+            bucket_for_minute(first_minute + minutes as i64 - 1) - bucket_for_minute(first_minute) + 1;
+        let rows = ClassCounters::read(rows, count, minutes)?;
+        let bytes = ClassCounters::read(bytes, count, buckets as usize)?;
+        Some(Self { excluded_names, classes, first_minute, rows, bytes })
+    }
+
+    /// Returns the label and metadata names that were excluded for high cardinality. The rollup cannot serve
+    /// queries that reference them.
+    pub fn excluded_names(&self) -> &[String] {
+        &self.excluded_names
+    }
+
+    /// Returns all classes. Each row of the block is in exactly one.
+    pub fn classes(&self) -> &[RowClass] {
+        &self.classes
+    }
+
+    /// Returns the total number of rows in `class`.
+    pub fn rows(&self, class: &RowClass) -> u64 {
+        self.rows.totals[class.index]
+    }
+
+    /// Returns `true` if summing all classes takes under a millisecond.
+    pub fn is_small(&self) -> bool {
+        self.rows.data.len() + self.bytes.data.len() <= SMALL_INDEX_BYTES
+    }
+
+    /// Returns the approximate memory use in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let names: usize = self.excluded_names.iter().map(String::capacity).sum();
+        let labels = |class: &RowClass| class.labels.packed().len() + class.metadata.packed().len();
+        let classes: usize = self.classes.iter().map(|class| size_of::<RowClass>() + labels(class)).sum();
+        let counters_size =
+            |counters: &ClassCounters| counters.data.capacity() + 16 * counters.ends.capacity();
+        size_of::<Self>() + names + classes + counters_size(&self.rows) + counters_size(&self.bytes)
+    }
+
+    /// Returns the resolution of [`Rollup::sums`] in nanoseconds. It must divide window boundaries.
+    pub fn unit(line_bytes: bool) -> i64 {
+        if line_bytes { SUM_INTERVAL_MINUTES * MINUTE } else { MINUTE }
+    }
+
+    /// Returns the end timestamp and row count of each non-empty [time unit](Rollup::unit) of `class`. If
+    /// `line_bytes` is set, returns the line bytes instead of the row count.
+    pub fn sums(&self, class: &RowClass, line_bytes: bool) -> impl Iterator<Item = (Timestamp, u64)> {
+        let (counters, first, bias) = if line_bytes {
+            (&self.bytes, bucket_for_minute(self.first_minute), 1)
+        } else {
+            (&self.rows, self.first_minute, 0)
+        };
+        let mut rest = counters.get(class.index);
+        let values = std::iter::from_fn(move || take_varint(&mut rest));
+        let non_empty = (first..).zip(values).filter(|(_, value)| *value > 0);
+        non_empty.map(move |(end, value)| (end * Self::unit(line_bytes), value - bias))
+    }
+}
+
+impl ClassCounters {
+    /// Parses `per_class` counters for each class. Returns `None` if `data` has a different number of them.
+    fn read(data: Vec<u8>, classes: usize, per_class: usize) -> Option<Self> {
+        let (mut rest, mut ends, mut totals) = (&data[..], Vec::new(), Vec::new());
+        for _ in 0..classes {
+            let mut total = 0u64;
+            for _ in 0..per_class {
+                total = total.saturating_add(take_varint(&mut rest)?);
+            }
+            ends.push(data.len() - rest.len());
+            totals.push(total);
+        }
+        rest.is_empty().then_some(Self { data, ends, totals })
+    }
+
+    fn get(&self, class: usize) -> &[u8] {
+        let start = if class == 0 { 0 } else { self.ends[class - 1] };
+        &self.data[start..self.ends[class]]
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! The section directory, which locates the indexes and other data that Skald adds to a Parquet file.
+//!
+//! The directory is stored as text, both in the footer and in the Delta log:
+//!
+//! ```text
+//! kind:version:offset:length:crc32[,…]
+//! ```
+//!
+//! Readers ignore sections of unknown kinds and versions, so adding or changing an index needs no new block
+//! format.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::error::{Error, Result, corrupt};
+use super::fetched::FetchedBytes;
+
+/// The name of a kind of section, and the version of its encoding that this build reads and writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct SectionKind {
+    /// The name, without `:` or `,`.
+    pub name: &'static str,
+    /// The version of the encoding.
+    pub version: u32,
+}
+
+/// Location and checksum of a section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Section {
+    /// File offset.
+    pub offset: u64,
+    /// Length in bytes.
+    pub length: u64,
+    /// CRC-32 of the bytes.
+    pub crc: u32,
+}
+
+impl Section {
+    /// Describes `bytes` written at file offset `offset`.
+    pub(crate) fn new(bytes: &[u8], offset: u64) -> Self {
+        Self { offset, length: bytes.len() as u64, crc: crc32fast::hash(bytes) }
+    }
+
+    /// Parses `offset:length:crc32`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (offset, rest) = text.split_once(':')?;
+        let (length, crc) = rest.split_once(':')?;
+        Some(Self { offset: offset.parse().ok()?, length: length.parse().ok()?, crc: crc.parse().ok()? })
+    }
+
+    /// Returns the section's byte range in the file.
+    pub fn byte_range(self) -> Range<u64> {
+        self.offset..self.offset.saturating_add(self.length)
+    }
+
+    /// Returns the section's bytes.
+    ///
+    /// # Errors
+    /// Fails if the section was not fetched or does not match its checksum.
+    pub fn read(self, kind: SectionKind, fetched: &FetchedBytes) -> Result<Bytes> {
+        let Range { start, end } = self.byte_range();
+        let bytes = fetched.get_bytes(&(start..end)).ok_or(Error::NotFetched { start, end })?;
+        if crc32fast::hash(&bytes) != self.crc {
+            return Err(corrupt(kind.name, "checksum mismatch"));
+        }
+        Ok(bytes)
+    }
+}
+
+/// The sections of a block. It is kept in its encoded form, which the Delta log and query tasks pass on unchanged.
+/// It is empty for blocks of format version 1.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct SectionDirectory(Arc<str>);
+
+impl SectionDirectory {
+    pub(crate) fn new(sections: &[(SectionKind, Section)]) -> Self {
+        let entry = |(kind, Section { offset, length, crc }): &(SectionKind, Section)| {
+            format!("{}:{}:{offset}:{length}:{crc}", kind.name, kind.version)
+        };
+        sections.iter().map(entry).collect::<Vec<_>>().join(",").into()
+    }
+
+    /// Returns the section of this kind and version, if the block has one.
+    pub fn get(&self, kind: SectionKind) -> Option<Section> {
+        let mut matching =
+            self.iter().filter(|(name, version, _)| (*name, *version) == (kind.name, kind.version));
+        matching.next().map(|(.., section)| section)
+    }
+
+    /// Iterates over the name, version and location of each well-formed entry.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, u32, Section)> {
+        self.0.split(',').filter_map(|entry| {
+            let (name, rest) = entry.split_once(':')?;
+            let (version, location) = rest.split_once(':')?;
+            Some((name, version.parse().ok()?, Section::parse(location)?))
+        })
+    }
+
+    /// Returns `true` if there are no sections.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl From<String> for SectionDirectory {
+    fn from(text: String) -> Self {
+        Self(text.into())
+    }
+}
+
+impl From<Arc<str>> for SectionDirectory {
+    fn from(text: Arc<str>) -> Self {
+        Self(text)
+    }
+}
+
+impl From<SectionDirectory> for Arc<str> {
+    fn from(directory: SectionDirectory) -> Self {
+        directory.0
+    }
+}
+
+impl From<SectionDirectory> for String {
+    fn from(directory: SectionDirectory) -> Self {
+        directory.to_string()
+    }
+}
+
+impl fmt::Display for SectionDirectory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}

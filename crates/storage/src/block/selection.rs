@@ -1,0 +1,271 @@
+//! Row selections: the rows of a block that remain candidates for a query, and the pages that hold them.
+
+use std::ops::Range;
+
+use skald_model::{Direction, TimeRange, Timestamp};
+
+use super::decode::LineLengths;
+use super::error::Result;
+use super::line_index::PageSet;
+use super::meta::{BlockMeta, PageLocations};
+
+/// Consecutive rows of one stream. Their timestamps ascend.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowRun {
+    /// The ordinal of the stream in the block.
+    pub stream: u32,
+    /// Row indexes in the block. Never empty.
+    pub rows: Range<u32>,
+}
+
+/// A set of rows of one block, as runs in storage order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowSelection {
+    runs: Vec<RowRun>,
+}
+
+impl RowSelection {
+    /// Selects the rows of `streams`, which must ascend, except for timestamp pages that lie outside `range`.
+    ///
+    /// # Errors
+    /// Fails if the stream index is corrupt.
+    pub fn for_streams(meta: &BlockMeta, streams: &[u32], range: TimeRange) -> Result<Self> {
+        let mut selection = Self::default();
+        for stream in streams {
+            selection.add_stream(meta, *stream, range)?;
+        }
+        Ok(selection)
+    }
+
+    /// Like [`Self::for_streams`], for one more stream.
+    ///
+    /// # Errors
+    /// Fails if the stream index is corrupt.
+    pub fn add_stream(&mut self, meta: &BlockMeta, stream: u32, range: TimeRange) -> Result<()> {
+        let extent = meta.streams().extent(stream)?;
+        if range.covers(extent.min_ts, extent.max_ts) {
+            self.push(stream, extent.rows);
+        } else if range.overlaps(extent.min_ts, extent.max_ts) {
+            meta.pages
+                .prune_by_time(&extent.rows, range)
+                .into_iter()
+                .for_each(|rows| self.push(stream, rows));
+        }
+        Ok(())
+    }
+
+    /// Appends rows that follow all selected rows.
+    pub fn push(&mut self, stream: u32, rows: Range<u32>) {
+        match self.runs.last_mut() {
+            _ if rows.is_empty() => {}
+            Some(last) if last.stream == stream && last.rows.end == rows.start => last.rows.end = rows.end,
+            _ => self.runs.push(RowRun { stream, rows }),
+        }
+    }
+
+    /// Returns the runs.
+    pub fn runs(&self) -> &[RowRun] {
+        &self.runs
+    }
+
+    /// Returns `true` if no row is selected.
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    /// Returns the number of rows.
+    pub fn row_count(&self) -> u64 {
+        self.runs.iter().map(|run| run.rows.len() as u64).sum()
+    }
+
+    /// Returns the selection vector for a batch that starts at row `base`.
+    pub fn to_indexes(&self, base: u32) -> Vec<u32> {
+        let mut indexes = Vec::with_capacity(self.row_count() as usize);
+        self.runs.iter().for_each(|run| indexes.extend(run.rows.start - base..run.rows.end - base));
+        indexes
+    }
+
+    /// Returns the part of the selection that is in `indexes`, a subset of [`Self::to_indexes`].
+    #[must_use]
+    pub fn with_indexes(&self, base: u32, mut indexes: &[u32]) -> Self {
+        let mut selection = Self::default();
+        for run in &self.runs {
+            let in_run;
+            (in_run, indexes) =
+                indexes.split_at(indexes.iter().take_while(|i| base + **i < run.rows.end).count());
+            for consecutive in in_run.chunk_by(|a, b| a + 1 == *b) {
+                let start = base + consecutive[0];
+                selection.push(run.stream, start..start + consecutive.len() as u32);
+            }
+        }
+        selection
+    }
+
+    /// Removes the rows of `other`.
+    pub fn subtract(&mut self, other: &Self) {
+        let mut removed = other.runs.iter().map(|run| &run.rows).peekable();
+        for RowRun { stream, mut rows } in std::mem::take(&mut self.runs) {
+            while let Some(gap) = removed.peek().filter(|gap| gap.start < rows.end) {
+                self.push(stream, rows.start..gap.start);
+                rows.start = rows.start.max(gap.end);
+                if gap.end > rows.end {
+                    break;
+                }
+                removed.next();
+            }
+            self.push(stream, rows);
+        }
+    }
+
+    /// Removes the rows outside `pages`, in the streams for which `applies_to` returns `true`.
+    pub fn retain_pages(
+        &mut self,
+        meta: &BlockMeta,
+        pages: &PageSet,
+        mut applies_to: impl FnMut(u32) -> bool,
+    ) {
+        for RowRun { stream, rows } in std::mem::take(&mut self.runs) {
+            let kept = meta.pages.line.filter_rows(&rows, |page| pages.contains(page));
+            if kept.first() == Some(&rows) || applies_to(stream) {
+                kept.into_iter().for_each(|rows| self.push(stream, rows));
+            } else {
+                self.push(stream, rows);
+            }
+        }
+    }
+
+    /// Removes the rows outside `range`. `timestamps` starts at row `base`, and must cover the selection.
+    pub fn retain_time_range(&mut self, range: TimeRange, base: u32, timestamps: &[Timestamp]) {
+        self.runs.retain_mut(|RowRun { rows, .. }| {
+            let inside =
+                range.index_range(&timestamps[(rows.start - base) as usize..(rows.end - base) as usize]);
+            *rows = rows.start + inside.start as u32..rows.start + inside.end as u32;
+            !inside.is_empty()
+        });
+    }
+
+    /// Narrows `range` to a part that has the first `limit` rows in `direction`, using page statistics only.
+    ///
+    /// # Errors
+    /// Fails if the stream index is corrupt.
+    pub fn range_of_first_rows(
+        &self,
+        meta: &BlockMeta,
+        range: TimeRange,
+        direction: Direction,
+        limit: usize,
+    ) -> Result<TimeRange> {
+        // For rows that are certainly in range: how far a scan must go to see all of them, and their number.
+        let mut spans: Vec<(Timestamp, usize)> = Vec::new();
+        for run in &self.runs {
+            let (stream_min, stream_max) = meta.streams().time_bounds(run.stream)?;
+            for (page, rows) in meta.pages.timestamp.split(&run.rows) {
+                let (min, max) = meta.pages.time_bounds(page);
+                let (min, max) = (min.max(stream_min), max.min(stream_max));
+                if range.covers(min, max) {
+                    spans.push((if direction == Direction::Forward { max } else { !min }, rows.len()));
+                }
+            }
+        }
+        if spans.len() > limit {
+            spans.select_nth_unstable(limit);
+            spans.truncate(limit);
+        }
+        spans.sort_unstable();
+        let mut rows = 0;
+        let last = spans.into_iter().find(|(_, count)| {
+            rows += count;
+            rows >= limit
+        });
+        Ok(match (last, direction) {
+            (None, _) => range,
+            (Some((max, _)), Direction::Forward) => TimeRange::inclusive(range.start, max),
+            (Some((min, _)), Direction::Backward) => TimeRange::new(!min, range.end),
+        })
+    }
+
+    /// Splits the selection by row group.
+    pub fn split_by_row_group(&self, meta: &BlockMeta) -> Vec<(usize, Self)> {
+        self.split(|row| {
+            let group = meta.row_group_index(row);
+            (group, meta.row_group_rows(group).end)
+        })
+    }
+
+    /// Splits the selection by line page.
+    pub fn split_by_page(&self, meta: &BlockMeta) -> Vec<(usize, Self)> {
+        self.split(|row| {
+            let page = meta.pages.line.page_for_row(row);
+            (page, meta.pages.line.rows(page).end)
+        })
+    }
+
+    /// `locate` returns the part that contains a row, and the row at which that part ends.
+    fn split(&self, locate: impl Fn(u32) -> (usize, u32)) -> Vec<(usize, Self)> {
+        let (mut parts, mut part_end) = (Vec::<(usize, Self)>::new(), 0);
+        for RowRun { stream, mut rows } in self.runs.iter().cloned() {
+            while !rows.is_empty() {
+                if rows.start >= part_end {
+                    let part;
+                    (part, part_end) = locate(rows.start);
+                    parts.push((part, Self::default()));
+                }
+                let end = rows.end.min(part_end);
+                parts.last_mut().into_iter().for_each(|(_, part)| part.push(stream, rows.start..end));
+                rows.start = end;
+            }
+        }
+        parts
+    }
+
+    /// Returns the byte ranges of the selected rows' line pages.
+    pub fn line_ranges<'a>(&'a self, meta: &'a BlockMeta) -> impl Iterator<Item = Range<u64>> + 'a {
+        self.pages(&meta.pages.line).map(|page| meta.pages.line.byte_range(page))
+    }
+
+    /// Returns the byte ranges that hold the selected rows' line lengths.
+    pub fn line_length_ranges<'a>(&'a self, meta: &'a BlockMeta) -> impl Iterator<Item = Range<u64>> + 'a {
+        self.pages(&meta.pages.line).map(|page| LineLengths::byte_range(meta, page))
+    }
+
+    /// Returns the byte ranges that hold the selected rows' timestamps.
+    pub fn timestamp_ranges<'a>(&'a self, meta: &'a BlockMeta) -> impl Iterator<Item = Range<u64>> + 'a {
+        let pages = &meta.pages;
+        self.pages(&pages.timestamp).flat_map(|page| {
+            let dictionary =
+                meta.row_group_for_row(pages.timestamp.rows(page).start).nanos_dictionary.clone();
+            [pages.timestamp.byte_range(page), pages.nanos.byte_range(page), dictionary]
+        })
+    }
+
+    /// Returns the byte ranges that hold the selected rows' `metadata` maps, if the block has any metadata.
+    pub fn metadata_ranges<'a>(&'a self, meta: &'a BlockMeta) -> impl Iterator<Item = Range<u64>> + 'a {
+        let (keys, values) = (&meta.pages.metadata_key, &meta.pages.metadata_value);
+        let pages = self.pages(keys).take_while(|_| meta.has_metadata());
+        pages.flat_map(|page| [keys.byte_range(page), values.byte_range(page)])
+    }
+
+    /// Returns all byte ranges that are needed to read the selected rows as entries.
+    pub fn entry_ranges(&self, meta: &BlockMeta) -> Vec<Range<u64>> {
+        self.timestamp_ranges(meta).chain(self.line_ranges(meta)).chain(self.metadata_ranges(meta)).collect()
+    }
+
+    /// Iterates over the pages of a column that have selected rows.
+    fn pages<'a>(&'a self, column: &'a PageLocations) -> impl Iterator<Item = usize> + 'a {
+        let mut covered_until = 0;
+        self.runs.iter().flat_map(move |run| {
+            if run.rows.end <= covered_until {
+                return 0..0;
+            }
+            let first = column.page_for_row(run.rows.start.max(covered_until));
+            let last = column.page_for_row(run.rows.end - 1);
+            covered_until = column.rows(last).end;
+            first..last + 1
+        })
+    }
+
+    /// Returns the memory use in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.runs.capacity() * size_of::<RowRun>()
+    }
+}

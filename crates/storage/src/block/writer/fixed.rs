@@ -1,0 +1,421 @@
+//! Encodes the fixed columns other than `line`, buffering them until the row group is complete.
+
+use skald_model::{Labels, LabelsRef, StreamId, Timestamp};
+
+use super::line::LineColumn;
+use crate::block::delta;
+use crate::block::error::Result;
+use crate::block::footer::{Bounds, ColumnChunkMeta, PageLocation};
+use crate::block::format::{Column, Encoding};
+use crate::block::hybrid;
+use crate::block::page::{self, Compressor};
+
+/// Min/max statistics of `labels` are truncated to this many bytes.
+const STATISTICS_TRUNCATE_LEN: usize = 48;
+const NOT_IN_DICTIONARY: u16 = u16::MAX;
+
+/// The encoded pages of a column chunk.
+#[derive(Default)]
+struct ChunkBuffer {
+    bytes: Vec<u8>,
+    pages: Vec<PageLocation>,
+    bounds: Vec<Bounds>,
+    num_values: u64,
+    uncompressed_size: u64,
+}
+
+impl ChunkBuffer {
+    /// Appends a data page that starts at `first_row`.
+    fn add_page(&mut self, encoding: Encoding, values: usize, first_row: u64, raw_len: usize, body: &[u8]) {
+        let offset = self.bytes.len() as u64;
+        let size = page::write(&mut self.bytes, false, encoding, values, raw_len, body);
+        self.pages.push(PageLocation { offset, size: size as u32, first_row });
+        self.num_values += values as u64;
+        self.uncompressed_size += (size - body.len() + raw_len) as u64;
+    }
+}
+
+/// The encoded fixed columns of a row group.
+pub(super) struct EncodedRowGroup {
+    /// The concatenated column chunks.
+    pub(super) bytes: Vec<u8>,
+    /// Footer metadata of each chunk, in schema order.
+    pub(super) metadata: Vec<ColumnChunkMeta>,
+}
+
+/// The `stream_id` and `labels` dictionaries of the current row group.
+#[derive(Default)]
+struct StreamDictionary {
+    ids: Vec<i64>,
+    /// Length-prefixed JSON objects (`PLAIN` encoding).
+    labels: Vec<u8>,
+    label_ends: Vec<usize>,
+    /// The current stream is already in the dictionaries.
+    has_current: bool,
+    /// RLE runs of the current page: dictionary index and row count.
+    runs: Vec<(u32, u32)>,
+}
+
+impl StreamDictionary {
+    fn json(&self, i: u32) -> &[u8] {
+        let i = i as usize;
+        let start = if i == 0 { 0 } else { self.label_ends[i - 1] };
+        &self.labels[start + 4..self.label_ends[i]]
+    }
+}
+
+/// Buffers the current row group's fixed columns other than `line`.
+pub(super) struct FixedColumns {
+    page_rows: usize,
+    timestamps: Vec<i64>,
+    nanos_indices: Vec<u32>,
+    nanos_index_by_value: [u16; 1000],
+    nanos_dictionary: Vec<i32>,
+    streams: StreamDictionary,
+    metadata: MetadataPage,
+    rows: u64,
+    chunks: [ChunkBuffer; 7],
+    scratch: Vec<u8>,
+}
+
+impl FixedColumns {
+    pub(super) fn new(page_rows: usize) -> Self {
+        Self {
+            page_rows,
+            timestamps: Vec::with_capacity(page_rows),
+            nanos_indices: Vec::with_capacity(page_rows),
+            nanos_index_by_value: [NOT_IN_DICTIONARY; 1000],
+            nanos_dictionary: vec![],
+            streams: StreamDictionary::default(),
+            metadata: MetadataPage::default(),
+            rows: 0,
+            chunks: Default::default(),
+            scratch: vec![],
+        }
+    }
+
+    /// Returns the approximate memory use in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.chunks.iter().map(|c| c.bytes.capacity()).sum::<usize>()
+            + self.streams.labels.capacity()
+            + self.streams.ids.capacity() * 16
+            + self.metadata.data_bytes()
+    }
+
+    /// Marks the next row as the start of a new stream.
+    pub(super) fn begin_stream(&mut self) {
+        self.streams.has_current = false;
+    }
+
+    #[inline]
+    pub(super) fn add_row(
+        &mut self,
+        timestamp: Timestamp,
+        labels: &Labels,
+        id: StreamId,
+        metadata: LabelsRef<'_>,
+        compressor: &mut Compressor,
+    ) -> Result<()> {
+        self.timestamps.push(timestamp.div_euclid(1000));
+        let nanos = timestamp.rem_euclid(1000);
+        let index = &mut self.nanos_index_by_value[nanos as usize];
+        if *index == NOT_IN_DICTIONARY {
+            *index = self.nanos_dictionary.len() as u16;
+            self.nanos_dictionary.push(nanos as i32);
+        }
+        self.nanos_indices.push(u32::from(*index));
+        if !self.streams.has_current {
+            self.add_stream(labels, id);
+        }
+        match self.streams.runs.last_mut() {
+            Some((index, n)) if *index as usize + 1 == self.streams.ids.len() => *n += 1,
+            _ => self.streams.runs.push((self.streams.ids.len() as u32 - 1, 1)),
+        }
+        self.metadata.add_row(metadata);
+        self.rows += 1;
+        if self.timestamps.len() == self.page_rows {
+            self.flush_page(compressor)?;
+        }
+        Ok(())
+    }
+
+    fn add_stream(&mut self, labels: &Labels, id: StreamId) {
+        let streams = &mut self.streams;
+        streams.has_current = true;
+        streams.ids.push(id.0 as i64);
+        let start = streams.labels.len();
+        streams.labels.extend_from_slice(&[0; 4]);
+        write_json(labels, &mut streams.labels);
+        let len = (streams.labels.len() - start - 4) as u32;
+        streams.labels[start..start + 4].copy_from_slice(&len.to_le_bytes());
+        streams.label_ends.push(streams.labels.len());
+    }
+
+    fn flush_page(&mut self, compressor: &mut Compressor) -> Result<()> {
+        let n = self.timestamps.len();
+        if n == 0 {
+            return Ok(());
+        }
+        let first_row = self.rows - n as u64;
+
+        self.scratch.clear();
+        delta::encode(self.timestamps.iter().copied(), &mut self.scratch);
+        let chunk = &mut self.chunks[Column::Timestamp as usize];
+        chunk.add_page(Encoding::DeltaBinaryPacked, n, first_row, self.scratch.len(), &self.scratch);
+        chunk.bounds.push(int_bounds(self.timestamps.iter().copied()));
+
+        let width = hybrid::bit_width(self.nanos_dictionary.len() as u32 - 1);
+        self.scratch.clear();
+        self.scratch.push(width as u8);
+        hybrid::encode(&self.nanos_indices, width, &mut self.scratch);
+        let chunk = &mut self.chunks[Column::Nanos as usize];
+        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
+
+        let streams = &self.streams;
+        let width = hybrid::bit_width(streams.ids.len() as u32 - 1);
+        self.scratch.clear();
+        self.scratch.push(width as u8);
+        for (index, rows) in &streams.runs {
+            hybrid::encode_run(*index, *rows as usize, width, &mut self.scratch);
+        }
+        let chunk = &mut self.chunks[Column::StreamId as usize];
+        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
+        chunk.bounds.push(int_bounds(streams.runs.iter().map(|(i, _)| streams.ids[*i as usize])));
+        let chunk = &mut self.chunks[Column::Labels as usize];
+        let compressed = compressor.compress(&self.scratch)?;
+        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), compressed);
+        chunk.bounds.push(string_bounds(streams.runs.iter().map(|(i, _)| streams.json(*i))));
+
+        self.timestamps.clear();
+        self.nanos_indices.clear();
+        self.streams.runs.clear();
+        Ok(())
+    }
+
+    /// Returns the uncompressed size of the current metadata page.
+    pub(super) fn metadata_page_bytes(&self) -> usize {
+        self.metadata.data_bytes()
+    }
+
+    /// Returns the compressed size of the row group's finished metadata pages.
+    pub(super) fn metadata_chunk_bytes(&self) -> usize {
+        self.chunks[Column::MetadataKey as usize].bytes.len()
+            + self.chunks[Column::MetadataValue as usize].bytes.len()
+    }
+
+    /// Finishes the metadata page. The writer aligns it with the line page, since the two are read together.
+    pub(super) fn flush_metadata(&mut self, compressor: &mut Compressor) -> Result<()> {
+        let rows = self.metadata.rows;
+        if rows == 0 {
+            return Ok(());
+        }
+        let first_row = self.rows - rows as u64;
+        for (column, is_key) in [(Column::MetadataKey, true), (Column::MetadataValue, false)] {
+            self.scratch.clear();
+            let (num_values, strings) = self.metadata.encode(is_key, &mut self.scratch);
+            let compressed = compressor.compress_parts(&self.scratch, strings)?;
+            let raw_len = self.scratch.len() + strings.len();
+            let chunk = &mut self.chunks[column as usize];
+            chunk.add_page(Encoding::DeltaLengthByteArray, num_values, first_row, raw_len, compressed);
+        }
+        self.metadata.clear();
+        Ok(())
+    }
+
+    /// Finishes the row group and returns its column chunks, to be written at file offset `position`.
+    pub(super) fn finish_row_group(
+        &mut self,
+        lines: &mut LineColumn,
+        position: u64,
+        compressor: &mut Compressor,
+    ) -> Result<EncodedRowGroup> {
+        self.flush_page(compressor)?;
+        let mut group = EncodedRowGroup { bytes: vec![], metadata: vec![] };
+        let chunks = std::mem::take(&mut self.chunks);
+        for (column, chunk) in Column::ALL.into_iter().zip(chunks) {
+            if column == Column::Line {
+                group.metadata.push(lines.finish_row_group(&mut group.bytes, position));
+                continue;
+            }
+            let start = group.bytes.len();
+            let dictionary_size = self.write_dictionary(column, &mut group.bytes, compressor)?;
+            let base = position + group.bytes.len() as u64;
+            group.bytes.extend_from_slice(&chunk.bytes);
+            let pages = chunk.pages.iter().map(|p| PageLocation { offset: base + p.offset, ..*p }).collect();
+            group.metadata.push(ColumnChunkMeta {
+                column,
+                num_values: chunk.num_values,
+                uncompressed_size: chunk.uncompressed_size + dictionary_size,
+                compressed_size: (group.bytes.len() - start) as u64,
+                dictionary_offset: column.has_dictionary().then_some(position + start as u64),
+                pages,
+                bounds: chunk_bounds(&chunk.bounds, column).map(|bounds| (bounds, chunk.bounds)),
+            });
+        }
+        self.nanos_index_by_value = [NOT_IN_DICTIONARY; 1000];
+        self.nanos_dictionary.clear();
+        self.streams = StreamDictionary::default();
+        self.rows = 0;
+        Ok(group)
+    }
+
+    /// Appends the dictionary page of `column`, if it has one. Returns its uncompressed size.
+    fn write_dictionary(&self, column: Column, out: &mut Vec<u8>, zstd: &mut Compressor) -> Result<u64> {
+        let plain: Vec<u8>;
+        let (raw, num_values): (&[u8], usize) = match column {
+            Column::Nanos => {
+                plain = self.nanos_dictionary.iter().flat_map(|v| v.to_le_bytes()).collect();
+                (&plain, self.nanos_dictionary.len())
+            }
+            Column::StreamId => {
+                plain = self.streams.ids.iter().flat_map(|v| v.to_le_bytes()).collect();
+                (&plain, self.streams.ids.len())
+            }
+            Column::Labels => (&self.streams.labels, self.streams.ids.len()),
+            _ => return Ok(0),
+        };
+        let body = if column.is_compressed() { zstd.compress(raw)? } else { raw };
+        let size = page::write(out, true, Encoding::Plain, num_values, raw.len(), body);
+        Ok((size - body.len() + raw.len()) as u64)
+    }
+}
+
+fn int_bounds(values: impl Iterator<Item = i64> + Clone) -> Bounds {
+    let (min, max) = (values.clone().min().unwrap_or(0), values.max().unwrap_or(0));
+    Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), is_exact: true }
+}
+
+/// Returns min/max statistics for strings. Long bounds are truncated if their prefix is ASCII, which is the
+/// common case. A truncated maximum is incremented to remain an upper bound.
+fn string_bounds<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> Bounds {
+    let (min, max) = (values.clone().min().unwrap_or_default(), values.max().unwrap_or_default());
+    let mut bounds = Bounds { min: min.into(), max: max.into(), is_exact: true };
+    if min.len() > STATISTICS_TRUNCATE_LEN && min[..STATISTICS_TRUNCATE_LEN].is_ascii() {
+        bounds.min.truncate(STATISTICS_TRUNCATE_LEN);
+        bounds.is_exact = false;
+    }
+    if max.len() > STATISTICS_TRUNCATE_LEN
+        && max[..STATISTICS_TRUNCATE_LEN].is_ascii()
+        && max[STATISTICS_TRUNCATE_LEN - 1] < 0x7e
+    {
+        bounds.max.truncate(STATISTICS_TRUNCATE_LEN);
+        bounds.max[STATISTICS_TRUNCATE_LEN - 1] += 1;
+        bounds.is_exact = false;
+    }
+    bounds
+}
+
+/// Merges page statistics into column chunk statistics.
+fn chunk_bounds(pages: &[Bounds], column: Column) -> Option<Bounds> {
+    let read_i64 = |b: &[u8]| i64::from_le_bytes(b.try_into().unwrap_or_default());
+    if column == Column::Labels {
+        let min = pages.iter().map(|b| &b.min).min()?.clone();
+        let max = pages.iter().map(|b| &b.max).max()?.clone();
+        return Some(Bounds { min, max, is_exact: pages.iter().all(|b| b.is_exact) });
+    }
+    let min = pages.iter().map(|b| read_i64(&b.min)).min()?;
+    let max = pages.iter().map(|b| read_i64(&b.max)).max()?;
+    Some(Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), is_exact: true })
+}
+
+/// Appends the labels as a JSON object.
+fn write_json(labels: &Labels, out: &mut Vec<u8>) {
+    out.push(b'{');
+    for (i, (name, value)) in labels.iter().enumerate() {
+        if i > 0 {
+            out.push(b',');
+        }
+        write_json_string(name, out);
+        out.push(b':');
+        write_json_string(value, out);
+    }
+    out.push(b'}');
+}
+
+fn write_json_string(value: &str, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("writing to a Vec cannot fail");
+}
+
+/// The structured metadata of the current page.
+#[derive(Default)]
+struct MetadataPage {
+    rows: usize,
+    /// Repetition and definition levels. Empty until a row has metadata, as all are zero until then.
+    levels: Vec<(u32, u32)>,
+    keys: StringBuffer,
+    values: StringBuffer,
+}
+
+#[derive(Default)]
+struct StringBuffer {
+    bytes: Vec<u8>,
+    lengths: Vec<u32>,
+}
+
+impl StringBuffer {
+    fn push(&mut self, value: &[u8]) {
+        self.bytes.extend_from_slice(value);
+        self.lengths.push(value.len() as u32);
+    }
+}
+
+impl MetadataPage {
+    #[inline]
+    fn add_row(&mut self, metadata: LabelsRef<'_>) {
+        if metadata.is_empty() {
+            if !self.levels.is_empty() {
+                self.levels.push((0, 0));
+            }
+        } else {
+            self.add_pairs(metadata);
+        }
+        self.rows += 1;
+    }
+
+    fn add_pairs(&mut self, metadata: LabelsRef<'_>) {
+        if self.levels.is_empty() {
+            self.levels.resize(self.rows, (0, 0));
+        }
+        let previous_len = self.levels.len();
+        for (i, (key, value)) in metadata.iter_bytes().enumerate() {
+            self.levels.push((u32::from(i > 0), 1));
+            self.keys.push(key);
+            self.values.push(value);
+        }
+        if self.levels.len() == previous_len {
+            self.levels.push((0, 0));
+        }
+    }
+
+    fn data_bytes(&self) -> usize {
+        self.keys.bytes.len() + self.values.bytes.len()
+    }
+
+    /// Appends the repetition levels, definition levels and string lengths of the key or value column.
+    /// Returns the page's `num_values`, which includes empty maps, and the string data that must follow.
+    fn encode(&self, is_key: bool, out: &mut Vec<u8>) -> (usize, &[u8]) {
+        if self.levels.is_empty() {
+            for _ in 0..2 {
+                hybrid::put_levels(out, |out| hybrid::encode_run(0, self.rows, 1, out));
+            }
+        } else {
+            let repetition: Vec<u32> = self.levels.iter().map(|l| l.0).collect();
+            let definition: Vec<u32> = self.levels.iter().map(|l| l.1).collect();
+            hybrid::put_levels(out, |out| hybrid::encode(&repetition, 1, out));
+            hybrid::put_levels(out, |out| hybrid::encode(&definition, 1, out));
+        }
+        let strings = if is_key { &self.keys } else { &self.values };
+        delta::encode(strings.lengths.iter().map(|l| i64::from(*l)), out);
+        let num_values = if self.levels.is_empty() { self.rows } else { self.levels.len() };
+        (num_values, &strings.bytes)
+    }
+
+    fn clear(&mut self) {
+        self.rows = 0;
+        self.levels.clear();
+        for strings in [&mut self.keys, &mut self.values] {
+            strings.bytes.clear();
+            strings.lengths.clear();
+        }
+    }
+}
