@@ -147,15 +147,29 @@ export async function activeQueries(abort?: AbortSignal): Promise<ActiveQuery[]>
   return body.queries
 }
 
-/** Evaluates a metric query over a time range. `step` is in seconds. */
+/** The executed plan of a query. See "Query plans" in docs/api.md. */
+export interface Plan {
+  steps: { step: string; blocks: number; pages: number; rows: number; bytes: number; seconds: number }[]
+  rejections: { step: string; reason: string; blocks: number }[]
+}
+
+/** Runs a log query and returns only its plan. */
+export async function explainLogs(query: LogQuery, abort?: AbortSignal): Promise<Plan> {
+  return (await getJson('loki/api/v1/query_range', { ...query, explain: 'true' }, abort)).data.stats.explain
+}
+
+/** Evaluates a metric query over a time range, and passes its plan to `onPlan`. `step` is in seconds. */
 export async function queryRange(
   query: string,
   start: bigint,
   end: bigint,
   step: number,
   abort?: AbortSignal,
+  onPlan?: (plan: Plan) => void,
 ): Promise<Series[]> {
-  const body = await getJson('loki/api/v1/query_range', { query, start, end, step }, abort)
+  const params = { query, start, end, step, explain: onPlan ? 'true' : '' }
+  const body = await getJson('loki/api/v1/query_range', params, abort)
+  onPlan?.(body.data.stats.explain)
   return body.data.result.map((result: { metric: Labels; values: [number, string][] }) => ({
     metric: result.metric,
     values: result.values.map(([time, value]) => [time, Number(value)]),

@@ -12,6 +12,7 @@ import { Icon } from './icons'
 import { matchAllSelector, parseQuery, removeFilter } from './logql'
 import { Help, ShareMenu, TenantForm, TimeMenu, ViewMenu } from './menus'
 import { Patterns } from './patterns'
+import { LogPlan, PlanDisclosure } from './plan'
 import { Rows, isTyping } from './rows'
 import { Runs } from './runs'
 import { SearchField } from './search'
@@ -217,7 +218,11 @@ function App() {
         </main>
       ) : (
         <>
-          <Histogram />
+          <Histogram>
+            <PlanDisclosure>
+              <LogPlan />
+            </PlanDisclosure>
+          </Histogram>
           <main class={hasFields ? 'with-fields' : ''}>
             <nav class={showFields.value ? 'with-sidebar' : ''}>
               <button

@@ -4,6 +4,7 @@ import { useSignal } from '@preact/signals'
 import { useEffect, useRef } from 'preact/hooks'
 import * as api from './api'
 import { extractLogQuery } from './logql'
+import { PlanDisclosure, PlanTables } from './plan'
 import { following, navigate, query, refreshCount, utc, view } from './state'
 import { SECOND, type TimeSpan, axisTicks, dateTimeParts, formatTick, isLive, niceStep, resolveRange } from './time'
 
@@ -42,6 +43,8 @@ function niceCeiling(value: number): number {
 
 export function Chart({ onError }: { onError: (message: string) => void }) {
   const result = useSignal<{ series: api.Series[]; span: TimeSpan; step: number } | undefined>(undefined)
+  /** The plan of the first load. Refreshes mostly read the results cache. */
+  const plan = useSignal<api.Plan | undefined>(undefined)
   const isolated = useSignal('')
   const hoverTime = useSignal<number | undefined>(undefined)
   /** Start of the current drag, in Unix seconds. */
@@ -56,7 +59,7 @@ export function Chart({ onError }: { onError: (message: string) => void }) {
       const span = resolveRange({ from, to })
       const step = niceStep(span, 240)
       api
-        .queryRange(text, span.start, span.end, step, abort.signal)
+        .queryRange(text, span.start, span.end, step, abort.signal, (executed) => (plan.value ??= executed))
         .then((series) => (result.value = { series, span, step }))
         .catch((error) => {
           // If a refresh fails, keep the previous result.
@@ -65,7 +68,7 @@ export function Chart({ onError }: { onError: (message: string) => void }) {
           result.value = { series: [], span, step }
         })
     }
-    result.value = undefined
+    result.value = plan.value = undefined
     isolated.value = ''
     onError('')
     load()
@@ -95,7 +98,20 @@ export function Chart({ onError }: { onError: (message: string) => void }) {
       }
     })
     .sort((a, b) => b.mean - a.mean)
-  if (!allSeries.length) return <p class="empty">No data in this time range.</p>
+  const planDisclosure = plan.value && (
+    <div class="legend">
+      <PlanDisclosure>
+        <PlanTables plan={plan.value} caption="Steps to evaluate the query" />
+      </PlanDisclosure>
+    </div>
+  )
+  if (!allSeries.length)
+    return (
+      <div class="chart">
+        {planDisclosure}
+        <div class="empty">No data in this time range.</div>
+      </div>
+    )
   const visible = allSeries.filter(({ name }) => !isolated.value || name === isolated.value).slice(0, MAX_SERIES)
   const max = niceCeiling(Math.max(1e-9, ...visible.map((series) => series.max)))
   const min = Math.min(...visible.map((series) => series.min))
@@ -187,6 +203,7 @@ export function Chart({ onError }: { onError: (message: string) => void }) {
           ))}
         </div>
       </div>
+      {planDisclosure}
       <table>
         <thead>
           <tr>

@@ -1,6 +1,7 @@
 /** Log volume histogram, grouped by level or by a field. Clicking or dragging zooms in; the legend filters. */
 
 import { useSignal } from '@preact/signals'
+import type { ComponentChildren } from 'preact'
 import { useEffect, useRef } from 'preact/hooks'
 import { isAbort, queryRange } from './api'
 import { LEVELS, type Level, filterBy, parseLevel, toggleLevel } from './logql'
@@ -69,7 +70,8 @@ function limitGroups(bars: Bar[], field: string) {
   return { bars: merged, groups: [...groups, OTHERS], colorClass }
 }
 
-export function Histogram() {
+/** `children` are appended to the legend. */
+export function Histogram({ children }: { children: ComponentChildren }) {
   const data = useSignal<HistogramData>({ step: 60, bars: [], loading: true, error: '' })
   const hoverIndex = useSignal(-1)
   const drag = useSignal<[number, number] | undefined>(undefined)
@@ -238,6 +240,7 @@ export function Histogram() {
             Group by level
           </button>
         )}
+        {children}
       </div>
     </section>
   )

@@ -3,6 +3,7 @@
 // Usage: `node test/test.mjs BINARY [CHROMIUM] [NAME_FILTER]`. With SOURCES=1, tests the UI in src/ instead of the
 // one embedded in the binary.
 import { spawn, spawnSync } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { get } from 'node:http'
 import { createServer } from 'node:net'
@@ -191,7 +192,7 @@ const TESTS = {
   async 'marks fields that have a field column'({ page }) {
     const server = await Server.start('field-columns', 'ingester: {field_columns: true}')
     try {
-      const line = (i) => JSON.stringify({ status: i % 2 ? 200 : 500, request: `r${i * 7919}` })
+      const line = (i) => JSON.stringify({ status: i % 2 ? 200 : 500, request: randomUUID() })
       await server.push([{ stream: { app: 'api' }, values: makeEntries(600, line) }])
       const name = (field) => page.locator('.field .name span', { hasText: field }).first()
       await page.goto(server.url)
@@ -200,7 +201,31 @@ const TESTS = {
       await fetch(`${server.url}/flush`, { method: 'POST' })
       await page.reload()
       await waitVisible(page.getByTitle(/^Field column/).and(name('status')))
-      expect((await page.getByTitle(/^Field column/).count()) === 1, 'the high-cardinality field is not marked')
+      expect(
+        (await page.getByTitle(/^Field column/).count()) === 1,
+        'the field of long, distinct values is not marked',
+      )
+    } finally {
+      await server.close()
+    }
+  },
+
+  async 'shows the plan of log and metric queries'({ page }) {
+    const server = await Server.start('plan')
+    try {
+      await server.push([{ stream: { app: 'api' }, values: makeEntries(60, (i) => `request ${i}`) }])
+      await fetch(`${server.url}/flush`, { method: 'POST' })
+      const plan = page.getByRole('region', { name: 'Query plan' })
+      const openPlan = async (query) => {
+        await page.goto(`${server.url}/?query=${encodeURIComponent(query)}`)
+        await page.getByRole('button', { name: 'Query plan', expanded: false }).press('Enter')
+      }
+      await openPlan('{app="api"}')
+      await waitVisible(plan.getByRole('row', { name: /^stream_index 1 – 60 / }))
+      await search(page, '{app="api"} |= "request"')
+      await waitVisible(plan.getByRole('row', { name: /^id_filter 1 no filter requires an ID/ }))
+      await openPlan('sum(count_over_time({app="api"} |= "request" [1m]))')
+      await waitVisible(plan.getByRole('row', { name: /^rollup 1 the query reads lines/ }))
     } finally {
       await server.close()
     }

@@ -1,0 +1,109 @@
+/** The executed plan of the current query: its steps, and why cheaper steps were rejected. */
+
+import { useSignal } from '@preact/signals'
+import type { ComponentChildren } from 'preact'
+import { useEffect } from 'preact/hooks'
+import { type Plan, explainLogs, isAbort } from './api'
+import { formatCount } from './histogram'
+import { Icon } from './icons'
+import { query, refreshCount, view } from './state'
+import { formatBytes } from './status'
+import { resolveRange } from './time'
+
+/** The default limit of `skald query`, so that both show the same plan. */
+const LINE_LIMIT = 100
+
+/** A button that shows `children` below the enclosing `.legend`. They are mounted only while it is open. */
+export function PlanDisclosure({ children }: { children: ComponentChildren }) {
+  const isOpen = useSignal(false)
+  return (
+    <>
+      <button class="plan-toggle" aria-expanded={isOpen.value} onClick={() => (isOpen.value = !isOpen.value)}>
+        Query plan
+        <Icon name="down" />
+      </button>
+      {isOpen.value && (
+        <section class="plan" aria-label="Query plan" tabIndex={0}>
+          {children}
+        </section>
+      )}
+    </>
+  )
+}
+
+/** Runs the current log query again, because the endpoint that the log list uses returns no plan. */
+export function LogPlan() {
+  const plan = useSignal<Plan | undefined>(undefined)
+  const error = useSignal('')
+  const { range } = view.value
+  useEffect(() => {
+    const abort = new AbortController()
+    const { start, end } = resolveRange(range)
+    plan.value = undefined
+    error.value = ''
+    explainLogs({ query: query.value, start, end, limit: LINE_LIMIT, direction: 'backward' }, abort.signal)
+      .then((result) => (plan.value = result))
+      .catch((failure) => isAbort(failure) || (error.value = failure.message))
+    return () => abort.abort()
+  }, [query.value, range.from, range.to, refreshCount.value])
+  if (!plan.value) return <p role="status">{error.value || 'Running the query…'}</p>
+  return <PlanTables plan={plan.value} caption={`Steps to find the newest ${LINE_LIMIT} lines`} />
+}
+
+const formatMillis = (seconds: number) => `${(seconds * 1000).toFixed(1)} ms`
+
+/** Most steps report only some of the numbers, so a zero is shown as a dash. */
+const numberCell = (value: number, format = formatCount) => <td class="number">{value ? format(value) : '–'}</td>
+
+export function PlanTables({ plan, caption }: { plan: Plan; caption: string }) {
+  return (
+    <>
+      <table>
+        <caption>{caption}</caption>
+        <thead>
+          <tr>
+            <th>Step</th>
+            {['Blocks', 'Pages', 'Rows', 'Bytes', 'Time'].map((name) => (
+              <th key={name} class="number">
+                {name}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          {plan.steps.map(({ step, blocks, pages, rows, bytes, seconds }) => (
+            <tr key={step}>
+              <th scope="row">{step}</th>
+              {numberCell(blocks)}
+              {numberCell(pages)}
+              {numberCell(rows)}
+              {numberCell(bytes, formatBytes)}
+              {numberCell(seconds, formatMillis)}
+            </tr>
+          ))}
+        </tbody>
+      </table>
+      {plan.rejections.length > 0 && (
+        <table>
+          <caption>Cheaper steps that were rejected</caption>
+          <thead>
+            <tr>
+              <th>Step</th>
+              <th class="number">Blocks</th>
+              <th>Reason</th>
+            </tr>
+          </thead>
+          <tbody>
+            {plan.rejections.map(({ step, reason, blocks }) => (
+              <tr key={`${step} ${reason}`}>
+                <th scope="row">{step}</th>
+                {numberCell(blocks)}
+                <td>{reason}</td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      )}
+    </>
+  )
+}
