@@ -15,7 +15,7 @@ use super::parsers::{ParserCache, parse_json, parse_logfmt};
 
 /// Maximum number of distinct JSON keys.
 const MAX_JSON_KEYS: usize = 1024;
-/// Maximum number of distinct logfmt keys. Prose and URLs yield many that nobody queries.
+/// Maximum number of distinct logfmt keys. Unstructured lines and URLs produce many spurious ones.
 const MAX_LOGFMT_KEYS: usize = 256;
 /// Maximum length of a field name or a JSON path, in bytes.
 const MAX_NAME_BYTES: usize = 256;
