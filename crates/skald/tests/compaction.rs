@@ -101,12 +101,15 @@ fn serves_series_for_closed_day_from_day_index() {
     let limits = "limits_config: {reject_old_samples: false}";
     let server = start_with(dir.path(), &config, limits);
     let day = (now() / (24 * HOUR) - 3) * 24 * HOUR;
-    for hour in [1, 7, 13, 19] {
+    // A day needs three compacted blocks to be indexed, so with exactly three, the first index is final.
+    for hour in [1, 9, 17] {
         server.push(&[(day + hour * HOUR, "x")]);
         server.flush();
     }
     let tables = dir.path().join("tables");
-    let has_index = || list_files(&tables).iter().any(|(path, _)| path.contains("_skald/days/fake/"));
+    // A file that is still being written has a `#` in its name.
+    let is_index = |path: &str| path.contains("_skald/days/fake/") && !path.contains('#');
+    let has_index = || list_files(&tables).iter().any(|(path, _)| is_index(path));
     poll_until(has_index, || server.log());
     server.terminate();
     for (path, size) in list_files(&tables).iter().filter(|(path, _)| path.ends_with(".parquet")) {
