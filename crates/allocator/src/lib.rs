@@ -31,9 +31,9 @@ use mimalloc::MiMalloc;
 /// mimalloc option ID: delay in milliseconds before freed memory is returned to the OS.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
-/// How long freed memory is retained. Segments of tens of megabytes are allocated and freed constantly, so
-/// mimalloc's default of 10 ms costs 25% more resident memory at full ingest rate. With 0, every query has to
-/// fault its buffers in again.
+/// How long freed memory is retained. The ingester's in-memory buffers of tens of megabytes are allocated and
+/// freed constantly, so mimalloc's default of 10 ms costs 25% more resident memory at full ingest rate. With
+/// 0, every query has to fault its buffers in again.
 const PURGE_DELAY_MS: std::ffi::c_long = 3;
 
 /// mimalloc option ID: commit an entire arena when it is reserved. If enabled, freed parts of the arena stay

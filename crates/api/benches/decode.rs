@@ -79,6 +79,7 @@ impl Measurement for CpuTime {
 /// Returns a push with about 1 MB of typical service logs (repeated words, random IDs and numbers), and the
 /// total size of its lines in bytes.
 fn sample_request() -> (PushRequest, u64) {
+    // Xorshift64 with a fixed seed, so that every run decodes the same push.
     let mut seed = 7u64;
     let mut random = move || {
         seed ^= seed << 13;

@@ -64,12 +64,14 @@ impl BodyReservation {
         let mut buffer = BytesMut::new();
         let mut transfer = None;
         while let Some(data) = self.next_data(body, &mut transfer).await? {
+            // The data so far is in `first_frame` or, after a second frame, all in `buffer`.
             let size = first_frame.len().max(buffer.len()) + data.len();
             if size > limit.bytes {
                 return Err(too_large(size as u64, limit.bytes, limit.setting));
             }
             if let Some(transfer) = &transfer {
                 transfer.record_bytes(data.len());
+                // Waiting for memory does not count against the client's transfer rate.
                 transfer.pause();
             }
             // Without `Content-Length` the buffer is reallocated as it grows, so two copies exist briefly.

@@ -1,4 +1,7 @@
 //! Cluster endpoints: ring and member status, and ingester shutdown.
+//!
+//! A member is a process that has joined the cluster by gossip (an instance in Loki). Its roles are the
+//! services that it runs (targets in Loki).
 
 pub(crate) mod html;
 

@@ -1,4 +1,5 @@
-//! Compactor endpoints: per-table compaction status and the list of compactors.
+//! Compactor endpoints: per-table compaction status and the list of compactors. Each tenant has one table,
+//! and [`TableStatus`] documents the reported values.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -36,10 +36,10 @@ pub struct Config {
     /// Memory budget for the form bodies of all non-push requests, in bytes. A low value may reject `POST`
     /// queries.
     pub max_inflight_form_bytes: usize,
-    /// How far a client may fall behind the minimum upload rate of 1 MB/s while sending a body.
+    /// How far a client may fall behind the minimum upload rate of 1 MiB/s while sending a body.
     pub max_body_lag: Duration,
-    /// Allows importing entries from another store (see [`crate::push::IMPORT_HEADER`]), which bypasses most tenant
-    /// limits. With built-in authentication, the account also needs the `import` permission.
+    /// Allows importing entries from another store (see [`crate::push::IMPORT_HEADER`]), which bypasses
+    /// most tenant limits. With built-in authentication, the account also needs the `import` permission.
     pub imports_allowed: bool,
     /// Allows queries across several tenants, written as `a|b`.
     pub multi_tenant_queries_enabled: bool,

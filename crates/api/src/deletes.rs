@@ -84,7 +84,8 @@ pub(crate) async fn cancel(State(state): State<DeleteState>, request: Request) -
     Ok(no_content())
 }
 
-/// `GET /loki/api/v1/cache/generation_numbers`
+/// `GET /loki/api/v1/cache/generation_numbers`: returns a number that increases whenever the tenant's list of
+/// delete requests changes.
 pub(crate) async fn generation(State(state): State<DeleteState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
     let generation = state.deletes.requests.generation(&tenant).await?;
@@ -147,7 +148,7 @@ fn parse_time(text: &str) -> Option<Timestamp> {
 }
 
 /// Validates `max_interval` as Loki does. This is only for compatibility: Skald does not split delete
-/// requests into intervals.
+/// requests into intervals. `length`, the time range to delete, and `max` are in nanoseconds.
 fn check_interval(text: &str, length: i64, max: i64) -> Result<(), ApiError> {
     let bad = |text: String| Err(ApiError::bad_request(text));
     if text.is_empty() {

@@ -43,7 +43,8 @@ const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
 
 /// Creates encoders that write query results as Parquet files.
 pub trait ResultEncoderFactory: Send + Sync + 'static {
-    /// Starts a new file. Its third column holds log lines if `has_lines` is set, or else sample values.
+    /// Starts a new file with columns for the timestamp, the labels, and either log lines (if `has_lines` is
+    /// set) or sample values.
     ///
     /// # Errors
     /// Fails if the Parquet writer cannot be created.

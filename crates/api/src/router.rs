@@ -1,5 +1,5 @@
-//! Builds the router from the [`routes`] of the roles in this process, and adds metrics and authorization
-//! middleware.
+//! Builds the router from the [`routes`] of the roles (services, such as the distributor) in this process,
+//! and adds metrics and authorization middleware.
 
 use std::sync::Arc;
 
@@ -119,10 +119,10 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     let config = Arc::new(config);
     let metrics = Metrics::new(&registry)?;
     let (wait, max_lag) = (config.inflight_wait, config.max_body_lag);
-    let push_bounds = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
-    let budget = BodyBudget::new(PUSHES, push_bounds, &registry)?;
-    let form_bounds = BodyBudgetConfig { capacity: config.max_inflight_form_bytes, max_wait: wait, max_lag };
-    let forms = FormBudget(BodyBudget::new(FORMS, form_bounds, &registry)?);
+    let push_config = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
+    let budget = BodyBudget::new(PUSHES, push_config, &registry)?;
+    let form_config = BodyBudgetConfig { capacity: config.max_inflight_form_bytes, max_wait: wait, max_lag };
+    let forms = FormBudget(BodyBudget::new(FORMS, form_config, &registry)?);
     let mut builder =
         Builder { router: Router::new(), routes: vec![], metrics, config: config.clone(), forms, auth };
 

@@ -236,6 +236,7 @@ mod tests {
             (routes(&cluster_routes()), Some("query-frontend")),
             (routes(&ui_routes()), Some("query-frontend")),
         ];
+        // Count the `*_routes` functions in this file. The search string itself is one extra match.
         assert_eq!(
             include_str!("routes.rs").matches("() -> Vec<RouteEntry<").count(),
             tables.len() + 1,

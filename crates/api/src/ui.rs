@@ -29,8 +29,9 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 pub(crate) struct UiState(Arc<Asset>);
 
 impl UiState {
-    /// `index.html` uses relative asset URLs, which work behind proxies that strip a prefix. Under the
-    /// server's own `prefix`, its path has no trailing slash, so the URLs are rewritten to absolute paths.
+    /// `index.html` uses relative asset URLs, which work behind proxies that strip a prefix. If the server
+    /// itself has a `prefix`, such as `/logs`, the page's path has no trailing slash, and a browser would
+    /// resolve `ui/app.js` outside the prefix. The URLs are then rewritten to absolute paths.
     pub(crate) fn new(prefix: &str) -> std::io::Result<Self> {
         let [index, ..] = &ASSETS;
         let gzipped = match prefix {
@@ -90,6 +91,7 @@ pub(crate) async fn root(
 
 /// `/explore`: redirects Grafana Explore URLs, which alerts link to, to the same query in the web UI.
 pub(crate) async fn explore(request: Request) -> HandlerResult {
+    // Grafana's `left` parameter holds the state of the left Explore pane, as JSON.
     let left = Params::from_uri(request.uri())?.first("left").to_owned();
     let left: serde_json::Value = serde_json::from_str(&left).unwrap_or_default();
     let query = left["queries"][0]["expr"].as_str().unwrap_or_default();

@@ -1,9 +1,9 @@
 //! `skald import`: resumable copy of a time range from another Loki-compatible server.
 //!
-//! The range is split into slices that are copied concurrently. Each slice is read page by page, pushed,
-//! verified by counting its entries in the target, and then checkpointed in the state file. After any
-//! interruption, the next run resumes with the unfinished slices. The target deduplicates entries, so copying
-//! a slice again is idempotent.
+//! The range is split into slices of up to an hour, which are copied concurrently. Each slice is read page by
+//! page, pushed, verified by counting its entries in the target, and then checkpointed in the state file.
+//! After any interruption, the next run resumes with the unfinished slices. The target deduplicates entries,
+//! so copying a slice again is idempotent.
 
 mod copy;
 mod progress;
@@ -116,6 +116,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
         source,
         target,
     };
+    // These arguments identify the import, so that a state file is resumed only by the same command.
     let job = [
         format!("{address} to {}", session.client.url("/")),
         format!("tenants {:?} {:?}", args.source.from_tenant, args.connection.tenant),
@@ -231,6 +232,8 @@ fn source_client(args: &Args, address: &str, session: &Session) -> Result<Client
         headers: from_headers.clone(),
         ..args.connection.clone()
     };
+    // Read `SKALD_FROM_X` in place of `SKALD_X` and ignore `LOKI_X`, so that the target's credentials are
+    // never sent to the source.
     let env = |name: &str| env_var(&format!("SKALD_FROM_{}", name.strip_prefix("SKALD_")?));
     let mut settings = connection.resolve(env)?;
     settings.retries = settings.retries.max(MIN_RETRIES);

@@ -160,6 +160,7 @@ impl Printer {
         self.buffer.clear();
         let timestamp = time::format_millis(entry.timestamp, self.display.zone());
         if self.use_color {
+            // The ANSI code `2m` dims the text, and `0m` resets it.
             let _ = write!(self.buffer, "\x1b[2m{timestamp}\x1b[0m ");
         } else {
             self.buffer.extend([&*timestamp, " "]);

@@ -2,7 +2,8 @@
 //!
 //! A page can end between entries with the same timestamp, and servers do not guarantee an order for such
 //! ties. The next page therefore starts at that timestamp again, and entries that were already emitted are
-//! deduplicated by fingerprint and count.
+//! recognized by a hash of their content (fingerprint). Identical entries can occur, so each fingerprint is
+//! counted.
 
 use std::collections::HashMap;
 
@@ -137,6 +138,7 @@ struct Boundary {
 }
 
 impl Boundary {
+    /// Returns the number of entries emitted at the boundary timestamp.
     fn seen(&self) -> u64 {
         self.counts.values().sum()
     }
@@ -198,6 +200,7 @@ mod tests {
             self.requests += 1;
             let mut found = self.entries.clone();
             found.retain(|e| (page.start..page.end).contains(&e.timestamp));
+            // A multiplicative hash that depends on the request number gives each response a new order.
             let shuffle_key = |e: &Entry| {
                 (e.fingerprint() as u64).wrapping_mul(self.requests.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
             };

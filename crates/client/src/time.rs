@@ -10,7 +10,8 @@ use skald_runtime::units::parse_nanos;
 /// - RFC 3339.
 /// - `now`, with an optional offset: `now-1h`.
 /// - A local date, time of day, or both: `yesterday`, `2026-03-01`, `14:30`.
-/// - A Unix timestamp. The number of digits selects seconds, milliseconds, microseconds or nanoseconds.
+/// - A Unix timestamp. The number of digits selects seconds (up to 11), milliseconds (up to 14),
+///   microseconds (up to 17) or nanoseconds.
 ///
 /// # Errors
 /// Returns a message with examples of valid input.

@@ -1,4 +1,7 @@
 //! The metadata that each member publishes by gossip.
+//!
+//! A *member* is a process in the cluster. Its name may survive a restart, so the name and the generation
+//! together identify one *incarnation*: one run of that process.
 
 use std::net::SocketAddr;
 
@@ -86,7 +89,7 @@ impl State {
 pub struct MemberInfo {
     /// The name, unique in the cluster. An ingester with a WAL keeps its name across restarts.
     pub name: String,
-    /// Increases with each restart of the member.
+    /// Increases with each restart of the member: it is the start time in nanoseconds since the Unix epoch.
     pub generation: u64,
     /// The advertised gossip address.
     pub gossip_addr: SocketAddr,
@@ -195,6 +198,7 @@ mod tests {
             MemberInfo::from_key_values(&id, |key| pairs.get(key).map(String::as_str))
         };
         assert_eq!(decode(&pairs), Some(info.clone()));
+        // A newer version may publish a role that this one does not have.
         pairs.insert("roles".into(), "ingester,oracle,querier".into());
         assert_eq!(decode(&pairs), Some(info.clone()), "unknown roles are ignored");
         pairs.remove("knows");

@@ -32,7 +32,7 @@ const JOIN_WARN_AFTER: Duration = Duration::from_secs(10);
 /// The minimum time between the failure detector marking a member dead and its removal from the member list.
 const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The identity that this process advertises to other members.
+/// The name, roles and ring placement that this process advertises to other members.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// The name, unique in the cluster.
@@ -175,13 +175,14 @@ impl Membership {
         self.handle.with_chitchat(|c| c.self_node_state().set("grpc", &address)).await;
     }
 
-    /// Publishes the joining ingesters that this process has discovered. They wait for this acknowledgment in
-    /// [`Self::wait_until_discovered`].
+    /// Publishes the joining ingesters that this process has discovered, each as its
+    /// [`MemberInfo::incarnation`]. They wait for this acknowledgment in [`Self::wait_until_discovered`].
     pub async fn set_known_ingesters(&self, incarnations: &[String]) {
         self.handle.with_chitchat(|c| c.self_node_state().set("knows", incarnations.join(","))).await;
     }
 
-    /// Waits until every query frontend has acknowledged this incarnation of the local ingester.
+    /// Waits until every query frontend has acknowledged the local ingester since its last start. Until then,
+    /// queries could miss entries that it accepts.
     pub async fn wait_until_discovered(&self) {
         let id = self.handle.chitchat_id();
         let incarnation = format_incarnation(&id.node_id, id.generation_id);
@@ -218,6 +219,7 @@ impl Membership {
         let _ = self.handle.initiate_shutdown();
     }
 
+    /// Samples the gossip state every `period`, and publishes the list of live members when it changes.
     async fn watch_loop(
         self: Arc<Self>,
         period: Duration,
@@ -246,7 +248,8 @@ impl Membership {
         }
     }
 
-    /// Logs an error, once per generation, if a newer process uses this member's name and so shadows it.
+    /// Logs an error, once per offender, if a process that started later uses this member's name and so
+    /// shadows it. `reported` holds the generations (start times) of those already logged.
     fn report_name_conflicts(&self, observed: &[ObservedNode], reported: &mut HashSet<u64>) {
         let self_id = self.handle.chitchat_id();
         for node in observed {
@@ -324,6 +327,7 @@ fn chitchat_config(config: &MemberlistConfig, self_id: ChitchatId, bind: SocketA
         // `join_loop` contacts the seeds instead: it re-resolves their names more often than chitchat does.
         seed_nodes: Vec::new(),
         failure_detector_config: failure_detector(config),
+        // How long chitchat keeps the tombstone of a deleted key.
         marked_for_deletion_grace_period: Duration::from_secs(3600),
         catchup_callback: None,
         extra_liveness_predicate: None,
@@ -342,6 +346,7 @@ fn failure_detector(config: &MemberlistConfig) -> FailureDetectorConfig {
         phi_threshold: 1.0,
         sampling_window_size: 1,
         max_interval: config.failure_timeout,
+        // The prior. With one sample, the mean is `failure_timeout + sample / 6`.
         initial_interval: config.failure_timeout * 6 / 5,
         dead_node_grace_period: config.left_ingesters_timeout,
     }
@@ -393,6 +398,7 @@ async fn bind_address(
     free.map_err(|e| StartError(format!("failed to find a free UDP port on {ip}: {e}")))
 }
 
+/// Chooses the address to advertise, in the order that [`MemberlistConfig::advertise_addr`] documents.
 async fn advertised_ip(
     config: &MemberlistConfig,
     addresses: &ListenAddresses,

@@ -11,8 +11,9 @@ use crate::topology::{Topology, View};
 /// Decides which of a role's work belongs to one member.
 ///
 /// Keys are assigned to the role's active members by rendezvous hashing, so only a departing member's keys
-/// move. Ownership is not a lock: views converge asynchronously, so two members may briefly own the same key.
-/// Callers need their own mutual exclusion, and must check ownership again before each unit of work.
+/// move. Ownership is not a lock: each member decides from its own [`View`] of the cluster, and views
+/// converge asynchronously, so two members may briefly own the same key. Callers need their own mutual
+/// exclusion, and must check ownership again before each unit of work.
 #[derive(Clone)]
 pub struct Ownership {
     topology: Arc<Topology>,

@@ -1,4 +1,8 @@
 //! The cluster view: an immutable snapshot of the members, with replica and querier selection.
+//!
+//! Gossip reports only the members that are reachable. The *ingester registry*, a list in the object store,
+//! names every ingester that may hold unflushed entries. A registered ingester that is unreachable is
+//! *absent*, and counts against the read quorum.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -27,7 +27,9 @@ pub(crate) use self::key::Keys;
 /// The maximum UDP payload, in bytes.
 const MAX_PACKET_BYTES: usize = 65_507;
 /// A valid no-op message that is sent to the codec after each packet. The codec silently drops packets that
-/// it cannot decode, so the sentinel signals that it has finished with the packet.
+/// it cannot decode, so the sentinel signals that it has finished with the packet. Its bytes are the magic
+/// number, protocol version 0 and the message type `BadCluster`, which admission control never accepts from
+/// the network.
 const SENTINEL: [u8; 4] = [0x53, 0xb0, 0, admission::BAD_CLUSTER];
 /// The delay after a socket error, which avoids a busy loop if the error persists.
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
@@ -142,9 +144,11 @@ impl Socket for GossipSocket {
                 }
                 RecvState::SentinelSent { from, len } => {
                     let outcome = self.codec.recv().await?;
+                    // Any local process can send to the codec's port.
                     if outcome.from_addr != self.relay_address {
                         continue;
                     }
+                    // The sentinel came out first, so the codec dropped the packet.
                     if outcome.envelope.message == ChitchatMessage::BadCluster {
                         self.reject(from, RejectReason::Malformed);
                         self.recv_state = RecvState::Idle;
@@ -221,6 +225,7 @@ mod tests {
         let transport = transport("");
         let ((mut a, from), (mut b, to)) = (open(&transport).await, open(&transport).await);
         for round in 0..3 {
+            // The last packet is a SYN with a valid header and a corrupt body.
             for garbage in [&b"junk"[..], b"", &SENTINEL, &[0x53, 0xb0, 1, 0, 0, 9, 0, b'x']] {
                 unknown_peer.send_to(garbage, to).await.unwrap();
             }

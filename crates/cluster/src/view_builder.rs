@@ -1,4 +1,5 @@
-//! Builds the cluster view in two steps: a pure plan of the reachable members, then the clients for them.
+//! Builds a [`View`], this process's snapshot of the cluster, in two steps: a pure plan of the reachable
+//! members, then the clients for them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Derives the list of live members from the gossip state. Keeps only the latest incarnation of each name,
-//! and debounces failures with a grace period.
+//! Derives the list of live members from the gossip state. A restarted member appears there once per run
+//! (*incarnation*), and only the latest counts. Failures are debounced with a grace period.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -38,7 +38,9 @@ pub(crate) struct Watcher {
     /// appear dead.
     grace_period: Duration,
     live: BTreeMap<String, MemberInfo>,
+    /// When each member that is in its grace period was first seen dead.
     missing_since: HashMap<String, Instant>,
+    /// The latest heartbeat counter of each node, and the wall-clock time at which it last changed.
     heartbeats: HashMap<ChitchatId, (Heartbeat, Timestamp)>,
     known_members: Vec<KnownMember>,
 }
@@ -66,6 +68,7 @@ impl Watcher {
         let latest = latest_incarnations(observed);
         let alive = latest.iter().filter(|(_, (node, _))| node.alive);
         let mut live: BTreeMap<_, _> = alive.map(|(name, (_, info))| (name.clone(), info.clone())).collect();
+        // A member that appears dead stays listed for the grace period, unless it announced its shutdown.
         self.missing_since.retain(|name, _| !live.contains_key(name));
         for (name, info) in &self.live {
             if live.contains_key(name) || !info.state.is_running() {

@@ -84,6 +84,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
     let result = match runtime {
         Ok(runtime) => {
             let result = runtime.block_on(app.serve(config, config_text));
+            // Do not wait for blocking tasks that may never return, such as a read of standard input.
             runtime.shutdown_timeout(Duration::from_millis(100));
             result
         }
@@ -155,6 +156,7 @@ impl App {
             return Box::pin(self.serve_stdin(config, clients, &metrics, host_name)).await;
         }
         let server_metrics = ServerMetrics::new(&registry).map_err(|e| e.to_string())?;
+        // As in Promtail, `HOSTNAME` overrides the host name. In Kubernetes it is set to the node name.
         let name = (self.environment)("HOSTNAME").filter(|name| !name.is_empty()).unwrap_or(host_name);
         let process = ProcessContext { metrics, server_metrics, host_name: name };
         Box::pin(self.serve_jobs(config, config_text, clients, process)).await

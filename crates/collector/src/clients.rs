@@ -1,4 +1,7 @@
 //! Push clients: fans deliveries out to all configured servers, and retries with backoff like Promtail.
+//!
+//! A [`Delivery`] is a group of encoded batches that are acknowledged together. A client has finished with a
+//! batch once the server has accepted it or the client has dropped it.
 
 mod dry_run;
 
@@ -140,6 +143,7 @@ impl Client {
     async fn send(&self, push: &Push, stop: &CancellationToken) -> bool {
         let (host, tenant) = (self.labels.host.as_str(), push.tenant.as_str());
         let metrics = &self.metrics;
+        // Create the series, so that they are exported as 0 before the first drop.
         for reason in DROP_REASONS {
             for counters in [
                 &metrics.dropped_bytes,
@@ -209,6 +213,7 @@ impl Client {
         }
         let start = Instant::now();
         let result = self.push_client.push_once(&push.batch, headers).await;
+        // The `status_code` label. As in Promtail, -1 means that there was no response.
         let status = match &result {
             Ok(()) => "204".to_owned(),
             Err(error) => {

@@ -35,6 +35,7 @@ use crate::yaml::Node;
 pub(crate) struct Config {
     pub(crate) global: GlobalConfig,
     pub(crate) server: ServerConfig,
+    /// Promtail's deprecated single-client form. [`Config::parse`] moves it to the front of `clients`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) client: Option<ClientConfig>,
     pub(crate) clients: Vec<ClientConfig>,
@@ -44,6 +45,7 @@ pub(crate) struct Config {
     pub(crate) limits_config: LimitsConfig,
     pub(crate) options: OptionsConfig,
     pub(crate) spool: SpoolConfig,
+    /// Accepted for compatibility and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     tracing: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -107,11 +109,15 @@ impl Default for TargetConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct LimitsConfig {
+    /// Lines per second, over all jobs.
     pub(crate) readline_rate: f64,
     pub(crate) readline_burst: u32,
     pub(crate) readline_rate_enabled: bool,
+    /// Whether lines above the rate are dropped. Otherwise reading is throttled.
     pub(crate) readline_rate_drop: bool,
+    /// The maximum number of streams per job; 0 means unlimited.
     pub(crate) max_streams: u32,
+    /// Longer lines are dropped, or truncated if `max_line_size_truncate` is set; 0 means unlimited.
     pub(crate) max_line_size: Size,
     pub(crate) max_line_size_truncate: bool,
 }

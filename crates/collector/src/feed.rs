@@ -1,8 +1,9 @@
 //! The processing path of a job: runs lines through the pipeline and collects the entries into batches.
 //!
-//! A sealed batch becomes a [`Delivery`], which also carries the position that each file's [`Checkpoint`]
-//! advances to on acknowledgment. That position is always a line boundary, and never passes a line that a
-//! stage such as `multiline` still buffers.
+//! A batch is sealed when it is full or its deadline passes. It then becomes a [`Delivery`]: the encoded
+//! requests for all clients, and the position that each file's [`Checkpoint`] advances to on acknowledgment.
+//! That position is always a line boundary, and never passes a line that a stage such as `multiline` still
+//! buffers. Sources other than files register as files too, and choose their own unit of position.
 
 mod batch;
 
@@ -231,6 +232,7 @@ impl Feed {
         self.seal_batch();
     }
 
+    /// Moves the buffered entries that are due by `until` into the batch. `None` forces a final flush.
     fn flush_pipeline(&mut self, until: Option<Timestamp>, now: Timestamp) {
         let no_labels = Arc::new(LabelSet::default());
         let mut entry = Entry::new(&[], no_labels, std::mem::take(&mut self.buffers));
@@ -250,7 +252,9 @@ impl Feed {
         self.batch.start_timer(now);
     }
 
+    /// Seals the batch and queues it as a delivery, unless it has neither entries nor checkpoints.
     fn seal_batch(&mut self) {
+        // Per file, the start of the first line that a stage still buffers. The checkpoint must not pass it.
         let mut first_buffered: FxHashMap<u32, u64> = FxHashMap::default();
         self.pipeline.for_each_buffered(&mut |Origin { file, start }| {
             let first = first_buffered.entry(file).or_insert(start);

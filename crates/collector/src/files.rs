@@ -1,7 +1,8 @@
 //! The file source: scans for files that match a job's targets, and runs one tailer per path and target.
 //!
-//! Active files are polled. An idle file is parked until a file event reports a change. All intervals and
-//! thresholds in this module are in nanoseconds.
+//! A target is a glob pattern with labels. Tailers push their lines into the job's [`Feed`], which runs the
+//! pipeline and builds batches. Active files are polled. An idle file is *parked*: it is skipped until an
+//! inotify event reports a change. All intervals and thresholds in this module are in nanoseconds.
 
 mod content;
 mod decompressor;
@@ -98,6 +99,7 @@ pub(crate) struct FileSource {
     /// Round-robin cursor: the last tailer that was read, if the previous poll yielded early.
     resume_after: Option<TailerKey>,
     buffer: Vec<u8>,
+    /// The last ID under which a file was registered with the feed.
     last_feed_id: u32,
     /// Limit on the files that active tailers keep open.
     max_open_files: usize,
@@ -136,6 +138,7 @@ impl FileSource {
             metrics,
             encoding,
             decompression,
+            // Between 1 ms and 1 minute.
             poll_interval: config
                 .global
                 .file_watch_config
@@ -143,6 +146,7 @@ impl FileSource {
                 .0
                 .as_nanos()
                 .clamp(1_000_000, 60_000_000_000) as i64,
+            // Between 10 ms and 1 hour.
             scan_interval: config.target_config.sync_period.0.as_nanos().clamp(10_000_000, 3_600_000_000_000)
                 as i64,
             targets_version: None,
@@ -317,6 +321,7 @@ impl FileSource {
         let (mut deleted, mut drained, mut to_park) = (vec![], vec![], vec![]);
         let mut has_polled = false;
         let open_files: usize = tailers.values().map(Tailer::open_file_count).sum();
+        // The number of files that new tailers may still open.
         let mut capacity = self.max_open_files.saturating_sub(open_files);
         for (key, tailer) in tailers.iter_mut().filter(|(_, tailer)| tailer.next_poll <= now) {
             has_polled = true;

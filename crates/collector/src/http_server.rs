@@ -29,6 +29,7 @@ pub(crate) type ReloadRequest = oneshot::Sender<Result<(), String>>;
 pub(crate) struct ActiveConfig {
     pub(crate) yaml: String,
     pub(crate) registries: Vec<(String, Arc<TargetRegistry>)>,
+    /// Whether any job has a source other than files.
     pub(crate) has_receivers: bool,
 }
 
@@ -37,7 +38,9 @@ pub(crate) struct StatusPages {
     pub(crate) active_config: Mutex<ActiveConfig>,
     pub(crate) metrics: Metrics,
     pub(crate) reloads: mpsc::Sender<ReloadRequest>,
+    /// The path prefix of all routes: empty, or with a leading slash.
     pub(crate) prefix: String,
+    /// Whether `/ready` requires a tailed file or another source.
     pub(crate) health_check_target: bool,
 }
 

@@ -3,6 +3,10 @@
 //! Reading, pipeline stages and compression run on the blocking thread pool, one poll at a time. Between
 //! polls the job waits for new lines, for a rate limit, or for queue capacity. Polling continues while a
 //! delivery is in flight, until the delivery queue fills up and the feed applies backpressure.
+//!
+//! A job is one `scrape_configs` element. Its [`Feed`] runs the pipeline and produces [`Delivery`]s: groups
+//! of encoded batches that are acknowledged together. Files are *at risk* if they were rotated or deleted
+//! while they had unacknowledged lines. During an outage, deliveries are then written to a disk spool.
 
 mod spool;
 
@@ -140,7 +144,7 @@ async fn produce<S: Source>(
         let throttled_until = job.feed.throttled_until();
         let until = match poll_result {
             _ if throttled_until > now => throttled_until,
-            // Keep polling under backpressure, so that rotations are detected.
+            // Keep polling every 250 ms under backpressure, so that rotations are detected.
             _ if job.feed.is_full() => now + 250_000_000,
             PollResult::More | PollResult::End => continue,
             PollResult::Idle(until) => job.feed.next_tick().map_or(until, |tick| tick.min(until)),
@@ -315,6 +319,8 @@ mod tests {
         assert_eq!(started.elapsed().as_secs(), 1);
     }
 
+    /// The source produces two deliveries at once and then idles forever. The queue holds only one, so the
+    /// second must follow as soon as there is capacity.
     #[tokio::test(start_paused = true)]
     async fn queues_blocked_delivery_without_new_input() {
         let mut lines = 0..2;

@@ -86,6 +86,7 @@ impl Metrics {
             &["version", "product"],
         )?;
         info.with_label_values(&[env!("CARGO_PKG_VERSION"), "skald-collector"]).set(1);
+        // Registered for compatibility with Promtail, but never incremented.
         let _ = factory.counter_vec("promtail_targets_failed_total", "Failed targets.", &["reason"])?;
         let duration_buckets = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
         Ok(Self {

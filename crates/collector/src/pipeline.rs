@@ -3,6 +3,9 @@
 //! A pipeline is compiled into a flat list. The nested stages of a `match` stage follow it in that list, and
 //! entries that do not match skip them. Compilation also prunes unused outputs: a parsing stage extracts only
 //! the keys that some stage or template reads.
+//!
+//! Stages exchange values through the *extracted map*, a per-entry key-value map that parsing stages fill and
+//! later stages read.
 
 mod capture;
 mod cri;
@@ -95,6 +98,7 @@ impl Pipeline {
         emit(entry, ctx);
     }
 
+    /// Runs the entries that a stage has flushed through the stages from `index` on.
     fn resume(
         &mut self,
         index: usize,

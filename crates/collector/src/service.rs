@@ -1,4 +1,7 @@
 //! Starts and stops the jobs of one configuration.
+//!
+//! A job is one `scrape_configs` element. It reads either files or *receivers* (all other sources), and
+//! passes the lines to its [`Feed`], which runs the pipeline and builds batches.
 
 mod receivers;
 
@@ -57,6 +60,7 @@ pub(crate) struct ServicePlan {
 /// The running jobs and background tasks of one configuration.
 pub(crate) struct Service {
     tasks: Tasks,
+    /// Aborts the pushes in flight if draining times out.
     abort: CancellationToken,
     positions: Arc<Positions>,
     metrics: Metrics,
@@ -203,6 +207,7 @@ impl Service {
         let registry = Arc::new(TargetRegistry::default());
         let files = process.metrics.files.clone();
         let files_at_risk = Arc::new(AtomicBool::new(false));
+        // The suffix separates the spools of jobs that have the same name.
         let duplicate_index = self.registries.iter().filter(|(other, _)| *other == name).count();
         let dir_name = format!("{}.{duplicate_index}", job_dir_name(&name));
         let spool = self.open_delivery_spool(config, clients, &dir_name, files_at_risk.clone());
@@ -271,6 +276,7 @@ impl Service {
     /// Shuts down gracefully: stops all jobs, drains pending deliveries, and saves the positions.
     pub(crate) async fn stop(self) {
         let Self { tasks, abort, positions, metrics, registries, .. } = self;
+        // The extra time lets the jobs finish after their deliveries are aborted.
         let stopped = tasks.shutdown(DRAIN_TIMEOUT + Duration::from_secs(2));
         let mut stopped = std::pin::pin!(stopped);
         tokio::select! {

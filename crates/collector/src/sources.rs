@@ -163,6 +163,7 @@ impl Source for Inbox {
             }
             match self.receiver.try_recv() {
                 Ok(batch) => self.push_to_feed(batch, feed, now),
+                // The outbox wakes the job, so the one-hour deadline is only a fallback.
                 Err(mpsc::error::TryRecvError::Empty) => return PollResult::Idle(now + 3_600_000_000_000),
                 Err(mpsc::error::TryRecvError::Disconnected) => return PollResult::End,
             }

@@ -137,6 +137,7 @@ struct TreeBuilder {
 /// A sequence or mapping that is still being parsed.
 struct OpenCollection {
     line: usize,
+    /// The parser's ID of the collection's anchor, or 0 if it has none.
     anchor: usize,
     is_mapping: bool,
     items: Vec<Node>,

@@ -1,5 +1,5 @@
 //! Measures the CPU time to write a block of JSON lines, by the number of distinct keys. The cost of field
-//! columns must not grow with key cardinality.
+//! columns, which store the values that the `json` stage would extract, must not grow with key cardinality.
 
 #![allow(clippy::print_stdout, reason = "benchmarks print their results")]
 
@@ -77,6 +77,7 @@ fn write_block(lines: &[String], has_columns: bool) -> BenchResult<()> {
     Ok(())
 }
 
+/// Returns the CPU time of this thread. The first value in `schedstat` is in nanoseconds.
 fn thread_cpu_ms() -> BenchResult<f64> {
     let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat")?;
     Ok(schedstat.split(' ').next().ok_or("failed to parse schedstat")?.parse::<f64>()? / 1e6)

@@ -82,6 +82,7 @@ async fn rewrite_single_block(config: &Config, catalog: &Arc<Catalog>, tenant: &
     let options = RewriteOptions::for_single_block(
         block,
         config.field_options(),
+        // The compactor keeps an eighth of the budget as headroom.
         config.memory_budget / 8 * 7,
         "bench".into(),
     );
@@ -162,6 +163,7 @@ struct DropOneStream;
 #[async_trait]
 impl RemovalPolicy for DropOneStream {
     async fn plan(&self, _: &TenantId, snapshot: &Snapshot) -> skald_model::Result<RemovalPlan> {
+        // Rewritten blocks record generation 1, so each block is rewritten once.
         let due = snapshot.blocks.iter().filter(|b| b.origin.delete_generation == 0);
         let rewrite = due.map(|b| b.path.clone()).collect();
         Ok(RemovalPlan { removal: Arc::new(Self), rewrite, ..RemovalPlan::default() })

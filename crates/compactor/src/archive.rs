@@ -1,7 +1,8 @@
 //! Archiving of expired entries.
 //!
 //! Before the compactor removes expired entries from a table, it copies them to a table in the archive store.
-//! It never removes entries from the archive.
+//! It never removes entries from the archive. This module selects and uploads the entries; `outbox` commits
+//! them exactly once.
 
 use std::sync::Arc;
 
@@ -17,11 +18,12 @@ use crate::removal::ArchiveSelector;
 /// The maximum number of blocks that one commit drops when archiving is enabled.
 pub(crate) const MAX_DROPS_PER_COMMIT: usize = 16;
 
-/// Selects the rows to archive: those that `removal` drops and that no delete request matches.
+/// A filter that keeps only the rows to archive: those that `removal` drops and that no delete request
+/// matches.
 pub(crate) struct ExpiredRows {
     /// The delete requests only.
     pub(crate) deletes: Arc<dyn Removal>,
-    /// Everything that the rewrite applies to the table.
+    /// Retention and delete requests, as the rewrite applies them to the table.
     pub(crate) removal: Arc<dyn Removal>,
 }
 
@@ -84,6 +86,7 @@ impl Compactor {
         Outbox::new(archive, tenant).put(snapshot, &copies).await.map(Some)
     }
 
+    /// Uploads the rows of `block` that `verdict` keeps. Returns the uncommitted blocks.
     async fn copy_to_archive(
         &self,
         archive: &Catalog,
@@ -94,6 +97,7 @@ impl Compactor {
         let (catalog, writer) = (&self.deps.catalog, &self.deps.name);
         let removal = match verdict {
             Verdict::Drop => return Ok(Vec::new()),
+            // A block in an older format is rewritten instead of copied, which upgrades it.
             Verdict::Keep if block.summary.is_legacy() => Arc::new(KeepAll::default()),
             Verdict::Keep => {
                 // The name is unique to this call, so the file is a plain orphan if the commit conflicts.

@@ -1,4 +1,7 @@
 //! Maintenance of day indexes, which let series queries avoid opening every block of a day.
+//!
+//! A day index lists the streams of all compacted blocks of one day. It is written once the day has been over
+//! for `close_after`.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -157,17 +157,19 @@ impl Compaction for Compactor {
     }
 }
 
-/// Returns how long a flushed block must keep its push list, and so cannot be merged (the settle time).
+/// Returns how long a flushed block must keep its push list, and so cannot be merged. The push list names the
+/// pushes that the block contains, so that other replicas do not flush them again.
 ///
-/// Within this time, every running replica of the same pushes has sealed them, waited for the replicas ahead
-/// of it, and checked the table. One that flushes later writes duplicates, which the next merge removes.
+/// Within this time, every running replica of the same pushes has stopped buffering them, waited for the
+/// replicas ahead of it, and checked the table. One that flushes later writes duplicates, which the next
+/// merge removes.
 pub fn push_list_retention(
     flush_interval: Duration,
     max_flush_delay: Duration,
     flush_grace: Duration,
     takeover_after: Duration,
 ) -> Duration {
-    // A stamp may be off by one epoch, and each tenant's epochs have their own offset. The last replica waits
-    // twice.
+    // A push may be buffered until the next flush interval, and each tenant's intervals have their own
+    // offset. The third replica waits `2 * takeover_after` for the others; allow twice that.
     max_flush_delay + flush_interval * 2 + flush_grace + takeover_after * 4
 }

@@ -1,4 +1,7 @@
 //! One pass over a table: retention and deletes, merges, Delta log maintenance, and vacuum.
+//!
+//! The scheduler runs one pass per tenant and round. *Removals* are the deleted and expired entries, which a
+//! [`RemovalPlan`] selects. A *run* is a sequence of blocks in stream order; see [`crate::plan::Run`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +39,7 @@ pub(crate) enum PassOutcome {
 
 /// A planned rewrite: a merge, or the rewrite of a single block.
 struct RewriteTask {
+    /// The `reason` label of metrics and logs.
     reason: &'static str,
     runs: Vec<Vec<Arc<BlockEntry>>>,
     options: RewriteOptions,
@@ -107,6 +111,7 @@ impl Compactor {
         let catalog = &self.deps.catalog;
         let mut planned_generation = None;
         let mut conflicts = 0;
+        // Paths of unreadable blocks, and of blocks that turned out to have no entries to remove.
         let mut skipped = BTreeSet::new();
         let mut unchanged = BTreeSet::new();
         let mut corruption = None;
@@ -211,8 +216,8 @@ impl Compactor {
             groups.entry((removals.merge_key)(block)).or_default().push(block.clone());
         }
         let mut jobs: Vec<_> = groups.values().flat_map(|blocks| plan(blocks, now, &settings)).collect();
-        // Merges also apply removals. A single-block rewrite preserves the push list, so it need not wait for
-        // the push list retention.
+        // Merges also apply removals. A single-block rewrite preserves the push list, which replicas read to
+        // avoid flushing duplicates, so unlike a merge it need not wait for `push_list_retention`.
         let due = removals.rewrite.iter().filter(|path| !unchanged.contains(*path));
         let due: BTreeSet<&str> = due.map(String::as_str).collect();
         if self.has_disk_pressure() {
@@ -275,6 +280,8 @@ impl Compactor {
         RewriteOptions::for_single_block(block, fields, memory_bytes, self.deps.name.clone())
     }
 
+    /// Removes the blocks at the paths `removes` from the table, archiving their expired entries first.
+    /// Returns the new snapshot.
     async fn drop_blocks(
         &self,
         tenant: &TenantId,
@@ -381,7 +388,7 @@ impl Compactor {
         Ok(committed.snapshot)
     }
 
-    /// Commits the new delete generation of a block that had no entries to remove.
+    /// Records that the current delete requests have been applied to a block that had no entries to remove.
     async fn commit_unchanged(
         &self,
         tenant: &TenantId,

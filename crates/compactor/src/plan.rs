@@ -13,6 +13,9 @@
 //! After a day has ended, small adjacent slices are coalesced, up to the whole day. Large slices get larger
 //! blocks. So the number of blocks grows more slowly than the data volume.
 //!
+//! The inputs of a merge are sorted [runs](Run). *Arrival order* is the order in which ingesters received the
+//! entries, which may differ from the order of their timestamps.
+//!
 //! # Write amplification
 //!
 //! An entry that arrives on time is rewritten twice, and once more if slices are coalesced. An entry in a
@@ -57,6 +60,7 @@ pub struct PlanSettings {
     /// The maximum number of runs in one merge (the fan-in).
     pub max_runs: usize,
     /// Seconds after its last entry was received for which a block with a push list must not be merged.
+    /// Replicas read that list to avoid flushing the same pushes again.
     pub push_list_retention: i64,
     /// Seconds after the end of a slice, and after its last entry arrived, until it closes.
     pub close_after: i64,
@@ -250,6 +254,8 @@ impl<'a> DayPlanner<'a> {
         let seconds_since_end = self.seconds_since_end(slice);
         let is_closed = seconds_since_end >= close_after
             && (!self.has_recent_entries(slice) || seconds_since_end >= close_after * FORCE_CLOSE_FACTOR);
+        // With final blocks, `gathered` holds late entries. Until a merge into the final blocks is due, they
+        // are only merged with each other.
         if !finals.is_empty() {
             let total_bytes = |runs: &[Run]| runs.iter().map(|r| run_bytes(r)).sum::<u64>();
             // Each such merge doubles the slice, so together they write at most twice its final size.
@@ -339,6 +345,7 @@ fn select_cheapest_window(mut runs: Vec<Run>, max_runs: usize) -> Option<Vec<Run
     let sizes: Vec<u64> = runs.iter().map(|run| run_bytes(run)).collect();
     let windows = (2..=max_runs.min(runs.len())).flat_map(|length| sizes.windows(length).enumerate());
     let cheapest = windows.min_by(|(_, a), (_, b)| {
+        // Compares `bytes / (length - 1)` of both windows by cross-multiplying.
         let cost = |window: &[u64], other: &[u64]| {
             u128::from(window.iter().sum::<u64>()) * (other.len() as u128 - 1)
         };

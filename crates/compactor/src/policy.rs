@@ -50,7 +50,8 @@ impl RetentionAndDeletes {
         }
     }
 
-    /// Evaluates retention at the time that `guard` trusts.
+    /// Evaluates retention at the time that `guard` allows, so that a jump of the wall clock does not expire
+    /// entries early.
     #[must_use]
     pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
         Self { resolver: self.resolver.with_clock_guard(guard), ..self }
@@ -98,7 +99,8 @@ impl RemovalPolicy for RetentionAndDeletes {
         }
         let lists = self.resolver.lists();
         let trusted_now = self.trusted_time(now);
-        // A quarantined block may return to the table, and old requests must apply to it then.
+        // Old delete requests expire only if vacuum has no quarantined block. A repair may add such a block
+        // to the table, and the requests must then apply to it.
         let loaded = lists.for_snapshot(tenant, snapshot).await?;
         if loaded.is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
             && !crate::vacuum::load_state(&self.catalog, tenant).await?.has_quarantined()
@@ -141,6 +143,7 @@ fn archive_selector(rules: Arc<RewriteRules>, removal: Arc<dyn Removal>) -> Arc<
     let expired: Arc<dyn Removal> = Arc::new(ExpiredRows { deletes: deletes.clone(), removal });
     Arc::new(move |block| {
         let BlockSummary { min_ts, max_ts, .. } = block.summary;
+        // The result says what the archive keeps, so a block that the table drops yields `Keep`.
         if rules.block_verdict(block) == Verdict::Drop {
             if all_deletes.may_affect(&EntrySource::from(&block.origin), min_ts, max_ts) {
                 Verdict::Check(deletes.clone())

@@ -1,5 +1,8 @@
 //! Cache of the fields that each tenant's queries use, as counted by the query frontends. Rewrites prefer
 //! them for field columns.
+//!
+//! A field is a value that the `json` or `logfmt` stage extracts. With a column, queries read it without
+//! parsing lines.
 
 use std::collections::HashMap;
 use std::sync::Arc;

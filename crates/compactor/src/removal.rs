@@ -7,7 +7,7 @@ use skald_model::{Result, TenantId, Timestamp, Verdict};
 use skald_storage::rewrite::{KeepAll, Removal};
 use skald_storage::table::{BlockEntry, Snapshot};
 
-/// The removals to apply during one pass over a tenant's table.
+/// The entries to remove, by retention or by delete requests, during one pass over a tenant's table.
 #[derive(Clone)]
 pub struct RemovalPlan {
     /// The filter that every rewrite applies, including merges.
@@ -16,7 +16,8 @@ pub struct RemovalPlan {
     pub drop: Vec<String>,
     /// The paths of blocks to rewrite even if no merge is due, because they may contain entries to remove.
     pub rewrite: Vec<String>,
-    /// Partitions blocks for merging: only blocks with equal keys may be merged.
+    /// Partitions blocks for merging: only blocks with equal keys may be merged. This separates blocks that
+    /// were received before a pending delete request from those received after it.
     pub merge_key: Arc<MergeKeyFn>,
     /// Selects the entries to archive before a block is dropped or rewritten.
     pub archive_selector: Arc<ArchiveSelector>,

@@ -102,6 +102,7 @@ impl Compactor {
     /// Vacuums a tenant's table and its archive table if the interval has passed or the disk is nearly full.
     /// `removal` selects the deleted and expired entries.
     pub(crate) async fn vacuum_if_due(&self, tenant: &TenantId, removal: &dyn Removal) -> Result<()> {
+        // Run at least four times per deletion delay: the delay starts only when a run marks the file.
         let period = self.config.vacuum_interval.min(self.config.commit_timeout());
         let is_due = self.last_vacuum.lock().get(tenant).is_none_or(|at| at.elapsed() >= period);
         if !is_due && !self.has_disk_pressure() {
@@ -150,6 +151,7 @@ impl Compactor {
         let incomplete_days = self.days_with_lost_blocks(tenant, &snapshot_before_listing, &files);
         let tombstones = catalog.vacuum_log(tenant).await?;
         let snapshot = catalog.snapshot(tenant).await?;
+        // Ignore the files of other writers.
         files.retain(|file| {
             tombstones.contains_key(&file.path) || BlockOrigin::from_path(&file.path).is_some()
         });

@@ -40,6 +40,7 @@ use skald_storage::table::{
 };
 
 const HOUR: i64 = 3600;
+/// `retention_delete_delay` in seconds: how long vacuum keeps unreferenced files.
 const DELAY: i64 = 24 * HOUR;
 
 /// Returns the number of seeds per test.
@@ -303,6 +304,7 @@ fn open_catalog(store: &Arc<InMemory>) -> Catalog {
     Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new()).unwrap()
 }
 
+/// Runs `work` with seeded randomness and paused Tokio time.
 fn simulate<T, F: Future<Output = T>>(seed: u64, work: impl FnOnce() -> F) -> T {
     let _deterministic = Deterministic::enter(seed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -320,6 +322,7 @@ fn crashes_leave_no_loss_duplicates_or_orphans() {
                 }
                 let compactor = || sim.compactor(sim.faulty_catalog(&sim.store));
                 let (a, b) = (compactor(), compactor());
+                // A timeout drops the round at its current request, like a crash.
                 let kill_after = |max_ms: u64| Duration::from_millis(random() % max_ms);
                 let (first, second) = (kill_after(3000), kill_after(3000));
                 let race = async {
@@ -489,6 +492,7 @@ fn restore_undoes_rewrites_and_keeps_later_flushes() {
         // After the deletion delay, a rewrite can no longer be undone.
         sim.advance_clock(2 * HOUR);
         assert!(sim.compactor(sim.catalog()).run_round().await);
+        // The files still exist, but a restore is rejected in the last eighth of the delay.
         sim.advance_clock(DELAY * 15 / 16);
         let error = restore(&catalog, &sim.tenant, before.version, sim.now(), DELAY).await.unwrap_err();
         assert!(error.to_string().contains("about to remove"), "{error}");
@@ -583,6 +587,7 @@ fn exports_time_range_and_rebuilds_lost_delta_log() {
 fn quarantines_block_of_lost_commit_until_repair() {
     simulate(4, || async {
         let mut sim = Simulation::with_flushes(4).await;
+        // Lose the last commit, and the head file that would reveal the loss. Its block is now an orphan.
         for path in ["_delta_log/00000000000000000003.json", "_skald/head.json"] {
             sim.store.delete(&sim.catalog().location(&sim.tenant, path)).await.unwrap();
         }
@@ -592,6 +597,7 @@ fn quarantines_block_of_lost_commit_until_repair() {
     });
 }
 
+/// The output of a merge is lost. Vacuum must keep the inputs, so that a repair can add them again.
 #[test]
 fn recovers_lost_output_from_inputs() {
     simulate(5, || async {

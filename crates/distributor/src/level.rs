@@ -68,6 +68,7 @@ impl Level {
     /// Parses a level name or its abbreviation, ignoring ASCII case.
     #[inline]
     pub fn from_word(word: &[u8]) -> Option<Self> {
+        // `word_key` holds at most 8 bytes, and only one level name is longer.
         if word.len() > 8 {
             return word.eq_ignore_ascii_case(b"information").then_some(Level::Info);
         }

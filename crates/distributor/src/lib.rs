@@ -110,7 +110,8 @@ pub struct Distributor {
     topology: Arc<Topology>,
     limits: Arc<dyn TenantLimits>,
     clock: Arc<dyn Clock>,
-    /// Random ID of this process, used as [`PushStamp::origin`].
+    /// Random ID of this process, used as [`PushStamp::origin`]. With a sequence number, it identifies a push
+    /// across replicas and retries.
     origin: u64,
     next_sequence: AtomicU64,
     limits_cache: PreparedLimitsCache,

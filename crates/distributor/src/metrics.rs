@@ -145,6 +145,7 @@ impl Metrics {
 
     pub(crate) fn record_received(&self, tenant: &TenantId, lines: u64, bytes: u64) {
         let tenant = tenant.as_str();
+        // Loki's labels other than `tenant` have constant values.
         self.bytes_received.with_label_values(&[tenant, "", "false", "", "loki"]).inc_by(bytes);
         self.lines_received.with_label_values(&[tenant, "false", ""]).inc_by(lines);
     }

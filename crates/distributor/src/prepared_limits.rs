@@ -1,4 +1,7 @@
 //! Tenant limits preprocessed for validation, with parsed policy selectors and a level detector.
+//!
+//! As in Loki, a *policy* is a named group of a tenant's streams (`policy_stream_mapping`). It can have its
+//! own enforced labels, and its ingestion can be blocked.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -5,9 +5,9 @@
 //! these tasks.
 //!
 //! If a slow or failed replica puts a stream's quorum at risk, a hedged request goes to the next ingester on
-//! the ring. If there is none, the failed replica is retried. All deliveries of a push carry the same stamp,
-//! which lets ingesters deduplicate them. If no quorum is reachable, the push falls back to write-through
-//! (see [`quorum`]).
+//! the ring. If there is none, the failed replica is retried. All *deliveries* (requests to ingesters) of a
+//! push carry the same ID, in its [`PushStamp`], which lets ingesters deduplicate them. If no quorum is
+//! reachable, the push falls back to write-through: one ingester commits it to the table (see [`quorum`]).
 
 mod quorum;
 
@@ -82,6 +82,7 @@ impl Replicator {
             return Err(Error::unavailable("no ingester is accepting pushes yet; retry the push"));
         }
         let batch = Arc::new(batch);
+        // Fast path: a single unreplicated ingester needs no quorum tracking.
         if let [only] = view.ingesters()
             && view.write_quorum() == 1
         {

@@ -108,6 +108,7 @@ impl Sharder {
 /// Hashes the first entry's timestamp to choose the first shard. This spreads small pushes over all shards,
 /// and sends a retried push to the same shards as before.
 fn first_shard(timestamp: Timestamp) -> u32 {
+    // Fibonacci hashing: multiply by 2^64 divided by the golden ratio, and keep the well-mixed high bits.
     (timestamp.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as u32
 }
 

@@ -60,6 +60,7 @@ impl StreamCache {
         }
         let stream = parse(tenant, labels, prepared)?;
         let size = entry_size(&key, &stream);
+        // An entry this large would evict many others, so it is not cached.
         if size > self.max_bytes / 4 {
             return Ok(stream);
         }

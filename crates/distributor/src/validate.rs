@@ -116,6 +116,7 @@ fn blocked_message(stream: &Stream, tenant: &TenantId, limits: &Limits, until: T
 /// Moves each entry that has the same timestamp as its predecessor, but a different line, to one nanosecond
 /// after that predecessor.
 fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &Entries) {
+    // The timestamp of the last entry that was not moved.
     let Some(mut original) = refs.first().map(|e| e.timestamp) else { return };
     for i in 1..refs.len() {
         let (previous, e) = (refs[i - 1], refs[i]);
@@ -233,6 +234,7 @@ fn metadata_size(metadata: LabelsRef<'_>) -> (usize, usize) {
 
 /// Returns the largest length up to `max` that does not split a UTF-8 character.
 fn floor_char_boundary(line: &[u8], max: usize) -> usize {
+    // Continuation bytes have the form `10xxxxxx`.
     (0..=max).rev().find(|i| line.get(*i).is_none_or(|b| b & 0xc0 != 0x80)).unwrap_or(0)
 }
 

@@ -24,8 +24,8 @@ impl Frontend {
     }
 
     /// Checks an upper bound on the bytes that a log query reads. The first estimate is the total size of the
-    /// candidate blocks. Only if that exceeds a limit are the stream indexes read, for the size of the
-    /// matching streams.
+    /// candidate blocks. Only if that exceeds a limit are the blocks' stream indexes read, for the size of
+    /// the matching streams.
     pub(crate) async fn check_log_bytes(
         &self,
         tenant: &TenantId,

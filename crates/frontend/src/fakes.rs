@@ -146,7 +146,7 @@ fn evaluate_logs(entries: impl Iterator<Item = (FakeEntry, u32)>, task: &LogTask
     LogResult { entries: merger.finish().0, ..LogResult::default() }
 }
 
-/// The block count and the removal rules of a received task.
+/// The block count and the removal rules (delete requests and retention) of a received task.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskRecord {
     pub(crate) blocks: usize,
@@ -154,7 +154,8 @@ pub(crate) struct TaskRecord {
 }
 
 impl TaskRecord {
-    /// Returns the number of blocks and the generations of the delete requests.
+    /// Returns the number of blocks and the generation (version of the tenant's list) in which each delete
+    /// request was added.
     pub(crate) fn summary(&self) -> (usize, Vec<u64>) {
         let deletes = self.removals.iter().flat_map(|r| &r.deletes);
         (self.blocks, deletes.map(|d| d.generation).collect())
@@ -178,7 +179,7 @@ pub(crate) struct FakeIngester {
     pub(crate) hangs: Mutex<bool>,
     /// The names of the methods called so far.
     pub(crate) calls: Mutex<Vec<&'static str>>,
-    /// If `true`, stream statistics have no digests.
+    /// If `true`, stream statistics have no [`Digest`], so replicas cannot be compared as a whole.
     pub(crate) omits_digests: bool,
     /// The tasks received so far.
     pub(crate) tasks: Mutex<Vec<TaskRecord>>,
@@ -204,7 +205,8 @@ impl FakeIngester {
         Ok(())
     }
 
-    /// Returns the unflushed entries among the first `read_lsn` entries of the WAL.
+    /// Returns the unflushed entries among the first `read_lsn` entries of the WAL. Here, a WAL position
+    /// (LSN) is a count of entries.
     fn unflushed(&self, read_lsn: u64) -> BTreeSet<FakeEntry> {
         let flushed = self.flushed.lock();
         let wal = self.wal.lock();
@@ -310,7 +312,7 @@ pub(crate) struct FakeQuerier {
     pub(crate) gate: Option<Arc<tokio::sync::Semaphore>>,
     /// The tasks received so far.
     pub(crate) tasks: Mutex<Vec<TaskRecord>>,
-    /// The `blocks` and `others` of the metric tasks received so far.
+    /// For each metric task received so far, the blocks to aggregate and the other blocks that overlap them.
     pub(crate) metric_tasks: Mutex<Vec<(Vec<BlockRef>, Vec<BlockRef>)>>,
     /// The entries that `find_entries` was asked for so far.
     pub(crate) lookups: Mutex<Vec<EntryKey>>,
@@ -353,6 +355,7 @@ impl Querier for FakeQuerier {
     ) -> Result<MetricResult> {
         self.handle_call("metric").await?;
         self.record_task(&blocks, &task.removals);
+        // Like a real querier, count an entry only in the earliest block that has it.
         let mut counted = BTreeSet::new();
         for block in &blocks {
             let earlier = blocks.iter().chain(&others).filter(|b| b.min_received < block.min_received);

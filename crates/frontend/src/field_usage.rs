@@ -1,5 +1,8 @@
 //! Field usage statistics: counts how often queries reference each field. The compactor prefers the most used
 //! fields when it chooses field columns.
+//!
+//! A *field* is a label that `json` or `logfmt` extracts from a line. A *field column* stores its values in a
+//! block, so that queries need not parse the lines.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -108,6 +111,7 @@ fn is_label(snapshot: &Snapshot, name: &str) -> bool {
     newest.all(|block| match block.summary.label_values.get(name) {
         // The empty value represents streams without the label.
         Some(Some(values)) => !values.contains(""),
+        // The summary omits the values of a high-cardinality label.
         Some(None) => true,
         None => false,
     })

@@ -1,8 +1,10 @@
 //! Query frontend: splits queries into tasks for queriers and ingesters, and merges the results.
 //!
-//! Queriers read blocks, and ingesters read their in-memory segments. The frontend plans from the table
+//! Queriers read blocks, and ingesters read the entries in their memory. The frontend plans from the table
 //! snapshot and never reads a block itself. The entry point is [`Frontend`], which implements
-//! [`skald_rpc::QueryFrontend`] and is configured by [`Config`]. The HTTP API is in `skald_api`.
+//! [`skald_rpc::QueryFrontend`] and is configured by [`Config`]. The HTTP API is in `skald_api`. A *block* is
+//! one Parquet file of a tenant's Delta table, and a *task* is the part of a query that one querier or
+//! ingester executes.
 //!
 //! # Guarantees
 //!
@@ -142,6 +144,7 @@ impl Frontend {
                 max_buffered_bytes: config.tail_buffer_bytes as usize,
             },
             ingester_timeout: config.ingester_timeout,
+            // 0 means one worker per core.
             pool: Arc::new(WorkPool::new(0)),
         })
     }
@@ -167,11 +170,12 @@ impl Frontend {
     }
 
     /// Runs `attempt` on the latest table snapshot, and retries while an ingester reports that the snapshot
-    /// is too old.
+    /// is too old. `attempt` also receives the ingesters to query, and the delete and retention rules to
+    /// apply.
     ///
-    /// The order matters: take the cluster view, then the snapshot, then query the members. If an ingester
-    /// releases entries in between, a newer table version contains them, and the ingester rejects the older
-    /// version.
+    /// The order matters: take the view (the list of cluster members), then the snapshot, then query the
+    /// members. If an ingester releases entries in between, a newer table version contains them, and the
+    /// ingester rejects the older version.
     ///
     /// With `query_partial_data`, a corrupt block also causes a retry, which skips that block.
     async fn with_snapshot<T, F>(

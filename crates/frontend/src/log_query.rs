@@ -1,5 +1,5 @@
 //! Log query execution: queries the ingesters first, then reads blocks in time order until no further block
-//! can change the result.
+//! can change the result. Blocks are read in *waves*: sets that are read concurrently, and that grow in size.
 
 mod dedup;
 
@@ -93,7 +93,7 @@ struct LogPage {
     reservation: QueryReservation,
 }
 
-/// Maximum number of blocks in a grouped wave, across all queriers.
+/// Maximum number of blocks in a [grouped](WaveSchedule::is_grouped) wave, across all queriers.
 const MAX_WAVE_BLOCKS: usize = 1024;
 
 /// Minimum page size of a query with `interval`, which discards most of the entries it reads.
@@ -175,7 +175,8 @@ fn effective_range(
     limits: &Limits,
 ) -> Result<Option<TimeRange>> {
     let mut range = TimeRange::new(query.start, query.end);
-    // With ties, the caller paginates and `query.end` varies by page, so it applies the trailing range.
+    // With `with_ties`, the caller paginates and `query.end` varies by page, so the caller applies the
+    // trailing range.
     if let Some(trailing) = expr.range.filter(|_| !query.with_ties) {
         range.start = range.start.max(query.end.saturating_sub(trailing));
     }
@@ -253,6 +254,7 @@ async fn execute(
             wave.iter().map(|b| vec![b]).collect()
         };
         let tasks = groups.into_iter().map(|blocks| {
+            // Delete and retention rules are sent only with blocks that they affect.
             let is_unaffected = blocks.iter().all(|b| rules.block_verdict(b) == Verdict::Keep);
             let task = LogTask {
                 range,
@@ -293,14 +295,15 @@ struct WaveSchedule {
     growth: usize,
     max_size: usize,
     /// If `true`, each querier receives all its blocks of a wave in one task and prunes most of them by their
-    /// line indexes. Otherwise each block is a separate task.
+    /// line indexes, which tell whether a block may contain a string. Otherwise each block is a separate
+    /// task.
     is_grouped: bool,
 }
 
 impl WaveSchedule {
-    /// Chooses a schedule from the strings that a matching line must contain. IDs are rare, so an ID lookup
-    /// starts with the largest wave. Other queries are often satisfied by the first block, so their waves
-    /// start at one block and grow exponentially.
+    /// Chooses a schedule from the strings that a matching line must contain. Few lines contain a given ID,
+    /// such as a trace ID, so an ID lookup starts with the largest wave. Other queries are often satisfied by
+    /// the first block, so their waves start at one block and grow exponentially.
     fn new(expr: &LogExpr, parallelism: usize) -> Self {
         let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
         let values = required_values.iter().map(|required| LineIndexKeys::for_value(&required.value));

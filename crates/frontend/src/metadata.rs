@@ -58,6 +58,7 @@ impl TableStreams {
 
 /// Returns the approximate memory usage of `streams` in bytes.
 fn streams_memory_bytes(streams: &[StreamStats]) -> usize {
+    // 96 bytes approximate the fixed size of a `StreamStats`.
     streams.iter().map(|s| s.labels.packed().len() + 96).sum()
 }
 
@@ -115,6 +116,7 @@ fn is_uuid(value: &str) -> bool {
     value.len() == 36 && value.bytes().enumerate().all(is_valid)
 }
 
+/// Returns the matching streams of the table and the ingesters, each once.
 pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Result<Vec<StreamStats>> {
     let matched = find_streams(frontend, request).await?;
     if matched.in_memory.is_empty() {
@@ -125,7 +127,8 @@ pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Res
     Ok(StreamStats::merge_all(all))
 }
 
-/// Returns the field columns in a sample of the blocks that may contain the requested streams.
+/// Returns the field columns (stored values of `json` and `logfmt` fields) in a sample of the blocks that may
+/// contain the requested streams.
 pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumnStats> {
     let (task, _reservation) = streams_task(frontend, request).await?;
     let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
@@ -183,7 +186,8 @@ where
     with_timeout(&limits, frontend.with_snapshot(&task.tenant, &warnings, attempt)).await
 }
 
-/// Finds the matching streams in the ingesters and in `snapshot`. Applies `rules` instead of `task.removals`.
+/// Finds the matching streams in the ingesters and in `snapshot`. Applies the delete and retention `rules`
+/// instead of `task.removals`.
 pub(crate) async fn find_streams_at(
     frontend: &Frontend,
     task: &StreamsTask,

@@ -1,5 +1,11 @@
 //! Metric query execution. Queriers and ingesters compute partial aggregates of the range aggregations. The
 //! frontend merges them and evaluates the rest of the expression.
+//!
+//! Each entry must count once, although several ingesters and the table may hold it. Each ingester therefore
+//! first returns a *listing*: its matching streams, each with a checksum of its entries, and the WAL position
+//! (`read_lsn`) that later requests read up to. From the listings, `replicas::plan` assigns each stream to an
+//! ingester. Where replicas *diverge* (their checksums differ) or overlap the table in time, single entries
+//! are compared by key, and the duplicates are excluded.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -208,6 +214,7 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
         // `None` is possible only with `query_partial_data`.
         [blocks, unflushed.unwrap_or_default()].concat()
     } else {
+        // The first listing precedes the work on blocks. Only a retry lists the streams again.
         let initial = Mutex::new(Some(attempt.list_streams().await?));
         let unflushed = attempt.replicas.retry_on_ingester_loss(|| async {
             let initial = initial.lock().take();
@@ -252,7 +259,8 @@ fn merge_result(partials: &mut [PartialAggregate], result: &MetricResult) -> Res
     Ok(())
 }
 
-/// The stream listing of each responding ingester, with its position in the view.
+/// The stream listing of each responding ingester, with its position in the view (this attempt's list of
+/// cluster members).
 type StreamsByIngester = Vec<(usize, IngesterStreams)>;
 
 /// One attempt to execute a query against one table snapshot.
@@ -321,8 +329,8 @@ impl Attempt<'_> {
     /// Checks the query against the tenant's limits. Returns, for each range aggregation, the table streams
     /// that may overlap ingester entries.
     ///
-    /// Lists the query's entire time range only if the block summaries cannot prove that the query is within
-    /// the limits.
+    /// Lists the query's entire time range only if the block statistics in the Delta log cannot prove that
+    /// the query is within the limits.
     async fn check_limits_and_list_table(
         &self,
         listings: &StreamsByIngester,
@@ -460,6 +468,7 @@ impl Attempt<'_> {
         Ok(results.map(|all| all.into_iter().map(|(_, result)| result).collect()))
     }
 
+    /// Assigns the streams to ingesters. The plan identifies an ingester by its index in `listings`.
     fn plan(&self, listings: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Plan {
         let view = self.replicas.view();
         let streams: Vec<&[StreamStats]> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
@@ -476,9 +485,9 @@ impl Attempt<'_> {
         replicas::plan(&streams, table_bounds, view.write_quorum(), has_quorum_without, &preference)
     }
 
-    /// Fetches the keys of the ingesters' entries that `plan` compares, and looks them up in the table. The cost thus
-    /// depends on the unflushed entries, not on the size of the table. Returns `None` if an ingester became unreachable
-    /// during the attempt.
+    /// Fetches the keys of the ingesters' entries that `plan` compares, and looks them up in the table. The
+    /// cost thus depends on the unflushed entries, not on the size of the table. Returns `None` if an
+    /// ingester became unreachable during the attempt.
     async fn fetch_keys(
         &self,
         listings: &StreamsByIngester,
@@ -595,7 +604,8 @@ fn overlapping_others<'a>(
     all: &'a [&Arc<BlockEntry>],
 ) -> impl Iterator<Item = &'a BlockEntry> + use<'a> {
     let paths: HashSet<&str> = group.iter().map(|block| &*block.path).collect();
-    // Each start with the latest end of the blocks that start no later.
+    // Sort the group's time spans by start, and replace each end with the running maximum. One binary search
+    // then tells whether any span overlaps a block.
     let mut spans: Vec<_> = group.iter().map(|block| (block.summary.min_ts, block.summary.max_ts)).collect();
     spans.sort_unstable();
     (1..spans.len()).for_each(|i| spans[i].1 = spans[i].1.max(spans[i - 1].1));

@@ -96,7 +96,8 @@ async fn merge_logs(
         log_query::run(frontend, &query, &expr, &canonical_query, limits).await
     });
     let mut queries = stream::iter(queries).buffered(TENANT_CONCURRENCY);
-    // With ties, no tenant's page splits a run of equal timestamps, and the merged page must not either.
+    // With `with_ties`, no tenant's page splits a run of equal timestamps, and the merged page must not
+    // either.
     let max_entries = if query.with_ties { usize::MAX } else { query.limit };
     let mut merger = LogMerger::new(query.direction, max_entries);
     let mut reservation = frontend.memory.new_tenant_reservation(&query.tenant);

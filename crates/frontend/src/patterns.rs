@@ -10,6 +10,7 @@ use skald_rpc::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 use crate::Frontend;
 use crate::replicas::{Replicas, Warnings, streams_to_skip};
 
+/// Returns the log patterns of the streams that the query's selector matches. Only ingesters are queried.
 pub(crate) async fn run(frontend: &Frontend, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
     let limits = frontend.limits.for_tenant(&query.tenant);
     let parsed = frontend.parse(&query.tenant, &query.query, &limits).await?;

@@ -42,7 +42,8 @@ impl QuerierPool {
         Self { queue, running: Arc::default(), max_tasks: max_tasks.max(1) }
     }
 
-    /// Runs a task. Returns its result and the seconds it spent in the queue.
+    /// Runs a task on one of the queriers in `view`, the current list of cluster members. Returns its result
+    /// and the seconds it spent in the queue.
     ///
     /// If a querier is unavailable, the task is retried on another one. Tasks are read-only, so a retry is
     /// safe even if the first querier had already started.

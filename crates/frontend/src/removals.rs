@@ -13,7 +13,7 @@ pub(crate) struct RemainingBlocks<'a> {
     pub(crate) blocks: Vec<&'a Arc<BlockEntry>>,
     /// The rules that tasks must apply to these blocks. `None` if no rule affects any of them.
     pub(crate) removals: Option<Arc<RemovalSpec>>,
-    /// The days from which at least one block was pruned.
+    /// The days, counted from the Unix epoch, from which at least one block was pruned.
     pub(crate) pruned_days: BTreeSet<i32>,
 }
 
@@ -40,7 +40,8 @@ impl<'a> RemainingBlocks<'a> {
         Self { blocks: remaining, removals, pruned_days }
     }
 
-    /// Hashes the path and the applied delete generation of each block, for use in cache keys.
+    /// Hashes the path of each block and the version of the delete requests already applied to it, for use in
+    /// cache keys.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.blocks.iter().for_each(|b| (&b.path, b.origin.delete_generation).hash(&mut hasher));

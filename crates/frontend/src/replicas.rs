@@ -1,9 +1,10 @@
-//! Quorum reads: fans a query out to the ingesters and tracks which of them are missing.
+//! Quorum reads: fans a query out to the ingesters and tracks which of them are missing. An ingester is
+//! identified by its *position*, its index in [`View::ingesters`].
 //!
 //! Every ingester is queried, because any of them may hold the only reachable copy of an entry. An ingester
-//! is *missing* if it is unreachable or if the view lists it as absent. The query continues as long as the
-//! others form a read quorum ([`View::has_read_quorum_without`]). Otherwise it fails with the names of the
-//! missing ingesters, unless the tenant allows partial results.
+//! is *missing* if it is unreachable or if the [`View`], this process's snapshot of the cluster, lists it as
+//! absent. The query continues as long as the others form a read quorum ([`View::has_read_quorum_without`]).
+//! Otherwise it fails with the names of the missing ingesters, unless the tenant allows partial results.
 
 mod dedup;
 mod plan;
@@ -195,6 +196,7 @@ impl Replicas {
             if !self.options.allows_partial && !self.has_read_quorum_without(&[position]) {
                 continue;
             }
+            // Any cheap call serves as the probe. Its response is not used.
             match tokio::time::timeout(PROBE_TIMEOUT, member.service.flush_progress()).await {
                 Ok(Err(error)) if is_unreachable(&error) => return error,
                 Ok(_) => {}

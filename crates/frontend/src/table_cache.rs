@@ -1,7 +1,7 @@
 //! Cache of stream and volume results from the table.
 //!
 //! Entries are never invalidated, only evicted by size: blocks are immutable, and each entry records the
-//! blocks and removal rules that it was computed from.
+//! blocks and removal rules (delete requests and retention) that it was computed from.
 
 use std::sync::Arc;
 
@@ -81,6 +81,7 @@ pub(crate) enum TableResult {
 }
 
 impl TableResult {
+    /// Estimates the size in bytes. The constant stands for the fixed size of a group.
     fn memory_bytes(&self) -> usize {
         match self {
             Self::Streams(table) => table.memory_bytes(),
@@ -97,6 +98,7 @@ impl TableResult {
 
 impl TableCache {
     pub(crate) fn new(capacity_bytes: u64) -> Self {
+        // 256 bytes approximate the key and the cache's own overhead per entry.
         let weigh = |_: &TableKey, v: &TableResult| u32::try_from(v.memory_bytes() + 256).unwrap_or(u32::MAX);
         Self(moka::sync::Cache::builder().max_capacity(capacity_bytes).weigher(weigh).build())
     }

@@ -2,8 +2,8 @@
 //! entries as ingesters append them.
 //!
 //! The tail subscribes to the ingesters before it queries the existing entries, so that it misses none.
-//! Duplicates from this overlap and from replicas are removed by entry identity. When an ingester joins or
-//! rejoins the view, the tail subscribes to it and runs a catch-up query for the entries that it appended
+//! Duplicates from this overlap and from replicas are removed by entry hash. When an ingester joins or
+//! rejoins the cluster, the tail subscribes to it and runs a catch-up query for the entries that it appended
 //! earlier.
 //!
 //! # Backpressure
@@ -107,6 +107,7 @@ struct RunningTail {
 /// A tail's active and pending ingester subscriptions.
 #[derive(Default)]
 struct Subscriptions {
+    /// The ingesters with an active or pending subscription.
     names: HashSet<String>,
     streams: SelectAll<BoxStream<'static, IngesterEvent>>,
     connecting: FuturesUnordered<BoxFuture<'static, SubscribeAttempt>>,
@@ -123,6 +124,7 @@ enum IngesterEvent {
 /// The result of an attempt to subscribe to an ingester.
 struct SubscribeAttempt {
     name: String,
+    /// The start of the catch-up query.
     since: Timestamp,
     result: Result<TailStream>,
 }
@@ -229,6 +231,7 @@ async fn fetch_entries(frontend: &Frontend, query: RangeQuery) -> Result<Vec<Log
 impl Subscriptions {
     fn add(&mut self, name: String, stream: TailStream) {
         self.names.insert(name.clone());
+        // Emit exactly one `End`, at the first error or at the end of the stream.
         let items = stream.map(Some).chain(stream::iter([None]));
         let items = items.scan(false, move |ended, item| {
             let item = match item {

@@ -242,6 +242,7 @@ async fn reads_only_blocks_that_can_affect_result() {
 
 #[tokio::test]
 async fn persistently_stale_snapshot_is_retryable_error() {
+    // The table stays at an earlier version than the ingester requires, so every retry fails.
     let ingester = FakeIngester { released_version: 7, ..FakeIngester::default() };
     let (frontend, _) = setup(&[vec![(1, 1)]], ingester, Limits::default()).await;
     let error = query_timestamps(&frontend, query(TimeRange::ALL, 1, Direction::Forward)).await.unwrap_err();

@@ -1,7 +1,8 @@
 //! Size queries: `index/stats`, `index/volume` and `index/volume_range`.
 //!
-//! The numbers come from the stream indexes of one table snapshot and from the ingesters. No log lines are
-//! read from blocks. An entry that is duplicated across blocks counts once per block until compaction.
+//! The numbers come from the stream indexes (per-block statistics of each stream) of one table snapshot and
+//! from the ingesters. No log lines are read from blocks. An entry that is duplicated across blocks counts
+//! once per block until compaction.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -96,6 +97,8 @@ async fn parse_selector(
     Ok((selectors.pop().unwrap_or_default(), memory))
 }
 
+/// Returns how streams are grouped: by label name, by the values of the target labels, or else by the values
+/// of the selector's labels. Without any label, each stream is its own group.
 fn grouping(query: &VolumeQuery, selector: &Selector) -> VolumeGroups {
     if query.by_name {
         return VolumeGroups::Names(query.target_labels.clone());
@@ -197,7 +200,8 @@ async fn tenant_volumes(
     Ok((with_timeout(limits, query).await?, warnings.to_vec()))
 }
 
-/// Computes volumes against one table snapshot. Applies `rules` instead of the removals in `task`.
+/// Computes volumes against one table snapshot. Applies the delete and retention `rules` instead of those in
+/// `task`.
 async fn volumes_at(
     frontend: &Frontend,
     task: &VolumesTask,

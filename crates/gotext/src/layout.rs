@@ -1,4 +1,7 @@
 //! Formats and parses timestamps with Go's time layouts, such as `2006-01-02T15:04:05.000Z07:00`.
+//!
+//! A layout shows how one reference time, `Mon Jan 2 15:04:05 MST 2006` at offset `-0700`, would be written.
+//! Each of its components has a distinct number, so `01` is the month and `02` the day.
 
 use chrono::{DateTime, Datelike, FixedOffset, NaiveDate, NaiveDateTime, Offset, TimeZone, Timelike, Utc};
 
@@ -288,6 +291,7 @@ pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
             Element::LongYear => year = i32::try_from(parse_digits(&mut rest, 4, 4)?).ok()?,
             Element::Year => {
                 let short = i32::try_from(parse_digits(&mut rest, 2, 2)?).ok()?;
+                // Go's pivot for two-digit years.
                 year = if short >= 69 { 1900 + short } else { 2000 + short };
             }
             Element::AmPm(_) => {
@@ -385,6 +389,7 @@ fn parse_digits(rest: &mut &str, min_digits: usize, max_digits: usize) -> Option
     Some(value)
 }
 
+/// Consumes a separator and the digits after it. Digits beyond the ninth are ignored.
 fn parse_fraction_nanos(rest: &mut &str) -> Option<u32> {
     let digits = rest[1..].bytes().take_while(u8::is_ascii_digit).count();
     if digits == 0 {

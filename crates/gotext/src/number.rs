@@ -17,7 +17,8 @@ impl Number {
             return Some(Number::Int(int));
         }
         let float = units::parse_go_float(&text.replace('_', "")).ok()?;
-        // An integral value below 9e15 stays an integer if it is hexadecimal or has no point or exponent.
+        // An integral value stays an integer if it is hexadecimal or has no point or exponent. Below 9e15
+        // (about 2^53) the conversion is exact.
         let hexadecimal = text.to_ascii_lowercase().starts_with("0x");
         let is_int = (hexadecimal || !text.contains(['.', 'e', 'E', 'p', 'P']))
             && float.fract() == 0.0
@@ -126,6 +127,7 @@ impl Decimal {
             '-' => Self { digits: a.checked_sub(b)?, scale },
             '*' => Self { digits: self.digits.checked_mul(other.digits)?, scale: self.scale + other.scale },
             _ => {
+                // Division, rounded half away from zero.
                 let (a, b) = (a.checked_mul(10i128.pow(DIVISION_SCALE))?, b);
                 let (quotient, remainder) = (a.checked_div(b)?, a % b);
                 let round_up = remainder.unsigned_abs() * 2 >= b.unsigned_abs();

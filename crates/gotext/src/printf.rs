@@ -31,6 +31,7 @@ pub(crate) fn sprintf(
     let format = String::from_utf8_lossy(format);
     let mut rest = &format[..];
     let mut next_arg = 0;
+    // Like Go, do not report unused arguments if the format has an explicit argument index.
     let mut reordered = false;
     while let Some(offset) = rest.find('%') {
         out.push(&rest.as_bytes()[..offset])?;

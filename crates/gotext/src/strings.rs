@@ -117,6 +117,7 @@ pub fn unquote(literal: &str) -> Option<String> {
             '0'..='7' => {
                 let value = parse_digits(&rest[offset + 1..], 3, 8)?;
                 out.push(u8::try_from(value).ok()?);
+                // The first of the three digits is `kind`.
                 consumed = 2;
             }
             'u' | 'U' => {

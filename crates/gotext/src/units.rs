@@ -65,6 +65,7 @@ pub fn format_prometheus_duration(nanos: i64) -> String {
     let mut out = String::new();
     for (name, size) in PROMETHEUS_UNITS {
         let size = size / MILLISECOND;
+        // Like Prometheus, use years and weeks only if they are exact: `90d` is clearer than `12w6d`.
         if matches!(name, "y" | "w") && ms % size != 0 {
             continue;
         }
@@ -93,6 +94,7 @@ pub fn parse_go_duration(text: &str) -> Result<i64, String> {
     if rest.is_empty() {
         return Err(invalid());
     }
+    // The magnitude. It may reach `1 << 63`, which is that of `i64::MIN`.
     let mut total: u64 = 0;
     while !rest.is_empty() {
         let integer_digits = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -128,6 +130,7 @@ pub fn parse_go_duration(text: &str) -> Result<i64, String> {
         };
         nanos = nanos.checked_mul(size).filter(|v| *v <= 1 << 63).ok_or_else(invalid)?;
         if !fraction.is_empty() {
+            // 18 digits always fit in a `u64`.
             let digits = &fraction[..fraction.len().min(18)];
             let value: u64 = digits.parse().map_err(|_| invalid())?;
             nanos += (value as f64 * (size as f64 / 10f64.powi(digits.len() as i32))) as u64;
@@ -250,6 +253,7 @@ pub fn parse_go_float(text: &str) -> Result<f64, String> {
     Ok(if text.starts_with('-') { -value } else { value })
 }
 
+/// Parses the part of a hexadecimal float after `0x`, such as `1.8p3`. The exponent is a power of two.
 fn parse_hex_float(text: &str) -> Option<f64> {
     let (mantissa, exponent) = text.split_once('p')?;
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));

@@ -12,7 +12,8 @@ use crate::server::{Client, Setup};
 pub enum Deployment {
     /// A single process that runs all roles.
     Process(Setup, Process),
-    /// A cluster of one endpoint, two queriers, one compactor and three ingesters.
+    /// A cluster of one process for the distributor and the query frontend, two queriers, one compactor and
+    /// three ingesters.
     Cluster(Members),
 }
 

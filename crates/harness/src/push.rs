@@ -70,6 +70,7 @@ pub fn encode_json(streams: &[Stream]) -> Result<Body> {
 
 /// Encodes a push request as protobuf (`logproto.PushRequest`), compressed in Snappy's block format.
 pub fn encode_protobuf(streams: &[Stream]) -> Result<Body> {
+    // Field 1 of the request is a stream. In a stream, field 1 is the labels and field 2 an entry.
     let mut request = Vec::new();
     for stream in streams {
         let mut message = Vec::new();
@@ -89,6 +90,7 @@ pub fn selector(labels: &Pairs) -> String {
     format!("{{{}}}", matchers.join(","))
 }
 
+/// Encodes a `logproto.EntryAdapter`: 1 is the timestamp, 2 the line and 3 the structured metadata.
 fn encode_entry(entry: &Entry) -> Vec<u8> {
     let mut timestamp = Vec::new();
     put_varint_field(&mut timestamp, 1, entry.timestamp.div_euclid(1_000_000_000).cast_unsigned());
@@ -105,6 +107,7 @@ fn encode_entry(entry: &Entry) -> Vec<u8> {
     message
 }
 
+/// Writes a length-delimited field. A key is the field number followed by the 3-bit wire type, here 2.
 fn put_bytes_field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
     encode_varint(tag << 3 | 2, out);
     encode_varint(bytes.len() as u64, out);

@@ -10,7 +10,7 @@ use crate::push::{Stream, encode_json, encode_protobuf};
 use crate::random::Random;
 use crate::server::Client;
 
-/// Pushes with a randomly chosen encoding. After a failure, fails over to the next server.
+/// Pushes as JSON (40%) or protobuf, chosen at random. After a failure, fails over to the next server.
 #[derive(Debug)]
 pub struct Pusher {
     servers: Vec<Client>,

@@ -117,6 +117,8 @@ impl Setup {
 pub fn free_port() -> Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     const PORTS: Range<u16> = 12_000..32_000;
+    // Start at an offset derived from the PID and advance in strides, so that test processes with adjacent
+    // PIDs probe different ports.
     let start = std::process::id() as u16 % PORTS.len() as u16;
     for _ in PORTS {
         let port =
@@ -175,7 +177,8 @@ impl Client {
         format!("{}{path}", self.base_url)
     }
 
-    /// Sends a GET with query parameters.
+    /// Sends a GET with query parameters. Requests the `categorize-labels` encoding, which returns structured
+    /// metadata apart from stream labels.
     pub fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
         let request = self.agent.get(self.url(path)).query_pairs(parameters.iter().copied());
         let request = request.header("X-Loki-Response-Encoding-Flags", "categorize-labels");

@@ -89,6 +89,7 @@ fn tenant() -> TenantId {
 /// timestamps and IDs. Returns the batch and its total line bytes.
 fn generate_batch(index: u64) -> (Batch, u64) {
     let mut seed = index + 7;
+    // Xorshift, which needs a nonzero seed.
     let mut random = move || {
         seed ^= seed << 13;
         seed ^= seed >> 7;

@@ -1,4 +1,7 @@
 //! Ingester configuration.
+//!
+//! An *epoch* is one `flush_interval`. A tenant's pushes of an epoch are buffered in a *segment* (a
+//! memtable), which is then sealed and flushed as Parquet blocks.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Shared ingester state: tenants, the WAL, the memory budget and the flush queue.
+//!
+//! A push takes three steps: it reserves memory and WAL queue capacity ([`AdmittedPush`]), is checked and
+//! logged ([`Core::append`]), and enters the tenant's active [`Segment`], a memtable
+//! ([`Core::apply_logged`]). Sealed segments go to the workers in [`crate::flush`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -57,6 +61,7 @@ pub(crate) struct Core {
 /// A push that holds reservations for memory and for WAL queue capacity.
 pub(crate) struct AdmittedPush {
     pub(crate) batch: Batch,
+    /// The ID and receive time that the distributor assigned to the push.
     pub(crate) stamp: PushStamp,
     pub(crate) reservation: Reservation,
     /// The encoded batch and its WAL queue reservation. `None` if the WAL is disabled.
@@ -188,11 +193,13 @@ impl Core {
             }
         }
         self.schedule_flush(tenant);
+        // Start flushing at 75% of the budget, before pushes have to wait for memory.
         if self.memory.used() > self.memory.total() / 4 * 3 {
             self.reclaim_memory(0);
         }
     }
 
+    /// Drops the entries that violate a stream limit, and appends the rest to the WAL.
     fn append_locked(
         &self,
         state: &mut TenantState,
@@ -222,6 +229,8 @@ impl Core {
                 Some(accepted) => batch = accepted,
                 None => return Ok(PushOutcome { rejection, ..PushOutcome::default() }),
             }
+            // Other replicas may have accepted the rejected entries, so this copy must not stand in for
+            // theirs.
             stamp.partial = true;
             if let Some((record, _)) = &mut record {
                 *record = EncodedRecord::new(id, &stamp, &batch)?;
@@ -265,7 +274,8 @@ impl Core {
         self.schedule_flush(&tenant);
     }
 
-    /// Returns the tenant's in-memory segments whose entries are not in table version `version`.
+    /// Returns the tenant's in-memory segments whose entries are not in table version `version`. Reads the
+    /// flush watermark from the table if the outcome of a commit is unknown.
     pub(crate) async fn visible_at(&self, id: &TenantId, version: i64) -> Result<Vec<Arc<Segment>>> {
         self.unusable_tables.check_replayed(id)?;
         // Another commit may start between reading the watermark and the next attempt, but rarely several
@@ -444,7 +454,8 @@ impl Core {
         self.ranker.is_some()
     }
 
-    /// Returns this ingester's replica rank for each of the tenant's streams. Always 0 without replication.
+    /// Returns this ingester's position (*rank*) among the replicas of each of the tenant's streams. Always 0
+    /// without replication.
     pub(crate) fn rank_fn(&self, id: &TenantId) -> RankFn {
         match &self.ranker {
             Some(ranker) => ranker.rank_fn(id),

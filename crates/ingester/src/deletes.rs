@@ -1,4 +1,8 @@
 //! Applies delete requests to segments at flush time.
+//!
+//! A request is *pending* while it can be canceled, and *final* afterwards. A flush omits only the entries of
+//! final requests. Each block records a *delete generation*: the version of the tenant's request list up to
+//! which requests have been applied to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +61,7 @@ impl FlushDeletes {
     }
 }
 
-/// Removes the entries that match final delete requests, and splits the rest at cancelable requests.
+/// Removes the entries that match final delete requests, and splits the rest at pending requests.
 ///
 /// A request applies only to entries received up to its acceptance time. If the segment also has later
 /// entries in the request's streams and time range, they go to a separate part. A pending request thus
@@ -74,6 +78,7 @@ pub(crate) fn apply_deletes(segment: &Arc<Segment>, rules: Option<&FlushRules>) 
     if boundaries.is_empty() {
         return vec![remaining];
     }
+    // An entry's part is the number of boundaries that precede its receive time.
     let partition =
         |row: &Row| boundaries.partition_point(|b| *b < remaining.batches().received_second(row, Lsn::MAX));
     let part = |index| Arc::new(remaining.filter(|_, row| partition(row) == index));

@@ -1,4 +1,8 @@
 //! The Delta Lake implementation of [`Table`]: encodes segments as Parquet blocks and commits them.
+//!
+//! Commits record how far the WAL is flushed as a Delta transaction (`txn`) version. The application ID
+//! includes the *incarnation*, a random ID per process start ([`Lineage`]). With replication, a commit also
+//! carries a [`PushList`], which names its pushes so that other replicas can skip them.
 
 use std::sync::Arc;
 
@@ -27,6 +31,7 @@ use crate::segment::{DayRows, Segment};
 use crate::table::{FlushPart, PartWatermark, Table, TableWatermark};
 use crate::wal::Lsn;
 
+/// Maximum number of push lists that one call reads from the object store concurrently.
 const MAX_CONCURRENT_LIST_READS: usize = 4;
 
 /// Writes one ingester's segments to the tenants' Delta tables in a [`Catalog`].
@@ -34,6 +39,7 @@ pub struct DeltaTable {
     catalog: Arc<Catalog>,
     options: BlockOptions,
     fields: Option<FieldOptions>,
+    /// The ingester's instance ID.
     writer: String,
     lineage: Lineage,
     deletes: Option<FlushDeletes>,
@@ -250,6 +256,7 @@ fn encode_blocks(
     Ok(blocks)
 }
 
+/// Encodes one block. Returns the file, its statistics for the Delta log, and the location of `pushes` in it.
 fn encode_block(
     segment: &Segment,
     streams: &[DayRows],

@@ -1,4 +1,8 @@
 //! Flush workers: write sealed segments to the table, with retries and bounded concurrency.
+//!
+//! Each commit writes one [`FlushPart`]: the streams of a segment that are due on this replica (see
+//! [`crate::takeover`]). Before that, the worker checks what the table already has, from this ingester's
+//! flushed LSN (the *watermark*) and from the *push lists* in which blocks name their pushes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +99,7 @@ pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: Cancel
         }
         // Requeue at the back, so that tenants are served round-robin.
         core.schedule_flush(&tenant);
+        // Keep sealing segments while more than 75% of the budget is in use.
         if core.memory.used() > core.memory.total() / 4 * 3 {
             core.reclaim_memory(0);
         }
@@ -120,6 +125,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
         tenant.lock().sealed.next_part(now, &*rank, takeover, core.config.flush_abandon_after)
     };
     let Some(due) = due else {
+        // No stream is due on this replica yet. Poll less often as the oldest segment ages.
         let (min_interval, max_interval) =
             if under_memory_pressure { URGENT_POLL_INTERVAL_BOUNDS } else { POLL_INTERVAL_BOUNDS };
         let age = tenant.lock().sealed.age(now);

@@ -1,5 +1,7 @@
 //! Periodic maintenance: seals segments at the end of their epoch, evicts idle streams and tenants,
 //! reschedules failed flushes, and truncates the WAL.
+//!
+//! An *epoch* is one `flush_interval`, aligned to the Unix epoch so that replicas seal at the same time.
 
 use std::hash::Hasher;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use crate::core::Core;
 use crate::flush;
 use crate::tenant::{ActiveSegment, SealReason};
 
-/// Returns the interval between calls to [`tick`].
+/// Returns the interval between calls to [`tick`], which bounds how late a segment is sealed.
 pub(crate) fn period(config: &Config) -> Duration {
     (config.flush_interval / 20).clamp(Duration::from_millis(20), Duration::from_secs(1))
 }

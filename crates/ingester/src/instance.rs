@@ -1,4 +1,4 @@
-//! The ingester's persistent identity.
+//! The ingester's persistent identity: its instance ID and the [`Lineage`] of its WAL.
 //!
 //! The instance ID is stored in the file `instance` in the WAL directory. A lock on that file prevents a
 //! second process from using the directory.
@@ -15,7 +15,7 @@ use crate::wal::{Error, has_files};
 pub struct Instance {
     /// The instance ID, configured or random.
     pub id: String,
-    /// The incarnations of the instance's WAL.
+    /// The process starts (*incarnations*) that wrote to the instance's WAL.
     pub lineage: Lineage,
     lock: Option<File>,
 }
@@ -62,6 +62,8 @@ impl Instance {
         file.read_to_string(&mut contents).map_err(io_error("reading"))?;
         let stored = parse(&contents).map_err(|reason| Error::Instance { path: path.clone(), reason })?;
         let has_wal = has_files(dir)?;
+        // `history` is the incarnation ID that all records get if the lineage file is missing. A new WAL gets
+        // a new one, so that commits from the lost WAL do not mark its records as flushed.
         let (id, history) = match stored {
             // An existing WAL belongs to the instance that wrote it, so the stored ID overrides the
             // configured one.

@@ -2,8 +2,8 @@
 //!
 //! A restored or cloned volume reuses LSNs that the original assigned to other records. Each process start is
 //! therefore an *incarnation* with a random ID, and a flush commits under the incarnation that wrote its last
-//! record. An (incarnation, LSN) pair identifies one prefix of one WAL. Only Delta transactions from this
-//! lineage mark its records as flushed.
+//! record. An (incarnation, LSN) pair identifies one prefix of one WAL. The *lineage* is the list of a WAL's
+//! incarnations. Only Delta transactions from this lineage mark its records as flushed.
 //!
 //! If the `incarnations` file is lost, extra records are replayed and later deduplicated.
 
@@ -17,7 +17,7 @@ use crate::wal::{Error, Lsn};
 const FILE_NAME: &str = "incarnations";
 
 /// Number of past incarnations retained even without records, so that the ingester recognizes its own
-/// registry entry.
+/// registration in the cluster, which names an incarnation.
 const MIN_RETAINED: usize = 32;
 
 /// The incarnations of one WAL, oldest first.
@@ -83,12 +83,15 @@ impl Lineage {
     /// Returns the LSN up to which this WAL is flushed to a table. `committed_lsn` looks up the last LSN that
     /// an incarnation committed to that table.
     pub(crate) fn flushed_lsn(&self, committed_lsn: impl Fn(&str) -> Option<Lsn>) -> Option<Lsn> {
+        // Cap each commit at the incarnation's last LSN in this WAL. Later LSNs are from another copy of the
+        // volume.
         let ends =
             self.incarnations.iter().skip(1).map(|next| next.first_lsn.saturating_sub(1)).chain([Lsn::MAX]);
         let incarnations = self.incarnations.iter().zip(ends);
         incarnations.filter_map(|(incarnation, end)| Some(committed_lsn(&incarnation.id)?.min(end))).max()
     }
 
+    /// Returns the index of the incarnation that wrote record `lsn`.
     fn position(&self, lsn: Lsn) -> usize {
         self.incarnations.partition_point(|incarnation| incarnation.first_lsn <= lsn).saturating_sub(1)
     }

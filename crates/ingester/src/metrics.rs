@@ -1,4 +1,7 @@
 //! Prometheus metrics of the ingester. Metrics with a Loki equivalent use Loki's name.
+//!
+//! A *segment* is a tenant's memtable. Where Loki counts chunks, these metrics count each stream once per
+//! segment.
 
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 use skald_runtime::MetricFactory;

@@ -1,4 +1,7 @@
-//! Cache of the blocks' push lists. A replica uses them to detect pushes that another has already flushed.
+//! Cache of the blocks' push lists.
+//!
+//! A block's [`PushList`] holds the IDs of the pushes that it contains, per stream. A replica uses these
+//! lists to detect pushes that another has already flushed.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,9 @@
 //! Quarantine for WAL records that cannot be replayed safely.
 //!
-//! A record that predates an expired delete request may contain deleted entries. Flushing it could resurrect
-//! them, and dropping it could lose acknowledged entries. It is therefore written to a file that
-//! `skald push --format jsonl` accepts, and an operator decides. Undecodable records are quarantined as raw
-//! bytes.
+//! Processed delete requests eventually expire from the tenant's list. A record that predates an expired
+//! request may contain deleted entries. Flushing it could resurrect them, and dropping it could lose
+//! acknowledged entries. It is therefore written to a file that `skald push --format jsonl` accepts, and an
+//! operator decides. Undecodable records are quarantined as raw bytes.
 
 use std::fs;
 use std::io::{self, BufWriter, Write as _};

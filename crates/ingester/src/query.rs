@@ -1,7 +1,7 @@
 //! Query execution over in-memory segments.
 //!
-//! A query reads immutable segments (see [`crate::tenant`]). It runs on a blocking thread under a concurrency
-//! limit, and stops when it is cancelled.
+//! A query reads immutable segments (memtables; see [`crate::tenant`]). It runs on a blocking thread under a
+//! concurrency limit, and stops when it is cancelled.
 
 mod entry_keys;
 mod logs;

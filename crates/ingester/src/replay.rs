@@ -1,4 +1,8 @@
 //! Crash recovery: replays unflushed WAL records into memory at startup.
+//!
+//! A record is skipped if the tenant's table already contains it, and [quarantined](crate::quarantine) if it
+//! is undecodable or may contain deleted entries. If the table is unreadable, the record is *deferred*: it
+//! stays in the WAL, and replay is retried in the background.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,7 +48,8 @@ struct ReplayStats {
 struct ReplayBounds {
     /// The table's version and flushed LSN.
     table: TableWatermark,
-    /// Delete requests accepted up to this Unix second may have expired from the table.
+    /// Delete requests accepted up to this Unix second may have been purged from the tenant's list. Records
+    /// received up to then cannot be checked against them, and are quarantined.
     delete_horizon: i64,
 }
 

@@ -38,7 +38,7 @@ pub struct BufferedBatch {
     pub batch: Batch,
     /// LSN of the batch's WAL record.
     pub lsn: Lsn,
-    /// Stamp of the push that the batch belongs to.
+    /// The ID and receive time that the distributor assigned to the push.
     pub stamp: PushStamp,
     /// `None` if the entries were dropped as duplicates and only the stamp is retained.
     reservation: Option<Reservation>,
@@ -64,7 +64,8 @@ pub struct StreamRows {
     pub bytes: u64,
     /// Total size of structured metadata names and values in bytes.
     pub metadata_bytes: u64,
-    /// Digest of the entries. Empty unless the segment computes digests.
+    /// Order-independent checksum of the entries, for comparing replicas. Empty unless the segment computes
+    /// digests.
     pub digest: Digest,
     /// Index of the next stream with the same ID but different labels (hash collision chain).
     next_collision: Option<u32>,
@@ -85,7 +86,8 @@ pub struct Segment {
     entries: u64,
     /// Whether to compute stream digests, at the cost of one hash per entry.
     has_digests: bool,
-    /// Pushes that contained only duplicates, with their streams. Tracked only if `has_digests` is set.
+    /// Pushes that contained only duplicates, with their streams. Tracked only with replication
+    /// (`has_digests`), so that the flushed block can list them for the other replicas.
     duplicate_pushes: Vec<(PushId, Vec<StreamId>)>,
 }
 
@@ -132,6 +134,7 @@ impl BufferedBatch {
     /// Returns a copy with the LSN, stamp and stream IDs, but no entries.
     fn without_entries(&self) -> Self {
         let streams = self.batch.streams.iter().filter(|s| !s.entries.is_empty());
+        // The entry range is a placeholder: it only has to be non-empty for the stream to count as pushed.
         let streams = streams.map(|s| BatchStream { id: s.id, labels: Labels::empty(), entries: 0..1 });
         let batch = Batch { streams: streams.collect(), ..Batch::default() };
         Self { batch, lsn: self.lsn, stamp: self.stamp, reservation: None, latest_duplicate: OnceLock::new() }
@@ -313,6 +316,8 @@ impl Segment {
         // All entries were duplicates, so no row refers to the batch.
         let batches = &mut Arc::make_mut(&mut self.batches).0;
         batches.pop();
+        // If the push advanced an entry's receive time, `latest_duplicate` refers to it, so keep its stamp.
+        // Otherwise only its ID is needed.
         if refreshed > 0 {
             let buffered = buffered.without_entries();
             self.unreserved_bytes += size_of::<BufferedBatch>() + size_of_val(&*buffered.batch.streams);
@@ -472,7 +477,7 @@ impl Segment {
         self.lsn_range
     }
 
-    /// Returns the earliest and latest push stamp, in Unix seconds.
+    /// Returns the earliest and latest receive time, in Unix seconds.
     pub fn received_range(&self) -> Option<(i64, i64)> {
         self.received_range
     }
@@ -529,5 +534,6 @@ pub fn memory_cost(batch: &Batch) -> usize {
     let rows = batch.entries.refs.len() * (size_of::<Row>() * 3 / 2 + size_of::<AtomicU32>());
     let streams: usize = batch.streams.iter().map(|s| STREAM_OVERHEAD_BYTES + s.labels.packed().len()).sum();
     let bytes = batch.entries.memory_bytes() - compressed + rows + streams + size_of::<BufferedBatch>();
+    // Allocator overhead.
     bytes + bytes / 16
 }

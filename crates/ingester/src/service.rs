@@ -77,8 +77,9 @@ pub struct Status {
 impl Ingester {
     /// Opens and replays the WAL, and starts the background tasks.
     ///
-    /// Queries reserve their memory from `query_memory`. `open_table` and `make_ranker` receive the identity
-    /// under which this ingester commits. `make_ranker` returns `None` if streams are not replicated.
+    /// Queries reserve their memory from `query_memory`. `open_table` and `make_ranker` receive the
+    /// [`Instance`] under which this ingester commits. `make_ranker` returns `None` if streams are not
+    /// replicated.
     ///
     /// # Errors
     /// Fails if the WAL cannot be opened or replayed, or if the metrics are already registered.
@@ -140,7 +141,7 @@ impl Ingester {
         Ok(ingester)
     }
 
-    /// Returns the identity that the ingester uses in commits and block names.
+    /// Returns the instance ID and WAL lineage that the ingester uses in commits and block names.
     pub fn instance(&self) -> &Instance {
         &self.instance
     }
@@ -213,6 +214,7 @@ impl Ingester {
         }
     }
 
+    /// Stops all tasks and closes the WAL, without flushing.
     pub(crate) async fn stop(&self) {
         self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
         let core = self.core.clone();
@@ -223,7 +225,8 @@ impl Ingester {
         self.instance.unlock();
     }
 
-    /// Rejects a stamp whose clock skew exceeds one epoch, because replicas schedule their flushes by stamp.
+    /// Rejects a push whose receive time, as stamped by the distributor, is more than one `flush_interval`
+    /// off this ingester's clock, because replicas schedule their flushes by that time.
     fn check_stamp(&self, stamp: &PushStamp) -> Result<()> {
         let now = self.core.clock.now().div_euclid(SECOND);
         let skew = stamp.second.abs_diff(now);
@@ -238,6 +241,8 @@ impl Ingester {
     }
 }
 
+/// Opens the WAL and records this process start in its lineage. Also returns a reader of the existing
+/// records, unless the WAL is disabled.
 fn open_wal(
     config: &Config,
     metrics: &Metrics,

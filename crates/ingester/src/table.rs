@@ -1,4 +1,7 @@
 //! The [`Table`] trait: the storage interface that the ingester flushes to.
+//!
+//! [`DeltaTable`](crate::delta::DeltaTable) is the production implementation. With replication, each commit
+//! carries a *push list*: the IDs of the pushes that it contains, per stream.
 
 use std::sync::Arc;
 

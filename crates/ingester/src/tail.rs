@@ -326,6 +326,7 @@ impl TailEvaluator {
             let mut scanned = 0;
             for entry in &entries[..entries.len().min(remaining)] {
                 if lines.len() >= MAX_CHUNK_BYTES {
+                    // End the chunk: this makes `remaining` 0 after the loop.
                     remaining = scanned;
                     break;
                 }
@@ -362,6 +363,7 @@ impl TailEvaluator {
             labels: p.labels,
             stream: p.stream,
             identity: p.identity,
+            // Marks the entry as unflushed.
             sequence: u32::MAX,
         };
         Ok(matched.into_iter().map(entry).collect())

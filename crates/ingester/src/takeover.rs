@@ -2,7 +2,8 @@
 //!
 //! The replicas of a stream are ranked in ring order. The primary (rank 0) flushes the stream as soon as its
 //! segment is sealed. The replica of rank `n` waits `n` times the takeover delay, and then flushes the pushes
-//! that no block's push list contains. An unreplicated ingester has rank 0 for all streams, so never waits.
+//! that no block lists as flushed (see [`crate::push_lists`]). An unreplicated ingester has rank 0 for all
+//! streams, so never waits.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Per-tenant in-memory state: the active segment and the sealed segments that await a flush.
+//! Per-tenant in-memory state: the active segment (memtable) and the sealed ones that await a flush.
 //!
 //! One lock guards the state, and a push gets its LSN under that lock. Segments therefore cover ordered LSN
 //! ranges without gaps or overlaps, and the table's flushed LSN determines which segments can be released. A
@@ -78,7 +78,7 @@ pub(crate) struct TenantState {
 pub(crate) struct ActiveSegment {
     /// When the first entry was inserted.
     pub(crate) since: Timestamp,
-    /// Oldest push stamp, in Unix seconds.
+    /// Receive time of the oldest push, in Unix seconds.
     pub(crate) oldest_second: i64,
     pub(crate) bytes: usize,
 }
@@ -199,7 +199,7 @@ impl TenantState {
         Some(ActiveSegment { since: self.active_since, oldest_second, bytes: self.active.memory_bytes() })
     }
 
-    /// Returns the oldest unflushed push stamp, in Unix seconds.
+    /// Returns the receive time of the oldest unflushed push, in Unix seconds.
     pub(crate) fn oldest_second(&self) -> Option<i64> {
         let active = self.active.received_range().map(|(oldest, _)| oldest);
         self.sealed.oldest_second().into_iter().chain(active).chain(self.in_flight.oldest_second()).min()
@@ -222,7 +222,7 @@ impl TenantState {
         is_due
     }
 
-    /// Makes the next flush due immediately and shortens the takeover delay.
+    /// Makes the next flush due immediately and shortens the wait for other replicas ([`crate::takeover`]).
     pub(crate) fn expedite(&mut self) {
         self.next_flush_at = None;
         self.sealed.expedite();
@@ -252,8 +252,9 @@ impl TenantState {
         delay
     }
 
-    /// Starts a refresh of the table state. Returns the Unix second from which push lists are needed, and the
-    /// cached lists. Returns `None` if there are no sealed segments.
+    /// Starts a refresh of the table state. Returns the Unix second from which the blocks' push lists (the
+    /// IDs of the pushes that they contain) are needed, and the cached lists. Returns `None` if there are no
+    /// sealed segments.
     pub(crate) fn begin_refresh(&mut self) -> Option<(i64, PushListCache)> {
         if self.sealed.is_empty() {
             return None;

@@ -53,6 +53,7 @@ struct StoredBlock {
     version: i64,
 }
 
+/// The `app` label, timestamp, line and structured metadata value of an entry.
 pub(crate) type Entry = (String, i64, String, String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,6 +183,7 @@ pub(crate) struct Node {
     pub(crate) clock: ManualClock,
 }
 
+/// Midnight UTC, 2026-01-17.
 pub(crate) const START: i64 = 1_768_608_000 * SECOND;
 
 pub(crate) fn config(dir: &Path) -> Config {
@@ -416,6 +418,7 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
     let node = Node::start(Config { min_flush_bytes: 0, ..config(dir.path()) }, &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     let mut progress = node.ingester.core.get_or_create_tenant(&tenant("t")).progress();
+    // Past the flush interval (300 s), the grace period (10 s) and the tenant's jitter (below 300 s).
     node.clock.set(START + 700 * SECOND);
     progress.wait_for(|p| p.flushed_lsn > 0).await.unwrap();
     assert_eq!(table.version(&tenant("t")), 0);
@@ -485,6 +488,7 @@ async fn partial_rejection_persists_only_accepted_entries() {
     let (dir, table) = storage();
     let limits = Limits { max_global_streams_per_user: 2, ..Limits::default() };
     let node = Node::start_with_limits(config(dir.path()), &table, limits.clone()).await;
+    // Just outside the out-of-order window of one hour.
     let old = START - 3601 * SECOND;
     let error = node.push("t", &[("a", &[(START, "new", ""), (old, "old", "")])]).await.unwrap_err();
     assert!(error.message.contains("too far behind"), "{error}");
@@ -581,8 +585,10 @@ async fn concurrent_reads_see_acknowledged_entries_exactly_once() {
 /// One step of a randomized test history.
 #[derive(Clone, Debug)]
 enum Step {
+    /// Pushes one entry to the stream with this number, at this offset from `START`.
     Push(u8, i64),
     Flush,
+    /// Fails the next commit: after it takes effect if `true`, and before otherwise.
     Fault(bool),
     Crash,
 }

@@ -15,7 +15,8 @@ pub(crate) struct UnusableTables(RwLock<FxHashMap<TenantId, UnusableTable>>);
 #[derive(Debug)]
 struct UnusableTable {
     reason: Error,
-    /// Oldest stamp, in Unix seconds, of the records that replay left in the WAL. `None` if there are none.
+    /// Earliest receive time, in Unix seconds, of the records that replay left in the WAL. `None` if there
+    /// are none.
     oldest_unreplayed: Option<i64>,
 }
 
@@ -36,8 +37,8 @@ impl UnusableTables {
         }
     }
 
-    /// Marks the table as unusable because of `reason`, and tracks a record stamped `second` that replay left
-    /// in the WAL.
+    /// Marks the table as unusable because of `reason`, and tracks a record received in the Unix `second`
+    /// that replay left in the WAL.
     pub(crate) fn mark_unreplayed(&self, tenant: &TenantId, reason: &Error, second: i64) {
         let mut tables = self.0.write();
         let new = || UnusableTable { reason: reason.clone(), oldest_unreplayed: None };
@@ -56,7 +57,7 @@ impl UnusableTables {
         tables.iter().filter(|(_, u)| u.oldest_unreplayed.is_some()).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns the oldest stamp of all unreplayed records, in Unix seconds.
+    /// Returns the earliest receive time of all unreplayed records, in Unix seconds.
     pub(crate) fn oldest_unreplayed_second(&self) -> Option<i64> {
         self.0.read().values().filter_map(|u| u.oldest_unreplayed).min()
     }

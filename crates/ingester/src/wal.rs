@@ -142,9 +142,12 @@ impl std::fmt::Debug for WriterMode {
 /// A push encoded as a WAL record payload. Encoding and checksumming happen outside all locks.
 #[derive(Debug)]
 pub struct EncodedRecord {
+    /// The tenant, and the push's ID and receive time.
     prefix: Vec<u8>,
+    /// The two parts of the encoded batch; see [`Batch::encode`].
     head: Vec<u8>,
     body: Bytes,
+    /// CRC-32 of `prefix`, `head` and `body`.
     crc: u32,
 }
 
@@ -377,6 +380,7 @@ impl Drop for Wal {
 
 /// Returns the table version of each tenant's last flush, according to the watermarks persisted in `dir`.
 pub fn flushed_versions(dir: &std::path::Path) -> Vec<(TenantId, i64)> {
+    // `i64::MAX` stands for a watermark that was persisted without a version.
     let watermarks =
         watermarks::read(dir).flushed.into_iter().filter(|(_, watermark)| watermark.version < i64::MAX);
     watermarks.map(|(tenant, watermark)| (tenant, watermark.version)).collect()

@@ -2,9 +2,9 @@
 //!
 //! Such a push goes to the WAL and to memory as usual, and then waits for a flush. Tenants with waiting
 //! pushes are served round-robin, one per `write_through_interval`. Each flush writes all of the tenant's
-//! buffered entries, regardless of replica rank. Pushes that arrive in the meantime are batched into the
-//! tenant's next flush. This limits the object store to a few writes per second, for any number of pushes and
-//! tenants.
+//! buffered entries, without waiting for other replicas. Pushes that arrive in the meantime are batched into
+//! the tenant's next flush. This limits the object store to a few writes per second, for any number of pushes
+//! and tenants.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

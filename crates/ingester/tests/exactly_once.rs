@@ -30,6 +30,7 @@ use skald_storage::table::{Catalog, CatalogConfig};
 /// Half an hour before midnight, so that entries span two days.
 const START: i64 = 20_469 * DAY - 1800 * SECOND;
 
+/// The `app` label, timestamp and line of an entry.
 type Entry = (String, i64, String);
 
 /// A simulated process: an ingester and a catalog in the test directory.
@@ -160,6 +161,7 @@ impl Rng {
     }
 }
 
+/// Runs 40 random steps (60% pushes, 20% flushes, 20% restarts), and checks the visible entries after each.
 async fn run_history(seed: u64, faults: Option<FaultConfig>) {
     let dir = tempfile::tempdir().unwrap();
     let mut rng = Rng(seed);

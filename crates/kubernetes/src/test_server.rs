@@ -109,6 +109,8 @@ impl TestServer {
         result
     }
 
+    /// Streams the events after the requested resource version as JSON lines, until the watch is disconnected
+    /// or idle for `timeoutSeconds`.
     fn watch(&self, collection: Collection, parameters: &BTreeMap<String, String>) -> Response {
         let since = parameters.get("resourceVersion").and_then(|text| text.parse().ok()).unwrap_or(0);
         let seconds = parameters.get("timeoutSeconds").and_then(|text| text.parse().ok()).unwrap_or(60);
@@ -128,6 +130,7 @@ impl TestServer {
                         if since < objects.oldest {
                             let status = json!({"kind": "Status", "code": 410, "reason": "Expired", "message": "too old"});
                             text = format!("{}\n", json!({"type": "ERROR", "object": status}));
+                            // Suppress all further events.
                             last = u64::MAX;
                         }
                         for (version, kind, path, object) in &objects.history {
@@ -212,6 +215,7 @@ impl Collection {
 /// Returns `true` if `path` refers to a single object rather than a collection.
 fn is_object_path(path: &str) -> bool {
     let mut parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    // Skip `/apis/GROUP/VERSION` or `/api/VERSION`.
     parts.drain(..if parts.first() == Some(&"apis") { 3 } else { 2 }.min(parts.len()));
     if parts.first() == Some(&"namespaces") && parts.len() > 2 {
         parts.drain(..2);

@@ -124,6 +124,7 @@ type Events<T> = BoxStream<'static, watcher::Result<Event<Versioned<T>>>>;
 /// Adds backoff and a list timeout to a `kube` watcher, and collects its lists.
 struct Watcher<T> {
     events: Events<T>,
+    /// Starts a new event stream, which begins with a consistent list.
     relist: Box<dyn Fn() -> Events<T> + Send>,
     resource: &'static str,
 }
@@ -131,6 +132,8 @@ struct Watcher<T> {
 impl<T> Watcher<T> {
     async fn next_change(&mut self) -> Option<Change<T>> {
         let resource = self.resource;
+        // The objects of the list in progress, if any. Only a list has a timeout, because a watch may be
+        // idle.
         let mut listed: Option<Vec<T>> = None;
         let mut failures = 0;
         loop {

@@ -26,6 +26,7 @@ impl ParseError {
     }
     /// Creates an error that is displayed without the "parse error" prefix.
     pub(crate) fn without_prefix(message: impl Into<String>) -> Self {
+        // `Display` recognizes this column and omits the prefix.
         Self { message: message.into(), line: 0, column: usize::MAX }
     }
     /// Creates an error for an invalid pipeline stage. Loki reports it only when the stage is first used.

@@ -182,7 +182,7 @@ pub struct PipelineTask {
     cancellation: Cancellation,
     /// The error that aborted the last entry.
     failure: Option<Error>,
-    /// Whether the last entry was aborted because its fields were not sufficient.
+    /// Whether the last entry was aborted because the stored columns lacked a field that a parser needs.
     needs_line: bool,
 }
 
@@ -240,6 +240,7 @@ fn label_projection(labels: &RequiredLabels) -> LabelProjection {
 }
 
 impl PipelineTask {
+    /// Discards all interned names and caches, and interns the pipeline's own names again.
     fn reset(&mut self) {
         self.state = self.state.next_epoch();
         for name in &self.pipeline.names {
@@ -314,6 +315,7 @@ impl PipelineTask {
     }
 
     /// Like [`Self::run`], for a pipeline with a [`ColumnPlan`]. Returns `false` if a filter drops the entry.
+    /// Parsers read `fields`, the values extracted when the line was stored, instead of the line.
     fn run_on_fields(
         &mut self,
         stream: &Labels,
@@ -356,6 +358,7 @@ impl PipelineTask {
             needs_line,
         } = self;
         state.start_entry(stream, metadata);
+        // A long line may legitimately yield long labels, so the budget grows with it.
         state.set_value_budget(bounds.entry_bytes.saturating_add(2 * input.len()));
         // All templates in the pipeline share one per-entry budget.
         let mut meter = None;
@@ -383,6 +386,8 @@ impl PipelineTask {
                     if prefilters.iter().any(|p| is_unset(p.label) && p.rejects(line)) {
                         return None;
                     }
+                    // A probe is rolled back, which requires that there is no error and that its labels are
+                    // unset.
                     if let Some(probe) = probe
                         && !state.has_error()
                         && state.error_details().is_empty()
@@ -442,6 +447,7 @@ impl PipelineTask {
                     );
                 }
                 Op::Decolorize => {
+                    // An escape sequence starts with ESC or with U+009B, whose first UTF-8 byte is 0xc2.
                     if let Some(regex) = &pipeline.decolorize
                         && memchr::memchr2(0x1b, 0xc2, line).is_some()
                     {

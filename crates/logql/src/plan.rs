@@ -22,7 +22,7 @@ pub struct LogQuery {
     pub required_values: Vec<RequiredValue>,
     /// The remaining stages. If `None`, use [`crate::pipeline::PlainLabels`] to build the labels of an entry.
     pub pipeline: Option<Arc<Pipeline>>,
-    /// The label filters that can be evaluated on columns, also only for pruning.
+    /// The label filters that can be evaluated on stored columns without lines, also only for pruning.
     pub column_filters: Arc<[ColumnFilter]>,
     /// The trailing `[range]` in nanoseconds, which restricts the query to that duration before its end time.
     pub range: Option<i64>,

@@ -12,7 +12,8 @@ use skald_model::{Cancellation, Timestamp};
 
 use crate::pipeline::{ERROR, ERROR_DETAILS, EntryState};
 
-/// All template functions available in LogQL.
+/// All template functions available in LogQL. Each is declared with its name, its minimum and maximum number
+/// of arguments, and its parameter types.
 pub(crate) const FUNCTIONS: Functions =
     Functions(&[functions::GO, functions::STRINGS, functions::SPRIG, REGEX_FUNCTIONS, LOKI_FUNCTIONS]);
 
@@ -173,6 +174,7 @@ fn unix_to_time<'a>(text: &str) -> FunctionResult<'a> {
         13 => 1_000_000,
         16 => 1_000,
         19 => 1,
+        // Loki formats a nil error here, which Go prints as `%!w(<nil>)`.
         _ => return Err(format!("unable to parse time '{text}': %!w(<nil>)")),
     };
     Ok(Value::Time(skald_gotext::Time::from_nanos(i128::from(number) * factor)))

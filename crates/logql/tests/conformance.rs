@@ -1,6 +1,8 @@
 //! Runs the query cases of the conformance corpus (`conformance/server`) in memory: parse, plan, execute, and
 //! compare as the corpus runner does. Cases that depend on HTTP parameter handling, headers or other
 //! endpoints are skipped.
+//!
+//! `ONLY=text` runs only the cases whose ID contains `text`, and prints their responses.
 
 #![expect(clippy::unwrap_used, reason = "a malformed corpus should fail the test")]
 #![expect(clippy::disallowed_methods, reason = "the test reads its case filter from the environment")]
@@ -199,6 +201,7 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
     let Some((start, end)) = bounds else { return Response::Skip };
     match &expr {
         Expr::Metric(m) => {
+            // As in Loki, the default step yields about 250 points, and a query may have at most 11,000.
             let step = match params.get("step") {
                 Some(s) => parse_duration(s),
                 None => Some(((end - start) / 1_000_000_000 / 250).max(1) * 1_000_000_000),
@@ -236,6 +239,7 @@ fn run_log_query(
     let end = range.end.max(start + 1);
     let mut task = query.pipeline.as_ref().map(|p| p.task());
     let mut plain = PlainLabels::default();
+    // Timestamp, stream index and row index, which together are the sort key, and the entry.
     let mut entries: Vec<(i64, usize, usize, ProcessedEntry)> = vec![];
     for (s, (stream, rows)) in dataset.streams.iter().enumerate() {
         if !query.selector.matches(stream.as_ref()) {
@@ -363,7 +367,8 @@ fn run_metric_query(expr: &MetricExpr, steps: Steps, dataset: &Dataset) -> Respo
     Response::Body(json!({"status": "success", "data": {"resultType": kind, "result": result}}))
 }
 
-/// Normalizes a response body for comparison.
+/// Normalizes a response body for comparison. Drops the statistics, and sorts what has no defined order:
+/// entries with equal timestamps and, unless the case is `ordered`, the streams or series.
 fn normalize(body: &mut Value, case: &Value) {
     let ordered = case["ordered"] == true;
     let Some(data) = body.get_mut("data").and_then(Value::as_object_mut) else { return };
@@ -503,6 +508,7 @@ fn responses_match_conformance_corpus() {
     files.sort();
     let only = std::env::var("ONLY").ok();
     let mut failures = vec![];
+    // The numbers of passed and skipped cases.
     let mut by_category: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for (file, strict) in files {
         for line in std::fs::read_to_string(&file).unwrap().lines().filter(|l| !l.is_empty()) {

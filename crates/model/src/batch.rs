@@ -148,6 +148,7 @@ pub type Decompress<'a> = &'a dyn Fn(&[u8], usize) -> Option<Vec<u8>>;
 const VERSION: u8 = 2;
 /// The format version without shared metadata.
 const VERSION_UNSHARED: u8 = 1;
+// Body codecs.
 const PLAIN: u8 = 0;
 const SNAPPY: u8 = 1;
 
@@ -284,6 +285,7 @@ impl RecentMetadata {
     }
 }
 
+/// Maps signed to unsigned integers as in Protobuf, so that small negative values have short varints.
 fn zigzag(v: i64) -> u64 {
     ((v << 1) ^ (v >> 63)) as u64
 }
@@ -292,6 +294,8 @@ fn unzigzag(v: u64) -> i64 {
     (v >> 1) as i64 ^ -((v & 1) as i64)
 }
 
+/// Encodes `(header, body)`. Each stream is given as its label kind (0 text, 1 packed), labels, ID and entry
+/// range.
 fn encode<'a>(
     entries: &Entries,
     streams: impl ExactSizeIterator<Item = (u8, &'a [u8], StreamId, std::ops::Range<u32>)>,
@@ -521,11 +525,13 @@ mod tests {
     #[test]
     fn decodes_version_1() {
         // One stream with two entries that do not share metadata.
+        // Version, codec, body length, decoded length, stream count, label kind.
         let mut bytes = vec![1, 0, 2, 2, 1, 1];
         let labels = Labels::from_pairs([("app", "a")]);
         bytes.push(labels.packed().len() as u8);
         bytes.extend_from_slice(labels.packed());
         bytes.extend_from_slice(&[0; 8]);
+        // The entry count, then per entry: timestamp delta, line offset, line length, metadata length.
         bytes.extend_from_slice(&[2, 2, 0, 1, 4, 2, 0, 1, 4]);
         bytes.extend_from_slice(b"\x01k\x01v\x01k\x01wxy");
         let b = Batch::decode(&bytes.into(), &no_decompress).unwrap();

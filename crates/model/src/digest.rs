@@ -1,4 +1,7 @@
 //! Order-independent digests of sets of entries.
+//!
+//! Two sources, such as replicas of a stream, can compare their digests to learn whether they hold the same
+//! entries without exchanging them.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+/// The message prefix by which [`Error::corrupt_block_path`] recognizes an [`Error::corrupt_block`].
 const CORRUPT_BLOCK: &str = "failed to read block ";
 
 /// The category of an [`Error`]. Determines the HTTP status and whether the caller should retry.

@@ -28,6 +28,8 @@ struct Key {
 impl Key {
     #[inline]
     fn new(value: &[u8]) -> Self {
+        // The chunk size is inferred: 8 bytes in the first branch and 4 in the second. The chunks may
+        // overlap.
         let (head, tail) = if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
             (u64::from_le_bytes(*head), u64::from_le_bytes(*tail))
         } else if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
@@ -38,6 +40,7 @@ impl Key {
         Self { head, tail, len: value.len() as u32 }
     }
 
+    /// Returns `true` if the key covers the whole string, so that equal keys imply equal strings.
     #[inline]
     fn is_exact(self) -> bool {
         self.len <= 16

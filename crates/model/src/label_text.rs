@@ -381,6 +381,7 @@ impl<'a> Parser<'a> {
             out.push(byte);
             return Ok(());
         }
+        // Numeric escapes. Octal and `\x` escapes produce one byte; `\u` and `\U` produce a code point.
         let (skip, digits, radix, max) = match c {
             '0'..='7' => (0, 3, 8, 255),
             'x' => (1, 2, 16, 255),

@@ -25,6 +25,7 @@ impl StreamId {
     pub fn new(tenant: &TenantId, labels: LabelsRef<'_>) -> Self {
         let mut hasher = Xxh3::new();
         hasher.update(tenant.as_str().as_bytes());
+        // A separator that cannot occur in a tenant ID.
         hasher.update(&[0xff]);
         hasher.update(labels.0);
         StreamId(hasher.digest())

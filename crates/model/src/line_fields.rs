@@ -1,4 +1,7 @@
 //! The interface through which storage extracts the fields of lines, without depending on LogQL.
+//!
+//! A *field* is a name and value that the `json` or `logfmt` stage extracts from a line (an extracted label
+//! in Loki). Storage writes some fields as columns, and each line's [`LineFormat`] in a *format column*.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
 //! Line filter predicates, pushed down to storage and ingesters.
 //!
 //! `skald-logql` compiles a query's leading line filters into a [`LinePredicate`]. Scans apply it as early as
-//! possible: first to a block's line index, then to entire pages, and finally to individual lines.
+//! possible: first to a block's line index (comparable to Loki's bloom filters), then to entire pages, and
+//! finally to individual lines.
 //!
 //! Pruning uses required literals in conjunctive normal form. A *clause* is a list of literals, and a
 //! matching line contains at least one literal from every clause.

@@ -8,7 +8,7 @@ use crate::time::{Direction, TimeRange, Timestamp};
 /// Collects the first `limit` entries in the query direction.
 ///
 /// Each source supplies its own first `limit` entries, so their union contains the global first `limit`.
-/// Entries with the same stream, timestamp and identity hash are deduplicated.
+/// Entries with the same stream, timestamp and content hash ([`LogEntry::identity`]) are deduplicated.
 #[derive(Debug)]
 pub struct LogMerger {
     direction: Direction,

@@ -1,6 +1,9 @@
 //! Delete and retention rules as exchanged between services, and the result of evaluating them.
 //!
 //! This module only defines the types. Delete requests contain LogQL, so `skald-removal` compiles the rules.
+//!
+//! *Removal* means retention and delete requests together. A *generation* is a version number of a tenant's
+//! list of delete requests; every change increments it.
 
 use std::sync::Arc;
 

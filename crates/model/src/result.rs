@@ -109,7 +109,7 @@ pub struct QueryStats {
     pub queue_seconds: f64,
     /// Lookups of blocks and tasks in the results cache.
     pub results_cache: CacheStats,
-    /// Lookups of block footers and indexes in the section cache.
+    /// Lookups of block footers and indexes in their cache.
     pub section_cache: CacheStats,
     /// Lookups of pages in the page caches.
     pub page_cache: CacheStats,

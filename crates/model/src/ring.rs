@@ -73,6 +73,7 @@ impl Ring {
         shuffle_shard: Option<&ShuffleShard>,
     ) -> Vec<usize> {
         let walk = || self.walk(stream).filter(|m| shuffle_shard.is_none_or(|s| s.0[*m]));
+        // The first pass takes at most one member per zone. The second fills up regardless of zone.
         let mut chosen: Vec<usize> = Vec::with_capacity(factor);
         for m in walk() {
             if chosen.len() == factor {

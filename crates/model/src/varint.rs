@@ -21,6 +21,7 @@ pub fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     for (index, byte) in bytes.iter().enumerate().take(MAX_VARINT_BYTES) {
         value |= u64::from(byte & 0x7f) << (7 * index);
         if *byte < 0x80 {
+            // The tenth byte holds only the top bit of a `u64`.
             return (index < MAX_VARINT_BYTES - 1 || *byte <= 1).then(|| (value, &bytes[index + 1..]));
         }
     }

@@ -1,4 +1,14 @@
 //! Encoding of Loki's `PushRequest`: protobuf, compressed in the Snappy block format.
+//!
+//! The messages are written by hand, with these field numbers:
+//!
+//! | Message | Fields |
+//! |---|---|
+//! | request | 1: stream (repeated) |
+//! | stream | 1: labels, 2: entry (repeated) |
+//! | entry | 1: timestamp, 2: line, 3: metadata pair (repeated) |
+//! | timestamp | 1: seconds, 2: nanoseconds |
+//! | metadata pair | 1: name, 2: value |
 
 use std::collections::HashMap;
 
@@ -214,7 +224,7 @@ fn put_bytes_field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Writes the tag and length of a length-delimited protobuf field.
+/// Writes the tag and length of a length-delimited protobuf field (wire type 2, in the low three bits).
 fn put_field_header(out: &mut Vec<u8>, tag: u64, length: usize) {
     put_varint(out, tag << 3 | 2);
     put_varint(out, length as u64);

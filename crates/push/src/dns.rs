@@ -92,6 +92,7 @@ fn encode_query(id: u16, name: &str) -> Vec<u8> {
     }
     out.push(0);
     out.extend(TYPE_SRV.to_be_bytes());
+    // Class `IN`.
     out.extend([0, 1]);
     // EDNS(0) OPT record (RFC 6891): root name, type 41, UDP payload size 4096.
     out.extend([0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0]);
@@ -102,12 +103,14 @@ fn encode_query(id: u16, name: &str) -> Vec<u8> {
 fn parse_response(response: &[u8]) -> Option<io::Result<Vec<SrvRecord>>> {
     let read_u16 =
         |offset: usize| Some(u16::from_be_bytes([*response.get(offset)?, *response.get(offset + 1)?]));
+    // The response code is the low four bits of the flags.
     match response.get(3)? & 15 {
         0 => {}
         3 => return Some(Ok(vec![])),
         code => return Some(Err(io::Error::other(format!("nameserver returned error code {code}")))),
     }
     let (question_count, answer_count) = (read_u16(4)?, read_u16(6)?);
+    // Skip the header, then each question: a name, a 2-byte type and a 2-byte class.
     let mut offset = 12;
     for _ in 0..question_count {
         offset = parse_name(response, offset)?.1 + 4;
@@ -115,8 +118,10 @@ fn parse_response(response: &[u8]) -> Option<io::Result<Vec<SrvRecord>>> {
     let mut records = vec![];
     for _ in 0..answer_count {
         offset = parse_name(response, offset)?.1;
+        // The name is followed by the type (2 bytes), class (2), TTL (4) and data length (2).
         let (record_type, len) = (read_u16(offset)?, usize::from(read_u16(offset + 8)?));
         offset += 10;
+        // SRV data: priority, weight and port (2 bytes each), then the target name.
         if record_type == TYPE_SRV {
             records
                 .push(SrvRecord { port: read_u16(offset + 4)?, host: parse_name(response, offset + 6)?.0 });
@@ -138,6 +143,7 @@ fn parse_name(response: &[u8], mut offset: usize) -> Option<(String, usize)> {
                 name.push('.');
                 offset += 1 + len;
             }
+            // A pointer: two marker bits and a 14-bit offset.
             high => {
                 end = end.or(Some(offset + 2));
                 offset = (high & 63) << 8 | usize::from(*response.get(offset + 1)?);
@@ -163,6 +169,7 @@ mod tests {
     #[test]
     fn parses_srv_response() {
         let query = encode_query(7, "_http._tcp.x.org");
+        // Turn the query into a response: drop the 11-byte OPT record and set the answer count to 1.
         let mut response = query[..query.len() - 11].to_vec();
         response[7] = 1;
         // Pointer to the question name, type, class, TTL, length; then priority, weight, port and a target in

@@ -189,15 +189,15 @@ impl HttpClient {
 /// The mutually exclusive authentication settings of an HTTP client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CredentialSettings<'a> {
-    /// `basic_auth`
+    /// The `basic_auth` section.
     pub basic_auth: Option<&'a BasicAuth>,
-    /// `authorization`
+    /// The `authorization` section.
     pub authorization: Option<&'a Authorization>,
-    /// `oauth2`
+    /// The `oauth2` section.
     pub oauth2: Option<&'a OAuth2>,
-    /// `bearer_token`
+    /// The `bearer_token` setting. An empty token counts as unset.
     pub bearer_token: Option<&'a Secret>,
-    /// `bearer_token_file`
+    /// The `bearer_token_file` setting. It takes precedence over `bearer_token`.
     pub bearer_token_file: Option<&'a Path>,
 }
 

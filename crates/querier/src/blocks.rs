@@ -1,4 +1,5 @@
-//! Block loading: opens blocks and their indexes through the section cache, and fetches pages from the object store.
+//! Block loading: opens blocks and their indexes through the section cache, and fetches pages from the object
+//! store. A *section* is a part that Skald adds to a block's Parquet file, such as an index.
 
 use std::any::Any;
 use std::ops::Range;
@@ -86,7 +87,8 @@ impl BlockLoader {
         opened.ok_or_else(|| Error::internal("section cache key collision"))
     }
 
-    /// Returns a line index of a block, or `None` if it is corrupt.
+    /// Returns a line index of a block, which prunes pages by the strings in their lines, or `None` if it is
+    /// corrupt.
     pub(crate) async fn line_index(
         &self,
         tenant: &TenantId,
@@ -106,7 +108,7 @@ impl BlockLoader {
         .await
     }
 
-    /// Returns the rollup of a block, or `None` if it is corrupt.
+    /// Returns the rollup (pre-aggregated counts) of a block, or `None` if it is corrupt.
     pub(crate) async fn rollup(
         &self,
         tenant: &TenantId,
@@ -238,6 +240,7 @@ pub(crate) fn tail_bytes(block: &BlockRef) -> u64 {
     block.size.saturating_sub(block.tail_offset)
 }
 
+/// Reads the tail of a block, and verifies that it is the file that the Delta log describes.
 async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
     let parsed = catalog.read_block_meta(&tenant, &block.path, block.size, block.tail_offset).await?;
     let (meta, converted) = match parsed {
@@ -254,13 +257,14 @@ async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Resul
         let reason = "the file and the Delta log disagree on the time range";
         return Err(Error::corrupt_block(&block.path, reason));
     }
-    // The directory has the checksums of the sections, so it identifies the file.
+    // The section directory includes the checksums of the sections, so it identifies the file.
     if converted.is_none() && *meta.sections() != block.sections.clone().into() {
         return Err(Error::corrupt_block(&block.path, "the file and the Delta log disagree on the sections"));
     }
     Ok(Arc::new(Block { name: block.path, tenant, meta, converted }))
 }
 
+/// Converts a Parquet file from another tool to the block format, in memory.
 async fn convert(name: &Arc<str>, file: Bytes) -> Result<(Bytes, BlockMeta)> {
     let name = name.clone();
     let work = move || {
@@ -280,7 +284,8 @@ impl Block {
         result.map_err(|e| block_error(&self.name, &e))
     }
 
-    /// Collects the streams that match any selector and have entries in `range`, excluding removed data.
+    /// Collects the streams that match any selector and have entries in `range`, excluding deleted and
+    /// expired data.
     pub(crate) fn add_streams(
         &self,
         selectors: &[Selector],
@@ -302,6 +307,7 @@ impl Block {
         Ok(())
     }
 
+    /// Returns the `json` and `logfmt` fields that the block stores as columns.
     pub(crate) fn field_columns(&self) -> Result<FieldColumnStats> {
         let entries = u64::from(self.meta.rows());
         let columns = self.check(self.meta.field_columns())?;

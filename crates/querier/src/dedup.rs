@@ -1,8 +1,9 @@
-//! Deduplication: finds the entries that another source also has.
+//! Deduplication: finds the entries of a block that another source (an earlier block or an ingester) also
+//! has.
 //!
-//! Duplicates have the same stream and timestamp, so sources are first compared by their stream indexes, then by
-//! their timestamps. Only rows that still collide are read and hashed. That is rare, so a late entry costs little,
-//! and the rest of its block keeps its access path.
+//! Duplicates have the same stream and timestamp, so sources are first compared by their stream indexes, then
+//! by their timestamps. Only rows that still collide are read and hashed. That is rare, so a late entry costs
+//! little, and the rest of its block can still be aggregated without reading lines.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::removals::{BlockDeleteFilter, RemainingStreams, entry_source};
 use crate::select::MAX_INLINE_STREAMS;
 use crate::timestamps::TimestampVisitor;
 
-/// Ascending timestamps by stream.
+/// The timestamps to look up in a block: ascending, by stream.
 type Probes = FxHashMap<StreamId, Vec<Timestamp>>;
 
 /// Rows that have the stream and the timestamp of an entry in another source.
@@ -34,13 +35,15 @@ struct Collisions {
 
 /// Returns `true` if two blocks may have an entry in common.
 pub(crate) fn may_share_entries(a: &BlockRef, b: &BlockRef) -> bool {
-    // A compaction deduplicates its output.
+    // A compaction deduplicates its output. `run` identifies the compaction (0 for a flushed block), and
+    // `part` the block within its output.
     let is_same_compaction = a.run != 0 && a.run == b.run && a.part != b.part;
     a.min_ts <= b.max_ts && b.min_ts <= a.max_ts && !is_same_compaction
 }
 
 impl BlockTask<'_> {
-    /// Returns the rows of `block`, in `range` and matching `selector`, that one of the `earlier` blocks retains.
+    /// Returns the rows of `block`, in `range` and matching `selector`, that one of the `earlier` blocks
+    /// retains: it has the same entry, neither deleted nor expired.
     pub(crate) async fn find_duplicate_rows(
         &mut self,
         block: &BlockRef,
@@ -52,7 +55,7 @@ impl BlockTask<'_> {
         if earlier.is_empty() {
             return Ok(Vec::new());
         }
-        // The scans below are not part of the query's own steps, and do not count toward its byte limit.
+        // The scans below are reported separately in EXPLAIN, and do not count toward its byte limit.
         let (started, mut task) = (Instant::now(), BlockTask::new(self.querier, self.tenant, u64::MAX));
         let opened = self.querier.blocks.open(self.tenant, block, &mut task.stats).await?;
         let mut duplicates = Vec::new();
@@ -70,6 +73,7 @@ impl BlockTask<'_> {
                 .await?;
             // One row group at a time, which bounds the memory.
             for (_, rows) in overlap.split_by_row_group(&opened.meta) {
+                // Narrow both blocks to the timestamps that they share, and only then read and hash lines.
                 let probes = task.collect_probes(&opened, &rows).await?;
                 let Some(theirs) = task.rows_at(other, probes, rules).await? else { continue };
                 let own = task.match_probes(&opened, &rows, theirs.timestamps.clone()).await?;
@@ -144,11 +148,13 @@ impl BlockTask<'_> {
         Ok((!collisions.rows.is_empty()).then_some(Collisions { delete_filter, ..collisions }))
     }
 
+    /// Returns the timestamps of `rows`, by stream.
     async fn collect_probes(&mut self, block: &Arc<Block>, rows: &RowSelection) -> Result<Probes> {
         let collector = CollectProbes { block: block.clone(), probes: Probes::default() };
         Ok(self.scan_timestamps(block, rows, collector).await?.probes)
     }
 
+    /// Returns those of `rows` that have one of the probed timestamps.
     async fn match_probes(
         &mut self,
         block: &Arc<Block>,
@@ -258,10 +264,11 @@ impl TimestampVisitor for MatchProbes {
     }
 }
 
+/// The operator of [`BlockTask::hash_rows`].
 struct HashRows {
     delete_filter: Option<BlockDeleteFilter>,
     wanted: Option<FxHashSet<EntryKey>>,
-    /// Each run is a single row.
+    /// Each [`RowRun`] is a single row.
     entries: Vec<(RowRun, EntryKey)>,
 }
 

@@ -11,7 +11,8 @@ use skald_rpc::tasks::LogTask;
 use crate::removals::block_fingerprint;
 use crate::results::{CacheKey, CachedResult, ResultsCache};
 
-/// Fingerprints of the blocks that contain no match for a task's query.
+/// Fingerprints of the blocks that contain no match for a task's query. A fingerprint covers the block and
+/// the delete and retention `rules` that apply to it.
 pub(crate) struct EmptyBlocks<'a> {
     cache: &'a ResultsCache,
     key: CacheKey,

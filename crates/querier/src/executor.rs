@@ -24,12 +24,13 @@ use crate::{Optimizations, Querier};
 const FETCH_BYTES: u64 = 4 << 20;
 /// The number of units in the first fetch. It doubles as long as all fetched units are used.
 const INITIAL_FETCH_UNITS: usize = 16;
-/// A scan that fetches at most this much at a time needs no permit. A search for a rare term thus takes one round
-/// trip, whatever the number of candidate blocks.
+/// A scan that fetches at most this much at a time needs no permit from the querier's scan queue. A search
+/// for a rare term thus takes one round trip, whatever the number of candidate blocks.
 const SMALL_FETCH_BYTES: u64 = 1 << 20;
 
 /// Some rows of one row group, and what to do with them.
 pub(crate) struct Unit<S> {
+    /// The index of the row group.
     pub(crate) group: usize,
     pub(crate) rows: RowSelection,
     /// The byte ranges that processing the unit reads.
@@ -42,7 +43,7 @@ pub(crate) type Queue<S> = VecDeque<Unit<S>>;
 
 /// Consumes the rows of a block.
 pub(crate) trait Operator: Send + 'static {
-    /// Distinguishes the kinds of units.
+    /// Distinguishes the kinds of units. Unrelated to a LogQL pipeline stage.
     type Stage: Send + 'static;
 
     /// Processes a unit. May add units to `queue`, or clear it to end the scan.
@@ -122,6 +123,7 @@ impl<'q> BlockTask<'q> {
             stats: std::mem::take(&mut self.stats),
             reservation: querier.memory.new_tenant_reservation(tenant),
         });
+        // `is_sequential` is set while the operator consumes units in the order in which they were fetched.
         let (mut permit, mut max_units, mut is_sequential) = (None, INITIAL_FETCH_UNITS, false);
         let mut read_ahead: Option<(Vec<Range<u64>>, Pages)> = None;
         while !scan.queue.is_empty() {
@@ -248,7 +250,7 @@ impl ScanContext<'_> {
         self.reservation.grow_to(bytes + SCAN_HEADROOM_BYTES)
     }
 
-    /// Adds work that began at `started` to a step of the plan.
+    /// Adds work that began at `started` to the EXPLAIN statistics of `step`.
     pub(crate) fn record(&mut self, step: Step, started: Instant, rows: u64, bytes: u64) {
         let stats = self.stats.explain.step(step);
         stats.blocks = 1;

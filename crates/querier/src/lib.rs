@@ -1,11 +1,12 @@
-//! The querier executes query tasks over blocks in the object store.
+//! The querier executes tasks, the parts into which a query frontend splits a query, over blocks (Parquet
+//! files) in the object store.
 //!
 //! [`Querier`] implements the [`skald_rpc::Querier`] service and is configured by [`Config`]. It does not
 //! plan queries or read table snapshots: the caller passes the blocks with each task.
 //!
-//! A pure planner chooses the access path for each block, and one executor runs it; see
-//! `docs/internals/queries.md`. The querier is stateless except for its caches: block footers and indexes, compiled log
-//! queries, compiled removal rules, and results.
+//! A pure planner chooses the access path for each block (results cache, pre-aggregated counts, columns or
+//! lines), and one executor runs it; see `docs/internals/queries.md`. The querier is stateless except for its
+//! caches: block footers and indexes, compiled log queries, compiled delete and retention rules, and results.
 //!
 //! # Guarantees
 //! - Log and metric tasks filter out deleted and expired entries, and deduplicate entries across blocks.

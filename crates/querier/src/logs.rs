@@ -39,7 +39,8 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
     let (mut merger, mut stats) = (LogMerger::new(task.direction, task.limit), QueryStats::default());
     let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
 
-    // The first block may satisfy the limit, so concurrency ramps up. Few blocks contain an ID, however.
+    // The first block may satisfy the limit, so concurrency ramps up. A search for an ID, such as a trace ID,
+    // starts at full concurrency, because few blocks contain it.
     let max_concurrency = querier.blocks.max_concurrency(&blocks);
     let mut concurrency = if compiled.filter.requires_id() { max_concurrency } else { 1 };
     let (mut pending, mut running) = (blocks.iter(), FuturesOrdered::new());
@@ -86,6 +87,7 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
     Ok(LogResult { entries, stats })
 }
 
+/// Returns the first `task.limit` matching entries of `block` within `range`.
 async fn search_block<'b>(
     mut block_task: BlockTask<'_>,
     task: &LogTask,
@@ -96,6 +98,7 @@ async fn search_block<'b>(
 ) -> Result<SearchOutput<'b>> {
     let (mut entries, mut reservation) = (Vec::new(), None);
     if let Some(selected) = block_task.select_rows(block, &compiled.filter, range, rules).await? {
+        // As in Loki, an invalid stage fails the query only once a stream matches.
         compiled.query.deferred_error.clone().map_or(Ok(()), Err)?;
         let found = top_k::first_entries(&mut block_task, selected, compiled, task, block.sequence).await?;
         (entries, reservation) = (found.0, Some(found.1));

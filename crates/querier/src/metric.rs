@@ -30,6 +30,7 @@ use crate::results::{BlockAggregate, CacheKey, CachedResult, hash128};
 use crate::select::RowFilter;
 
 /// Runs a metric task, unless its result is cached. Concurrent identical tasks are coalesced into one run.
+/// `others` are blocks that other tasks aggregate, and that may share entries with `blocks`.
 pub(crate) async fn run(
     querier: &Querier,
     task: &MetricTask,
@@ -204,7 +205,8 @@ impl Aggregation<'_> {
         }
     }
 
-    /// Computes the partial aggregate of the block's entries in `range` by the cheapest access path.
+    /// Computes the partial aggregate of the block's entries in `range`: from its rollup (pre-aggregated
+    /// counts) if possible, or else from its rows.
     async fn aggregate_block(
         &self,
         task: &mut BlockTask<'_>,
@@ -260,12 +262,14 @@ impl Aggregation<'_> {
         steps: Steps,
     ) -> Result<Partial> {
         let (started, leaf, bounds) = (Instant::now(), self.leaf.clone(), self.querier.memory.bounds());
-        // Within one window, the end of a minute may lie outside, so the block's own timestamp stands in for it.
+        // The rollup dates each count at the end of its time unit. If no window edge cuts the block, that end
+        // may still lie beyond the next edge, so all counts take the block's first timestamp instead.
         let only_timestamp =
             leaf.window_granularity(steps, block.min_ts, block.max_ts).is_none().then_some(block.min_ts);
         let is_short = rollup.is_small();
         let aggregate = move |cancellation: &Cancellation| {
             let (mut observer, mut streams, mut rows) = (None, 0, 0);
+            // A class is the set of rows with equal values for all labels that the rollup distinguishes.
             for class in rollup.classes().iter().filter(|class| leaf.selector.matches(class.labels.as_ref()))
             {
                 let observer = match &mut observer {

@@ -4,7 +4,8 @@ use prometheus::{CounterVec, IntCounterVec, Opts, Registry};
 use skald_model::Explain;
 use skald_runtime::MetricFactory;
 
-/// The work of each [step](skald_model::Step), summed over all queries.
+/// The work of each [step](skald_model::Step) of query execution, such as an index lookup, summed over all
+/// queries.
 pub(crate) struct Metrics {
     blocks: IntCounterVec,
     bytes: IntCounterVec,

@@ -1,7 +1,9 @@
-//! Access path selection. These functions are pure, and give the reason whenever they reject a path.
+//! Access path selection: chooses the source from which a block's result is computed. These functions are
+//! pure, and give the reason whenever they reject a path.
 //!
-//! From cheapest to most expensive, a block is served by the results cache, its rollup, its columns or its lines.
-//! Line indexes and column filters narrow the rows that the last two read.
+//! From cheapest to most expensive, a block is served by the results cache, its rollup (counts pre-aggregated
+//! by minute), its columns or its lines. Line indexes, which prune pages by search string, and column
+//! filters, which evaluate label filters without lines, narrow the rows that the last two read.
 
 use skald_logql::{RangeLeaf, Steps};
 use skald_model::ColumnProjection;
@@ -120,7 +122,7 @@ pub(crate) fn check_index_cost(index: &IndexLocation, page_bytes: u64) -> Decisi
     )
 }
 
-/// Checks that no projected field is missing its column.
+/// Checks that each `json` or `logfmt` field that `projection` reads has a column.
 pub(crate) fn check_fields(projection: &ColumnProjection, columns: &RowGroupColumns) -> Decision {
     columns
         .unavailable_fields(projection)

@@ -1,4 +1,5 @@
-//! Applies removal rules to blocks: hides deleted and expired streams and rows from tasks.
+//! Applies removal rules (delete requests and retention) to blocks: hides deleted and expired streams and
+//! rows from tasks.
 
 use rustc_hash::FxHashMap;
 use skald_model::{Chunk, Labels, Result, TimeRange, Timestamp, Verdict};
@@ -9,7 +10,7 @@ use skald_storage::block::{Row, StreamInfo};
 use crate::blocks::Block;
 use crate::results::hash128;
 
-/// Describes a block as an entry source for removal rules.
+/// Returns the properties of a block that decide which delete requests still apply to it.
 pub(crate) fn entry_source(block: &BlockRef) -> EntrySource {
     EntrySource::Block { delete_generation: block.delete_generation, min_received: block.min_received }
 }
@@ -23,7 +24,7 @@ pub(crate) fn block_fingerprint(rules: &RemovalRules, block: &BlockRef) -> u128 
 
 /// The streams of a block that are not entirely deleted or expired.
 pub(crate) struct RemainingStreams {
-    /// Stream ordinals in ascending order.
+    /// Stream ordinals (positions in the block's stream index) in ascending order.
     pub(crate) streams: Vec<u32>,
     /// The time range to scan.
     pub(crate) range: TimeRange,

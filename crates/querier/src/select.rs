@@ -1,4 +1,7 @@
 //! Selects the candidate rows of a block with its stream index and its line indexes.
+//!
+//! The stream index maps labels to streams and their rows. A line index tells which pages may contain a
+//! string, and a [`PageProbe`] accumulates the result of one such search over all line indexes.
 
 use std::sync::Arc;
 
@@ -29,7 +32,8 @@ pub(crate) struct RowFilter {
 /// Strings that an entry must contain.
 struct Search {
     keys: LineIndexKeys,
-    /// The search does not apply to streams that have this label.
+    /// Set if the string is the value of a label filter. The search does not apply to streams that have this
+    /// label, because their lines need not contain the value.
     unless_label: Option<String>,
 }
 
@@ -54,7 +58,8 @@ impl RowFilter {
         Self { selector: selector.clone(), predicate, searches }
     }
 
-    /// Returns `true` if every result contains an ID, so that most blocks have none.
+    /// Returns `true` if every result contains a given ID, such as a trace ID, so that most blocks have no
+    /// result.
     pub(crate) fn requires_id(&self) -> bool {
         self.searches.iter().any(|search| search.keys.requires_id())
     }
@@ -71,6 +76,7 @@ impl BlockTask<'_> {
     ) -> Result<Option<SelectedRows>> {
         let mut probes: Vec<PageProbe> =
             filter.searches.iter().map(|search| PageProbe::new(&search.keys)).collect();
+        // Indexes to consult after the stream index, if enough pages remain to justify loading them.
         let mut deferred = Vec::new();
         for kind in LINE_INDEXES {
             if !filter.searches.iter().any(|search| search.keys.uses(kind)) {
@@ -170,6 +176,7 @@ impl BlockTask<'_> {
 }
 
 impl SelectedRows {
+    /// Drops the rows in pages that a probe has ruled out.
     fn prune(&mut self, filter: &RowFilter, probes: &[PageProbe]) {
         let meta = &self.block.meta;
         for (search, pages) in

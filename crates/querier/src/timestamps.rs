@@ -1,4 +1,5 @@
-//! An operator that visits the timestamps of the selected rows.
+//! An [`Operator`] that reads only the timestamps of the selected rows of a block. Deduplication and volume
+//! tasks use it.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit};
 
 /// Receives the timestamps of a scan, in storage order.
 pub(crate) trait TimestampVisitor: Send + 'static {
+    /// Receives consecutive rows of one stream, with one timestamp per row, ascending.
     fn visit(&mut self, run: &RowRun, timestamps: &[Timestamp]) -> Result<()>;
 }
 

@@ -1,7 +1,7 @@
 //! Volume tasks: entries and bytes per stream and time step.
 //!
-//! The stream index has the totals of each stream. If a step or the time range ends within a stream, its timestamps
-//! are counted, and its bytes are prorated by those counts.
+//! A block's stream index has the totals of each stream. If a step or the time range ends within a stream,
+//! its timestamps are counted, and its bytes are prorated by those counts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,8 @@ impl BlockTask<'_> {
                 };
                 let is_split = !streams.range.covers(info.min_ts, info.max_ts)
                     || spec.step_index(info.min_ts) != spec.step_index(info.max_ts);
-                // Loki prorates by time. So does Skald if some of the entries are deleted or expired.
+                // Loki prorates by time. So does Skald when it emulates Loki (`round_to_kib`), or if some of
+                // the entries are deleted or expired.
                 if is_split && !spec.round_to_kib && chunk.entries == info.rows.len() as u64 {
                     opened.check(split_rows.add_stream(&opened.meta, stream, streams.range))?;
                 } else {
@@ -65,6 +66,7 @@ impl BlockTask<'_> {
     }
 }
 
+/// Counts the entries per time step of the streams that a step or the time range splits.
 struct StepCounter {
     block: Arc<Block>,
     range: TimeRange,
@@ -98,7 +100,8 @@ impl StepCounter {
             return Ok(());
         }
         let info = self.block.check(self.block.meta.streams().get(self.stream))?;
-        // Rounding errors cancel out in differences of prefixes.
+        // Prorate cumulatively and take differences, so that rounding errors do not accumulate over the
+        // steps.
         let prefix_bytes = |entries: u64| {
             (u128::from(info.bytes + info.metadata_bytes) * u128::from(entries) / info.rows.len() as u128)
                 as u64

@@ -77,8 +77,9 @@ async fn metric_queries_match_plain_scan() {
             fixture.check_metric_query(seed, &mut report).await;
         }
     }
-    // The first two steps run in the query frontend.
+    // Every part of query execution must have been used. The first two are outside the querier.
     report.assert_success(&Step::ALL[2..]);
+    // The fallback from each optimization must have been exercised too.
     for (step, reason) in [
         (Step::Rollup, "duplicates"),
         (Step::Rollup, "not aligned"),
@@ -212,6 +213,7 @@ async fn volume_of_a_burst_survives_compaction() {
     let task = VolumesTask { streams: streams_task(TimeRange::ALL), spec: volume_spec(60) };
     let volumes = table.querier(&Config::default()).volumes(task, table.blocks()).await.unwrap();
     let steps: Vec<_> = volumes[0].steps.iter().map(|s| (s.step, s.entries, s.bytes)).collect();
+    // Step index, entries and bytes. Prorating by time would have spread the burst over all steps.
     assert_eq!(steps, [(0, 1, 4), (30, 2000, 8000), (83, 1, 4)]);
 }
 
@@ -409,7 +411,8 @@ impl Report {
         self.rejections.extend(explain.rejections.iter().map(|r| (r.step, r.reason.clone())));
     }
 
-    /// Asserts that all results were right, that enough were not empty, and that `steps` contributed to them.
+    /// Asserts that all results were right, that enough were not empty, and that each of `steps` (parts of
+    /// query execution, as in EXPLAIN) contributed to them.
     fn assert_success(&self, steps: &[Step]) {
         let Self { failures, queries, queries_with_results, .. } = self;
         let first_failures = failures[..failures.len().min(20)].join("\n\n");

@@ -74,9 +74,11 @@ async fn skips_older_blocks_once_limit_is_reached() {
     assert!(result.is_err(), "the missing block must be opened");
 }
 
-/// These ID filters are large enough that only the slices for the queried ID are read.
+/// An ID filter is the index of a block that tells whether it may contain an ID. These are large enough that
+/// only the parts for the queried ID are read.
 #[tokio::test]
 async fn id_filter_prunes_blocks_before_opening() {
+    // The multiplication scrambles the bits, so that the IDs look random.
     let id =
         |block: u64, row: u64| format!("{:016x}", (block << 32 | row).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let mut table = Table::new();
@@ -142,6 +144,7 @@ async fn column_filters_leave_only_matching_lines() {
     }
 }
 
+/// A rollup is the part of a block that holds its row counts, pre-aggregated by minute.
 #[tokio::test]
 async fn rollup_serves_counts_without_opening_the_block() {
     let (querier, mut blocks) = plain_blocks(Some(1..601)).await;
@@ -207,6 +210,8 @@ async fn fills_cache_once_partial_scans_cost_full_scan() {
         let task = metric_task(COUNT_LINES, steps(4 * start, 2, 4));
         lines_read.push(run(&querier, &blocks, task).await.unwrap().1.block_lines);
     }
+    // Each query covers 12 of the block's 40 seconds. The fourth reaches the cost of a full scan, so it reads
+    // the whole block and caches the result.
     assert_eq!(lines_read, [12, 12, 12, 40, 0, 0]);
 }
 

@@ -1,4 +1,7 @@
 //! Block-level verdicts, computed from the block summaries in the Delta log.
+//!
+//! A *summary* holds a block's time range and label values. A *verdict* says whether retention and delete
+//! requests keep all of the block's entries, drop all, or require a closer check.
 
 use skald_model::removal::NEVER;
 use skald_model::{MatchOp, Matcher, Selector, TimeRange, Timestamp, Verdict};
@@ -85,7 +88,8 @@ fn size_cutoff<'a>(blocks: impl Iterator<Item = &'a BlockEntry>, max_bytes: u64)
 }
 
 impl CompiledDelete {
-    /// Returns whether the request may match entries of the block and has not been applied to it yet.
+    /// Returns whether the request may match entries of the block and has not been applied to it yet. A block
+    /// records the version (*generation*) of the request list up to which requests have been applied.
     pub fn is_due(&self, block: &BlockEntry) -> bool {
         block.origin.delete_generation < self.rule.generation && self.may_match_block(block)
     }

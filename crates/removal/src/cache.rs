@@ -1,4 +1,5 @@
-//! Cache of compiled removal rules. All tasks of a query carry the same rules, which are compiled only once.
+//! Cache of compiled retention rules and delete requests. All tasks of a query carry the same rules, which
+//! are compiled only once.
 
 use std::sync::Arc;
 use std::time::Duration;

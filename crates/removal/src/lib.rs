@@ -1,9 +1,10 @@
 //! Retention and delete requests.
 //!
 //! [`RemovalRules`] are a tenant's compiled retention rules and delete requests. They return a
-//! [`Verdict`](skald_model::Verdict) for a block from its summary, and for a stream from its labels and time
-//! range. Where that is inconclusive, a [`DeleteFilter`] evaluates individual rows. Queries, flushes and
-//! rewrites all use these types, so they agree on which entries are removed.
+//! [`Verdict`](skald_model::Verdict) (keep, drop or check) for a block from its statistics in the Delta log,
+//! and for a stream from its labels and time range. Where that is inconclusive, a [`DeleteFilter`] evaluates
+//! individual rows. Queries, flushes and rewrites all use these types, so they agree on which entries are
+//! removed.
 //!
 //! The crate also defines the list of a tenant's delete requests ([`requests`]), its persistence in the
 //! object store ([`DeleteLists`]), and the [`Service`] that accepts, lists and cancels requests.

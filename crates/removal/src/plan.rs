@@ -1,4 +1,5 @@
-//! Retention dry run: estimates what retention would remove, from block summaries and stream indexes.
+//! Retention dry run: estimates what retention would remove, from the block statistics in the Delta log and
+//! the per-stream statistics in block footers.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -98,6 +99,7 @@ pub async fn plan(
     let size_rules =
         RemovalRules::default().with_size_limit(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes);
     let mut totals: BTreeMap<usize, RuleTotals> = BTreeMap::new();
+    // `totals` is keyed by rule: first the stream rules, then the default period, then the size limit.
     let size_index = rules.stream_rules.len() + 1;
     let mut plan = RetentionPlan::default();
     for entry in snapshot.blocks.iter() {

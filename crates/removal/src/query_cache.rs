@@ -30,7 +30,8 @@ pub(crate) const EVALUATION_BOUNDS: QueryBounds =
 #[derive(Debug)]
 pub(crate) struct CompiledQuery {
     pub(crate) query: LogQuery,
-    /// The line index keys that locate the pages with matching lines.
+    /// The keys for a block's line index (comparable to Loki's bloom filters) that locate the pages with
+    /// matching lines.
     pub(crate) keys: Arc<LineIndexKeys>,
     /// The memory used by its regular expressions.
     regex_bytes: usize,
@@ -108,6 +109,7 @@ impl CompiledQueryCache {
         }
         let compiled = Arc::new(CompiledQuery::compile(&rule.query)?);
         let mut entries = self.entries.lock();
+        // Purge dead entries only when the map would have to grow, which amortizes the scan.
         if entries.len() == entries.capacity() {
             entries.retain(|_, compiled| compiled.strong_count() > 0);
         }

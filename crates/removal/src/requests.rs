@@ -1,4 +1,5 @@
-//! A tenant's list of delete requests. Lists are immutable: each change produces the next generation.
+//! A tenant's list of delete requests. Lists are immutable: each change produces a new list with the next
+//! version number, its *generation*.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Resolves the removal rules of a tenant for a snapshot of its table.
+//! Resolves the retention rules and delete requests of a tenant for a snapshot of its table.
 
 use std::sync::Arc;
 

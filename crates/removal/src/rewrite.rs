@@ -1,4 +1,7 @@
 //! The retention rules and delete requests that block rewrites apply.
+//!
+//! A *rewrite* replaces blocks with new ones, either to merge them or only to remove entries. A block records
+//! the version (*generation*) of the delete list up to which requests have been applied to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,8 +124,9 @@ impl Removal for RemovalRules {
 }
 
 impl RemovalRules {
-    /// Returns line index keys such that every line removed by `rules` matches at least one of them. `rules`
-    /// is the verdict for a stream in `min..=max`. Returns `None` if any line might be removed.
+    /// Returns keys for a block's line index, which prunes pages by content, such that every line removed by
+    /// `rules` matches at least one of them. `rules` is the verdict for a stream in `min..=max`. Returns
+    /// `None` if any line might be removed.
     pub(crate) fn removal_keys(
         &self,
         rules: &RowRules,

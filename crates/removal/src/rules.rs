@@ -1,4 +1,4 @@
-//! The compiled removal rules of a tenant, and their stream-level verdicts.
+//! A tenant's compiled retention rules and delete requests, and their [`Verdict`] for each stream.
 
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::source::EntrySource;
 /// clone.
 #[derive(Clone, Debug)]
 pub struct RemovalRules {
+    /// The version of the tenant's delete list that `deletes` is from.
     pub(crate) generation: u64,
     pub(crate) deletes: Arc<[Arc<CompiledDelete>]>,
     /// Per-stream retention: entries before the cutoff have expired. The first matching selector wins.

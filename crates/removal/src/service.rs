@@ -1,4 +1,7 @@
 //! The service that accepts, lists and cancels delete requests.
+//!
+//! A request is *final* once its cancel period has ended. It is *due* on a block that may have matching
+//! entries and has not been rewritten for it yet.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Compaction status for status pages. Each process reports only the tables that it owns, so there is no gRPC
 //! transport.
+//!
+//! A table is a tenant's Delta Lake table, and a block is one of its Parquet files. A rewrite replaces blocks
+//! with new ones, to merge them or to drop deleted and expired entries.
 
 use skald_model::Timestamp;
 

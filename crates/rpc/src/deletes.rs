@@ -45,7 +45,8 @@ pub struct DeleteStatus {
     pub progress: DeleteProgress,
     /// When the request was accepted, in nanoseconds.
     pub created: Timestamp,
-    /// Whether the archive may hold matching entries. Delete requests do not apply to the archive.
+    /// Whether the archive, the second store that receives expired entries, may hold matching entries. Delete
+    /// requests do not apply to the archive.
     pub is_in_archive: bool,
 }
 

@@ -6,7 +6,8 @@ use skald_model::{Push, Result, TenantId};
 /// Validates pushes and replicates them to the ingesters.
 #[async_trait]
 pub trait Distributor: Send + Sync + 'static {
-    /// Stores a push. `Ok` means that it is in the WAL of a quorum of ingesters.
+    /// Stores a push. `Ok` means that it is in the WAL of a quorum of ingesters or, if no quorum is
+    /// available, committed to the tenant's table.
     ///
     /// # Errors
     /// If some entries are rejected, the rest are still stored and the error describes the rejection, like

@@ -34,7 +34,7 @@ pub struct RangeQuery {
     pub direction: Direction,
     /// Also returns all entries with the same timestamp as the last one, so that the next page can start at a
     /// different timestamp. The response is then one page of a larger result: the tenant's entry limit does
-    /// not apply, and the caller handles a range suffix at the end of the query.
+    /// not apply, and the caller applies a trailing range, such as the `[5m]` in `{app="a"} [5m]`.
     pub with_ties: bool,
     /// Client-supplied query tags, `name=value,…`; see [`allows_partial_results`].
     pub tags: String,
@@ -137,7 +137,8 @@ pub struct MetadataRequest {
 pub struct IndexStats {
     /// Number of streams.
     pub streams: u64,
-    /// Number of chunks. A chunk is one stream's entries within one block or segment.
+    /// Number of chunks. A chunk is one stream's entries within one block (Parquet file) or one of an
+    /// ingester's in-memory segments.
     pub chunks: u64,
     /// Bytes of lines and structured metadata.
     pub bytes: u64,
@@ -245,8 +246,8 @@ pub trait QueryFrontend: Send + Sync + 'static {
     /// Returns the detected fields, sorted by name.
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>>;
 
-    /// Returns the field columns of the blocks that may contain the requested streams. Samples the blocks if
-    /// there are many.
+    /// Reports which `json` and `logfmt` fields have their own Parquet column in the blocks that may contain
+    /// the requested streams. Samples the blocks if there are many.
     async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumnStats>;
 
     /// Returns the values of one detected field, sorted.

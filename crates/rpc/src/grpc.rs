@@ -117,6 +117,7 @@ impl Connection {
             .tcp_nodelay(true)
             .http2_keep_alive_interval(Duration::from_secs(10))
             .keep_alive_timeout(Duration::from_secs(10))
+            // Large flow-control windows, so that a response of several megabytes does not stall.
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(16 << 20)
             .http2_max_header_list_size(MAX_HEADER_BYTES);
@@ -191,8 +192,8 @@ pub struct Services {
 }
 
 impl Services {
-    /// Converts the services into routes for [`skald_runtime::grpc::router`]. `name` is the member name of
-    /// this process; calls addressed to a different ingester are rejected.
+    /// Converts the services into routes for [`skald_runtime::grpc::router`]. `name` is this process's name
+    /// in the cluster; calls addressed to a different ingester are rejected.
     pub fn into_routes(self, limits: MessageLimits, name: &str) -> Routes {
         let Self { distributor, ingester, querier, frontend } = self;
         let mut routes = Routes::builder();

@@ -1,4 +1,5 @@
-//! The ingester service, which buffers and serves entries until they are flushed to the table.
+//! The ingester service, which buffers and serves entries until they are flushed to the tenant's
+//! Delta Lake table.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -61,7 +62,8 @@ pub struct IngesterStreams {
 pub struct FlushProgress {
     /// The name of the ingester.
     pub name: String,
-    /// The stamp of the oldest push that is not fully flushed; `None` if everything is flushed.
+    /// The receive time ([`PushStamp::second`]) of the oldest push that is not fully flushed, in Unix
+    /// seconds; `None` if everything is flushed.
     pub oldest_stamp: Option<i64>,
 }
 
@@ -72,8 +74,8 @@ pub struct FlushProgress {
 /// flushed to a newer version and evicted from memory.
 #[async_trait]
 pub trait Ingester: Send + Sync + 'static {
-    /// Appends a batch. `Ok` means that it is synced to the WAL and visible to queries. With write-through,
-    /// it is also committed to the table.
+    /// Appends a batch. `Ok` means that it is synced to the WAL and visible to queries. With
+    /// [`IngesterPush::write_through`], it is also committed to the table.
     ///
     /// # Errors
     /// - `Kind::InvalidArgument` if entries are outside the out-of-order window. The other entries are

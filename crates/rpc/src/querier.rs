@@ -1,4 +1,4 @@
-//! The querier service, which runs query tasks over blocks.
+//! The querier service, which runs query tasks over blocks, the Parquet files of a tenant's table.
 
 use std::sync::Arc;
 
@@ -20,17 +20,20 @@ pub struct BlockRef {
     /// The file offset of the block's tail (indexes and Parquet footer). One read from here to the end of the
     /// file is enough to open the block.
     pub tail_offset: u64,
-    /// The encoded section directory, which locates the block's indexes. Empty for blocks of format version 1.
+    /// The encoded section directory, which locates the indexes that Skald adds to the Parquet file. Empty
+    /// for blocks of format version 1.
     pub sections: Arc<str>,
     /// The ID of the compaction that wrote the block, or 0 for a flushed block.
     pub run: u64,
     /// The position of the block in that compaction's output.
     pub part: u32,
-    /// The block's position among the blocks of a log query, by arrival. It orders entries with equal timestamps.
+    /// The block's position among the blocks of a log query, by arrival. It orders entries with equal
+    /// timestamps.
     pub sequence: u32,
     /// When the earliest entry was received, in seconds since the Unix epoch; 0 if unknown.
     pub min_received: i64,
-    /// All delete requests up to this generation have been applied to the block.
+    /// The generation (version number) of the tenant's list of delete requests up to which all have been
+    /// applied to the block.
     pub delete_generation: u64,
     /// Timestamp of the oldest entry.
     pub min_ts: Timestamp,
@@ -44,8 +47,9 @@ pub trait Querier: Send + Sync + 'static {
     /// Returns the first entries of a log query.
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult>;
 
-    /// Returns the partial aggregates of a metric query over `blocks`. `others` are the blocks of the query's other
-    /// tasks that overlap them in time. An entry that occurs in several blocks is counted in the one that arrived first.
+    /// Returns the partial aggregates of a metric query over `blocks`. `others` are the blocks of the
+    /// query's other tasks that overlap them in time. An entry that occurs in several blocks is counted in
+    /// the one that arrived first.
     async fn query_metric(
         &self,
         task: MetricTask,
@@ -65,6 +69,6 @@ pub trait Querier: Send + Sync + 'static {
     /// `Kind::InvalidArgument` if the result is too large.
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>>;
 
-    /// Returns the field columns of the blocks.
+    /// Reports which `json` and `logfmt` fields have their own Parquet column in the blocks.
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats>;
 }

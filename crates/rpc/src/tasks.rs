@@ -1,8 +1,8 @@
 //! Query tasks: the units of work that queriers and ingesters execute.
 //!
 //! Both services accept the same tasks. A separate argument says which data to read: a [`crate::Querier`]
-//! gets a list of blocks, and an [`crate::Ingester`] gets the query's table version and the streams or
-//! entries to skip.
+//! gets a list of blocks (Parquet files), and an [`crate::Ingester`] gets the version of the Delta Lake table
+//! that the query reads and the streams or entries to skip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub struct FieldColumnStats {
 }
 
 impl FieldColumnStats {
-    /// Merges in the field columns of other blocks.
+    /// Merges in the statistics of other blocks.
     pub fn merge(&mut self, other: Self) {
         self.entries += other.entries;
         for (name, entries) in other.fields {
@@ -192,8 +192,8 @@ pub struct StreamStats {
     pub entries: u64,
     /// Uncompressed size of the lines, in bytes.
     pub bytes: u64,
-    /// Digest of all of the stream's entries in the source, including those outside the task's range. Sources
-    /// with equal digests hold the same entries. Empty if the source does not compute it.
+    /// The count and hash sum of all of the stream's entries in the source, including those outside the
+    /// task's range. Sources with equal digests hold the same entries. Empty if it was not computed.
     pub digest: Digest,
 }
 

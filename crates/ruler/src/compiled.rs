@@ -99,6 +99,7 @@ pub(crate) struct LineSource {
 impl LineSource {
     fn from_expr(expr: &Expr) -> Option<Self> {
         let Expr::Metric(metric) = expr else { return None };
+        // Returning `Err` stops the traversal at the first range aggregation.
         let range = try_for_each_range(metric, &mut |range| Err(range)).err()?;
         let query = canonical(&Expr::Log(range.log.clone()));
         Some(Self { query, interval: range.interval, offset: range.offset })
@@ -113,6 +114,7 @@ impl LineSource {
     /// Returns the time range that the aggregation covers when evaluated at `time`.
     pub(crate) fn range(&self, time: Timestamp) -> TimeRange {
         let end = time - self.offset;
+        // The aggregation excludes its start and includes its end; `TimeRange` does the opposite.
         TimeRange::new(end - self.interval + 1, end + 1)
     }
 }

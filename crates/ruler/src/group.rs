@@ -46,6 +46,7 @@ pub(crate) struct Group {
     pub(crate) defaults: GroupDefaults,
     pub(crate) rules: Vec<Arc<CompiledRule>>,
     pub(crate) schedule: Schedule,
+    /// The effective interval and query offset, in nanoseconds.
     pub(crate) interval: i64,
     pub(crate) query_offset: i64,
     pub(crate) state: Mutex<GroupState>,

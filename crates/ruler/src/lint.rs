@@ -115,9 +115,11 @@ fn looks_like_regex(text: &str) -> bool {
     markers.iter().any(|marker| text.contains(marker)) || (text.starts_with('^') && text.len() > 1)
 }
 
+/// Reports an alerting query that fires regardless of its value, or separately for every stream.
 fn lint_condition(metric: &MetricExpr) -> Option<String> {
     match metric {
         MetricExpr::Binary(binary) if binary.op.is_comparison() => lint_comparison(binary),
+        // `and`, `or` and `unless`.
         MetricExpr::Binary(binary) if binary.op.as_str().bytes().all(|b| b.is_ascii_alphabetic()) => {
             lint_condition(&binary.left)
         }

@@ -5,6 +5,7 @@ use skald_runtime::MetricFactory;
 
 const GROUP_LABELS: [&str; 2] = ["rule_group", "user"];
 
+/// All ruler metrics. The private fields have one series per rule group.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     rules: IntGaugeVec,
@@ -23,6 +24,7 @@ pub(crate) struct Metrics {
     pub(crate) notifications: NotificationMetrics,
 }
 
+/// The series of one rule group.
 pub(crate) struct GroupMetrics {
     pub(crate) iterations: IntCounter,
     pub(crate) missed: IntCounter,

@@ -34,7 +34,7 @@ const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long shutdown waits for cancelled evaluations to exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The services and identity that a [`Ruler`] needs.
+/// The name and the services that a [`Ruler`] needs.
 pub struct Dependencies {
     /// The instance name. Must be unique among rulers and contain only `0-9A-Za-z._-`.
     pub name: String,
@@ -329,7 +329,8 @@ impl Ruler {
     }
 
     /// Replaces the tenant's loaded groups with `groups`, starting and stopping evaluation tasks as needed.
-    /// Returns the series that no rule writes anymore, which need stale markers.
+    /// A group that starts on this ruler resumes from its persisted state in `states`. Returns the series
+    /// that no rule writes anymore, which need stale markers.
     fn reconcile(
         self: &Arc<Self>,
         tenant: &TenantId,

@@ -92,6 +92,8 @@ mod tests {
     #[test]
     fn backfills_only_outages() {
         let schedule = Schedule { interval: 10 * SECOND, offset: 3 * SECOND };
+        // Evaluations are due at seconds 3, 13, 23 and so on. Returns the next one at second 100, and the
+        // number skipped, if the last outage ended at `until`.
         let due = |last_evaluation: Option<i64>, until: i64| {
             let backfill = BackfillWindow { until: until * SECOND, tolerance: 50 * SECOND };
             let (time, missed) =

@@ -242,6 +242,8 @@ impl Host for AlertHost<'_> {
             Some(QueryResult::Lines(lines)) => Ok(Value::text(lines.join("\n"))),
             Some(QueryResult::Failed(error)) => Err(error.clone()),
             None => {
+                // The error aborts this expansion. It is shown only if the template may issue no more
+                // queries.
                 self.missing.borrow_mut().push(query);
                 Err(format!("template exceeds the limit of {MAX_QUERIES_PER_TEMPLATE} queries"))
             }

@@ -35,6 +35,7 @@ use skald_ruler::{Config, Dependencies, QueryClient, QueueConfig, Ruler, Sample,
 use skald_runtime::{Clock as _, SystemClock, Tasks};
 use tokio::runtime::Runtime;
 
+/// One millisecond. All durations in this file are in nanoseconds.
 const MS: i64 = 1_000_000;
 const INTERVAL: i64 = 400 * MS;
 const HOLD_DURATION: i64 = 800 * MS;
@@ -136,6 +137,7 @@ impl Simulation {
         if time >= faults_end {
             return time < faults_end + ALL_FIRING_DURATION;
         }
+        // Each application is silent in about a third of the 1.4 s slots.
         !self.random(100 + alert as u64, time / (1_400 * MS)).is_multiple_of(3)
     }
 
@@ -285,12 +287,12 @@ async fn start_endpoint(sim: Arc<Simulation>, index: usize) -> String {
     format!("http://{address}")
 }
 
-/// A ruler's identity and disk, which survive restarts, and its current process.
+/// A ruler's name and disk, which survive restarts, and its current process.
 struct Node {
     name: String,
     disk: tempfile::TempDir,
     running: Option<(Runtime, Arc<Topology>)>,
-    /// The indexes of the nodes in this ruler's cluster view.
+    /// The indexes of the nodes that this ruler believes to be alive (its cluster view).
     members: Vec<usize>,
 }
 
@@ -392,6 +394,8 @@ impl Cluster {
                 break;
             }
             for index in 0..RULERS {
+                // Per tick, a running ruler crashes with probability 1/25 or updates its view with
+                // probability 1/5. A crashed one restarts with probability 1/8.
                 let roll = sim.random(30 + index as u64, tick);
                 if self.nodes[index].running.is_some() {
                     if roll.is_multiple_of(25) {
@@ -486,6 +490,7 @@ fn run_simulation(seed: u64, fault_duration: i64) {
         for (start, end) in notifications {
             let expected_end = spans.iter().find(|span| span.0 == *start).map(|(_, end)| end);
             assert!(expected_end.is_some(), "seed {seed}, alert {alert}: start {start} not in {spans:?}");
+            // See `RESEND_DELAY`.
             let is_resolved = (end - start) % INTERVAL == 0;
             let is_valid = !is_resolved || Some(end) == expected_end;
             assert!(is_valid, "seed {seed}, alert {alert}: end {end} not in {spans:?}");

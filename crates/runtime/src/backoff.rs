@@ -17,6 +17,7 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the delay after `failures` consecutive failures.
     pub fn delay(&self, failures: u32) -> Duration {
+        // The exponent is capped so that the shift cannot overflow.
         let base = self.min.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(self.max);
         base.mul_f64(1.0 - random() as f64 / u64::MAX as f64 / 2.0)
     }

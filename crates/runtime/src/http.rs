@@ -5,7 +5,8 @@
 //! A connection holds a permit while its socket is open. When no permit is free, the server evicts the
 //! connection that has been idle longest, or whose client is furthest behind in sending a request or reading
 //! a response (see [`crate::slow_clients`]). If no connection can be evicted, a public port accepts a few
-//! overflow connections. These serve priority paths immediately; others wait for a regular permit.
+//! overflow connections beyond the limit. On these, requests for priority paths, such as readiness probes,
+//! are served immediately, and other requests wait for a regular permit.
 
 mod exchange;
 mod socket;
@@ -51,7 +52,7 @@ pub use self::exchange::UncompressedSize;
 const OVERFLOW_PERMITS: usize = 64;
 /// How long a new connection waits for a regular permit before it takes an overflow permit.
 const OVERFLOW_DELAY: Duration = Duration::from_millis(50);
-/// Lag limit for the client of an overflow connection.
+/// How far the client of an overflow connection may fall behind the minimum transfer rate (its lag).
 const OVERFLOW_MAX_LAG: Duration = Duration::from_millis(500);
 /// How long a request waits for a regular permit, or for header memory, before it is rejected.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -519,7 +520,8 @@ impl ServerState {
         paths.iter().any(|suffix| path.ends_with(suffix))
     }
 
-    /// Builds a 503 response that cites an element of [`PublicPortLimits::setting_names`].
+    /// Builds a 503 response that cites an element of [`PublicPortLimits::setting_names`]: 0 for connections,
+    /// 1 for response memory, 2 for header memory.
     fn reject(&self, setting_index: usize, reason: &str) -> Response {
         let setting = self.limits.public_port.as_ref().map_or("", |port| port.setting_names[setting_index]);
         let text = format!("{reason}; try again (setting {setting})\n");
@@ -531,6 +533,7 @@ impl ServerState {
 fn estimate_request_bytes(request: &Request) -> usize {
     const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
     let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    // 64 bytes approximate the overhead of one entry in the header map.
     let header = |(name, value): (&http::HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 64;
     REQUEST_OVERHEAD_BYTES + path + request.headers().iter().map(header).sum::<usize>()
 }
@@ -579,7 +582,7 @@ enum WindowSize {
 
 fn connection_builder(limits: &ConnectionLimits, window_size: WindowSize) -> auto::Builder<TokioExecutor> {
     let is_public = limits.public_port.is_some();
-    let (stream, connection) = match window_size {
+    let (stream_window, connection_window) = match window_size {
         // A batch of several megabytes should not stall on window updates.
         _ if !is_public => (4 << 20, 16 << 20),
         WindowSize::Large => (512 << 10, 1 << 20),
@@ -598,8 +601,8 @@ fn connection_builder(limits: &ConnectionLimits, window_size: WindowSize) -> aut
         .keep_alive_interval(Duration::from_secs(30))
         .keep_alive_timeout(Duration::from_secs(20))
         .max_concurrent_streams((limits.max_concurrent_streams > 0).then_some(limits.max_concurrent_streams))
-        .initial_stream_window_size(stream)
-        .initial_connection_window_size(connection)
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(connection_window)
         .max_header_list_size(max_header_bytes);
     builder
 }
@@ -723,6 +726,7 @@ mod tests {
         };
         let router = Router::new().route("/", get(|| async { "fine" }));
         let server = start(router, limits, Duration::from_secs(5)).await;
+        // This connection takes the only permit and sends nothing.
         let mut silent = TcpStream::connect(server.address).await.unwrap();
         assert!(http_get(server.address, "/").await.ends_with("fine"));
         assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0);

@@ -148,6 +148,7 @@ fn stat_fields(stat: &str) -> Option<Vec<&str>> {
     Some(stat.rsplit_once(')')?.1.split_whitespace().collect())
 }
 
+/// Sums `utime` and `stime`, fields 14 and 15 in `proc(5)`. [`stat_fields`] starts at field 3.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let fields = stat_fields(stat)?;
     let user: f64 = fields.get(11)?.parse().ok()?;
@@ -155,6 +156,7 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
     Some((user + system) / TICKS_PER_SECOND)
 }
 
+/// Returns the process start time in Unix seconds: the boot time plus `starttime`, field 22 in `proc(5)`.
 fn start_time() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     let since_boot: f64 = stat_fields(&stat)?.get(19)?.parse().ok()?;

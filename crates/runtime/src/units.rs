@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+/// Duration units and their length in nanoseconds. [`format_nanos`] refers to them by index.
 const UNIT_NANOS: [(&str, u64); 9] = [
     ("ns", 1),
     ("us", 1_000),
@@ -31,6 +32,7 @@ pub fn parse_nanos(text: &str) -> Result<i64, String> {
         return Ok(0);
     }
     let mut rest = trimmed;
+    // Integer components are summed separately, because an `f64` loses nanoseconds beyond about 100 days.
     let mut fractional = 0f64;
     let mut exact = 0u128;
     while !rest.is_empty() {

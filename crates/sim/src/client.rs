@@ -1,5 +1,7 @@
 //! Client operations on the simulated cluster. Pushes and deletes are recorded in the history, and query
 //! results are checked against it.
+//!
+//! The [history](crate::history) is the model of which entries a query must and must not return.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! The simulated cluster: wires the services to the simulated network and object store, and injects faults.
+//!
+//! Each process has its own *view*: its possibly outdated snapshot of the cluster's members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,7 +142,6 @@ impl Cluster {
         let limits = Limits {
             max_entries_limit_per_query: 1 << 20,
             retention_period: i64::try_from(cluster_config.retention.as_nanos()).unwrap_or(i64::MAX),
-            // Replicas may disagree on rejecting out-of-order entries; see the ingesters' `max_chunk_age`.
             ..Limits::default()
         };
         let limits = Arc::new(limits);

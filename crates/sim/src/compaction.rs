@@ -12,7 +12,8 @@ use skald_runtime::Clock;
 use crate::cluster::{CANCEL_PERIOD, Cluster};
 use crate::trace::trace_event;
 
-/// Returns how long compactors preserve a block's push list, derived from the ingesters' flush timing.
+/// Returns how long compactors preserve a block's push list: the IDs of its pushes, which lagging replicas
+/// read to avoid flushing them again. Derived from the ingesters' flush timing.
 pub fn push_list_retention() -> Duration {
     let config = crate::cluster::ingester_flush_config();
     skald_compactor::push_list_retention(
@@ -23,7 +24,7 @@ pub fn push_list_retention() -> Duration {
     )
 }
 
-/// Length of a compaction time window.
+/// Length of a *slice*: a time window whose boundaries no compacted block crosses.
 pub const SLICE_DURATION: Duration = Duration::from_secs(600);
 
 impl Cluster {

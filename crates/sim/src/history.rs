@@ -187,8 +187,8 @@ impl History {
     pub fn end_delete(&mut self, app: usize, deleted: &[u64], now: Timestamp) {
         let deletes = &mut self.deletes[app];
         deletes.in_flight -= 1;
-        // Without clock skew, entries pushed after the response are stamped with a later second than the
-        // request.
+        // Without clock skew, entries pushed after the response get a later receive time, in seconds, than
+        // the request.
         let uncertain_until = now + if self.clock_skew { 2 * MAX_CLOCK_SKEW } else { 0 };
         deletes.uncertain_until = deletes.uncertain_until.max(uncertain_until);
         for id in deleted {

@@ -1,4 +1,7 @@
 //! Ingester lifecycle in the simulation: start, flush, crash, disk loss, join and leave.
+//!
+//! Each change reaches a process's *view*, its snapshot of the cluster's members, after a random delay. An
+//! *incarnation* is one start of an ingester's process, and a [`Lineage`] lists those that wrote to its WAL.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -150,6 +153,7 @@ impl Cluster {
         trace_event!(self.0.trace, "{name} lost its disk");
         let (cluster, name) = (self.clone(), name.to_owned());
         self.0.tasks.spawn(async move {
+            // The 30 seconds allow for distributor clocks, which set receive times, being ahead.
             while !cluster.peers_flushed_through(&name, crash_second + 30).await {
                 tokio::time::sleep(Duration::from_secs(2)).await;
             }
@@ -187,7 +191,8 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if all other ingesters are running and have flushed every push stamped up to `second`.
+    /// Returns `true` if all other ingesters are running and have flushed every push received up to the Unix
+    /// `second`.
     async fn peers_flushed_through(&self, name: &str, second: i64) -> bool {
         if self.now() / 1_000_000_000 < second {
             return false;

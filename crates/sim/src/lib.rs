@@ -3,9 +3,9 @@
 //!
 //! The services are the production code: distributors, ingesters with their WALs on disk, a query frontend, a
 //! querier and compactors, on top of an in-memory object store. Their environment is simulated: clocks, the
-//! network ([`NetworkFaults`]), object store latency and errors, and the propagation of cluster views.
-//! Everything runs on one thread and all randomness derives from the seed, so a seed reproduces its run event
-//! by event.
+//! network ([`NetworkFaults`]), object store latency and errors, and the propagation of cluster views (each
+//! process's snapshot of the membership). Everything runs on one thread and all randomness derives from the
+//! seed, so a seed reproduces its run event by event.
 //!
 //! [`run`](run::run) generates a random workload and fault schedule from a seed. It records the client
 //! operations in a [`history`], and checks query results and the table against the [`invariants`]. The
@@ -48,6 +48,7 @@ use skald_runtime::Deterministic;
 
 /// Runs `scenario` on a single-threaded runtime with simulated time, deriving all randomness from `seed`.
 pub fn simulate<T, F: Future<Output = T>>(seed: u64, scenario: impl FnOnce() -> F) -> T {
+    // Multiplying by 2^64 divided by the golden ratio spreads consecutive seeds over the RNG's state space.
     let _deterministic = Deterministic::enter(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("failed to build the simulation runtime");

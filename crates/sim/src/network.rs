@@ -100,7 +100,7 @@ impl Network {
         self.0.thawed.notify_waiters();
     }
 
-    /// Returns immediately if the process `name` is not frozen.
+    /// Waits until the process `name` is not frozen.
     pub(crate) async fn wait_until_thawed(&self, name: &str) {
         loop {
             let thawed = self.0.thawed.notified();

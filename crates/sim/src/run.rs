@@ -133,6 +133,8 @@ impl Driver {
             };
             tokio::time::sleep(delay).await;
             let cluster = self.cluster.clone();
+            // The width of each range below is the action's weight. A fault-free run draws only pushes and
+            // queries (below 66), and compactions in place of forced flushes.
             let action = if self.profile.is_fault_free { rng::below(70) } else { rng::below(122) };
             let action =
                 if self.profile.is_fault_free && action >= 66 { FIRST_COMPACTION_ACTION } else { action };
@@ -270,11 +272,12 @@ impl Driver {
             entries.extend(self.cluster.new_entries(app, 1 + rng::index(3)));
             if !self.profile.is_fault_free && rng::chance(0.1) {
                 // Ingesters that hold newer entries may reject this one as too far out of order. A partially
-                // accepted push is not in any push list, so every replica flushes its own copy.
+                // accepted push is not listed as flushed in any block, so every replica flushes its own copy.
                 let lateness = rng::below(200) as i64 * SECOND;
                 entries.push(self.cluster.new_entry_at(app, self.cluster.now() - lateness));
             }
         }
+        // Send an existing entry again, as a retrying client would.
         if !self.profile.is_fault_free && rng::chance(0.2) {
             let history = self.cluster.history();
             let records = history.entries();
@@ -306,6 +309,7 @@ impl Driver {
         for name in cluster.restartable() {
             cluster.restart(&name).await;
         }
+        // Wait for the restarts to reach every process's view of the cluster.
         tokio::time::sleep(Duration::from_secs(15)).await;
         self.check_queries_succeed("after recovery").await;
         self.flush_all().await;
@@ -329,7 +333,7 @@ impl Driver {
     async fn compact_all(&self) {
         let cluster = &self.cluster;
         for _ in 0..2 {
-            // Wait for the current slice to end and close.
+            // Wait for the current compaction time window to close, and for blocks to become mergeable.
             tokio::time::sleep(push_list_retention() + SLICE_DURATION).await;
             if !cluster.compact("compactor-0", push_list_retention(), RUN_TIMEOUT).await {
                 cluster.check(Err("liveness: compaction failed without injected faults".to_owned()));

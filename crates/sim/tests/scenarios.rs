@@ -7,8 +7,8 @@
 //! request can be cancelled for 30 seconds. The sleeps of 7 and 31 seconds wait for these.
 //!
 //! The distributor gives each push a *stamp*: an ID and the receive time. One replica of a stream, its
-//! *writer*, flushes first, and the others take over after a delay. Each block has a *push list* with the
-//! stamps that it contains, so that the other replicas can skip those pushes. See
+//! *writer* (the primary), flushes first, and the others take over after a delay. Each block has a *push
+//! list* with the stamps that it contains, so that the other replicas can skip those pushes. See
 //! `docs/internals/replication.md`.
 
 use std::time::Duration;
@@ -43,6 +43,7 @@ fn replicas(names: &[&'static str]) -> ClusterConfig {
     ClusterConfig { ingesters: names.to_vec(), replication_factor: names.len(), ..ClusterConfig::default() }
 }
 
+/// Pushes one entry per stream while the distributor cannot reach the ingester `unreachable`.
 async fn push_bypassing(cluster: &Cluster, unreachable: &str) {
     cluster.partition("distributor-0", unreachable);
     cluster.push(0, &cluster.entry_per_app()).await.expect("push to two of three replicas failed");
@@ -649,6 +650,7 @@ fn compaction_retains_push_lists_for_slow_replica() {
     });
 }
 
+/// Waits for earlier restarts to become known, then pushes `pushes` times, flushes, and checks queries.
 async fn push_and_flush(cluster: &Cluster, pushes: usize) {
     sleep(10.0).await;
     for _ in 0..pushes {

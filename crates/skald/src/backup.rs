@@ -27,6 +27,7 @@ use crate::last_start::LastStart;
 use crate::stores::{self, Access, default_rule_store};
 
 const MANIFEST_PATH: &str = "_skald/backup.json";
+/// Timeout for the local server to flush before a backup.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -223,6 +224,7 @@ async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64)
     let version = snapshot.version;
     ensure!(version != NO_VERSION, "the table is missing");
     ensure!(version >= min_version, "the table is at version {version}, expected {min_version}");
+    // The delete generation is the version of the tenant's list of delete requests; 0 means no list.
     if snapshot.delete_generation() > 0 {
         source.read_delete_list(tenant, snapshot.delete_generation()).await?;
     }
@@ -254,6 +256,7 @@ fn select_tenants(all: BTreeSet<String>, selected: &[String]) -> Result<BTreeSet
     Ok(if selected.is_empty() { all } else { selected.iter().cloned().collect() })
 }
 
+/// Copies tables from one store to another, for a backup or a restore.
 struct TableCopy<'a> {
     source: &'a Catalog,
     target: &'a Catalog,

@@ -195,6 +195,8 @@ impl Config {
         }
         layers.push(Layer::from_environment(&sources.environment, &defaults)?);
         layers.push(Layer::from_flags(&sources.flags, &defaults)?);
+        // A Loki configuration file points at Loki's own store. The tables are kept apart from Loki's data,
+        // unless a flag or variable says where they go.
         let is_overridden = |pointer| layers.iter().any(|(layer, _)| layer.overrides(pointer));
         let shares_loki_store =
             layers.iter().any(|(layer, _)| layer.shares_loki_store) && !is_overridden(layer::PREFIX_POINTER);
@@ -213,6 +215,7 @@ impl Config {
             0 => sources.cgroup_limit.map(MemoryLimit::Detected),
             bytes => Some(MemoryLimit::Configured(bytes)),
         };
+        // Scale the memory budgets that no layer sets to the memory limit, and merge them as a last layer.
         if let Some(limit) = limit {
             let is_set = |key: &str| layers.iter().any(|(layer, _)| layer.sets(key));
             let budgets =
@@ -329,6 +332,8 @@ impl Config {
                 )));
             }
         }
+        // The vacuum deletes a file that stays unreferenced for `delay`. An uploaded block is unreferenced
+        // until its flush commits, so the delay must exceed the longest flush by a safe margin.
         let (delay, abandon_after) =
             (self.compactor.compaction.retention_delete_delay, self.ingester.flush_abandon_after);
         if abandon_after * 4 > delay {

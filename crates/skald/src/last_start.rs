@@ -1,6 +1,7 @@
 //! Detects a changed storage location at startup.
 //!
 //! An ingester records where its tables are, so that a changed storage setting cannot silently hide them.
+//! [`check_storage`] compares that record with the current settings before any role starts.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -82,7 +82,8 @@ struct FieldStats {
     usage: f64,
 }
 
-/// Prints the fields that have field columns or that queries have used.
+/// Prints the JSON and logfmt fields that queries have used, or whose values blocks store in a column of
+/// their own.
 async fn list_fields(args: &TableArgs) -> Result<()> {
     let table = TableContext::open(args, Access::Read).await?;
     let snapshot = table.catalog.snapshot(&table.tenant).await?;
@@ -150,6 +151,7 @@ async fn export(
     let rules = Resolver::new(catalog.clone(), limits, false)
         .query_rules(&tenant, &snapshot, SystemClock.now())
         .await?;
+    // Pair each block with the effect of the delete requests on it, so that deleted entries are not exported.
     let blocks = snapshot.blocks.iter().map(|block| (block.clone(), rules.block_verdict(block))).collect();
     let compaction = &config.compactor.compaction;
     let options = ExportOptions {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use support::{Server, now, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
-/// Fits within the out-of-order window, so that every server accepts all entries.
+/// The time range of all entries. It fits within the out-of-order window, so that every server accepts them.
 const SPAN: i64 = 45 * 60 * SECOND;
 const PUSHES: usize = 24;
 const ENTRIES_PER_PUSH: usize = 60;
@@ -74,7 +74,8 @@ fn random_pushes(seed: u64, start: i64) -> Vec<Vec<Entry>> {
                 push.push(earlier[rng.usize(..earlier.len())].clone());
                 continue;
             }
-            // New entries get distinct timestamps, because the order of ties is undefined.
+            // New entries are up to a tenth of `SPAN` late. Their index goes into the last three digits of
+            // the timestamp to make it distinct, because the order of ties is undefined.
             let nth = (push_index * ENTRIES_PER_PUSH + i) as i64;
             let lag = rng.i64(0..5) * SPAN / 40;
             let time = start + (nth * SPAN / count - lag).max(0);

@@ -21,7 +21,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        // The port is released again, but other tests bind only ephemeral ports, so a collision is unlikely.
+        // The port is released at once. Another socket could get it before the seed starts, but rarely does.
         let seed_port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         Self { dir: tempfile::tempdir().unwrap(), seed_port }
     }
@@ -58,7 +58,7 @@ fn get_json(server: &Server, path: &str) -> Value {
     serde_json::from_str(&body).unwrap()
 }
 
-/// Returns the state of each ingester in `server`'s view of the ring.
+/// Returns the state of each ingester, by name, as `server` reports it on `/ring`.
 fn ring(server: &Server) -> BTreeMap<String, String> {
     let as_string = |v: &Value| v.as_str().unwrap().to_owned();
     let shards = get_json(server, "/ring")["shards"].as_array().unwrap().clone();
@@ -88,6 +88,8 @@ fn push_and_check(server: &Server, pushed: &mut Vec<String>, n: usize) {
     assert_eq!(server.lines(), *pushed);
 }
 
+/// Returns the file names in the ingester registry, which has one object per ingester that may hold unflushed
+/// entries.
 fn registered_ingesters(dir: &Path) -> Vec<String> {
     let names = list_files(&dir.join("tables/_skald/ingesters")).into_iter();
     names.map(|(path, _)| path.rsplit('/').next().unwrap().to_owned()).collect()
@@ -163,6 +165,7 @@ fn ring_forget_requires_unhealthy_ingester() {
     // The response redirects to the ring page.
     assert_eq!(a.post("/ring", form, "forget=b").0, 200);
     assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json"]);
+    // Gossip still lists `b`, but without a registration.
     let row = get_json(&a, "/ring")["shards"][1].clone();
     assert_eq!(row["registered_timestamp"], "1970-01-01T00:00:00Z", "{row}");
 }
@@ -205,6 +208,8 @@ fn reports_missing_or_invalid_join_members() {
     assert!(error.contains("memberlist.join_members") && error.contains("dnssrv"), "{error}");
 }
 
+/// Both replicas of a push crash, and `b` returns with an empty disk. Queries must fail until `a` returns,
+/// rather than accept the empty result of `b`.
 #[test]
 fn ingester_with_wiped_disk_does_not_count_as_replica() {
     let cluster = Cluster::new();
@@ -225,6 +230,8 @@ fn ingester_with_wiped_disk_does_not_count_as_replica() {
     assert_eq!(count_entries(&gateway), 10);
 }
 
+/// A standalone server becomes the first member of a cluster and copies its tables to the shared store. The
+/// second member must wait for the copy.
 #[test]
 fn bootstrap_member_migrates_standalone_data() {
     let cluster = Cluster::new();

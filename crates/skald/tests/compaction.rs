@@ -94,6 +94,8 @@ fn delete_without_matches_does_not_rewrite_block() {
     assert!(!metrics.contains("loki_compactor_deleted_lines{"), "{metrics}");
 }
 
+/// The compactor writes an index of the streams of each fully compacted day. The test zeroes all blocks, so a
+/// series request can succeed only by reading that index.
 #[test]
 fn serves_series_for_closed_day_from_day_index() {
     let dir = tempfile::tempdir().unwrap();
@@ -147,7 +149,8 @@ fn merges_small_blocks_and_removes_deleted_rows() {
         assert_eq!(server.lines(), lines);
     }
     let table = wait_for_table(&server, |t| t["blocks_flushed"].as_u64() < Some(2));
-    // The duplicates may be in different runs, which are not merged until their slice closes.
+    // The duplicates may be in different compacted blocks, which are merged only after their two-hour
+    // compaction window has ended.
     assert!(table["blocks"].as_u64() <= Some(4) && table["rows"].as_u64() <= Some(7), "{table}");
     assert_eq!(server.lines(), lines);
 
@@ -161,6 +164,7 @@ fn merges_small_blocks_and_removes_deleted_rows() {
     let deleted_lines = wait_for_metric(&server, "loki_compactor_deleted_lines{user=\"fake\"}", |n| n >= 2.0);
     // One of the two deleted entries may have been stored twice.
     assert!(deleted_lines <= 3.0, "{deleted_lines}");
+    // Each deleted line has 8 bytes.
     wait_for_metric(&server, "skald_compactor_removed_bytes_total", |n| n == 8.0 * deleted_lines);
     wait_for_metric(&server, "loki_boltdb_shipper_retention_marker_count_total{table=", |n| n >= 1.0);
     let action = "loki_boltdb_shipper_retention_marker_table_processed_total{action=\"modified\"}";
@@ -177,6 +181,7 @@ fn merges_small_blocks_and_removes_deleted_rows() {
     server.kill();
     let server = self::start(dir.path(), "");
     assert_eq!(server.lines(), remaining);
+    // A delete request covers all entries that are received in the same second.
     while now() / SECOND <= start + HOUR / SECOND {
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -234,13 +239,15 @@ limits_config:
     assert_eq!((count(&reader, ".+").as_str(), count(&reader, "long").as_str()), ("2", "1"));
 }
 
+/// A field column stores the values of one JSON field beside the lines. A field that gets no column at flush
+/// time must get one in compaction once a query has used it.
 #[test]
 fn creates_columns_for_queried_fields() {
     let dir = tempfile::tempdir().unwrap();
     // Delay compaction until field usage has been recorded.
     let server = start_with(dir.path(), &FAST_CONFIG.replace("100ms, min", "10h, min"), "");
-    // Random values compress badly, so the size budget for fields that are never queried does not
-    // reach the most expensive one.
+    // Hashed values compress badly. `took` has the most distinct values, so its column does not fit in the
+    // size budget for fields that were never queried.
     let random = |seed: u64| {
         let mixed = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 40
@@ -269,5 +276,6 @@ fn creates_columns_for_queried_fields() {
     let output = String::from_utf8(output.stdout).unwrap();
     let took: Vec<&str> =
         output.lines().find(|line| line.starts_with("took")).unwrap().split_whitespace().collect();
+    // The columns are the field, its usage count, and the number of blocks that have its column.
     assert_eq!((took[0], took[1], took[4]), ("took", "1", "1"), "{output}");
 }

@@ -62,6 +62,7 @@ fn wait_for_next_second() {
     poll_until(|| now() / SECOND != start, || "the next second".into());
 }
 
+/// Returns the path and size of each data file (block) of all tables.
 fn blocks(data: &Path) -> Vec<(String, u64)> {
     let is_block = |(name, _): &(String, u64)| name.ends_with(".parquet") && !name.contains("_delta_log");
     list_files(&data.join("tables")).into_iter().filter(is_block).collect()
@@ -214,6 +215,7 @@ fn hides_expired_entries() {
         lines.sort();
         lines
     };
+    // The entries are in memory in the first iteration, and in blocks in the second.
     for _ in 0..2 {
         assert_eq!(lines(&server), ["new", "y"]);
         assert_eq!(counts(&server).0, "1");

@@ -179,8 +179,10 @@ fn resumes_import_after_kills() {
     let target = Server::start(&create_dir("new/data"), &["--config.file", &config]);
 
     let (proxy, address) = ThrottlingProxy::start(&target);
+    // The test data spans 7,200 seconds.
     let end = ((start + 7300 * SECOND) / SECOND).to_string();
     let range = ["--to", &end];
+    // Kill the import twice, each time after it has sent this many bytes to the target.
     for bytes in [20_000, 30_000] {
         let mut killed = import_command(&source, &address, dir.path(), &range).spawn().unwrap();
         proxy.set_budget(bytes);

@@ -113,6 +113,7 @@ fn sends_history_then_live_entries() {
     assert_eq!(frame_lines(&frame), ["two", "three"]);
     assert_eq!(frame["streams"][0]["stream"]["app"], "test");
     assert_eq!(frame["streams"][0]["values"][1][0], (start + 2).to_string());
+    // Appends the line filter `|="v"`.
     let mut filtered =
         TailClient::open(&server, &format!("{TAIL_PATH}%7C%3D%22v%22&delay_for=1&start={start}"));
     server.push(&[(start + 3, "four")]);
@@ -139,6 +140,8 @@ fn sends_history_then_live_entries() {
     assert!(matches!(error, Error::Protocol(_) | Error::Io(_)), "{error}");
 }
 
+/// Eight tails open while lines are pushed and flushed. Each must get every line once, either as history or
+/// live.
 #[test]
 fn delivers_concurrent_pushes_exactly_once() {
     const LINES: usize = 400;
@@ -176,6 +179,7 @@ fn delivers_concurrent_pushes_exactly_once() {
 #[test]
 fn reports_dropped_entries_and_releases_permits_on_disconnect() {
     let (_dir, server) = Server::start_temp(&UNLIMITED);
+    // This client reads nothing until the ingester has dropped entries for it.
     let mut slow = TailClient::open(&server, TAIL_PATH);
     let line = "x".repeat(100_000);
     let mut pushed = 0;
@@ -199,6 +203,7 @@ fn reports_dropped_entries_and_releases_permits_on_disconnect() {
     assert_eq!(dropped[0]["labels"]["app"], "test");
     assert!(dropped[0]["timestamp"].as_str().unwrap().parse::<i64>().unwrap() > 0);
 
+    // Nine more tails reach the default limit of ten.
     let mut others: Vec<_> = (0..9).map(|_| TailClient::open(&server, TAIL_PATH)).collect();
     wait_for_metric(&server, "loki_ingester_tailers", |n| n == 10.0);
     wait_for_metric(&server, "loki_querier_tail_active", |n| n == 10.0);

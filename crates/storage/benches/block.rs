@@ -77,6 +77,7 @@ impl Corpus {
             timestamp += (rng.next() % 40_000_000) as i64;
             // Skewed distribution: most streams are small, a few are large. Each stream has one line format.
             let stream = (rng.next() % STREAMS as u64 * (rng.next() % STREAMS as u64)) as usize / STREAMS;
+            // Line `i` has format `i % 4`, and goes to a stream with the same remainder.
             streams[stream / 4 * 4 + i % 4].2.push(timestamp, &line);
         }
         streams.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
@@ -187,6 +188,7 @@ fn contains(needle: &str) -> PreparedPredicate {
     PreparedPredicate::new(&LinePredicate { all })
 }
 
+/// Measures compression, search and hashing alone, which bound the throughput of the other benchmarks.
 fn baselines(c: &mut Criterion, corpus: &Corpus) {
     let mut group = c.benchmark_group("limits");
     group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
@@ -245,6 +247,7 @@ impl OpenBlock {
         locations.map(|location| location.load(&self.fetched).expect("valid line index")).collect()
     }
 
+    /// Returns the pages that the line indexes cannot prune, or `None` for all pages.
     fn probe(&self, keys: &LineIndexKeys) -> Option<PageSet> {
         let mut probe = PageProbe::new(keys);
         self.indexes.iter().for_each(|index| probe.apply(keys, index, &self.fetched));
@@ -339,7 +342,7 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let block = BlockOptions { row_group_rows: 4096, ..BlockOptions::default() };
     let file = Bytes::from(corpus.block(&block));
     let options = MergeOptions { block, ..MergeOptions::default() };
-    let prune = |keep: StreamFilter| {
+    let run_purge = |keep: StreamFilter| {
         let (fetched, size) = (FetchedBytes::from_file(file.clone()), file.len() as u64);
         let meta = BlockMeta::parse_for_copy(&fetched, size, u64::MAX).expect("valid block");
         let mut purge = Purge::new(meta, keep, true, &options).expect("line indexes are loaded");
@@ -355,7 +358,7 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     });
     group.bench_function("delete one stream", |b| {
         b.iter(|| {
-            prune(Box::new(|labels, _, _| match labels.get("pod") {
+            run_purge(Box::new(|labels, _, _| match labels.get("pod") {
                 Some("pod-0007") => Verdict::Drop,
                 _ => Verdict::Keep,
             }))
@@ -371,7 +374,7 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
                 let test = RowFilter::new(move |_, line, _| finder.find(line).is_none());
                 Verdict::Check(test.with_removal_keys(Some(vec![keys.clone()])))
             });
-            prune(keep)
+            run_purge(keep)
         });
     });
     group.finish();

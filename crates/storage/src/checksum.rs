@@ -1,8 +1,9 @@
 //! Checksums embedded in metadata files.
 //!
-//! A file carries `"skaldChecksum":"xxxxxxxx"` where other readers ignore it: as a JSON field, or as a value in a Parquet
-//! footer. The digits are the CRC-32 of all other bytes and of the file's version number, so an intact file under the wrong
-//! name fails verification too. A file without the field is accepted, because other Delta writers do not add it.
+//! A file carries `"skaldChecksum":"xxxxxxxx"` where other readers ignore it: as a JSON field, or as a value
+//! in a Parquet footer. The digits are the CRC-32 of all other bytes and of the file's version number, so an
+//! intact file under the wrong name fails verification too. A file without the field is accepted, because
+//! other Delta writers do not add it.
 
 use std::ops::Range;
 
@@ -11,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 const KEY: &str = r#""skaldChecksum":""#;
-/// The value that [`seal`] replaces.
+/// The placeholder that [`seal`] replaces with the checksum.
 pub(crate) const UNSEALED: &str = "00000000";
 
 /// Returns the field as JSON text, ready for [`seal`].
@@ -58,8 +59,8 @@ pub fn from_json<T: DeserializeOwned>(file: &[u8], version: i64) -> Result<T, St
     serde_json::from_slice(file).map_err(|e| e.to_string())
 }
 
-/// Returns the position of the digits and their expected value. Quotes inside JSON strings are escaped, so user data cannot
-/// be mistaken for the key.
+/// Returns the position of the digits and their expected value. Quotes inside JSON strings are escaped, so
+/// user data cannot be mistaken for the key.
 fn compute(file: &[u8], version: i64) -> Option<(Range<usize>, String)> {
     let start = memchr::memmem::rfind(file, KEY.as_bytes())? + KEY.len();
     let end = start + UNSEALED.len();

@@ -130,6 +130,7 @@ impl<'a> DayIndexes<'a> {
             .iter()
             .filter_map(|o| o.location.filename())
             .filter(|name| {
+                // `YYYY-MM-DD`, then 128 bits in hexadecimal.
                 name.rsplit_once('-').is_some_and(|(date, hash)| date.len() == 10 && hash.len() == 32)
             })
             .map(|name| DayIndexName(name.to_owned()))

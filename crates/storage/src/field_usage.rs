@@ -1,5 +1,8 @@
 //! Field usage statistics: exponentially decayed counts of the queries that use each field.
 //!
+//! A field is a value that the `json` or `logfmt` stage extracts. Compaction gives the most used ones a
+//! column.
+//!
 //! Each query frontend periodically adds its counts to its own per-tenant object,
 //! `_skald/fields/<tenant>/<frontend>.json`. Compactors sum the objects of all frontends. Scores have a
 //! half-life of two days. A field used by one query expires after a week, and one used by a busy dashboard

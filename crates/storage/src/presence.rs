@@ -1,7 +1,9 @@
-//! Detects processes that claim the same identity on one store: two standalone servers, or two ingesters with one name.
+//! Detects processes that claim the same identity on one store: two standalone servers, or two ingesters with
+//! one name.
 //!
-//! Each process refreshes a heartbeat object, `_skald/processes/<identity>/<incarnation>.alive`. Only modification times set by
-//! the store are compared, so the clocks of the processes do not matter.
+//! Each process refreshes a heartbeat object, `_skald/processes/<identity>/<incarnation>.alive`. The
+//! *identity* is the name that must be unique, and the *incarnation* is a random ID of one process start.
+//! Only modification times set by the store are compared, so the clocks of the processes do not matter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +32,9 @@ pub struct Presence {
 }
 
 impl Presence {
-    /// Creates the heartbeat of `incarnation`. Its `predecessors` ran on the same volume and are presumed dead. If the volume is
-    /// a clone and the original still runs, the original restores its heartbeat and is then detected.
+    /// Creates the heartbeat of `incarnation`. Its `predecessors` ran on the same volume and are presumed
+    /// dead. If the volume is a clone and the original still runs, the original restores its heartbeat and is
+    /// then detected.
     pub fn new(
         store: Arc<dyn ObjectStore>,
         identity: &str,

@@ -109,6 +109,7 @@ impl BlockReader {
             Some((dir, max_bytes)) => DiskCache::open(dir, max_bytes, metrics).await.map(Arc::new),
             None => None,
         };
+        // The zero byte separates the store name from the path.
         let store_id = Sha256::new_with_prefix(store.to_string()).chain_update([0]);
         let permits = Some(Semaphore::new(max_requests.clamp(1, Semaphore::MAX_PERMITS)));
         let (coalescing, inflight) = (CoalescePolicy::BUCKET, InflightLoads::default());
@@ -185,7 +186,7 @@ impl BlockReader {
         self.0.disk.as_ref().is_some_and(|disk| !disk.is_empty())
     }
 
-    /// Erases the pages of all files but `live` from the disk cache.
+    /// Erases the pages of all blocks except those at the locations `live` from the disk cache.
     pub(crate) async fn erase_except(&self, live: &[Path]) {
         if let Some(disk) = &self.0.disk {
             disk.erase_except(live.iter().map(|location| self.0.file_id(location)).collect()).await;
@@ -250,8 +251,8 @@ impl Inner {
         Ok((loaded, disk_hits))
     }
 
-    /// Loads pages from the disk cache or the object store, and populates both caches. Also returns the number of
-    /// disk cache hits.
+    /// Loads pages from the disk cache or the object store, and populates both caches. Also returns the
+    /// number of disk cache hits.
     async fn load_and_cache(
         &self,
         location: &Path,

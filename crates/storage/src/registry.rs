@@ -36,7 +36,8 @@ pub struct Registration {
     /// Last known network address.
     #[serde(default)]
     pub address: String,
-    /// Incarnation of the WAL that registered; empty if unknown.
+    /// The incarnation that registered: a random ID that the ingester records in its WAL directory at each
+    /// start. Empty if unknown.
     #[serde(default)]
     pub incarnation: String,
 }

@@ -4,6 +4,9 @@
 //! output is streamed as a multipart upload, so memory is bounded by [`RewriteOptions::memory_bytes`] and no
 //! local disk is needed. If a part still fails after the client's retries, the whole rewrite fails and the
 //! caller must restart it. Committing the result is up to the caller.
+//!
+//! The inputs are *runs*: sequences of blocks in stream order. The output is split into *slices*, the fixed
+//! time windows of a day; see [`slices()`].
 
 mod export;
 mod removal;
@@ -45,8 +48,8 @@ pub struct RewriteOptions {
     pub slice: i64,
     /// Compaction level of the output blocks.
     pub level: u8,
-    /// The `(run, part)` of the block that the output replaces, and whose push list it inherits. With `None`,
-    /// the output blocks form a new run.
+    /// The run ID and the position in that run of the block that the output replaces; see [`BlockOrigin`].
+    /// With `None`, the output blocks form a new run.
     pub run_position: Option<(u64, u32)>,
     /// Name of the writing process.
     pub writer: String,
@@ -99,6 +102,7 @@ impl RewriteOptions {
 
     /// Returns the maximum merge fan-in, in runs, for a budget of `memory_bytes`.
     pub fn max_runs(memory_bytes: u64) -> usize {
+        // Half of the budget is for inputs. Each run needs its overhead, and as much again for fetched bytes.
         (memory_bytes / 2 / (2 * INPUT_OVERHEAD_BYTES)).clamp(2, 64) as usize
     }
 
@@ -152,6 +156,7 @@ pub async fn rewrite_into(
 ) -> Result<RewriteResult> {
     let inputs = || runs.iter().flatten();
     let Some(date) = inputs().next().map(|b| b.date) else { return Ok(RewriteResult::default()) };
+    // Run ID 0 marks a flushed block.
     let id = skald_runtime::random().max(1);
     let inherited = inputs().map(|b| b.origin.delete_generation).min().unwrap_or_default();
     let origin = BlockOrigin {
@@ -270,23 +275,24 @@ impl Rewrite<'_> {
             && self.options.run_position.is_some()
         {
             let meta = self.read_meta(block, true).await?;
-            if let Some(prune) = Purge::new(meta, self.verdicts_for(block), self.is_in_place(), &options) {
-                return Ok(prune);
+            if let Some(purge) = Purge::new(meta, self.stream_filter(block), self.is_in_place(), &options) {
+                return Ok(purge);
             }
         }
         let mut indexes = 0..inputs.len();
         let run_indexes = runs.iter().map(|run| indexes.by_ref().take(run.len()).collect()).collect();
-        let verdicts = inputs.iter().map(|b| self.verdicts_for(b)).collect();
-        Ok(Box::new(Merge::new(run_indexes, verdicts, options)))
+        let filters = inputs.iter().map(|b| self.stream_filter(b)).collect();
+        Ok(Box::new(Merge::new(run_indexes, filters, options)))
     }
 
     /// Returns `true` if the output replaces the input in the same table. The output then inherits the push
-    /// list, which replicas read for deduplication, and an input that loses no rows need not be rewritten.
+    /// list, which replicas read to avoid flushing the same pushes again, and an input that loses no rows
+    /// need not be rewritten.
     fn is_in_place(&self) -> bool {
         self.options.run_position.is_some() && std::ptr::eq(self.catalog, self.target)
     }
 
-    fn verdicts_for(&self, block: &Arc<BlockEntry>) -> StreamFilter {
+    fn stream_filter(&self, block: &Arc<BlockEntry>) -> StreamFilter {
         let (removal, block) = (self.removal.clone(), block.clone());
         Box::new(move |labels, min_ts, max_ts| removal.verdict(&block.origin, labels, min_ts, max_ts))
     }

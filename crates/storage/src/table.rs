@@ -1,8 +1,9 @@
 //! Table catalog: one Delta Lake table per tenant, which lists the tenant's blocks.
 //!
 //! `<root>/<tenant>/_delta_log` is a standard [Delta log], so any Delta reader can open the tables. Commits
-//! and snapshots are on the critical path of every flush and query. A commit takes one conditional put, and
-//! refreshing an unchanged snapshot takes one small request. See [`Catalog`] for the guarantees.
+//! and snapshots are on the critical path of every flush and query. A commit takes one conditional put and a
+//! best-effort put that records the latest version, and refreshing an unchanged snapshot takes one small
+//! request. See [`Catalog`] for the guarantees.
 //!
 //! The modules are layered from bottom to top: `action` and `paths` (Delta protocol), `entry` and `schema`
 //! (mapping of blocks to Delta), `snapshot`, `replay` and `checkpoint` (log replay), `commit` (commit types),

@@ -29,8 +29,7 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// The alerting rules from the ML platform's guide, plus one recording rule. `AirflowDAGFailure` uses `|~`,
-/// as the guide intended.
+/// Four alerting rules that are typical of a machine learning platform, and one recording rule.
 const RULES: &str = r#"name: platform
 rules:
 - alert: HighErrorRate
@@ -124,7 +123,8 @@ fn push_logs(client: &Client) -> Result<()> {
         Stream::new(&[("namespace", namespace), ("app", app)], entries)
     };
     let line = |seconds_ago: i64, text: &str| Entry::new(now - seconds_ago * SECOND, text);
-    // The rate has exceeded 1/s for more than five minutes. It drops once only 300 lines are in range.
+    // 20 errors per second for 400 s keep the rate above 1/s for more than five minutes. It drops to 1/s
+    // when only the last 300 lines, which span 15 s, are in the five-minute range.
     let newest = now - (300 - FIRING_SECONDS - 15) * SECOND;
     let error = |n: i64| Entry::new(newest - n * SECOND / 20, format!("ERROR task {n}"));
     let errors = (0..20 * 400).rev().map(error).collect();

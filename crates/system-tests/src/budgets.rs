@@ -22,6 +22,7 @@ pub(crate) fn total_mib() -> u64 {
 
 /// Returns the YAML configuration that sets the budgets.
 pub(crate) fn config() -> String {
+    // Each section, and the settings other than budgets that are appended to it.
     let sections: &[(&str, &str)] = &[
         ("distributor", ""),
         ("ingester", ", segment_target_bytes: 16MB, memory_wait: 1s"),

@@ -5,6 +5,9 @@
 //! quorum is available.
 //!
 //! The seed determines the faults and their targets, but not OS scheduling, so a rerun may pass.
+//!
+//! Each submodule is one thread or phase of the test. A *gateway* is a member that serves pushes and queries,
+//! and a *finding* is a violation that fails the test.
 
 mod archive;
 mod chaos;
@@ -35,7 +38,8 @@ use self::expirer::ExpiringEntries;
 use self::pusher::PusherProgress;
 use crate::table_test;
 
-/// Short intervals, so that flushes, takeovers, compaction and vacuum all run often.
+/// Short intervals, so that flushes, compaction and vacuum run often, and a replica soon takes over the flush
+/// of a failed one.
 const SETTINGS: &str = "\
 ingester:
   instance_id: {name}
@@ -263,6 +267,7 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
         return Ok(());
     }
     let rows = read_table_rows(&members.tables_dir())?;
+    // The table has the rows of the deleter, the expirer and the pushers. Check them in that order.
     let (deleted, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.labels["job"] == "deleted");
     let (min, max) = shared.delete_rounds.remaining_bounds();
     let remaining: BTreeSet<_> = deleted.iter().map(|r| (r.labels.to_string(), r.entry.timestamp)).collect();

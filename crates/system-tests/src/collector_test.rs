@@ -103,6 +103,8 @@ impl Chaos<'_> {
         duration: Duration,
     ) -> Result<(Process, Process)> {
         let deadline = Instant::now() + duration;
+        // Faults 0 to 5: kill the collector, kill the server, pause the server, block a positions file,
+        // rotate all files, set the clock.
         let mut counts = [0; 6];
         while Instant::now() < deadline {
             sleep(self.random.millis(200..3000));
@@ -194,6 +196,7 @@ struct FileReport {
 
 fn verify_file(client: &Client, file: &LogFile, run_start: i64) -> Result<FileReport> {
     let query = format!("{{job=\"chaos\", file=\"{}\"}}", file.name);
+    // The timestamps under which each line was stored, by line number. Numbers start at 1.
     let mut timestamps: Vec<Vec<i64>> = vec![vec![]; file.lines as usize + 1];
     // Use a wide range: lines without a timestamp use the collector's clock, which may be skewed.
     let (mut start, end) = (run_start - 3_600_000_000_000, clock::now() + 7_200_000_000_000);

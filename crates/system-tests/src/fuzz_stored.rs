@@ -55,6 +55,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(findings == 0)
 }
 
+/// Stores entries and delete requests, corrupts the state of [`VICTIM`] while the server is down, and checks
+/// [`BYSTANDER`] after the restart.
 fn run_round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
     let mut random = Random::new(seed, 0);
     let overrides = directory.join("overrides.yaml");

@@ -50,7 +50,7 @@ fn start_reader(binary: &Path, base: &str) -> Result<KillOnDrop> {
 }
 
 /// The lines that one reader received, in order, as `(line number, latency in microseconds)`.
-type Deliveries = Vec<(u64, u64)>;
+type ReceivedLines = Vec<(u64, u64)>;
 
 /// Runs the test. Returns `true` if every reader received each line exactly once and in time.
 pub(crate) fn run(args: &Args) -> Result<bool> {
@@ -69,14 +69,13 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let sampler = MemorySampler::default();
     let total = args.rate * args.seconds;
     let before = cpu_seconds(server.id());
-    let deliveries = thread::scope(|scope| {
+    let received = thread::scope(|scope| {
         let sampler = &sampler;
         let pid = server.id();
         scope.spawn(move || sampler.run(pid));
         let outputs = readers.iter_mut().filter_map(|reader| reader.0.stdout.take());
-        let threads: Vec<_> = outputs
-            .map(|output| scope.spawn(move || read_deliveries(BufReader::new(output), total)))
-            .collect();
+        let threads: Vec<_> =
+            outputs.map(|output| scope.spawn(move || read_lines(BufReader::new(output), total))).collect();
         let pushed = push(&client, args);
         if pushed.is_ok() {
             let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -87,9 +86,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         // Killing the readers closes their stdout, which ends the threads that read it.
         readers.clear();
         sampler.stop();
-        let deliveries: Vec<Deliveries> =
+        let received: Vec<ReceivedLines> =
             threads.into_iter().map(|f| f.join().expect("reader thread panicked")).collect();
-        pushed.map(|()| deliveries)
+        pushed.map(|()| received)
     })?;
     let cpu = before.zip(cpu_seconds(server.id())).map_or(f64::NAN, |(before, after)| after - before);
     println!(
@@ -104,19 +103,19 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     );
     drop(stalled);
     let mut passed = true;
-    for (reader, deliveries) in deliveries.iter().enumerate() {
-        passed &= check_reader(reader, deliveries, total);
+    for (reader, received) in received.iter().enumerate() {
+        passed &= check_reader(reader, received, total);
     }
     server.stop()?;
     Ok(passed)
 }
 
 /// Prints a reader's statistics. Returns `true` if it received every line exactly once and in time.
-fn check_reader(reader: usize, deliveries: &Deliveries, total: u64) -> bool {
-    let mut numbers: Vec<u64> = deliveries.iter().map(|(n, _)| *n).collect();
+fn check_reader(reader: usize, received: &ReceivedLines, total: u64) -> bool {
+    let mut numbers: Vec<u64> = received.iter().map(|(n, _)| *n).collect();
     numbers.sort_unstable();
     numbers.dedup();
-    let mut micros: Vec<u64> = deliveries.iter().map(|(_, micros)| *micros).collect();
+    let mut micros: Vec<u64> = received.iter().map(|(_, micros)| *micros).collect();
     micros.sort_unstable();
     let percentile = |percent: usize| {
         let index = (micros.len() * percent / 100).min(micros.len().saturating_sub(1));
@@ -126,7 +125,7 @@ fn check_reader(reader: usize, deliveries: &Deliveries, total: u64) -> bool {
         "tail: reader {reader}: {} of {total} lines, {} duplicates; latency p50 {:.1} ms, p99 {:.1} ms, \
          max {:.1} ms",
         numbers.len(),
-        deliveries.len() - numbers.len(),
+        received.len() - numbers.len(),
         percentile(50),
         percentile(99),
         percentile(100)
@@ -135,7 +134,7 @@ fn check_reader(reader: usize, deliveries: &Deliveries, total: u64) -> bool {
     if is_late {
         println!("tail FINDING: reader {reader} received a line more than {MAX_LATENCY:?} after its push");
     }
-    numbers.len() as u64 == total && deliveries.len() as u64 == total && !is_late
+    numbers.len() as u64 == total && received.len() as u64 == total && !is_late
 }
 
 fn push(client: &Client, args: &Args) -> Result<()> {
@@ -166,10 +165,10 @@ fn push(client: &Client, args: &Args) -> Result<()> {
 }
 
 /// Reads `total` lines, or fewer at end of file.
-fn read_deliveries(mut output: impl BufRead, total: u64) -> Deliveries {
-    let mut deliveries = Vec::new();
+fn read_lines(mut output: impl BufRead, total: u64) -> ReceivedLines {
+    let mut received = Vec::new();
     let mut line = String::new();
-    while (deliveries.len() as u64) < total {
+    while (received.len() as u64) < total {
         line.clear();
         if !output.read_line(&mut line).is_ok_and(|n| n > 0) {
             break;
@@ -177,10 +176,10 @@ fn read_deliveries(mut output: impl BufRead, total: u64) -> Deliveries {
         let mut parts = line.split(' ');
         let (number, pushed_at) = (parts.next().map(str::parse::<u64>), parts.next().map(str::parse::<i64>));
         if let (Some(Ok(number)), Some(Ok(pushed_at))) = (number, pushed_at) {
-            deliveries.push((number, (clock::now() - pushed_at).max(0) as u64 / 1000));
+            received.push((number, (clock::now() - pushed_at).max(0) as u64 / 1000));
         }
     }
-    deliveries
+    received
 }
 
 fn await_metric(client: &Client, name: &str, threshold: f64) -> Result<()> {

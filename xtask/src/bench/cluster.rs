@@ -1,4 +1,7 @@
 //! Compares the CPU cost of a single process with that of clusters with replication factors 1 and 3.
+//!
+//! Each deployment ingests the same generated corpus from the load generator `lbench`, and then runs the same
+//! queries.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -19,8 +22,8 @@ const MAX_IDLE_CPU_SECONDS: f64 = 0.15;
 const MIN_RUNS: u32 = 5;
 const MIN_DURATION: Duration = Duration::from_millis(500);
 
-/// Returns named queries, ranging from selective ones to full scans. The second is the log volume query that
-/// Grafana sends with every log query.
+/// Returns named queries, ranging from selective ones to full scans. The first searches for the ID `needle`.
+/// The second is the log volume query that Grafana sends with every log query.
 fn queries(needle: &str) -> [(&'static str, String); 5] {
     [
         ("one id", format!(r#"{{cluster="c1"}} |= "{needle}""#)),

@@ -25,7 +25,8 @@ const SERVICES: [&str; 12] = [
     "cart", "checkout", "catalog", "search", "payment", "shipping", "mail", "users", "gateway", "prices",
     "stock", "ads",
 ];
-/// Each query runs cold once after each of `RESTARTS` restarts, and warm `REPEATS` times.
+/// Each query runs cold once after each of `RESTARTS` restarts. It runs `REPEATS` times with all caches
+/// filled (warm), and as often without the results cache (uncached).
 const RESTARTS: u32 = 5;
 const REPEATS: u32 = 50;
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(300);

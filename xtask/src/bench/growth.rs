@@ -15,7 +15,7 @@ use skald_harness::workspace;
 use super::product::{self, Options};
 
 const DAY: i64 = 86_400_000_000_000;
-/// The first day of the table: 1990-01-01.
+/// The first day of the table, 1990-01-01, in days since the Unix epoch.
 const FIRST_DAY: i64 = 7305;
 const DAYS_PER_FLUSH: usize = 20;
 const APPS: u64 = 20;
@@ -142,7 +142,9 @@ pub(super) struct Cost {
     wall: Duration,
     /// CPU time in seconds.
     pub(super) cpu: f64,
+    /// Object store requests.
     requests: f64,
+    /// Bytes that the server read.
     bytes: f64,
 }
 

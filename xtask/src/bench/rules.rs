@@ -1,6 +1,7 @@
 //! Measures the cost of rules that are evaluated every minute over the corpus.
 //!
-//! The corpus covers one day in the past. The rules use an `offset` into that day, which simulates live data.
+//! The corpus is one day of generated logs in the past. The rules use an `offset` into that day, which
+//! simulates live data.
 
 use std::fmt::Write as _;
 use std::thread::sleep;
@@ -70,6 +71,7 @@ pub(super) fn run(options: &Options, rules: usize) -> Result<bool> {
         groups += 1;
     }
 
+    // Exclude the first evaluation of each group, which runs with cold caches.
     while client.metric("loki_prometheus_rule_group_iterations_total")? < f64::from(groups) {
         sleep(Duration::from_millis(100));
     }

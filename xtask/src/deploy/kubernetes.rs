@@ -1,4 +1,4 @@
-//! Validates rendered manifests against the Kubernetes schemas and the project's own rules.
+//! Validates rendered manifests against the Kubernetes schemas and the rules in [`super::references`].
 
 use std::path::PathBuf;
 

@@ -1,3 +1,5 @@
+//! Tests of the authentication middleware, the password cache and the users file.
+
 use axum::Router;
 use axum::body::Body;
 use axum::middleware::from_fn_with_state;
@@ -12,6 +14,7 @@ use super::*;
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
+/// Returns a users file with one user and one token. The token uses `rights`, the alias of `permissions`.
 fn users_yaml() -> String {
     let (password, token) = (hash_password("s3cret:with colon").unwrap(), hash_token(TOKEN).unwrap());
     format!(
@@ -107,6 +110,7 @@ async fn reload_invalidates_cached_password() {
         hash_password("new").unwrap()
     );
     std::fs::write(&auth.config.file, updated).unwrap();
+    // A change is applied once two consecutive polls have read it.
     assert!(auth.users.poll().unwrap().is_none() && auth.users.poll().unwrap().is_some());
     assert_eq!(send(&auth, Access::Read, &headers).await.0, 401);
     let user = basic("grafana", "new");
@@ -123,6 +127,7 @@ async fn invalid_password_flood_does_not_starve_other_clients() {
         let (auth, peer) = (auth.clone(), PeerAddress([10, 0, 0, host].into()));
         async move { auth.authenticate(&headers, Some(peer)).await.is_ok() }
     };
+    // One address floods the verifier. A valid login from another must overtake most of its attempts.
     let mut attempts = futures::stream::FuturesUnordered::new();
     for i in 0..20 {
         attempts.push(log_in(1, "grafana", format!("wrong {i}")).boxed());

@@ -16,7 +16,7 @@ use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::units::format_bytes;
 
-/// A class of request bodies with its own budget: pushes or forms.
+/// A kind of request body with its own budget: pushes or forms.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BodyKind {
     /// Plural noun used in messages.
@@ -61,7 +61,9 @@ pub(crate) struct BodyBudgetConfig {
 pub(crate) struct BodyBudget {
     pub(super) kind: BodyKind,
     pub(super) config: BodyBudgetConfig,
+    /// Three quarters of the capacity, for large requests.
     large: MemoryBudget,
+    /// The remaining quarter. Every request starts here.
     small: MemoryBudget,
     /// Tracks clients that are still sending a body.
     pub(super) slow_clients: SlowClients,
@@ -187,6 +189,7 @@ impl BodyReservation {
         let is_small = !self.is_large
             && bytes
                 <= (config.capacity / SMALL_REQUEST_DIVISOR).max(MIN_SMALL_REQUEST_LIMIT).min(small.total());
+        // A request that becomes large moves its whole reservation from `small` to `large`.
         if !is_small && !self.is_large {
             let mut metered = self.budget.empty_metered(large);
             if !slow_clients.grow_with_eviction(&mut metered.reservation, bytes, config.max_wait).await {

@@ -16,7 +16,8 @@ td.n{text-align:right;font-variant-numeric:tabular-nums}tr.bad td{background:#ff
 p{max-width:45em}@media(prefers-color-scheme:dark){body{background:#181818;color:#ddd}\
 th,td{border-color:#444}tr.bad td{background:#3a1d1a}a{color:#8bf}}</style>";
 
-/// Renders the ring, with a Forget button for each dead ingester.
+/// Renders the ring, with a Forget button for each dead ingester that is still registered, which means that
+/// it may hold unflushed entries.
 pub(super) fn render_ring(rows: &[MemberStatus], now: Timestamp) -> String {
     let mut page = format!("{HTML_HEAD}<title>Skald: ring</title></head><body>\n<h1>Ingester ring</h1>\n");
     page.push_str(

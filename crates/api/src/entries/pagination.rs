@@ -21,7 +21,8 @@ pub(super) struct Cursor {
     key: Option<u128>,
 }
 
-/// Identifies an entry among its ties. Depends only on the entry, so it is stable across requests.
+/// Identifies an entry among its ties, by combining the hash of its content with its stream ID. Depends only
+/// on the entry, so it is stable across requests.
 fn entry_key(entry: &LogEntry) -> u128 {
     entry.identity.0 ^ u128::from(entry.stream.0)
 }
@@ -108,6 +109,7 @@ impl Paginator {
     pub(super) fn advance(&mut self, mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
         let limit = self.query.limit.max(1);
         let is_forward = self.query.direction == Direction::Forward;
+        // A result with fewer entries than the limit is the last page.
         let Some(last_timestamp) = entries.last().map(|e| e.timestamp).filter(|_| entries.len() >= limit)
         else {
             self.is_done = true;
@@ -122,6 +124,7 @@ impl Paginator {
         }
         // Too many entries share the last timestamp, so split them.
         self.order_ties(&mut entries[first_tie..]);
+        // A cursor names the entry before it in forward order. Going backward, that is the next page's first.
         let key = entry_key(&entries[if is_forward { limit - 1 } else { limit }]);
         entries.truncate(limit);
         self.seek(Cursor { timestamp: last_timestamp, key: Some(key) });
@@ -142,7 +145,8 @@ impl Paginator {
     }
 
     /// Makes the backward order of `ties` the exact reverse of their forward order, so that a cursor between
-    /// them is valid in both directions. The frontend reverses the entries of each stream, but not the streams.
+    /// them is valid in both directions. The frontend reverses the entries of each stream, but not the
+    /// streams.
     fn order_ties(&self, ties: &mut [LogEntry]) {
         if self.query.direction == Direction::Backward {
             ties.sort_by(|a, b| b.labels.stream.cmp(&a.labels.stream).then_with(|| b.stream.cmp(&a.stream)));

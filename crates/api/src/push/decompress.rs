@@ -64,6 +64,8 @@ struct Decompressor {
 
 impl Decompressor {
     fn new(body: Bytes, compression: Compression, limit: usize) -> Result<Self, Error> {
+        // `hint` is the expected output size: what the body declares, or else 4 times its size. A declared
+        // size is untrusted, so it is capped at 64 times the body's size.
         let (decoder, decoder_bytes, hint): (Box<dyn Read + Send>, _, _) = match compression {
             Compression::None => (Box::new(body.reader()), 0, 0),
             Compression::Gzip => {
@@ -147,6 +149,7 @@ const DEFLATE_DECODER_BYTES: usize = 64 << 10;
 /// Memory usage of a Zstandard decoder excluding its window, in bytes.
 const ZSTD_DECODER_BYTES: usize = 384 << 10;
 
+/// Checks the 10-byte header's magic number and method (8 is DEFLATE). The messages are those of Go's `gzip`.
 fn check_gzip_header(body: &[u8]) -> Result<(), Error> {
     let message = match body {
         [] => "EOF",
@@ -172,6 +175,8 @@ impl ZstdFrameHeader {
         const MIN_WINDOW: usize = 1 << 10;
         let content_size = zstd::zstd_safe::get_frame_content_size(body).ok().flatten();
         let content_size = content_size.and_then(|n| usize::try_from(n).ok());
+        // After the magic number, flag 0x20 marks a single-segment frame, whose window is its whole content.
+        // Otherwise the next byte encodes the window as a 5-bit exponent and a 3-bit mantissa.
         let window_size = match body {
             [0x28, 0xb5, 0x2f, 0xfd, flags, ..] if flags & 0x20 != 0 => content_size.unwrap_or(0),
             [0x28, 0xb5, 0x2f, 0xfd, _, descriptor, ..] => {
@@ -199,6 +204,8 @@ fn zstd_decoder(
 
 /// Returns the memory usage of an LZ4 frame decoder, in bytes. It buffers at most three blocks.
 fn lz4_decoder_bytes(body: &[u8]) -> usize {
+    // After the magic number and the flags, bits 4 to 6 encode the maximum block size: 4 is 64 KiB, and 7 is
+    // 4 MiB. For any other header, assume the 8 MiB blocks of the legacy frame format.
     let block = match body {
         [0x04, 0x22, 0x4d, 0x18, _, block, ..] => 1_usize << (8 + 2 * u32::from((block >> 4 & 7).max(4))),
         _ => 8 << 20,
@@ -263,6 +270,7 @@ mod tests {
 
     #[tokio::test]
     async fn accounts_for_actual_size_despite_misleading_gzip_trailer() {
+        // The body ends with the trailer of an empty gzip member, which declares a size of 0.
         let misleading = [gzip(&vec![b'x'; 10 << 20]), gzip(b"")].concat();
         assert_eq!(run(misleading.clone(), Compression::Gzip, 64 << 20).await.unwrap().len(), 10 << 20);
         let mut reservation = budget(8 << 20).empty_reservation();

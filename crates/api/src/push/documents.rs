@@ -158,6 +158,7 @@ async fn read_and_decode<T: Decoded>(
     let (body, mut reservation) = state.read_body(&parts.headers, body).await?;
     let body = state.decompress(&mut reservation, body, parse_content_encoding(&parts.headers)?).await?;
     let now = state.clock.now();
+    // A first guess at the memory for entry offsets and labels. Decoding is retried if it is too low.
     let estimate = body.len() + 4096;
     let work = move |budget| decode(body.clone(), &mapping, now, budget);
     let budget = DecodeBudget::from_limits(&limits);
@@ -415,6 +416,7 @@ impl<'a> PushBuilder<'a> {
 /// Returns the raw JSON value of a field. `name` may be a dot-separated path into nested objects.
 fn find_field<'a>(document: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, SyntaxError> {
     let path = name.split_once('.');
+    // A key that equals the whole name, dots included, takes precedence over a nested field.
     let (mut found, mut inner) = (None, None);
     let mut reader = Reader::new(document);
     let mut key = Vec::new();
@@ -459,6 +461,7 @@ fn parse_timestamp(value: &Value) -> Option<Timestamp> {
         },
         _ => return None,
     };
+    // The thresholds are March 1973 in the finer unit and the year 5138 in the coarser one.
     Some(match number.unsigned_abs() {
         0..100_000_000_000 => number.saturating_mul(1_000_000_000),
         100_000_000_000..100_000_000_000_000 => number.saturating_mul(1_000_000),

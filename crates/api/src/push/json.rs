@@ -123,6 +123,7 @@ impl Decoder<'_> {
                 self.reader.skip_value()?;
                 continue;
             }
+            // If the key is repeated, the last value wins.
             self.streams.clear();
             if self.reader.consume_null()? {
                 continue;
@@ -148,6 +149,7 @@ impl Decoder<'_> {
     }
 
     fn decode_stream(&mut self) -> Result<(), DecodeError> {
+        // Before the vector grows, reject a flood of tiny streams, which would expand many times in memory.
         if self.streams.len() == self.streams.capacity()
             && super::overhead_bytes(self.refs.len(), self.streams.len())
                 > super::max_overhead_bytes(self.reader.len())
@@ -194,6 +196,7 @@ impl Decoder<'_> {
             PushLabels::Text(text) => text.len(),
             PushLabels::Set(labels) => labels.packed().len(),
         };
+        // A vector that doubles briefly holds three slots per element: the old buffer and the new one.
         self.budget.try_reserve(label_bytes + 3 * size_of::<PushStream>())?;
         self.streams.push(PushStream { labels, entries: start..self.refs.len() as u32 });
         Ok(())

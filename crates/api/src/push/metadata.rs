@@ -1,4 +1,6 @@
 //! Encodes structured metadata as packed labels: sanitizes names, then sorts and deduplicates pairs.
+//!
+//! Packed labels are the flat byte encoding of `skald_model::Labels`. All push decoders share this module.
 
 use std::ops::Range;
 

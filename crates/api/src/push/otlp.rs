@@ -207,6 +207,7 @@ type Pairs = Vec<(String, String)>;
 impl PushBuilder<'_> {
     /// Adds the records of a resource and returns their count.
     fn add_resource(&mut self, logs: ResourceLogs) -> Result<usize, DecodeError> {
+        // `shared` is the metadata that every record inherits: the resource's, then the current scope's.
         let (mut labels, mut shared) = (Pairs::new(), Pairs::new());
         let resource = logs.resource.unwrap_or_default();
         self.split_attributes(&resource.attributes, OtlpRules::resource_action, &mut labels, &mut shared)?;
@@ -227,6 +228,7 @@ impl PushBuilder<'_> {
                 self.metadata.reserve_growth(&mut self.budget)?;
                 let mut extra_labels = scope_labels.clone();
                 if let Some(entry) = self.add_record(record, &mut extra_labels)? {
+                    // Covers a vector that grows by doubling, and the copy into `self.refs`.
                     self.budget.try_reserve(3 * size_of::<EntryRef>())?;
                     streams.add(extra_labels, entry);
                 }
@@ -259,6 +261,7 @@ impl PushBuilder<'_> {
             (timestamp, _) => timestamp as Timestamp,
         };
         let (start, old_capacity) = (self.lines.len(), self.lines.capacity());
+        // Half of the remaining budget, because growth is charged twice below.
         let max_len = start.saturating_add(self.budget.remaining_bytes / 2);
         value::write_value(&mut self.lines, record.body.as_ref(), max_len)?;
         // During reallocation, the old and the new buffer coexist.

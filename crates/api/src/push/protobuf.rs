@@ -100,6 +100,7 @@ impl From<BudgetExceeded> for ProtobufError {
     }
 }
 
+// Protobuf wire types.
 const VARINT: u8 = 0;
 const FIXED64: u8 = 1;
 pub(super) const LENGTH_DELIMITED: u8 = 2;
@@ -113,6 +114,7 @@ const MAX_DEPTH: u32 = 96;
 struct Decoder<'a> {
     body: &'a [u8],
     refs: Vec<EntryRef>,
+    /// For each stream, the range of its labels in `body` and of its entries in `refs`.
     streams: Vec<(Range<usize>, Range<u32>)>,
     metadata: MetadataPacker,
     /// Repaired copies of lines with invalid UTF-8. They are appended to the body.
@@ -169,6 +171,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
+    /// Rejects a flood of tiny entries or streams, which would expand to many times its size in memory.
     fn check_overhead(&self) -> Result<(), ProtobufError> {
         let overhead = super::overhead_bytes(self.refs.len(), self.streams.len());
         if overhead > super::max_overhead_bytes(self.body.len()) {
@@ -243,6 +246,7 @@ fn decode_pair(body: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<
     Ok((name, value))
 }
 
+/// Decodes a timestamp into `time`, as `(seconds, nanos)`. Protobuf merges a message field that is repeated.
 fn merge_timestamp(body: &[u8], range: Range<usize>, time: &mut (i64, i32)) -> Result<(), ProtobufError> {
     let mut fields = FieldReader::new(body, range, "Timestamp");
     while let Some((field_number, wire_type)) = fields.next_field()? {
@@ -312,6 +316,7 @@ impl<'a> FieldReader<'a> {
     #[inline]
     fn read_varint(&mut self) -> Result<u64, ProtobufError> {
         let rest = &self.body[self.offset..self.end];
+        // Fast paths for one and two bytes, which cover field keys and most lengths.
         match rest {
             [b, ..] if *b < 0x80 => {
                 self.offset += 1;

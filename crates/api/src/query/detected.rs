@@ -11,7 +11,9 @@ use super::params::Params;
 use super::{QueryState, request, response};
 use crate::error::{ApiError, HandlerResult};
 
+/// Default number of entries to sample.
 const DEFAULT_LINE_LIMIT: usize = 100;
+/// Default maximum number of fields or values to return.
 const DEFAULT_LIMIT: usize = 1000;
 
 /// `/loki/api/v1/detected_labels`
@@ -42,8 +44,8 @@ pub(crate) async fn fields(State(state): State<QueryState>, request: Request) ->
     Ok(respond("fields", fields.iter().map(field).collect(), Some(limit)))
 }
 
-/// `/api/v1/field-columns`: lists the fields that have a field column, each with the fraction of entries
-/// stored in blocks that have that column.
+/// `/api/v1/field-columns`: lists the `json` and `logfmt` fields that are stored in their own Parquet column,
+/// each with the fraction of entries in files that have that column.
 pub(crate) async fn field_columns(State(state): State<QueryState>, request: Request) -> HandlerResult {
     let (tenant, _, params) = state.parse_request(request).await?;
     let request = request::labels_request(&params, tenant, state.clock.now())?;

@@ -9,6 +9,7 @@ use skald_model::{LabelsRef, Timestamp};
 pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     let bytes = text.as_bytes();
+    // `bytes[run_start..pos]` needs no escaping and has not been copied to `out` yet.
     let mut run_start = 0;
     let mut pos = 0;
     while let Some(skip) = bytes[pos..].iter().position(|b| MAY_NEED_ESCAPE[usize::from(*b)]) {

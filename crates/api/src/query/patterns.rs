@@ -13,6 +13,7 @@ pub(crate) async fn patterns(State(state): State<QueryState>, request: Request) 
     let (tenant, _, params) = state.parse_request(request).await?;
     let (start, end) = request::time_bounds(&params, state.clock.now())?;
     let step = match params.first("step") {
+        // As in range queries, the default is whole seconds and yields about 250 points.
         "" => (end.saturating_sub(start) / (250 * SECOND)).max(1) * SECOND,
         text => time::parse_seconds_or_duration(text).map_err(ApiError::bad_request)?,
     };

@@ -25,8 +25,8 @@ pub(crate) trait RowWriter: Send + 'static {
     fn write_next(&mut self, out: &mut Vec<u8>) -> bool;
 }
 
-/// Encodes a query result as JSON. `flags` only affect log stream results. `explain` adds the executed plan to
-/// the statistics.
+/// Encodes a query result as JSON. `flags` only affect log stream results. `explain` adds the executed plan
+/// to the statistics.
 pub(crate) fn respond(response: QueryResponse, flags: &EncodingFlags, explain: bool) -> Response {
     let mut prefix = b"{\"status\":\"success\",".to_vec();
     if !response.warnings.is_empty() {

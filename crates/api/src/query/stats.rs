@@ -1,4 +1,7 @@
 //! Encodes query statistics in Loki's format. Statistics that Skald does not track are reported as 0.
+//!
+//! Skald's blocks (Parquet files) are reported as Loki's chunks, and entries in ingester memory as head
+//! chunks.
 
 use std::io::Write as _;
 
@@ -83,7 +86,8 @@ fn write_caches(out: &mut Vec<u8>, stats: &QueryStats) {
     out.push(b'}');
 }
 
-/// Appends `,"explain":{"steps":[…],"rejections":[…]}`.
+/// Appends `,"explain":{"steps":[…],"rejections":[…]}`: the stages of execution that ran, and why
+/// cheaper ones were not used.
 fn write_explain(out: &mut Vec<u8>, explain: &Explain) {
     out.extend_from_slice(b",\"explain\":{\"steps\":[");
     for (i, (step, stats)) in explain.steps.iter().enumerate() {
@@ -117,7 +121,7 @@ fn finite_or_zero(seconds: f64) -> f64 {
     if seconds.is_finite() { seconds } else { 0.0 }
 }
 
-/// Loki's `store` section: statistics for reading blocks (querier) or in-memory segments (ingester).
+/// Loki's `store` section: statistics for reading blocks (querier) or unflushed entries (ingester).
 #[derive(Default)]
 struct StoreStats {
     chunk_refs: u64,

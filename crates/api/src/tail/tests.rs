@@ -1,3 +1,5 @@
+//! Tests that tail batches are encoded as Loki's WebSocket frames.
+
 use std::sync::Arc;
 
 use skald_model::{EntryHash, EntryLabels, Labels, LogEntry, StreamId};

@@ -26,6 +26,7 @@ fn api_with_auth() -> Api {
     build_api(deps(&Arc::new(MockServices::default()), Config::default(), auth)).unwrap()
 }
 
+/// Returns the token of the account that has `permission`. Repetition makes it long enough to be valid.
 fn token(permission: &str) -> String {
     permission.repeat(16)
 }

@@ -25,6 +25,7 @@ fn request(headers: &[(&str, &str)], body: impl Into<Body>) -> Request<Body> {
 
 /// Returns a protobuf push for `{a="b"}` with one entry, `x`, at 1 ns.
 fn protobuf_message() -> Vec<u8> {
+    // `0x0a` and `0x12` start the length-delimited fields 1 and 2, and `0x10` the integer field 2.
     let entry = [&[0x0a, 2, 0x10, 1][..], &[0x12, 1, b'x']].concat();
     let labels = b"{a=\"b\"}";
     let stream = [&[0x0a, labels.len() as u8][..], labels, &[0x12, entry.len() as u8], &entry].concat();

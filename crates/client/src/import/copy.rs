@@ -1,4 +1,7 @@
 //! Copies one time slice: pages through the source, pushes to the target, and verifies the entry counts.
+//!
+//! A slice is a part of the import's time range, up to an hour long. The source and the target are the two
+//! servers.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -113,6 +116,7 @@ impl Copier {
             if estimates.is_empty() {
                 estimates = self.estimate_lines(slice, &selector).await?;
             }
+            // Aim for 80% of a page, so that a low estimate rarely costs a second request.
             let max_lines = self.max_lines.load(Ordering::Relaxed).min(INITIAL_PAGE_LINES) * 4 / 5;
             let weight = |stream: &Arc<LabelMap>| 1 + estimates.get(stream).copied().unwrap_or_default();
             let groups = split_by_weight(streams, selector.matchers, &weight, max_lines);
@@ -131,6 +135,7 @@ impl Copier {
         let entries = self.fetch_page(&mut pager, selector).await?.unwrap_or_default();
         let is_exhausted = matches!(pager.next_request(), Ok(None));
         let end = entries.last().filter(|_| !is_exhausted).map_or(slice.end, |last| last.timestamp + 1);
+        // The first page covers `slice.start..end`. Assume the same rate for the rest of the slice.
         let pages = ((slice.end - slice.start) / (end - slice.start).max(1)) as u64;
         let mut estimates = HashMap::new();
         for entry in entries {
@@ -146,7 +151,8 @@ impl Copier {
         report: &mut CopyReport,
         progress: &Progress,
     ) -> Result<()> {
-        // Always read forward, even if the newest slices go first, to preserve the order of ties.
+        // Always read forward, even if the newest slices go first, to preserve the order of entries with
+        // equal timestamps (ties).
         let mut dedup = Deduplicator::default();
         let mut remaining = slice;
         while remaining.start < remaining.end {

@@ -1,4 +1,7 @@
 //! Progress reporting and the final summary of an import.
+//!
+//! Progress is the fraction of the time range that finished slices cover. A slice is the part of the range
+//! that one worker copies at a time.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -18,6 +18,7 @@ pub(super) type Group<'a> = (Vec<Matcher>, Vec<&'a Arc<LabelMap>>);
 /// which yields a single group.
 pub(super) fn partition(streams: &[Arc<LabelMap>]) -> Vec<Group<'_>> {
     let mut remaining: Vec<&Arc<LabelMap>> = streams.iter().filter(|stream| !stream.is_empty()).collect();
+    // `absent` requires the names picked so far to be missing, which keeps the selectors disjoint.
     let (mut groups, mut absent) = (Vec::new(), Vec::new());
     while !remaining.is_empty() {
         let mut name_counts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -37,6 +38,8 @@ pub(super) fn partition(streams: &[Arc<LabelMap>]) -> Vec<Group<'_>> {
 
 /// Splits a group on its highest-cardinality label into groups that weigh at most `max_weight`. A group is
 /// left intact if no label shared by all of its streams has more than one value.
+///
+/// `weight` returns the cost of one stream, such as its estimated number of lines.
 pub(super) fn split_by_weight<'a>(
     streams: Vec<&'a Arc<LabelMap>>,
     matchers: Vec<Matcher>,
@@ -64,6 +67,7 @@ pub(super) fn split_by_weight<'a>(
     let with_matcher =
         |op, value: &str| matchers.iter().cloned().chain([matcher(name, op, value)]).collect::<Vec<_>>();
     let mut groups = Vec::new();
+    // Pack values into `name=~"a|b|…"` groups. A value that is too heavy by itself is split on another label.
     let (mut group, mut regex) = (Vec::new(), String::new());
     for (value, value_streams) in by_value {
         if exceeds_weight(&value_streams) {

@@ -5,7 +5,8 @@ use std::sync::{Mutex, PoisonError};
 
 use skald_model::time::{SECOND, TimeRange};
 
-/// Candidate slice lengths. Each divides an hour evenly, so slice boundaries are the same in every run.
+/// Candidate slice lengths, of which the longest that yields [`MIN_SLICES`] is used. Each divides an hour
+/// evenly, so slice boundaries are the same when an import is resumed.
 const SLICE_SECONDS: [i64; 8] = [3600, 1800, 900, 600, 300, 60, 10, 1];
 /// Minimum number of slices to aim for, so that all workers stay busy until the end.
 const MIN_SLICES: i64 = 48;

@@ -1,7 +1,8 @@
 //! The state file that checkpoints an import.
 //!
-//! The file is append-only JSON Lines: a header with the job and its time range, then one record per
-//! completed slice. A record torn by a crash is ignored, so its slice is copied again.
+//! The file is append-only JSON Lines: a header with the job (the arguments that identify the import) and its
+//! time range, then one record per completed slice of that range. A record torn by a crash is ignored, so its
+//! slice is copied again.
 
 use std::collections::HashSet;
 use std::fs::{File, OpenOptions};

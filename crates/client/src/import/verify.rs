@@ -1,4 +1,4 @@
-//! Verifies an imported slice by comparing per-stream entry counts with the target.
+//! Verifies an imported time slice by comparing per-stream entry counts with the target server.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -118,6 +118,7 @@ fn send_lines<R: Read>(
             }
         };
         let line = line.map(|text| Line { text, location: format!("{name}, line {line_number}") });
+        // 64 bytes approximate the overhead of a `Line`, so that blank lines also fill a chunk.
         chunk.bytes += line.as_ref().map_or(0, |line| line.text.len()) + 64;
         chunk.lines.push(line);
         let may_block = input.buffer().is_empty();

@@ -13,7 +13,7 @@ const RESUME_OVERLAP_NANOS: i64 = 10 * SECOND;
 /// The oldest entries are evicted beyond this count, which takes about 3 MB.
 const MAX_ENTRIES: usize = 50_000;
 
-/// A bounded FIFO of the timestamps and fingerprints of recently emitted entries.
+/// A bounded FIFO of the timestamps and fingerprints (content hashes) of recently emitted entries.
 #[derive(Debug, Default)]
 pub(super) struct RecentEntries {
     newest: Option<Timestamp>,

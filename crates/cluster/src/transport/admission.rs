@@ -3,6 +3,8 @@
 //! A 64 KB packet can decompress to 200 MB, and a 70-byte SYN is answered with the entire cluster state. The
 //! decompressed size is therefore checked before decoding, and unknown peers (those that this process has not
 //! sent a SYN to) are rate-limited.
+//!
+//! In chitchat, a gossip round is a SYN, a SYN-ACK and an ACK. Only a SYN may come from an unknown peer.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -56,6 +58,7 @@ impl RejectReason {
 
 /// Tracks known peers and rate-limits unknown ones.
 pub(super) struct Admission {
+    /// When this process last sent each peer a SYN.
     known_peers: HashMap<SocketAddr, Instant>,
     /// Tokens available to unknown peers, as of `last_refill`.
     tokens: f64,
@@ -69,6 +72,7 @@ impl Admission {
 
     /// Records that this process sent a SYN to `address`, which makes it a known peer.
     pub(super) fn record_syn(&mut self, address: SocketAddr, now: Instant) {
+        // Evict expired peers only when the map is about to grow, which amortizes the scan.
         if self.known_peers.len() >= self.known_peers.capacity() {
             self.known_peers.retain(|_, at| now.duration_since(*at) < KNOWN_PEER_TTL);
         }

@@ -6,6 +6,7 @@ use skald_model::StreamId;
 
 use super::*;
 
+/// Builds a member whose gRPC port derives from the length of its name, hence names such as `bb` and `ccc`.
 fn member(name: &str, state: State, roles: &[Role], has_grpc: bool) -> MemberInfo {
     MemberInfo {
         name: name.into(),

@@ -21,6 +21,7 @@ pub(super) fn print_clients(configs: &[ClientConfig]) {
 /// Prints the timestamp, labels and line of each entry.
 #[expect(clippy::print_stdout, reason = "a dry run writes to standard output")]
 pub(super) fn print_entries(delivery: &Delivery) {
+    // Every client receives the same entries, so print only the first client's.
     let Some(pushes) = delivery.pushes.first() else { return };
     for push in pushes {
         let request = match PushRequest::from_snappy(&push.batch.body, MAX_BATCH_BYTES) {

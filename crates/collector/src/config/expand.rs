@@ -2,7 +2,8 @@
 
 /// Expands `${NAME}` and its shell-style variants, such as `${NAME:-default}`.
 ///
-/// `$NAME` without braces is left unchanged. `$${NAME}` is an escape that yields the literal `${NAME}`.
+/// `$NAME` without braces is left unchanged. `$${NAME}` is an escape that yields the literal `${NAME}`, and
+/// two backslashes yield one.
 pub(crate) fn expand_env(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -47,6 +48,9 @@ fn find_closing_brace(text: &str) -> Option<usize> {
 }
 
 /// Evaluates the expression between `${` and `}`.
+///
+/// The operators are Bash's, with Promtail's deviations: `:?` supplies a default instead of failing, `:+` has
+/// no effect, and prefixes, suffixes and search strings are literals rather than patterns.
 fn evaluate(expression: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
     if let Some(name) = expression.strip_prefix('#') {
         return Ok(lookup(name).unwrap_or_default().chars().count().to_string());

@@ -37,11 +37,11 @@ pub(crate) struct ScrapeConfig {
     pub(crate) syslog: Option<Syslog>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes_events: Option<KubernetesEvents>,
-    // Fields of type `Value` below are parsed only so that `unsupported` can report them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) journal: Option<Journal>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) gelf: Option<Gelf>,
+    // Fields of type `Value` below are parsed only so that `unsupported` can report them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kafka: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,7 +98,7 @@ impl ScrapeConfig {
             || self.unsupported().next().is_some()
     }
 
-    /// Returns `true` if a source other than files is configured.
+    /// Returns `true` if the job has a *receiver*: any source other than files.
     pub(crate) fn has_receivers(&self) -> bool {
         !self.docker_sd_configs.is_empty()
             || self.loki_push_api.is_some()
@@ -240,6 +240,7 @@ pub(crate) struct SyslogTls {
 pub(crate) struct Journal {
     /// Entries older than this are skipped.
     pub(crate) max_age: Period,
+    /// Whether the line is the entire entry as JSON instead of its `MESSAGE` field.
     pub(crate) json: bool,
     pub(crate) labels: BTreeMap<String, String>,
     /// The journal directory. Defaults to the system's journal directories if empty.

@@ -6,6 +6,7 @@ use skald_runtime::tls::ServerTlsConfig;
 
 use super::values::Period;
 
+/// Declares `ServerConfig`. The arguments are the Promtail settings that are accepted but ignored.
 macro_rules! server_config {
     ($($unused:ident)*) => {
         /// Settings of an HTTP server. Private fields are accepted for Promtail compatibility but ignored.

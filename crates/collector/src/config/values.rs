@@ -33,6 +33,7 @@ impl Period {
 impl<'de> Deserialize<'de> for Period {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
+        // A bare integer is in nanoseconds, like Go's `time.Duration`.
         if let Ok(nanos) = text.parse() {
             return Ok(Self(Duration::from_nanos(nanos)));
         }

@@ -119,8 +119,10 @@ impl ConsulDiscoverer {
     fn target_group(&self, entry: &ServiceEntry) -> TargetGroup {
         let ServiceEntry { node, service, checks } = entry;
         let separator = &self.config.tag_separator;
+        // The service's health is the first of these states that any of its checks is in.
         let states = ["maintenance", "critical", "warning"];
         let health = states.iter().find(|state| checks.iter().any(|check| check.status == **state));
+        // Separators at both ends let a relabeling regex match a tag regardless of its position.
         let tags = format!("{separator}{}{separator}", service.tags.join(separator));
         let mut labels = TargetLabels::new();
         let mut set =

@@ -125,6 +125,8 @@ mod tests {
             (discoverer.refresh(), discoverer.groups().len())
         };
         let one_group = r#"[{"targets": ["x"], "labels": {"__path__": "/a"}}]"#;
+        // A new file, an unchanged one, an invalid one and an empty one. Each result is whether the file
+        // changed, and the number of groups.
         let results = [one_group, one_group, "[{", "[]"].map(&mut write_and_refresh);
         assert_eq!(results, [(true, 1), (false, 1), (true, 1), (true, 0)]);
     }

@@ -39,6 +39,7 @@ impl KubernetesDiscoverer {
     pub(super) async fn run(self, sink: GroupSink) {
         let attach_metadata = self.config.attach_metadata;
         let mut nodes = self.informer::<Node>("v1", "nodes", Role::Node, attach_metadata.node);
+        // Namespaces have no role of their own, so they use `Role::Unset`.
         let mut namespaces =
             self.informer::<Namespace>("v1", "namespaces", Role::Unset, attach_metadata.namespace);
         match self.config.role {

@@ -58,11 +58,14 @@ pub(super) struct Batch {
     by_labels: HashMap<Vec<(String, String)>, usize>,
     /// Fast path: the stream of the previous entry, which the next entry usually shares.
     last_stream: Option<usize>,
+    /// The label key of `last_stream`.
     last_key: Vec<u8>,
+    /// Scratch buffer for the current entry's label key.
     key: Vec<u8>,
     /// Indexes of the streams that have entries in this batch.
     active_streams: Vec<usize>,
     bytes: u64,
+    /// Size of the formatted labels of the active streams.
     label_bytes: u64,
     opened_at: Option<Timestamp>,
     has_generated_timestamps: bool,
@@ -108,7 +111,8 @@ impl Batch {
         self.opened_at.map(|opened_at| opened_at.saturating_add(self.config.max_wait))
     }
 
-    /// Returns `true` if the batch has reached its size limit.
+    /// Returns `true` if the batch has reached its size limit. Labels have a looser limit of their own, which
+    /// bounds a batch of many streams with short lines.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= self.config.max_bytes
             || self.label_bytes >= self.config.max_bytes.saturating_mul(4).max(1 << 20)
@@ -142,6 +146,7 @@ impl Batch {
         } else {
             let metadata: Vec<_> =
                 entry.metadata().map(|(name, value)| (self.names.resolve(name), value)).collect();
+            // If a name is repeated, its first value wins.
             let mut pairs: Vec<(&[u8], &[u8])> = vec![];
             for (name, value) in &metadata {
                 if !pairs.iter().any(|(other, _)| *other == name.as_bytes()) {

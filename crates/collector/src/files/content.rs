@@ -86,6 +86,7 @@ impl DecompressingReader {
 
     /// Returns at least `min_len` bytes from `position`, or fewer at EOF. `position` must never decrease.
     pub(crate) fn fill(&mut self, position: u64, min_len: usize) -> io::Result<&[u8]> {
+        // Decompress and discard everything before `position`, 64 KiB at a time.
         while self.position + (self.buffer.len() as u64) < position {
             self.position += self.buffer.len() as u64;
             self.buffer.clear();

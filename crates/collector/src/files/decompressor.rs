@@ -23,6 +23,7 @@ pub(crate) struct Decompressor {
     pub(crate) name: Arc<str>,
     pub(crate) counters: Arc<FileCounters>,
     labels: Arc<LabelSet>,
+    /// The hash of the target that matched the file.
     target: u64,
     compression: Compression,
     /// The end of the configured `initial_delay`.
@@ -40,7 +41,7 @@ struct CompressedFile {
     offset: u64,
     /// Number of lines before `offset`.
     line_number: u64,
-    /// Number of lines that an earlier run has already delivered.
+    /// Number of lines that were delivered before the last restart.
     lines_to_skip: u64,
 }
 
@@ -107,6 +108,7 @@ impl CompressedFile {
         ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> io::Result<(u64, bool)> {
+        // Grow the chunk until it contains a complete line or the end of the file.
         let mut min_len = super::BUFFER_BYTES;
         let bytes = loop {
             let bytes = self.reader.fill(self.offset, min_len)?;

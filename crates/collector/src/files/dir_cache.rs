@@ -10,7 +10,9 @@ use std::time::{Duration, SystemTime};
 /// File system timestamps are coarse: two changes within this interval may result in the same mtime.
 const MTIME_GRANULARITY: Duration = Duration::from_secs(2);
 
-/// Cached listings of the directories that scans have visited. A listing is validated at most once per round.
+/// Cached listings of the directories that scans have visited.
+///
+/// A *round* is one pass over the files, such as a scan. A listing is validated at most once per round.
 #[derive(Default)]
 pub(crate) struct DirCache {
     listings: HashMap<PathBuf, Listing>,

@@ -44,6 +44,7 @@ impl GlobPattern {
         self.find_along(prefix.is_absolute(), &names, dir_cache)
     }
 
+    /// Returns the matching files whose paths start with the components in `prefix`.
     fn find_along(&self, is_absolute: bool, prefix: &[&OsStr], dir_cache: &mut DirCache) -> Vec<PathBuf> {
         let root = Path::new(if is_absolute { "/" } else { "" });
         let mut found = vec![];
@@ -93,7 +94,10 @@ fn expand_braces(pattern: &str) -> Vec<String> {
     vec![pattern.into()]
 }
 
-/// Collects the files below `dir` that match `segments`. Follows only `prefix_names` while any remain.
+/// Collects the files below `dir` that match `segments`.
+///
+/// `prefix_names` restricts the search to one subtree: while any remain, only the entry with the first name
+/// is visited and `dir` is not listed. `depth` counts the directories that `**` has descended into.
 fn walk(
     dir: &Path,
     segments: &[Segment],
@@ -140,6 +144,7 @@ fn walk(
         let path = dir.join(name);
         found.extend(path.is_file().then_some(path));
     }
+    // `**` also matches zero directories.
     if matches!(segment, Segment::Recursive) {
         walk(dir, rest, depth, prefix_names, dir_cache, found);
     }

@@ -1,4 +1,9 @@
 //! Reads complete lines from one open file, and tracks the state for resuming after a rotation or restart.
+//!
+//! Lines go to the job's feed, which batches them and advances the file's [`Checkpoint`] once they are
+//! acknowledged. A *fingerprint* is a hash of the file's first bytes. A [`ReadTime`] records when a byte
+//! range was first read, so that its lines get the same timestamps if they are read again. A *run* is one
+//! lifetime of the collector process.
 
 use std::fs::Metadata;
 use std::io;
@@ -274,6 +279,7 @@ impl OpenFile {
                 self.prefix = None;
             }
         }
+        // Slide the window: keep as many old bytes as fit in front of the new ones.
         let (last, len) = &mut self.last_bytes;
         let new = &consumed[consumed.len().saturating_sub(MAX_LAST_BYTES)..];
         let overlap = (*len).min(MAX_LAST_BYTES - new.len());
@@ -352,6 +358,7 @@ impl OpenFile {
         let range = self.read_time(end as u64, now);
         let end = end.min((range.end - self.position) as usize);
         let (first, file) = (self.position, self.feed_id);
+        // A line's timestamp is the read time plus 1 ns per byte of its offset, which keeps lines in order.
         let line_info = |from: usize| {
             let start = first + from as u64;
             (range.time.saturating_add((start - range.start) as i64), Origin { file, start })
@@ -414,6 +421,7 @@ impl OpenFile {
                 last.end = range.end;
                 return *last;
             }
+            // Bound the list between saves by dropping the acknowledged ranges.
             if ranges.len() >= 64 {
                 ranges.retain(|range| range.end > acknowledged);
             }

@@ -6,6 +6,9 @@
 //! - The sidecar file, `<positions file>.files`, is a log of JSON lines. Its [`FileRecord`]s hold the inodes
 //!   and fingerprints needed to find rotated files, and the read times that give resent lines their original
 //!   timestamps.
+//!
+//! A *run* is one lifetime of the collector process. A *cursor* is the position of a source other than a
+//! file, stored as a string in the positions file.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -310,6 +313,8 @@ impl Positions {
         self.write(|_| false)
     }
 
+    /// Writes the changed records to the sidecar, and then the positions file if `should_write_positions`
+    /// returns `true`. Returns `false` on failure.
     fn write(&self, should_write_positions: impl FnOnce(&State) -> bool) -> bool {
         let update_guard = self.update_lock.write();
         let changed = self.changed.take();
@@ -510,7 +515,8 @@ fn parse_sidecar(text: &str) -> Option<(CommitMarker, RecordsByPath)> {
         }
         // A crash may have left a partial last line.
         let Ok(found) = serde_json::from_str(line) else { break };
-        // Appended records replace earlier ones with the same key.
+        // The records before the first marker are a full snapshot. Later ones were appended, and replace
+        // earlier ones with the same key.
         let is_appended = marker.is_some();
         let CommitMarker { removed, .. } = marker.insert(found);
         for key in removed.drain(..) {

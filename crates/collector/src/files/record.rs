@@ -1,5 +1,7 @@
 //! Persistent per-file state: the checkpointed position, and the inode and fingerprint that identify a file
 //! after rotation.
+//!
+//! A [`TrackedFile`] holds this state while the file is being read. `Positions` saves it as a [`FileRecord`].
 
 use std::fs::{self, File};
 use std::io;
@@ -90,7 +92,7 @@ pub(crate) struct FileRecord {
     /// The newest file that had already been rotated when reading of this file started.
     #[serde(rename = "after")]
     pub(crate) predecessor: Option<FileIdentity>,
-    /// Whether the record was created in this run rather than loaded from disk.
+    /// Whether this process created the record, as opposed to loading it from disk.
     #[serde(skip)]
     pub(crate) is_from_this_run: bool,
 }
@@ -109,7 +111,7 @@ impl FileRecord {
     }
 }
 
-/// The live state of a file that is being read. Updating or dropping it sets its checkpoint's change flag.
+/// The live state of a file that is being read. Updating or dropping it sets its checkpoint's [`DirtyFlag`].
 #[derive(Debug)]
 pub(crate) struct TrackedFile {
     pub(crate) path: Arc<str>,

@@ -3,6 +3,10 @@
 //! The file at the path may be renamed and recreated, replaced through a symlink, or copied and truncated.
 //! Each file stays open until it has been read to the end and acknowledged, so no lines are lost if it is
 //! renamed, compressed or deleted in the meantime.
+//!
+//! A tailer pushes its lines into the job's feed, which batches them. A file's *fingerprint* is a hash of its
+//! first bytes. Its *predecessor* is the newest file that had already been rotated when reading of it began,
+//! so all rotated files after the predecessor are unread. Durations are in nanoseconds.
 
 use std::fs::{self, File};
 use std::io;
@@ -48,6 +52,7 @@ pub(crate) struct Tailer {
     pub(crate) path: Arc<Path>,
     pub(crate) name: Arc<str>,
     pub(crate) counters: Arc<FileCounters>,
+    /// The hash of the target (glob pattern and labels) that matched the path.
     pub(crate) target: u64,
     labels: Arc<LabelSet>,
     /// Open files, oldest first. The last one is at `path` unless that is missing. There is usually only one,
@@ -149,6 +154,7 @@ impl Tailer {
         file.metadata().filter(|metadata| metadata.nlink() > 0)
     }
 
+    /// Compares `metadata` with the current file, and follows a rename or a truncation.
     fn detect_rotation(
         &mut self,
         metadata: &fs::Metadata,
@@ -220,6 +226,7 @@ impl Tailer {
             rotated = list_rotated_before(&self.path, &current_file, ctx.dir_cache);
         }
         let open_ids: Vec<FileId> = self.files.iter().map(|file| file.id).collect();
+        // Taken if a copy continues the truncated file.
         let mut last = Some(last);
         for copy in &rotated[first_index_after(&rotated, predecessor)..] {
             predecessor = Some(copy.identity());
@@ -421,6 +428,7 @@ impl Tailer {
             // Existing lines in a newly opened file do not show that it is still written, so use its mtime.
             let is_first = self.last_line_at == 0;
             let mtime = self.files.last().filter(|_| is_first).map(OpenFile::mtime);
+            // At least 1, because 0 means that no line has been read.
             self.last_line_at = mtime.map_or(now, |mtime| mtime.min(now).max(1));
         }
         lines
@@ -495,6 +503,7 @@ impl Tailer {
 
     /// Returns `true` if a rotated or deleted file has unacknowledged lines, which a restart could lose.
     pub(crate) fn has_files_at_risk(&self) -> bool {
+        // All files except the one at the path, if there is one.
         let rotated = self.files.len() - usize::from(self.missing_since.is_none()).min(self.files.len());
         self.files.iter().take(rotated).any(|file| !file.is_drained())
     }

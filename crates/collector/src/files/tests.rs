@@ -17,7 +17,7 @@ use crate::sources::PushRequest;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Tails `*.log` in a directory. The test pops and acknowledges the deliveries itself.
+/// Tails `*.log` in a directory. The test pops and acknowledges the deliveries (sealed batches) itself.
 struct Collector {
     source: FileSource,
     feed: Feed,
@@ -390,6 +390,8 @@ fn recreated_path_does_not_reread_rotated_files() {
     }
 }
 
+/// The sidecar (`positions.yaml.files`) is written before the positions file. Restoring the old positions
+/// file simulates a crash between the two writes.
 #[test]
 fn recovers_from_crash_between_sidecar_and_positions_writes() {
     let (dir, log) = setup("1, which is longer than what follows\n");
@@ -410,6 +412,7 @@ fn recovers_from_crash_between_sidecar_and_positions_writes() {
 #[test]
 fn recovers_from_crash_before_first_positions_write() {
     let (dir, log) = setup("1\n");
+    // A directory at the path of the temporary file makes every write of the positions file fail.
     let obstacle = dir.path().join("positions.yaml-new");
     fs::create_dir(&obstacle).unwrap();
     let mut collector = Collector::start(dir.path(), 0);
@@ -422,6 +425,8 @@ fn recovers_from_crash_before_first_positions_write() {
     assert_eq!(Collector::start(dir.path(), 100 * SECOND).lines(), ["1", "2"]);
 }
 
+/// A file is rotated while the collector is down. The next process saves its positions and exits before it
+/// opens any file. The one after that must still read the rotated file.
 #[test]
 fn short_run_does_not_hide_earlier_rotations() {
     let dir = tempfile::tempdir().unwrap();

@@ -3,6 +3,9 @@
 //! Normally the tailed files are the buffer and nothing is spooled. Each spooled delivery is one file, named
 //! by its sequence number. Its lines are acknowledged once that file is written, and the file is deleted when
 //! all clients have finished with it.
+//!
+//! A [`Delivery`] is a group of encoded batches, one per client and tenant, that are acknowledged together.
+//! Lines that are pushed to the collector use a different spool, `sources::spool`.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -90,7 +93,7 @@ impl DeliverySpool {
         self.files.is_empty()
     }
 
-    /// Returns `true` if files are at risk and the spool has capacity.
+    /// Returns `true` if a rotated or deleted file has unacknowledged lines and the spool has capacity.
     pub(super) fn should_spool(&mut self) -> bool {
         if !self.files_at_risk.load(Ordering::Relaxed) {
             return false;
@@ -213,6 +216,7 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    /// Returns a delivery with one push, for the second of two clients.
     fn delivery(body: &'static str) -> Delivery {
         let batch = EncodedBatch { entries: 1, body: Bytes::from_static(body.as_bytes()) };
         Delivery::from_spool(vec![vec![], vec![Push { tenant: "t".into(), batch, bytes: 1 }]])
@@ -223,6 +227,7 @@ mod tests {
         DeliverySpool::open(&dir.join("spool"), max_bytes, clients, Arc::new(AtomicBool::new(true))).unwrap()
     }
 
+    /// Removes the oldest delivery. Returns the index of the client that its push is for, and the body.
     async fn pop(spool: &mut DeliverySpool) -> Option<(usize, Bytes)> {
         let delivery = spool.read_oldest().await?;
         spool.remove_oldest().await;

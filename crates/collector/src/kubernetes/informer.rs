@@ -56,6 +56,7 @@ impl<T: Object, K> Informer<T, K> {
         let expires_at = Some(now + DELETED_OBJECT_TTL);
         match change {
             Change::All(objects) => {
+                // Treat all objects of this watch as deleted. Those that still exist are inserted again.
                 for (_, entry) in self.store.iter_mut().filter(|((index, _), _)| *index == watch_index) {
                     entry.expires_at = entry.expires_at.or(expires_at);
                 }

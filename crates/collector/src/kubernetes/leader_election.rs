@@ -1,4 +1,7 @@
 //! Leader election among collectors with a Kubernetes `Lease`, as in client-go's `leaderelection` package.
+//!
+//! The leader collects the cluster's events. The lease also stores a *watermark*, the timestamp up to which
+//! events have been delivered, so that the next leader can resume there.
 
 use std::time::Duration;
 
@@ -18,8 +21,7 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// Interval between attempts to acquire or renew the lease.
 const RETRY_PERIOD: Duration = Duration::from_secs(4);
 
-/// Annotation that passes the watermark to the next leader. The watermark is the timestamp up to which the
-/// work is complete.
+/// The lease annotation that holds the watermark, in nanoseconds since the Unix epoch.
 const WATERMARK_ANNOTATION: &str = "skald-collector/done-until";
 
 /// A candidate in the leader election.
@@ -65,6 +67,7 @@ impl LeaderElector {
     /// Renews the lease until leadership is lost. Each renewal stores the current result of `watermark`.
     pub(crate) async fn renew_until_lost(&self, watermark: impl Fn() -> Option<Timestamp>) {
         let mut last_renewal = Instant::now();
+        // Step down one retry period before the lease expires for the other candidates.
         while last_renewal.elapsed() < LEASE_DURATION - RETRY_PERIOD {
             tokio::time::sleep(RETRY_PERIOD).await;
             let result = match self.get_lease().await {

@@ -59,6 +59,7 @@ impl FileMetrics {
     /// Removes the series of a file, unless a reader other than the caller still holds its counters.
     pub(crate) fn remove(&self, path: &str) {
         let mut files = self.files.lock();
+        // Two references are those of the map and of the caller.
         if files.get(path).is_some_and(|counters| Arc::strong_count(counters) <= 2) {
             files.remove(path);
         }

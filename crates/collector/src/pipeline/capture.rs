@@ -1,4 +1,7 @@
 //! The `regex`, `replace` and `logfmt` stages.
+//!
+//! They parse the line, or one value of the entry's extracted map, and store their results in that map for
+//! later stages.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +64,8 @@ impl RegexStage {
         Ok(Self { regex, source, groups, captures, last_match: None })
     }
 
+    /// Returns `true` if `text` matches, and leaves the groups in `self.captures`. Skips the search if no
+    /// stage reads any group.
     fn matches(&mut self, text: &[u8]) -> bool {
         if self.groups.is_empty() {
             return false;
@@ -127,6 +132,7 @@ impl ReplaceStage {
     }
 
     /// Returns `text` with all capture groups replaced, or `None` if nothing matches or the template fails.
+    /// Appends the replacement of each named group to `named`.
     fn replace(&self, entry: &Entry<'_>, text: &[u8], named: &mut Vec<(NameId, Vec<u8>)>) -> Option<Vec<u8>> {
         let mut out = vec![];
         let mut written = 0;

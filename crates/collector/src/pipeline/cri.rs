@@ -1,4 +1,6 @@
 //! The `cri` stage, which parses the CRI log format: `TIME stdout|stderr FLAGS CONTENT`.
+//!
+//! The container runtime splits a long line into fragments. All but the last have the flag `P` (partial).
 
 use memchr::memchr;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -103,6 +105,7 @@ fn field_ends(line: &[u8]) -> Option<[usize; 3]> {
     if !rest.starts_with(b"stdout ") && !rest.starts_with(b"stderr ") {
         return None;
     }
+    // A space and the six letters of the stream name.
     let stream = time + 7;
     let flags = memchr(b' ', &line[stream + 1..]).filter(|len| *len > 0)?;
     Some([time, stream, stream + 1 + flags])

@@ -2,8 +2,9 @@
 //!
 //! An entry allocates nothing per line. Strings are [`Span`]s into the source buffer or into an arena that is
 //! cleared for each line. Labels are the target's labels plus a list of changes. The extracted map has one
-//! slot per interned name. A slot is valid only if it carries the generation of the current line, so the map
-//! is cleared in constant time.
+//! slot per interned name, and holds the values that parsing stages pass to later stages. A slot is valid
+//! only if it carries the current *generation*, a counter that each line increments, so the map is cleared in
+//! constant time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -75,7 +76,8 @@ impl LabelSet {
 /// The source location of a line. A file's position must not pass the line until it is sent or dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// The ID of the file within its job, or 0 for other sources.
+    /// The ID under which the file or other source is registered with the job's feed, or 0 if its position is
+    /// not tracked.
     pub(crate) file: u32,
     /// The position at which the line starts.
     pub(crate) start: u64,
@@ -132,9 +134,13 @@ struct Slot<T> {
 pub(crate) struct Buffers {
     arena: Vec<u8>,
     generation: u64,
+    /// The extracted map, indexed by [`NameId`].
     values: Vec<Slot<Value>>,
+    /// The slots of `values` that the current line has set.
     extracted: Vec<NameId>,
+    /// Changes to the base labels, indexed by [`NameId`]. A valid slot without a value removes the label.
     labels: Vec<Slot<Span>>,
+    /// The slots of `labels` that the current line has set.
     changed_labels: Vec<NameId>,
     metadata: Vec<(NameId, Span)>,
 }
@@ -312,6 +318,7 @@ impl<'s> Entry<'s> {
             out.extend_from_slice(&name.0.to_le_bytes());
             match self.buffers.labels[name.0 as usize].value {
                 Some(span) => {
+                    // The length plus one, because 0 marks a removed label.
                     out.extend_from_slice(&(span.len + 1).to_le_bytes());
                     out.extend_from_slice(self.bytes(span));
                 }
@@ -421,6 +428,7 @@ impl OwnedValue {
     }
 }
 
+/// Sets the slot of `name`, and adds `name` to `used` on its first write in this generation.
 fn set_slot<T: Copy>(
     slots: &mut Vec<Slot<T>>,
     used: &mut Vec<NameId>,

@@ -37,8 +37,11 @@ pub(super) struct DropStage {
     separator: String,
     regex: Option<Regex>,
     value: Option<String>,
+    /// In nanoseconds.
     older_than: Option<i64>,
+    /// In bytes.
     longer_than: Option<usize>,
+    /// Scratch buffer for the values of `sources`, joined by `separator`.
     joined: Vec<u8>,
 }
 
@@ -182,6 +185,7 @@ struct LimitConfig {
 pub(super) struct LimitStage {
     limiter: RateLimiter,
     drop_excess: bool,
+    /// The `by_label_name` label. If set, each of its values has its own limiter, a copy of `limiter`.
     label: Option<(String, NameId)>,
     limiters_by_value: FxHashMap<Box<[u8]>, RateLimiter>,
     max_distinct_labels: usize,
@@ -381,6 +385,7 @@ fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>, String> {
                 is_closing_quote
             })
         });
+        // The length of the literal, including both quotes.
         let end = end.ok_or_else(|| format!("expected a double-quoted string after {operator}"))? + 2;
         let value = strings::unquote(&literal[..end])
             .ok_or_else(|| format!("invalid string literal {}", &literal[..end]))?;

@@ -143,6 +143,10 @@ impl Stage for GeoipStage {
 #[cfg(test)]
 pub(super) mod tests {
     //! Builds a minimal MaxMind database, because the real ones may not be redistributed.
+    //!
+    //! Each value starts with a control byte: the type in the top three bits and the size in the other five.
+    //! The types are string (`0x40`), double (`0x60`), `u16` (`0xa0`), `u32` (`0xc0`) and map (`0xe0`). Type
+    //! 0 means that the next byte holds an extended type: `u64` (2) or array (4).
 
     fn string(string: &str) -> Vec<u8> {
         [&[0x40 | string.len() as u8], string.as_bytes()].concat()

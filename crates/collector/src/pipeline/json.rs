@@ -39,6 +39,7 @@ struct PathTrie {
     children: Vec<(Box<str>, PathTrie)>,
 }
 
+/// An owned result, held until parsing ends and the entry can be modified.
 enum ExtractedValue {
     Null,
     Bool(bool),
@@ -102,6 +103,7 @@ impl Stage for JsonStage {
                 Some(ValueRef::Null | ValueRef::Bool(_) | ValueRef::Number(_)) | None => return Flow::Next,
             },
         };
+        // If invalid UTF-8 may be the cause of a failure, retry with replacement characters.
         let is_json = self.extract(text)
             || str::from_utf8(text).is_err() && self.extract(String::from_utf8_lossy(text).as_bytes());
         if !is_json {

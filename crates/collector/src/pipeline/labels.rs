@@ -1,4 +1,7 @@
 //! Stages that set labels, structured metadata, the tenant or the line, and the `eventlogmessage` stage.
+//!
+//! Most of them read the entry's *extracted map*, in which earlier parsing stages such as `json` and `regex`
+//! store their results.
 
 use std::collections::BTreeMap;
 
@@ -328,6 +331,7 @@ impl Stage for DecolorizeStage {
         let mut out = Vec::with_capacity(line.len());
         let mut offset = 0;
         while offset < line.len() {
+            // A sequence is `ESC [`, parameters of digits and `;`, and a final letter.
             let end = line[offset..].strip_prefix(b"\x1b[").and_then(|rest| {
                 let parameters = rest.iter().take_while(|b| b.is_ascii_digit() || **b == b';').count();
                 rest.get(parameters).filter(|b| b.is_ascii_alphabetic()).map(|_| offset + parameters + 3)

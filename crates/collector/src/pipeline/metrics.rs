@@ -113,6 +113,7 @@ fn compile_rule(
     if count_entry_bytes && (!match_all || action != Action::Add) {
         return Err(format!("metric {name}: `count_entry_bytes` requires `match_all` and action `add`"));
     }
+    // Defaults to five minutes.
     let max_idle =
         definition.max_idle_duration.map_or(Ok(300_000_000_000), |text| units::parse_go_duration(&text));
     let max_idle = max_idle.map_err(|e| format!("metric {name}: invalid max_idle_duration: {e}"))?;

@@ -26,6 +26,7 @@ pub(super) struct MultilineStage {
     first_line: Regex,
     max_lines: usize,
     max_wait_nanos: i64,
+    /// The block (group of merged lines) of each label set, by the key from [`Entry::write_label_key`].
     blocks: FxHashMap<Box<[u8]>, Block>,
     label_key: Vec<u8>,
 }
@@ -48,6 +49,7 @@ impl MultilineStage {
         }
         let first_line = Regex::new(&config.firstline.0, Mode::Search)
             .map_err(|e| format!("multiline stage first line regex compilation error: {e}"))?;
+        // Promtail's defaults: 3 s and 128 lines.
         let max_wait =
             config.max_wait_time.map_or(Ok(3_000_000_000), |text| units::parse_go_duration(&text.0));
         let max_lines: usize = config.max_lines.map_or(Ok(128), |text| text.parse("max_lines"))?;

@@ -1,4 +1,7 @@
 //! The [`Stage`] trait and helpers for parsing stage configs.
+//!
+//! Stages exchange values through the entry's *extracted map*: parsing stages store keys in it, and later
+//! stages read them.
 
 use rustc_hash::FxHashSet;
 use serde::de::{DeserializeOwned, Error as _};

@@ -64,6 +64,7 @@ fn json_extracts_paths_and_expressions() {
         - labels: {level: , user: , last: }
         - structured_metadata: {n: n}
         - output: {source: all}";
+    // Quote `n`, which YAML 1.1 resolves to `false`.
     let stages = stages.replace("n: 'ctx.n'", "'n': 'ctx.n'").replace("{n: n}", "{'n': 'n'}");
     let line = r#"{"level": "info", "ctx": {"user": {"name": "ana"}, "n": 2.50}, "list": [1, 2]}"#;
     let expected = r#"{"n":2.5,"user":{"name":"ana"}} {last=2,level=info,user=ana} n:2.5"#;

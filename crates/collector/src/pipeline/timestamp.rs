@@ -50,6 +50,7 @@ impl TimeFormat {
         }
         match NAMED_LAYOUTS.iter().find(|(layout_name, _)| *layout_name == name) {
             Some((_, layout)) => Self::Layout { layout: (*layout).into(), zone: Tz::UTC, has_year: true },
+            // `06` occurs in both of Go's year elements, `2006` and `06`.
             None => Self::Layout { layout: name.into(), zone, has_year: name.contains("06") },
         }
     }
@@ -71,6 +72,7 @@ impl TimeFormat {
     }
 }
 
+/// Parses Unix seconds with an optional fraction of up to 18 digits, the most that always fit in an `i64`.
 fn parse_unix(text: &str) -> Option<Timestamp> {
     let (seconds, fraction) = match text.split_once('.') {
         Some((seconds, fraction)) => (seconds, fraction),

@@ -1,4 +1,7 @@
 //! The `progress` and `launcher` stages for logs of ML training jobs. Promtail has no equivalent.
+//!
+//! A launcher, such as `torchrun` or `mpirun`, starts the processes of a distributed job and prefixes each
+//! line with the *rank* (index) of the process that wrote it.
 
 use memchr::{memchr, memrchr};
 use regex_automata::util::captures::Captures;
@@ -79,6 +82,7 @@ impl Stage for LauncherStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         let line = entry.line_span();
         let [rank_captures, run_id_captures] = &mut self.captures;
+        // Skip the regex unless the first byte can start a match.
         let may_have_prefix = entry.line().first().is_some_and(|byte| b"[Rr0123456789".contains(byte));
         let rank =
             if may_have_prefix { find_capture(&self.rank_regex, rank_captures, entry.line()) } else { None };

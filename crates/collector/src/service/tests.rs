@@ -113,6 +113,8 @@ fn append(path: &PathBuf, text: &str) {
     OpenOptions::new().append(true).create(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
 }
 
+/// Each pod exists for 20 ms and writes two files. Every line must arrive exactly once, although the watch is
+/// periodically disconnected and its history compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delivers_all_lines_of_short_lived_pods() {
     const PODS: usize = 200;

@@ -161,6 +161,7 @@ impl DockerSource {
         ];
         let mut response = self.get_streaming(&format!("/containers/{id}/logs"), &parameters).await?;
         let mut decoder = LogDecoder::new(details.config.tty);
+        // The checkpoint's position is the timestamp, in nanoseconds, up to which lines are acknowledged.
         let checkpoint = Checkpoint::new(0);
         let mut last_timestamp = 0;
         loop {

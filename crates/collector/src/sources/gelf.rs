@@ -121,6 +121,7 @@ impl Reassembler {
     /// Adds a datagram. Returns the message if it is unchunked or now complete.
     fn push(&mut self, datagram: &[u8], now: Instant) -> Option<Vec<u8>> {
         let Some(chunk) = datagram.strip_prefix(&CHUNK_MAGIC) else { return Some(datagram.to_vec()) };
+        // The magic is followed by an 8-byte message ID, the chunk index and the chunk count.
         let (id, rest) = chunk.split_first_chunk::<8>()?;
         let ([index, count], payload) = rest.split_first_chunk::<2>()?;
         let (index, count) = (usize::from(*index), usize::from(*count));
@@ -149,6 +150,7 @@ fn decode(bytes: &[u8]) -> Result<(String, Value), String> {
         let read = reader.take(MAX_MESSAGE_BYTES).read_to_string(&mut text);
         read.map_err(|e| e.to_string())
     };
+    // Detect gzip and zlib by their first bytes.
     match bytes {
         [0x1f, 0x8b, ..] => read(&mut flate2::read::MultiGzDecoder::new(bytes))?,
         [0x78, ..] => read(&mut flate2::read::ZlibDecoder::new(bytes))?,

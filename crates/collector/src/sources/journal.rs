@@ -61,6 +61,7 @@ pub(crate) struct JournalSource {
     /// The batch ID and cursor of each unacknowledged entry, oldest first.
     in_flight: VecDeque<(u64, String)>,
     last_batch_id: u64,
+    /// All batches with an ID below its position are acknowledged.
     checkpoint: Arc<Checkpoint>,
 }
 
@@ -294,6 +295,7 @@ impl JournalSource {
             lines: vec![IncomingLine { timestamp, text: text.into_bytes(), metadata: vec![] }],
             ack: Some(AckPosition {
                 checkpoint: self.checkpoint.clone(),
+                // A job has at most one journal source.
                 source_id: 1,
                 position: self.last_batch_id,
             }),

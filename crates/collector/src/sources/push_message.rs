@@ -85,7 +85,7 @@ impl PushRequest {
     }
 }
 
-/// The on-disk form of a [`LineBatch`].
+/// The form of a [`LineBatch`] in the disk spool, which buffers received lines until they are delivered.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct SpooledBatch {
     #[prost(message, repeated, tag = "1")]

@@ -242,6 +242,7 @@ impl SpoolReader {
 impl SegmentReader {
     /// Reads the batch at `offset`. Returns its start offset, its end offset, and the batch.
     fn next_batch(&mut self) -> io::Result<Option<(u64, u64, SpooledBatch)>> {
+        // A varint has at most 10 bytes.
         let mut length_prefix = [0; 10];
         self.file.seek(SeekFrom::Start(self.offset))?;
         let mut len = 0;
@@ -277,6 +278,7 @@ impl Source for SpoolReader {
             }
             match self.read_next(feed, now) {
                 Ok(true) => {}
+                // A push wakes the job. The one-second poll removes acknowledged segments.
                 Ok(false) => return PollResult::Idle(now + 1_000_000_000),
                 Err(error) => {
                     tracing::error!(%error, "failed to read spool segment, dropping its remaining lines");

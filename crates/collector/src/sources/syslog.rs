@@ -137,6 +137,7 @@ impl SyslogServer {
                 }
                 (_, Err(error)) => {
                     tracing::warn!(%error, "failed to accept syslog connection");
+                    // Avoid a busy loop if the error persists, as when file descriptors run out.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
                 (Err(_), _) => break,
@@ -268,6 +269,7 @@ async fn read_line(
     message: &mut Vec<u8>,
     max_bytes: usize,
 ) -> std::io::Result<bool> {
+    // Allow for the newline, and for one more byte to detect an oversized message.
     let read = stream.take(max_bytes as u64 + 2).read_until(b'\n', message).await?;
     if read > max_bytes + 1 {
         return Err(std::io::Error::new(

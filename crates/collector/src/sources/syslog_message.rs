@@ -54,6 +54,7 @@ pub(super) struct SyslogMessage {
 fn parse_priority(text: &str) -> Option<(SyslogMessage, &str)> {
     let (priority, rest) = text.strip_prefix('<')?.split_once('>')?;
     let priority: usize = priority.parse().ok().filter(|_| priority.len() <= 3)?;
+    // The priority is `facility * 8 + severity`.
     let facility = FACILITIES.get(priority / 8)?;
     Some((SyslogMessage { severity: SEVERITIES[priority % 8], facility, ..SyslogMessage::default() }, rest))
 }
@@ -123,10 +124,11 @@ fn parse_structured_data<'t>(
     Some(text)
 }
 
-/// Parses an RFC 3164 message. Its timestamp has no year or time zone, so it is assumed to be in UTC and
-/// within the last twelve months.
+/// Parses an RFC 3164 message. Its timestamp has no year or time zone, so it is assumed to be in UTC and in
+/// the current year, or in the previous one if that would put it in the future.
 pub(super) fn parse_rfc3164(text: &str, now: Timestamp) -> Option<SyslogMessage> {
     let (mut message, mut rest) = parse_priority(text)?;
+    // The timestamp has a fixed width: `Mmm dd hh:mm:ss`.
     if let Some(time) = rest.get(..15) {
         let year =
             |nanos: Timestamp| layout::format(&skald_gotext::Time::from_nanos(i128::from(nanos)), "2006");
@@ -136,6 +138,7 @@ pub(super) fn parse_rfc3164(text: &str, now: Timestamp) -> Option<SyslogMessage>
         };
         const NANOS_PER_DAY: i64 = 86_400_000_000_000;
         let this_year = parse_in_year(&year(now)).filter(|time| *time <= now + NANOS_PER_DAY);
+        // Going back 300 days reaches the previous year from January until late October.
         message.timestamp = this_year.or_else(|| parse_in_year(&year(now - 300 * NANOS_PER_DAY)));
         if message.timestamp.is_some() {
             rest = rest[15..].trim_start_matches(' ');

@@ -48,6 +48,7 @@ macro_rules! deserialize_integers {
             let invalid = || self.type_error("an int");
             let number = match self.resolve_scalar() {
                 Some(Scalar::Int(i)) => i,
+                // Accept `1e3`. Below 9e15 (about 2^53) the conversion is exact.
                 Some(Scalar::Float(f)) if f.fract() == 0.0 && f.abs() < 9e15 => f as i64,
                 _ => return Err(invalid()),
             };

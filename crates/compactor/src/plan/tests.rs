@@ -1,4 +1,7 @@
 //! Checks that the planner converges with bounded write amplification, on a simulated table without files.
+//!
+//! All entries are on one day, which has six slices (compaction time windows) of four hours. Times are in
+//! seconds unless they are multiplied by `SECOND`.
 
 use std::collections::BTreeMap;
 
@@ -173,6 +176,7 @@ fn coalesces_small_slices() {
 
 #[test]
 fn raises_target_size_for_large_slices() {
+    // The target is a quarter of the seven blocks, clamped to 128 to 512 MiB.
     for (megabytes, target) in [(1, 128), (100, 175), (1000, 512)] {
         let mut table = SimulatedTable::new(PlanSettings { max_runs: 4, ..settings() });
         (0..7).for_each(|n| table.flush(600 + n, &[(n, megabytes << 20)], false));
@@ -235,6 +239,7 @@ fn gathers_late_entries_without_rewriting_final_blocks() {
 #[test]
 fn defers_merge_during_push_list_retention() {
     let mut table = SimulatedTable::new(settings());
+    // The blocks arrive at seconds 600 to 619, and their push lists are needed for 45 minutes.
     for n in 0..20 {
         table.flush(600 + n, &[(n, 1000)], true);
     }

@@ -76,6 +76,7 @@ impl FieldFinder {
         let searcher = self.json.as_ref()?;
         let mut from = 1;
         while let Some((start, end)) = searcher.find(line, from) {
+            // If the match is not a key, its closing quote may open the next match.
             from = end - 1;
             // Quotes inside strings are escaped, so a quote that follows a brace or a comma can start a key.
             let before = line[..start].trim_ascii_end().last();

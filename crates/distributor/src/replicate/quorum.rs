@@ -1,9 +1,9 @@
 //! Write quorum state machine for one push. Tracks deliveries and chooses hedged requests and retries,
 //! without doing I/O.
 //!
-//! A stream has a quorum when it is stored in enough failure domains. A commit to the table is equally
-//! durable. So if too few ingesters are available, one of them receives a *write-through* request, to which
-//! it responds only after flushing the stream to the table.
+//! A stream has a quorum when it is stored in enough *failure domains*: zones, or ingesters if replication is
+//! not zone-aware. A commit to the table is equally durable. So if too few ingesters are available, one of
+//! them receives a *write-through* request, to which it responds only after flushing the stream to the table.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Tests for quorum replication, hedging and write-through, using fake ingesters.
+//!
+//! *Write-through* is the fallback without a quorum: one ingester commits the push to the table before it
+//! responds.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -355,6 +358,7 @@ async fn write_through_timeout_is_retryable() {
 async fn waits_for_slow_replicas_before_write_through() {
     let cluster = Cluster::new(&[Behavior::Stores, Behavior::Blocks, Behavior::Blocks], 0);
     let mut push = Box::pin(cluster.push(2));
+    // Write-through would start at the second hedge timeout, after 2 s.
     assert!(tokio::time::timeout(Duration::from_millis(1900), &mut push).await.is_err());
     cluster.ingesters[1].gate.add_permits(1);
     push.await.unwrap();
@@ -362,7 +366,7 @@ async fn waits_for_slow_replicas_before_write_through() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retries_failed_replica_without_fallback() {
+async fn retries_failed_replica_when_no_other_ingester_exists() {
     let cluster = Cluster::new(&[Behavior::Stores, Behavior::FailsTimes(1), down()], 0);
     cluster.push(3).await.unwrap();
     assert!(cluster.replica_counts().values().all(|n| *n == 2));

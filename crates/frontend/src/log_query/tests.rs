@@ -45,7 +45,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     /// Each entry is on two or three of three ingesters, and in any of two blocks. The result must match a
-    /// single sorted list, even if one ingester is unavailable.
+    /// single sorted list, even if one ingester is unavailable. The generated indexes name the ingester that
+    /// lacks an entry and the one that is unavailable; 3 means none.
     #[test]
     fn replicated_result_matches_model(
         entries in prop::collection::btree_map(arb_entry(), (0usize..4, any::<[bool; 2]>()), 0..40),

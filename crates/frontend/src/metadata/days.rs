@@ -1,4 +1,7 @@
 //! Incremental stream lookup: caches the streams of each day, so that only new blocks are queried.
+//!
+//! On a cache miss, a *day index* may save opening the blocks. It is one object, written by the compactor,
+//! that lists the streams of a day's compacted blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +26,7 @@ const DAY_CONCURRENCY: usize = 8;
 
 /// The matching streams of a set of blocks from one day.
 pub(crate) struct DayStreams {
-    /// The path of each block, with the generation of the delete requests already applied to it.
+    /// The path of each block, with the version of the list of delete requests that is already applied to it.
     blocks: BTreeSet<(String, u64)>,
     /// Sorted by labels.
     streams: Vec<StreamStats>,
@@ -41,7 +44,8 @@ impl DayStreams {
 pub(super) struct CoveredDays<'a>(BTreeMap<i32, &'a [Arc<BlockEntry>]>);
 
 impl<'a> CoveredDays<'a> {
-    /// Finds the days of the `remaining` blocks that `range` covers and that no removal rule affects.
+    /// Finds the days of the `remaining` blocks that `range` covers and that no delete request or retention
+    /// rule affects.
     pub(super) fn new(snapshot: &'a Snapshot, remaining: &RemainingBlocks<'_>, range: TimeRange) -> Self {
         if remaining.removals.is_some() {
             return Self(BTreeMap::new());
@@ -137,6 +141,7 @@ fn select_streams(index: &StreamIndex, selectors: &[Selector]) -> Result<Vec<Str
     positions.into_iter().map(stream).collect::<std::result::Result<_, _>>().map_err(corrupt)
 }
 
+/// Asks the queriers for the matching streams in `blocks`. A stream may occur once per querier.
 async fn query_streams(
     frontend: &Frontend,
     task: &StreamsTask,

@@ -1,7 +1,7 @@
 //! Label name and label value queries.
 //!
-//! The Delta log stores the label values of each block, except for high-cardinality labels. Most queries
-//! therefore read no blocks, however long their time range is.
+//! The Delta log stores a *summary* of each block, which includes its label values, except for
+//! high-cardinality labels. Most queries therefore read no blocks, however long their time range is.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -70,6 +70,7 @@ async fn run_at(
         RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range);
     let mut results = BTreeSet::new();
     let rules_in_range = rules.within(task.range);
+    // Keep only the blocks whose summary cannot provide the result.
     remaining.blocks.retain(|block| {
         let can_use_summary =
             selects_all_streams(block, task) && rules_in_range.block_verdict(block) == Verdict::Keep;

@@ -98,5 +98,6 @@ async fn samples_blocks_for_field_columns() {
     };
     assert_eq!(columns(TimeRange::new(0, 2)).await, (2, vec![("status".to_owned(), 1)]));
     assert_eq!(columns(TimeRange::new(1, 2)).await, (1, vec![("status".to_owned(), 0)]));
+    // A stride of 4 samples 25 of the 100 blocks, and the fake querier reports one entry per block.
     assert_eq!(columns(TimeRange::ALL).await.0, 25);
 }

@@ -59,6 +59,7 @@ struct Placement {
     entry: FakeEntry,
     /// Whether at least two ingesters hold the entry.
     acknowledged: bool,
+    /// The ingesters whose WAL has the entry before the query.
     holders: [bool; 4],
     /// The blocks that contain the entry.
     blocks: [bool; 2],
@@ -86,6 +87,7 @@ fn arb_placement() -> impl Strategy<Value = Placement> {
     (entry, holders, blocks, any::<[bool; 4]>(), rarely(), rarely(), any::<bool>()).prop_map(
         |(entry, holders, blocks, flushed, pending_flush, pending_append, has_seen_table)| {
             let count = holders.iter().filter(|h| **h).count();
+            // Only an entry that is in a block can be marked as flushed.
             let is_flushed = |c: [bool; 4], n: usize| c[n] && blocks != [false; 2];
             let flushed = std::array::from_fn(|n| has_seen_table && is_flushed(flushed, n));
             let pending_flush = std::array::from_fn(|n| is_flushed(pending_flush, n));
@@ -133,12 +135,14 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
         .block_on(future)
 }
 
+/// Keeps one placement per entry.
 fn dedup_placements(placements: Vec<Placement>) -> Vec<Placement> {
     let by_entry: BTreeMap<FakeEntry, Placement> = placements.into_iter().map(|p| (p.entry, p)).collect();
     by_entry.into_values().collect()
 }
 
-/// Returns the positions of `blocks` in the list that was passed to [`create_table`].
+/// Returns the positions of `blocks` in the list that was passed to [`create_table`]. It records each
+/// position as `min_received`.
 fn sorted_numbers<'a>(blocks: impl IntoIterator<Item = &'a BlockRef>) -> Vec<i64> {
     let mut numbers: Vec<_> = blocks.into_iter().map(|block| block.min_received).collect();
     numbers.sort_unstable();

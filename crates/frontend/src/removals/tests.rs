@@ -1,4 +1,7 @@
 //! Tests that queries apply the current delete requests, and that tasks carry only the relevant ones.
+//!
+//! Assertions identify a delete request by its *generation*: the version of the tenant's request list that
+//! added it, starting at 1.
 
 use skald_cluster::Topology;
 use skald_model::limits::DeletionMode;
@@ -169,6 +172,8 @@ fn fingerprint_depends_on_remaining_blocks() {
         Arc::new(BlockEntry { path: path.into(), date: 0, summary, origin: Default::default() })
     };
     let blocks = [block("a", (0, 9)), block("b", (5, 15)), block("c", (20, 30))];
+    // Entries before `cutoff` are expired. Returns the number of blocks left, whether tasks must filter them,
+    // and the fingerprint.
     let remaining = |cutoff| {
         let spec = RemovalSpec { cutoff, ..RemovalSpec::default() };
         let rules = RemovalRules::compile(&spec).unwrap();

@@ -1,5 +1,5 @@
-//! Entry-level deduplication for metric queries: groups the requests for entry keys, and computes which
-//! duplicates each ingester must exclude.
+//! Entry-level deduplication for metric queries: groups the requests for entry keys (stream, timestamp and
+//! hash), and computes which duplicates each ingester must exclude.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -17,12 +17,13 @@ pub(crate) fn group_requests(streams: &[(StreamId, TimeRange)]) -> Vec<(TimeRang
     let mut by_class: BTreeMap<u32, Vec<(StreamId, TimeRange)>> = BTreeMap::new();
     for (id, range) in streams {
         let length = range.end.saturating_sub(range.start).max(1);
-        // Range lengths within a class differ by at most a factor of 16.
+        // Size class `n` holds the ranges whose length is at least `16^n` and below `16^(n + 1)`.
         by_class.entry(length.ilog2() / 4).or_default().push((*id, *range));
     }
     let mut requests: Vec<(TimeRange, Vec<StreamId>)> = Vec::new();
     for (class, mut streams) in by_class {
         streams.sort_by_key(|(id, range)| (range.start, *id));
+        // A request may span twice the upper bound of its class.
         let max_length = 1i64.checked_shl((class + 1) * 4 + 1).filter(|l| *l > 0).unwrap_or(i64::MAX);
         let class_start = requests.len();
         for (id, range) in streams {

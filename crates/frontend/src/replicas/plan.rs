@@ -1,6 +1,9 @@
 //! Replica selection for metric queries. A pure function of the stream listings decides which ingester
 //! evaluates which streams.
 //!
+//! A *listing* has the matching streams of one ingester, each with a [`Digest`]: an order-independent
+//! checksum of its entries. The default digest means that it is unknown.
+//!
 //! Each stream falls into one of three cases:
 //!
 //! 1. All ingesters that hold the stream have equal digests, and therefore the same entries. One of them
@@ -10,7 +13,7 @@
 //!    ingesters. Entries that only the others have were not yet acknowledged at the time of the listing. This
 //!    case arises while a push to a busy stream is in flight, and after an ingester outage. (The read quorum
 //!    alone would be sufficient. Requiring a matching write quorum is an additional safeguard.)
-//! 3. Otherwise, each divergent replica evaluates the stream, and entries are deduplicated by identity.
+//! 3. Otherwise, each divergent replica evaluates the stream, and entries are deduplicated by their hash.
 //!
 //! Where the table has the stream over an overlapping time range, the evaluators' entries are also
 //! deduplicated against the table.
@@ -139,6 +142,7 @@ enum Choice<'a> {
     All(Vec<Holder<'a>>),
 }
 
+/// Decides between the three cases of the module documentation. `quorum` is the write quorum.
 fn choose_evaluators<'a>(
     holders: &[Holder<'a>],
     quorum: usize,
@@ -161,6 +165,7 @@ fn choose_evaluators<'a>(
     Choice::All(holders.to_vec())
 }
 
+/// Returns `true` if `seen` has `digest`, and otherwise adds it.
 fn is_duplicate(seen: &mut Vec<Digest>, digest: Digest) -> bool {
     let is_duplicate = seen.contains(&digest);
     if !is_duplicate {

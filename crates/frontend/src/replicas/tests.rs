@@ -12,6 +12,8 @@ use skald_rpc::tasks::{EntryKey, StreamStats};
 use super::*;
 use crate::fakes::{FakeIngester, view};
 
+/// Builds the statistics of a stream of ten entries. Replicas with the same `digest` (checksum) have the same
+/// entries, and 0 means that the checksum is unknown.
 fn stream(id: u64, bounds: (i64, i64), digest: u64) -> StreamStats {
     StreamStats {
         id: StreamId(id),
@@ -30,6 +32,7 @@ fn plan_rf3(listings: &[Vec<StreamStats>], preference: &[usize]) -> Plan {
     plan(&listings, |_| None, 2, |excluded| excluded.len() < 2, preference)
 }
 
+/// Returns each ingester that evaluates streams, with the IDs of the streams that it must skip.
 fn skipped_streams(plan: &Plan) -> Vec<(usize, Vec<u64>)> {
     let sorted = |skip: &HashSet<StreamId>| {
         let mut ids: Vec<_> = skip.iter().map(|s| s.0).collect();
@@ -166,7 +169,8 @@ fn new_replicas(ingesters: &[Arc<FakeIngester>], replication_factor: usize) -> R
     Replicas::new(Arc::new(view(ingesters, &[], replication_factor, &[])), options)
 }
 
-/// Until the ingester registry is loaded, the view may omit ingesters that hold entries.
+/// Until the ingester registry (the list of ingesters in the object store) is loaded, the view may omit
+/// ingesters that hold entries.
 #[tokio::test]
 async fn fails_until_registry_is_loaded() {
     let ingesters = [FakeIngester::new([])];
@@ -190,6 +194,7 @@ async fn respond_after(seconds: u64) -> Result<u64> {
 async fn straggler_grace_period_equals_quorum_latency() {
     let has_quorum_without = |missing: &[usize]| missing.len() < 2;
     let timeout = Duration::from_secs(10);
+    // Takes the latencies of three ingesters. Returns the number of responses and the elapsed seconds.
     let gather = async |seconds: [u64; 3]| {
         let started = Instant::now();
         let requests = seconds.into_iter().map(respond_after).enumerate();
@@ -212,6 +217,7 @@ async fn waits_for_busy_ingester_while_probes_succeed() {
     *ingesters[1].hangs.lock() = true;
     let started = Instant::now();
     assert!(replicas.query_assigned([(1, respond_after(60))]).await.unwrap().is_none());
+    // The first probe starts after the timeout of 10 s, and times out after 2 s.
     assert_eq!(started.elapsed(), Duration::from_secs(12));
     // The next request skips the missing ingester.
     let responses = replicas.query_all(|_| respond_after(0)).await.unwrap();

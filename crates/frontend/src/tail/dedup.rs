@@ -3,11 +3,11 @@
 use rustc_hash::FxHashSet;
 use skald_model::LogEntry;
 
-/// Maximum number of entries per generation. Two full generations take about 2 MB.
+/// Maximum number of entries in each of the two sets of [`SentEntries`]. Both together take about 2 MB.
 const GENERATION_ENTRIES: usize = 32 * 1024;
 
-/// The identities of at least the last [`GENERATION_ENTRIES`] sent entries. The older of two generations is
-/// evicted when the newer one is full.
+/// The hashes of at least the last [`GENERATION_ENTRIES`] sent entries. When `current` is full, it replaces
+/// `previous`.
 #[derive(Debug, Default)]
 pub(super) struct SentEntries {
     current: FxHashSet<u128>,
@@ -17,7 +17,8 @@ pub(super) struct SentEntries {
 impl SentEntries {
     /// Records an entry. Returns `false` if it is a duplicate.
     pub(super) fn insert(&mut self, entry: &LogEntry) -> bool {
-        // The identity is already a hash. The stream ID distinguishes equal entries of different streams.
+        // `identity` is already a hash of the timestamp, line and structured metadata. The stream ID
+        // distinguishes equal entries of different streams.
         let key = entry.identity.0 ^ (u128::from(entry.stream.0) << 32);
         if self.previous.contains(&key) || !self.current.insert(key) {
             return false;

@@ -7,6 +7,8 @@ use crate::value::Value;
 use crate::{escape, printf};
 
 /// The built-in functions, available in every Go template.
+///
+/// See [`Function::new`] for the columns of the table.
 pub const GO: &[Function] = &[
     Function::short_circuit("and", false),
     Function::short_circuit("or", true),

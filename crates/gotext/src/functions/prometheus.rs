@@ -8,6 +8,8 @@ use crate::value::{Time, Value};
 use crate::{escape, number, printf, units};
 
 /// The Prometheus template functions that need neither regular expressions nor queries.
+///
+/// See [`Function::new`] for the columns of the table.
 pub const PROMETHEUS: &[Function] = &[
     // Strings.
     Function::new("title", 1, 1, &[Text], |_, a| Ok(Value::text(title(a.text(0))))),

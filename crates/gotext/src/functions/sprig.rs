@@ -11,6 +11,8 @@ use crate::value::Value;
 use crate::{layout, value};
 
 /// The subset of Sprig that Loki provides.
+///
+/// See [`Function::new`] for the columns of the table.
 pub const SPRIG: &[Function] = &[
     // Time.
     Function::new("now", 0, 0, &[], |call, _| Ok(Value::Time(call.now()))),
@@ -58,9 +60,11 @@ pub const SPRIG: &[Function] = &[
     Function::new("trimSuffix", 2, 2, &[Text], |_, a| {
         Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1)).to_owned()))
     }),
+    // `default FALLBACK VALUE`
     Function::new("default", 2, 2, &[Any], |_, a| Ok(a[usize::from(a[1].is_truthy())].clone())),
     Function::new("fromJson", 1, 1, &[Text], from_json),
     Function::new("b64enc", 1, 1, &[Text], |_, a| Ok(Value::text(base64::encode(a.bytes(0))))),
+    // As in Sprig, invalid input yields the error message as the result.
     Function::new("b64dec", 1, 1, &[Text], |_, a| {
         Ok(Value::bytes(base64::decode(a.bytes(0)).unwrap_or_else(String::into_bytes)))
     }),
@@ -96,6 +100,7 @@ pub const SPRIG: &[Function] = &[
     }),
     Function::new("ceil", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0).ceil()))),
     Function::new("floor", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0).floor()))),
+    // `round VALUE PLACES [THRESHOLD]`. Clamping the places keeps the scale finite and nonzero.
     Function::new("round", 2, 3, &[Any, Int, Any], |_, a| {
         let scale = 10f64.powi(a.int(1).clamp(-300, 300) as i32);
         let scaled = a.float(0) * scale;

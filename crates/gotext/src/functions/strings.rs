@@ -9,6 +9,8 @@ use crate::budget::BudgetExceeded;
 use crate::value::Value;
 
 /// `ToLower`, `ToUpper`, `Replace` and the `Trim` family.
+///
+/// See [`Function::new`] for the columns of the table.
 pub const STRINGS: &[Function] = &[
     Function::new("ToLower", 1, 1, &[Text], |_, a| Ok(lower(a.bytes(0)))),
     Function::new("ToUpper", 1, 1, &[Text], |_, a| Ok(upper(a.bytes(0)))),

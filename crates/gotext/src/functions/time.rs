@@ -77,6 +77,8 @@ fn component<'a>(
         .ok_or_else(|| "time out of range".into())
 }
 
+/// Returns the enum value at `index` of `names`. Go numbers months from 1 and weekdays from 0, which
+/// `first_number` selects.
 fn named<'a>(type_name: &'static str, names: &[&'static str], index: u32, first_number: i64) -> Value<'a> {
     let name = names.get(index as usize).copied().unwrap_or_default();
     Value::Named(Named { number: i64::from(index) + first_number, name, type_name })

@@ -1,4 +1,7 @@
 //! The template syntax tree. Its `Display` implementations print nodes for error messages.
+//!
+//! The names follow Go's `text/template/parse`. Each `position` is a byte offset in the template source, and
+//! *dot* is the current data value, written `.`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -55,6 +58,7 @@ pub(super) struct Operand {
     pub term: Term,
 }
 
+/// The expression of an operand.
 #[derive(Clone, Debug)]
 pub(super) enum Term {
     Dot,

@@ -1,4 +1,7 @@
 //! Tree-walking interpreter for parsed templates.
+//!
+//! As in Go, `dot` is the current data value, written `.` in a template. All work is charged to a [`Meter`],
+//! which enforces the limits on steps, nesting depth and bytes.
 
 use std::fmt::{self, Display, Write as _};
 

@@ -1,4 +1,7 @@
 //! Recursive descent parser for Go templates.
+//!
+//! An *action* is the text between `{{` and `}}`. The `context` parameters name the enclosing construct in
+//! error messages.
 
 use std::fmt;
 
@@ -36,6 +39,7 @@ struct Parser<'t> {
     offset: usize,
     /// Whether the last action ended with the trim marker ` -}}`.
     trim_next: bool,
+    /// The variables in scope, innermost last.
     variables: Vec<String>,
     definitions: Definitions,
     /// The number of enclosing `range` blocks.
@@ -396,6 +400,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
+    /// Parses the operands up to the end of the pipeline or the next `|`, which it consumes.
     fn parse_command(&mut self, top_level: bool) -> Result<Command, String> {
         self.skip_space();
         let mut command = Command { position: self.offset, operands: vec![] };
@@ -594,6 +599,7 @@ impl<'t> Parser<'t> {
         let rest = self.rest();
         let mut previous = ' ';
         let len = rest.find(|c: char| {
+            // A sign is allowed at the start and after an exponent marker.
             let sign = matches!(c, '+' | '-') && matches!(previous, ' ' | 'e' | 'E' | 'p' | 'P');
             previous = c;
             !(c.is_alphanumeric() || matches!(c, '.' | '_') || sign)

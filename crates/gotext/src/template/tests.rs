@@ -1,3 +1,5 @@
+//! Tests of template parsing, execution, error messages and resource limits.
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -261,6 +263,8 @@ fn deep_nesting_does_not_overflow_stack() {
         for depth in [10, 90, 99, 100, 101, 100_000] {
             for text in nested_templates(depth) {
                 let result = run(&text);
+                // At depth 10, only recursion, `block` and fields of a string may fail. Deeper templates may
+                // exceed the limit, but must not overflow the stack.
                 let may_fail = ["define", "block", ").b"].iter().any(|part| text.contains(part));
                 assert!(depth > 10 || may_fail || result.is_ok(), "{text}: {result:?}");
             }

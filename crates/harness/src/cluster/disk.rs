@@ -30,6 +30,7 @@ impl SmallDisk {
     /// Fills the disk completely, so that further writes fail with `ENOSPC`.
     pub fn fill(&self) -> Result<()> {
         let mut file = File::create(self.filler_path()).context("failed to create filler file")?;
+        // Ever smaller writes use up the space that the larger ones leave.
         for size in [1 << 20, 1 << 12, 1] {
             let zeros = vec![0_u8; size];
             loop {

@@ -1,4 +1,7 @@
 //! Configures, starts and stops the members of a test cluster.
+//!
+//! A member is one Skald process. An *endpoint* is a member that runs the distributor and the query frontend,
+//! and so serves clients.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;

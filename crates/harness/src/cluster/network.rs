@@ -36,7 +36,7 @@ impl Network {
         Ok(network)
     }
 
-    /// Returns a member's IP address.
+    /// Returns a member's IP address. Members start at `.10`, and the bridge has `.1`.
     pub fn address(&self, member: usize) -> String {
         format!("{}.{}", subnet(), member + 10)
     }

@@ -46,6 +46,7 @@ impl Series {
     fn add_to_layer(&mut self, layer: usize, tick: u32, count: u32) {
         let start = tick - tick % LAYERS[layer].width;
         let buckets = &mut self.layers[layer];
+        // Fast path: most counts go to the last bucket or to a new one after it.
         let index = match buckets.last() {
             Some(last) if last.0 <= start => buckets.len() - usize::from(last.0 == start),
             _ => buckets.partition_point(|p| p.0 < start),
@@ -91,6 +92,7 @@ impl Series {
                 let (width, count) = (i64::from(layer.width), i64::from(*count));
                 for i in 0..width {
                     let tick = i64::from(*bucket_start) + i;
+                    // Differences of rounded prefix sums add up to exactly `count`.
                     let tick_count = count * (i + 1) / width - count * i / width;
                     if tick_count > 0 && (start..end).contains(&tick) {
                         f(tick, tick_count as u64);

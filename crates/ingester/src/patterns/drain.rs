@@ -22,8 +22,10 @@ const TEMPLATE_OVERHEAD_BYTES: usize = 160;
 #[derive(Debug, Default)]
 pub(super) struct DrainTree {
     slots: Vec<Slot>,
-    /// Maps a line's shape hash to its template, which skips the similarity search.
+    /// Maps a line's hash without its variables ([`shape_hash`]) to its template, which skips the similarity
+    /// search.
     shape_cache: FxHashMap<u64, TemplateId>,
+    /// The slots of the templates that a line is compared with.
     groups: FxHashMap<GroupKey, Vec<u32>>,
     /// First-word hashes that have their own group, by token count.
     first_words: FxHashMap<u16, Vec<u64>>,
@@ -116,6 +118,7 @@ impl DrainTree {
 
     /// Returns the approximate memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
+        // A cache entry takes 16 bytes, plus hash table overhead.
         self.memory_bytes + self.shape_cache.capacity() * 24
     }
 
@@ -125,6 +128,7 @@ impl DrainTree {
 
     fn group_key(&mut self, line: &[u8], tokens: &[Token]) -> GroupKey {
         let first = tokens.iter().find(|t| t.kind == TokenKind::Word);
+        // 0 is reserved for the overflow group and for lines without a word.
         let first_word = first.map_or(0, |t| shape_hash(line, std::slice::from_ref(t)) | 1);
         let token_count = tokens.len() as u16;
         let first_words = self.first_words.entry(token_count).or_default();

@@ -28,6 +28,7 @@ use super::tokenizer::{MAX_TOKENS, TokenKind};
 
 const MAGIC: &[u8; 4] = b"SKPT";
 const VERSION: u8 = 2;
+/// Size of the magic, the version and the body length.
 const HEADER_BYTES: usize = 13;
 
 /// Returns the path of the patterns file in the WAL directory `dir`.

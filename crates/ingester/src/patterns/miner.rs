@@ -1,4 +1,7 @@
 //! The pattern miner: templates per tenant and service, and line counts per stream, template and log level.
+//!
+//! A *template* is a line whose variable tokens are replaced by `<_>` (see [`super::drain`]). Counts are
+//! stored by *tick*, an interval of [`TICK_SECONDS`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,6 +61,7 @@ pub(super) struct ServicePatterns {
 pub(super) struct SeriesKey {
     pub(super) stream: StreamId,
     pub(super) template: TemplateId,
+    /// Index into [`LEVELS`].
     pub(super) level: u8,
 }
 
@@ -124,6 +128,7 @@ impl Miner {
         }
         let Some(service) = tenant_patterns.services.get_mut(name) else { return stats };
         let second = now.div_euclid(SECOND);
+        // One in `weight` lines is mined. The stricter of the per-service and the global rate limit applies.
         let weight = service.sampler.weight(lines, second, *max_service_lines_per_second);
         let weight = weight.max(sampler.weight(lines.div_ceil(weight), second, config.max_lines_per_second));
         let oldest = now.saturating_sub(config.retain_for.as_nanos() as i64);
@@ -209,6 +214,8 @@ impl Miner {
         self.memory_bytes
     }
 
+    /// Downsamples all series, drops what has become empty, and recomputes `memory_bytes`. Arguments are in
+    /// ticks.
     fn downsample(&mut self, now: u32, retention: u32, max_fine_age: u32) {
         self.memory_bytes = 0;
         self.tenants.retain(|_, tenant| {

@@ -3,6 +3,7 @@
 /// Selects all lines up to a maximum rate. Above it, selects every n-th line and gives it the weight n.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sampler {
+    /// The current Unix second.
     second: i64,
     /// Lines seen in the current second and in the previous one.
     current_lines: u64,

@@ -284,6 +284,7 @@ proptest! {
     #[test]
     fn decodes_mutated_body_without_panic(mutations in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6)) {
         let mut bytes = file::encode(&populated_miner());
+        // The body lies between the 13-byte header and the CRC-32.
         let body = 13..bytes.len() - 4;
         for (offset, byte) in mutations {
             let offset = body.start + offset.index(body.len());
@@ -298,6 +299,7 @@ proptest! {
     }
 }
 
+/// Returns the number of lines that the patterns of stream `app` have counted.
 async fn count(node: &Node, app: &str) -> u64 {
     let task = PatternsTask {
         tenant: tenant("t"),
@@ -358,6 +360,7 @@ async fn weights_next_batch_when_queue_overflows() {
     let memory = skald_runtime::memory::MemoryBudget::new(64 << 20);
     let lines: Vec<_> = (0..100).map(|i| (START + i, "took 1 s", "")).collect();
     let make_batch = |lsn| {
+        // Only two such batches fit into the queue.
         let reservation = memory.try_reserve(MAX_QUEUED_BYTES / 2).unwrap();
         let batch = batch(&tenant("t"), &[("a", &lines)]);
         Arc::new(BufferedBatch::new(batch, lsn, PushStamp::default(), reservation))

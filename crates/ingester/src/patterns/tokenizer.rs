@@ -110,6 +110,7 @@ impl Tokenizer {
                 pos += placeholder;
                 continue;
             }
+            // A token is a maximal run of separator bytes or of other bytes.
             let class = BYTE_CLASSES[usize::from(line[pos])];
             let mut digits = class & DIGIT;
             let mut token_end = pos + 1;
@@ -181,6 +182,7 @@ fn placeholder_len(bytes: &[u8]) -> usize {
     if is_name { name + 2 } else { 0 }
 }
 
+// Bit flags in `BYTE_CLASSES`.
 const SEPARATOR: u8 = 1;
 const DIGIT: u8 = 2;
 

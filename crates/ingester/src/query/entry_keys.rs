@@ -1,4 +1,7 @@
 //! Lists the keys of in-memory entries, for deduplication across sources.
+//!
+//! A key is an entry's stream, timestamp and content hash. Metric queries use the keys to count an entry only
+//! once if several replicas or blocks have it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,7 +14,8 @@ use skald_runtime::pool::Cancellation;
 use super::removals;
 use crate::segment::Segment;
 
-/// Returns the distinct keys of the task's entries up to `read_lsn`, sorted. They grow `reservation`.
+/// Returns the distinct keys of the task's entries up to the WAL position `read_lsn`, sorted. Their memory is
+/// charged to `reservation`.
 pub(crate) fn entry_keys(
     segments: &[Arc<Segment>],
     task: &EntryKeysTask,

@@ -84,6 +84,7 @@ pub(crate) fn query_logs(
             labels: processed.labels,
             stream: stream.id,
             identity,
+            // Unflushed entries sort after those of all blocks.
             sequence: u32::MAX,
         };
         bytes += entry.memory_bytes();

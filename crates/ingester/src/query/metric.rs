@@ -1,4 +1,8 @@
 //! Metric queries over in-memory segments: one partial aggregate per range aggregation.
+//!
+//! The query frontend merges these with the partial aggregates of blocks and of other ingesters. So that no
+//! entry is counted twice, its [`MemorySource`] names the streams and entries to skip, and the WAL position
+//! up to which to read.
 
 use std::sync::Arc;
 
@@ -50,6 +54,7 @@ pub(crate) fn query_metric(
         let bounds = reservation.bounds();
         let reserve = &mut |bytes| reservation.grow_to(partials.len() + bytes);
         let partial = aggregate(scan, leaf, bounds, delete_filter, &mut stats, reserve)?;
+        // Length-prefixed, as `MetricResult::unpack` expects.
         partials.extend_from_slice(&(partial.len() as u32).to_le_bytes());
         partials.extend_from_slice(&partial);
     }

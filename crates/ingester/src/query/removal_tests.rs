@@ -25,6 +25,7 @@ const LINES: [&str; 2] = ["plain", "secret"];
 /// A push: its receive time in Unix seconds, and its entries as (stream index, timestamp, line index).
 type Push = (i64, BTreeSet<(usize, i64, usize)>);
 
+/// A delete request. `app` and `line` index [`APPS`] and [`LINES`]; `accepted` is in Unix seconds.
 #[derive(Clone, Debug)]
 struct Rule {
     app: usize,
@@ -54,6 +55,7 @@ fn segments(pushes: &[Push], per_segment: usize) -> Vec<Arc<Segment>> {
     pushes.chunks(per_segment).map(segment).collect()
 }
 
+/// Builds the rules for a query: the delete requests `rules`, and a retention `cutoff` for stream `b` only.
 fn spec(rules: &[Rule], cutoff: i64) -> Arc<RemovalSpec> {
     let deletes = rules.iter().zip(1..).map(|(r, generation)| DeleteRule {
         generation,

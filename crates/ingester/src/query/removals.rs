@@ -1,4 +1,7 @@
 //! Applies delete and retention rules to segments, for queries and flushes.
+//!
+//! Both kinds together are called *removal rules*. A delete request applies only to entries that were
+//! received before it, so the checks need each row's receive time.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -32,7 +35,7 @@ pub(crate) fn stream_verdict(
 }
 
 /// Returns `true` if `row` survives `rules`, which come from [`stream_verdict`]. Duplicates logged after
-/// `read_lsn` do not affect the row's receive time.
+/// the WAL position `read_lsn` do not affect the row's receive time.
 pub(crate) fn is_retained(
     filter: &mut DeleteFilter,
     rules: &RowRules,

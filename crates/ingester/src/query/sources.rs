@@ -11,7 +11,8 @@ use super::merge::Cursor;
 use super::removals::stream_verdict;
 use crate::segment::{Row, Segment, StreamRows};
 
-/// The body prefilter runs only if the query selects at least one in this many rows.
+/// [`BodyPrefilter`] searches entire push bodies, so it runs only if the query selects at least one in this
+/// many rows.
 const PREFILTER_RATIO: u64 = 8;
 
 /// The streams that a query scans, with one [`Source`] per stream and segment.
@@ -30,7 +31,7 @@ pub(super) struct Source<'a> {
     pub(super) ordinal: u32,
     /// Whether the stream also occurs in another segment, so that its entries need deduplication.
     pub(super) spans_segments: bool,
-    /// Removal rules to check per row, or `None` if all selected rows are retained.
+    /// Delete and retention rules to check per row, or `None` if all selected rows are retained.
     pub(super) rules: Option<RowRules>,
 }
 
@@ -112,6 +113,7 @@ impl Deduplicator {
 /// searched once, when the query reaches its first row.
 pub(super) struct BodyPrefilter<'a> {
     segments: &'a [Arc<Segment>],
+    /// A matching line contains at least one literal of each clause. Empty if the prefilter is off.
     clauses: Vec<Vec<&'a Needle>>,
     /// Cached search results, indexed by segment and batch.
     cache: Vec<Vec<Option<bool>>>,

@@ -1,4 +1,7 @@
 //! Lists in-memory streams and their statistics.
+//!
+//! The statistics include a [`Digest`], an order-independent checksum of the stream's entries, by which a
+//! query detects whether replicas hold the same entries.
 
 use std::sync::Arc;
 
@@ -12,7 +15,8 @@ use super::removals;
 use crate::segment::{Row, Segment, StreamRows};
 use crate::wal::Lsn;
 
-/// Returns the distinct streams that match the task, sorted by labels.
+/// Returns the distinct streams that match the task, sorted by labels, and the last LSN in `segments`. Later
+/// requests of the query read only up to that LSN, so that they see the same entries.
 pub(crate) fn streams(
     segments: &[Arc<Segment>],
     task: &StreamsTask,

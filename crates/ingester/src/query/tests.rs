@@ -1,3 +1,5 @@
+//! Tests of log, metric, stream and volume queries over in-memory segments.
+
 use std::sync::Arc;
 
 use proptest::prelude::*;
@@ -46,6 +48,7 @@ fn run(segments: &[Arc<Segment>], task: &LogTask) -> Result<LogResult> {
     query_logs(segments, &log_query(&task.query)?, task, &mut reservation, &Cancellation::default())
 }
 
+/// Formats an entry as its timestamp followed by its line, such as `1x`.
 fn format_entry(e: &LogEntry) -> String {
     format!("{}{}", e.timestamp, String::from_utf8_lossy(&e.line))
 }

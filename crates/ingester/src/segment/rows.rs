@@ -37,7 +37,7 @@ pub(super) struct InsertedRows {
     pub(super) refreshed: u64,
     pub(super) bytes: u64,
     pub(super) metadata_bytes: u64,
-    /// Digest of the entries, if digests are enabled.
+    /// Order-independent checksum of the entries, if digests are enabled.
     pub(super) digest: Option<Digest>,
 }
 

@@ -1,3 +1,5 @@
+//! Tests of insertion, deduplication and partitioning in a [`Segment`].
+
 use proptest::prelude::*;
 use skald_model::time::DAY;
 
@@ -33,6 +35,7 @@ fn dump(segment: &Segment, stream: &StreamRows) -> Vec<(i64, String, String)> {
     stream.rows.iter().map(|r| (r.timestamp, line(r), value(r))).collect()
 }
 
+/// Formats each entry of the first stream as its timestamp followed by its line, such as `5x`.
 fn lines(segment: &Segment) -> Vec<String> {
     dump(segment, &segment.streams()[0]).into_iter().map(|(t, l, _)| format!("{t}{l}")).collect()
 }
@@ -77,7 +80,7 @@ fn duplicate_advances_receive_time() {
     assert_eq!((s.entries(), s.memory_bytes()), (2, memory), "duplicates are not buffered");
     assert_eq!((seconds(&s, Lsn::MAX), seconds(&s, 1)), (vec![9, 9], vec![7, 7]));
     assert_eq!(seconds(&reader, Lsn::MAX), [7, 7], "existing read views are unaffected");
-    // Stamps may arrive out of order.
+    // Receive times may be out of order.
     push_at(&mut s, 3, 8, &[("a", &[(5, "x", ""), (9, "z", "")])]);
     push_at(&mut s, 4, 10, &[("a", &[(9, "z", ""), (9, "new", "")])]);
     assert_eq!(seconds(&s, Lsn::MAX), [9, 10, 10]);

@@ -1,3 +1,5 @@
+//! Tests of live tailing through the ingester's RPC interface.
+
 use futures::{FutureExt as _, StreamExt as _};
 use skald_model::{Kind, Limits};
 use skald_rpc::Ingester as _;

@@ -32,7 +32,7 @@ impl InFlightPushes {
         self.0.is_empty()
     }
 
-    /// Returns the oldest push stamp, in Unix seconds.
+    /// Returns the receive time of the oldest push, in Unix seconds.
     pub(super) fn oldest_second(&self) -> Option<i64> {
         self.0.iter().map(|(batch, _)| batch.stamp.second).min()
     }

@@ -165,6 +165,8 @@ mod tests {
 
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
+    /// Builds a segment from pushes, each given as its sequence number and the indexes of its streams in
+    /// `NAMES`.
     fn segment(pushes: &[(u64, Vec<usize>)]) -> Segment {
         let mut segment = Segment::new(true);
         for (lsn, (sequence, streams)) in pushes.iter().enumerate() {
@@ -190,6 +192,7 @@ mod tests {
         #[test]
         fn marks_only_listed_pushes_flushed(local in pushes(), remote in pushes(), written in 0u8..8) {
             let (local, remote) = (segment(&local), segment(&remote));
+            // `written` is a bit mask over `NAMES`.
             let is_written = |stream: u32| {
                 let app = remote.streams()[stream as usize].labels.get("app").unwrap();
                 written & 1 << NAMES.iter().position(|n| *n == app).unwrap() != 0

@@ -112,6 +112,7 @@ impl RejectedEntries {
 pub(crate) struct RejectionMessage<'a> {
     tenant: &'a TenantId,
     labels: &'a Labels,
+    /// Number of entries that the push has for the stream.
     total: usize,
     max_listed: usize,
     rejected: usize,

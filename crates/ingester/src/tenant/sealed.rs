@@ -3,7 +3,7 @@
 //! Flushing takes the same steps with and without replication:
 //!
 //! 1. A table refresh determines what is already flushed ([`SealedSegments::release_flushed`]): the records
-//!    that this ingester committed, and the pushes listed in other replicas' blocks.
+//!    that this ingester committed, and the pushes named in other replicas' blocks (their *push lists*).
 //! 2. The rest is written when it becomes due for this replica ([`SealedSegments::next_part`]). Without
 //!    replication, the entire segment is due immediately.
 //! 3. Flushed streams are hidden from queries. Fully flushed segments are released from memory, oldest first.
@@ -31,7 +31,7 @@ use crate::wal::Lsn;
 /// Why a segment was sealed. Used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SealReason {
-    /// Its epoch ended.
+    /// Its epoch, one `flush_interval`, ended.
     Epoch,
     /// It reached the size limit.
     Full,
@@ -97,12 +97,13 @@ pub(crate) struct SealedSegment {
     /// Reserved bytes when the segment was sealed.
     pub(crate) bytes: usize,
     pending: PendingPushes,
-    /// Sequence number of the first push list not yet applied to `pending`.
+    /// Index in the [`PushListCache`] of the first list not yet applied to `pending`.
     next_list: u64,
     /// The streams that still have unflushed entries, or `None` if all of them do.
     unflushed: Option<Arc<Segment>>,
     sealed_at: Timestamp,
-    /// Whether a caller is waiting for the flush, which shortens the takeover delay.
+    /// Whether a caller is waiting for the flush, which shortens the wait for other replicas
+    /// ([`TakeoverDelay`]).
     is_expedited: bool,
     /// Whether the segment is due immediately, regardless of replica rank.
     is_written_through: bool,
@@ -149,7 +150,7 @@ impl SealedSegments {
         self.queue.back().map(|s| s.lsn_range.1)
     }
 
-    /// Returns the oldest push stamp in the sealed segments, in Unix seconds.
+    /// Returns the earliest receive time in the sealed segments, in Unix seconds.
     pub(super) fn oldest_second(&self) -> Option<i64> {
         self.queue.iter().filter_map(|s| s.segment.received_range()).map(|(oldest, _)| oldest).min()
     }

@@ -297,6 +297,8 @@ proptest! {
         runtime.block_on(async {
             let mut cluster = Cluster::start(3, FAST_CLOCK).await;
             for (n, (action, member, streams)) in steps.into_iter().enumerate() {
+                // 0 to 2: push to all but `member`; 3 and 4: push to all; 5: flush; 6: crash or restart; 7:
+                // inject commit faults.
                 match action {
                     0..=4 => {
                         let line = format!("line {n}");

@@ -1,4 +1,7 @@
 //! WAL reader for crash recovery: truncates torn tails and detects corruption.
+//!
+//! A *torn tail* is an incomplete write at the end of the WAL, left by a crash. It was never synced, unlike
+//! corrupt data, so it can be discarded.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -24,7 +27,7 @@ pub struct Record {
     pub lsn: Lsn,
     /// The tenant that sent the push.
     pub tenant: TenantId,
-    /// The stamp that the distributor assigned to the push.
+    /// The ID and receive time that the distributor assigned to the push.
     pub stamp: PushStamp,
     /// The encoded [`skald_model::Batch`].
     pub batch: Bytes,
@@ -190,6 +193,8 @@ impl Replay {
     /// Truncates the file if the invalid record is a torn tail. Otherwise treats it as corruption.
     fn handle_invalid_record(&mut self, file: &mut OpenFile, reason: &Corruption) -> Result<()> {
         let synced = self.files.recovered_synced_len(file.sequence);
+        // The bytes had been synced if a later file has records, or if the persisted end position or a later
+        // record's header says so.
         let acknowledged = !file.is_last || synced > file.offset || {
             let remaining = self.read_remaining(file)?;
             let mut records = RecordScanner { bytes: &remaining, offset: 0 };

@@ -1,3 +1,5 @@
+//! Tests of the WAL: replay, torn tails, corruption, rotation and I/O failures.
+
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,6 +89,7 @@ fn replays_in_order_across_restarts() {
     let mut lsns = write(&config, &["one", "two"]);
     lsns.extend(write(&config, &["three"]));
     assert!(lsns.is_sorted_by(|a, b| a < b), "{lsns:?}");
+    // Each open starts a new range (term) of 2^40 LSNs.
     assert!(lsns[2] - lsns[1] > 1 << 39, "reopening starts a new term");
     assert_eq!(read(&config).unwrap(), ["one", "two", "three"]);
     assert_eq!(read(&config).unwrap(), ["one", "two", "three"], "replay is idempotent");
@@ -176,6 +179,7 @@ fn treats_unsynced_corruption_as_torn_tail() {
     std::fs::remove_file(dir.path().join("covered")).unwrap();
     let path = first_file(dir.path());
     let mut bytes = std::fs::read(&path).unwrap();
+    // A byte in the payload of the second record, whose header has 32 bytes.
     let offset = record_offsets(&bytes)[1] + 40;
     bytes[offset] ^= 1;
     std::fs::write(&path, &bytes).unwrap();
@@ -301,6 +305,7 @@ impl WalFile for FaultyFile {
     }
 }
 
+/// Opens a WAL on [`FaultyFile`]s. Also returns the flags that fail its writes and its syncs.
 fn open_faulty(config: &WalConfig) -> (Wal, Arc<AtomicBool>, Arc<AtomicBool>) {
     let (fail_writes, fail_syncs) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let (w, s) = (fail_writes.clone(), fail_syncs.clone());

@@ -3,8 +3,8 @@
 //!
 //! Segment files are deleted only as a whole, so most records in the remaining ones may already be flushed.
 //! Without replication, replay gets the flushed LSN from the table. A replica cannot always do so: it learns
-//! of other replicas' flushes from the push lists in blocks, and compaction drops those lists. Without
-//! watermarks it would flush those records again.
+//! of other replicas' flushes from the lists of push IDs in their blocks, and compaction drops those lists.
+//! Without watermarks it would flush those records again.
 //!
 //! The file also records the synced length of the newest segment file, so that later truncation is not
 //! mistaken for a torn tail.

@@ -126,6 +126,7 @@ pub(super) fn disk_file_factory() -> FileFactory {
 
 impl WalFile for File {
     fn write(&mut self, mut slices: &mut [IoSlice<'_>]) -> std::io::Result<()> {
+        // Skip leading empty slices, so that a result of 0 below means that the write failed.
         IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
             let count = slices.len().min(MAX_IO_SLICES);
@@ -149,6 +150,7 @@ impl WalFile for File {
     }
 }
 
+/// Appends queued records to the newest segment file, and acknowledges them after the sync.
 pub(super) struct Writer {
     files: Arc<SegmentFiles>,
     metrics: WalMetrics,

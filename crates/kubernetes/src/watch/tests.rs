@@ -1,3 +1,5 @@
+//! Tests of [`Watch`] against the in-memory API server.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

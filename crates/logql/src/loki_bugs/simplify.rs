@@ -117,6 +117,7 @@ fn common_prefix_len(a: &str, b: &str) -> usize {
 /// adjacent single characters become a class.
 fn factor_alternation(nodes: Vec<Node>) -> Node {
     let mut out: Vec<Node> = vec![];
+    // `run` collects adjacent branches whose first `prefix_len` bytes are equal.
     let mut run: Vec<Node> = vec![];
     let mut prefix_len = 0;
     let flush_run = |run: &mut Vec<Node>, prefix_len: usize, out: &mut Vec<Node>| match run.len() {
@@ -170,6 +171,7 @@ fn simplify(node: &Node) -> Option<Vec<Condition>> {
 /// Simplifies a literal that is surrounded by `.*` or followed by an alternation.
 fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
     let nodes: Vec<&Node> = nodes.iter().filter(|node| **node != Node::Empty).collect();
+    // The longest form that Loki simplifies is `.*literal.*`.
     if nodes.len() > 3 {
         return None;
     }

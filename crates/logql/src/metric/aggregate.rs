@@ -1,4 +1,5 @@
-//! Mergeable partial aggregates: one accumulator per series and time bucket.
+//! Mergeable partial aggregates: one accumulator per series and time bucket. A *bucket* is the time between
+//! two adjacent window edges; see the `window` module.
 
 use rustc_hash::FxHashMap;
 use skald_model::Labels;

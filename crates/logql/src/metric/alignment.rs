@@ -1,8 +1,8 @@
 //! Step alignment of per-block partial aggregates, which makes them cacheable across queries.
 //!
-//! The buckets of such an aggregate are indexed relative to the block, and are remapped to the query's
-//! indexes during the merge. A query whose time range has shifted by a whole number of steps therefore reuses
-//! the same aggregates.
+//! The buckets (time spans between adjacent window edges) of such an aggregate are indexed relative to the
+//! block, and are remapped to the query's indexes during the merge. A query whose time range has shifted by a
+//! whole number of steps therefore reuses the same aggregates.
 
 use skald_model::Timestamp;
 
@@ -45,6 +45,7 @@ impl RangeLeaf {
             // The block fits in one bucket, so its aggregate is independent of the steps. That bucket has
             // index 1 in an instant query.
             let bucket_offset = span.bucket.map_or(0, |index| index - 1);
+            // A block outside all windows gets an empty range.
             let query_buckets = span.bucket.map_or((1, 0), |index| (index, index));
             let steps = Steps::instant(max.saturating_add(self.offset));
             return Some(StepAlignment { steps, covers_block, bucket_offset, query_buckets });
@@ -62,6 +63,7 @@ impl RangeLeaf {
         Some(StepAlignment {
             steps: Steps::range(step_time(first), step_time(last), steps.step()),
             covers_block,
+            // Each step has two buckets.
             bucket_offset: 2 * first,
             query_buckets: (windows.bucket_range(0).0, windows.bucket_range(windows.count() - 1).1),
         })

@@ -31,6 +31,7 @@ impl DistinctSet {
                 Ok(_) => {}
                 Err(position) if hashes.len() < MAX_EXACT_HASHES => hashes.insert(position, hash),
                 Err(_) => {
+                    // Merging an empty sketch converts the set.
                     self.merge(&DistinctSet::Sketched(Box::new([0; REGISTERS])));
                     self.insert(hash);
                 }

@@ -30,6 +30,7 @@ const VERSION: u8 = 1;
 #[error("malformed partial aggregate")]
 pub struct PartialDecodeError;
 
+/// The position of a kind in this list is its number on the wire.
 const ACCUMULATOR_KINDS: [AccumulatorKind; 9] = [
     AccumulatorKind::Sum,
     AccumulatorKind::Min,

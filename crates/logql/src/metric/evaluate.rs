@@ -1,7 +1,8 @@
 //! Final phase of a metric query: evaluates the plan over the merged partial aggregates.
 //!
 //! Evaluation is vectorized over steps. Every node produces dense series with one optional value per step, so
-//! labels are compared once per series instead of once per step. An instant query has one step.
+//! labels are compared once per series instead of once per step. An instant query has one step. The code
+//! calls these series `rows`.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -212,7 +213,8 @@ impl Evaluator<'_> {
         })
     }
 
-    /// Evaluates a range aggregation by sliding its window over the buckets of each series.
+    /// Evaluates a range aggregation by sliding its window over the buckets of each series. A bucket
+    /// aggregates the time between two adjacent window edges.
     fn eval_leaf(&self, leaf: &RangeLeaf, partial: &PartialAggregate) -> Result<Vec<DenseSeries>, Error> {
         let windows = Windows::new(self.steps, leaf.interval, leaf.offset);
         let count = windows.count();

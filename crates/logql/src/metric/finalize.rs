@@ -4,7 +4,8 @@
 use super::aggregate::{Accumulator, max_ignoring_nan, merge_means, min_ignoring_nan};
 use super::sketch::Distribution;
 
-/// The window of a range aggregation at one step, and the aggregation's parameter.
+/// The window of a range aggregation at one step, and the aggregation's parameter. The window is `(start,
+/// end]` in nanoseconds, and `seconds` long.
 pub(crate) struct Window {
     pub start: i64,
     pub end: i64,
@@ -121,6 +122,8 @@ fn extrapolated_rate(samples: &[(i64, f64)], window: &Window) -> f64 {
         to_start = to_start.min(sampled_interval * (first.1 / increase));
     }
     let to_end = seconds_between(last.0, end);
+    // A gap of more than 110% of the average interval suggests that the series starts or ends within the
+    // window.
     let threshold = average_interval * 1.1;
     let extrapolate = |gap: f64| if gap < threshold { gap } else { average_interval / 2.0 };
     increase * ((sampled_interval + extrapolate(to_start) + extrapolate(to_end)) / sampled_interval) / seconds

@@ -1,4 +1,7 @@
 //! Partial phase of a range aggregation: accumulates entries into a [`PartialAggregate`].
+//!
+//! A [`RangeLeaf`] is one range aggregation of a query. Its observer runs each entry through the pipeline,
+//! and adds the sample to the entry's series and *bucket*, the time between two adjacent window edges.
 
 mod batch;
 
@@ -44,10 +47,12 @@ pub struct RangeObserver {
     /// The `by` labels with their interned IDs. `None` groups by all labels except those in `without`.
     by: Option<Vec<(String, NameId)>>,
     without: Vec<NameId>,
-    /// Recent keys: the values of the `by` labels or, without `by`, all labels.
+    /// Recent series keys, which save building the labels of a series again. A key encodes the values of the
+    /// `by` labels or, without `by`, all labels.
     keys: StringInterner,
     /// The series of each key.
     key_series: Vec<u32>,
+    /// The buffer for the key of the current entry.
     key: Vec<u8>,
     /// Series of the current stream, for aggregations that do not read lines.
     stream_cache: StreamSeriesCache,

@@ -63,7 +63,9 @@ pub struct RangeLeaf {
     pub(crate) column_plan: Result<ColumnPlan, Unsupported>,
     pub(crate) function: &'static RangeFunction,
     pub(crate) parameter: f64,
+    /// The length of the window, in nanoseconds.
     pub(crate) interval: i64,
+    /// The `offset` modifier, in nanoseconds.
     pub(crate) offset: i64,
     pub(crate) unwrap: Option<Unwrap>,
     pub(crate) grouping: Option<Grouping>,
@@ -234,6 +236,7 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
     }
 }
 
+/// Plans the evaluation of a range aggregation on stored columns, or returns why it needs the lines.
 fn plan_columns(
     range: &RangeAggregation,
     grouping: Option<&Grouping>,

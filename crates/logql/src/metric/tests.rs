@@ -1,3 +1,5 @@
+//! Tests of metric queries, from the query text through partial aggregates to the result.
+
 use super::*;
 use crate::ast::Expr;
 use proptest::prelude::*;
@@ -276,6 +278,7 @@ fn non_finite_values_aggregate_in_any_order() {
         ("sum(bottomk(1, sum_over_time(RANGE)))", ["NaN", "inf", "3"], "3"),
     ] {
         let query = query.replace("RANGE", r#"{a="b"} | logfmt | unwrap v [1m]"#);
+        // Three rotations of the values, each split at three positions.
         for case in 0..9 {
             values.rotate_left(1);
             assert_eq!(

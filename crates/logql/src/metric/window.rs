@@ -142,6 +142,7 @@ impl Windows {
             }
         };
         let last = 2 * (self.count() as i64 - 1) + 1;
+        // If the range is shorter than the step, the time before each window belongs to none.
         let in_gap = self.full_steps == 0 && self.remainder != 0 && !after_edge;
         let inside = bucket >= self.bucket_range(0).0 && bucket <= last && !in_gap;
         BucketSpan {

@@ -9,6 +9,9 @@
 //! 3. The first row of a class goes through the stages. A parser takes the row's fields instead of its line.
 //!
 //! If a parser needs something that the columns lack, the caller runs the pipeline on the lines of that class.
+//!
+//! A *field* is a value that `json` or `logfmt` extracted when the line was stored. Columns are
+//! dictionary-encoded: a *code* is an index into the dictionary.
 
 use std::sync::Arc;
 
@@ -30,6 +33,7 @@ const MAX_COLUMN_FILTERS: usize = 16;
 const MAX_INPUT_LABELS: usize = 64;
 /// Combined classes are indexes into a table while there are at most this many, and hash keys beyond that.
 const MAX_DENSE_CLASSES: usize = 1 << 17;
+/// Marks a code that no selected row has.
 const UNSET: u32 = u32::MAX;
 
 /// Why a pipeline cannot be evaluated on columns, for EXPLAIN.
@@ -292,6 +296,7 @@ impl Usage {
         sample: Option<&mut f64>,
         to_sample: &dyn Fn(&str) -> Option<f64>,
     ) -> Option<u64> {
+        // The key has one bit per filter.
         if self.is_exact || self.filters.len() > 64 {
             return None;
         }
@@ -316,6 +321,7 @@ impl<'a> RowClasses<'a> {
         // NaN marks the codes whose class has a single value, from which the pipeline computes the sample.
         let mut samples = vec![f64::NAN; if usage.is_sample { column.code_count() } else { 0 }];
         let (mut class_by_code, mut class_by_key) = (vec![UNSET; column.code_count()], FxHashMap::default());
+        // Only the codes that occur in `rows` get a class.
         rows.iter().for_each(|row| class_by_code[column.codes[*row as usize] as usize] = 0);
         let mut count = 0;
         for (code, class) in class_by_code.iter_mut().enumerate().filter(|(_, class)| **class != UNSET) {
@@ -331,6 +337,8 @@ impl<'a> RowClasses<'a> {
         if count <= 1 {
             return;
         }
+        // Combine the classes as digits of a mixed-radix number while the product is small. Beyond that,
+        // number only the pairs that occur.
         let value_class = |row: u32| class_by_code[column.codes[row as usize] as usize];
         if self.count * count as usize <= MAX_DENSE_CLASSES {
             for row in rows {

@@ -215,7 +215,8 @@ impl Compiler {
         let mut required: Option<Vec<NameId>> =
             required.as_ref().map(|names| names.iter().map(|n| self.intern(n)).collect());
         let mut filters: Vec<(NameId, Filter)> = vec![];
-        // The `filters` that can become prefilters: no label-changing stage separates them from the parser.
+        // The `filters` that can become prefilters, which test the raw line before parsing: no label-changing
+        // stage separates them from the parser.
         let mut adjacent: Vec<Filter> = vec![];
         for (op, stage) in ops.iter_mut().zip(sources).rev() {
             if !matches!(op, Op::Line(_) | Op::Filter(_)) {
@@ -244,6 +245,8 @@ impl Compiler {
                     let mut labels: Vec<NameId> = filters.iter().map(|(id, _)| *id).collect();
                     labels.sort_unstable();
                     labels.dedup();
+                    // A probe is a first pass that extracts only the filtered labels. It pays off only if the
+                    // full parse extracts several more.
                     let is_worth_probing =
                         projection.as_ref().is_none_or(|projected| projected.len() > labels.len() + 4);
                     if !labels.is_empty()

@@ -43,6 +43,7 @@ struct FieldTable {
     ids: FxHashMap<String, u32>,
     /// For each field, the number of the last line with a value, or `u32::MAX` if its values are skipped.
     last_line: Vec<u32>,
+    /// The number of the current line, starting at 1.
     line: u32,
 }
 
@@ -53,6 +54,7 @@ struct KeyTable {
     cached_bytes: usize,
 }
 
+/// A key with the field that it yields, its JSON path, and the number of the last line that had it.
 struct KeyEntry {
     field: u32,
     path: String,
@@ -65,6 +67,7 @@ struct FieldSink<'a> {
     keys: &'a mut KeyTable,
     values: &'a mut FieldValues,
     is_json: bool,
+    /// Cleared if the fields cannot stand in for the line, which is then reported as unparsed.
     is_regular: bool,
 }
 
@@ -108,6 +111,7 @@ impl FieldReader for ParserFieldReader {
     }
 }
 
+/// Returns `true` if `logfmt` would extract a value from `line`, as it may from within a JSON string.
 fn has_logfmt_pair(line: &[u8]) -> bool {
     let mut scanner = Scanner::new(line);
     while !scanner.is_done() {
@@ -151,6 +155,8 @@ impl LabelSink for FieldSink<'_> {
             fields.len() as u32 - 1
         });
         if self.is_json {
+            // A field has a JSON path only while a single key yields it. The empty path means that none has
+            // yet.
             let json_path = &mut fields[field as usize].json_path;
             *json_path = json_path.take().filter(String::is_empty).map(|_| path.clone());
         }

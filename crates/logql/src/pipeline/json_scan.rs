@@ -60,7 +60,8 @@ pub(crate) fn string_end(data: &[u8], pos: usize) -> Option<(usize, bool)> {
 #[inline]
 fn find_quote_or_backslash(data: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::MAX / 0xff;
-    // The lowest set bit is the high bit of the first zero byte.
+    // XOR with a repeated byte turns its occurrences into zero bytes. In the result of `zero_bytes`, the
+    // lowest set bit is the high bit of the first one.
     let zero_bytes = |word: u64| word.wrapping_sub(ONES) & !word & (ONES << 7);
     let mut offset = 0;
     for word in data.as_chunks::<8>().0.iter().take(5).map(|bytes| u64::from_le_bytes(*bytes)) {
@@ -220,6 +221,7 @@ pub(crate) fn unescape(text: &[u8], out: &mut Vec<u8>) -> bool {
             b'u' => {
                 let Some(mut code) = parse_hex4(rest) else { return false };
                 rest = &rest[4..];
+                // A UTF-16 high surrogate must be followed by a low one.
                 if (0xd800..0xdc00).contains(&code) {
                     let low = rest
                         .strip_prefix(b"\\u")

@@ -2,7 +2,8 @@
 //!
 //! Names are interned, so a lookup is an array access. Values are stored in one buffer that is reused across
 //! entries. Stream labels are loaded once per stream, and finished label sets are cached, so an entry with a
-//! repeated label set allocates nothing.
+//! repeated label set allocates nothing. A label is *touched* once the entry's structured metadata or a stage
+//! has set or removed it.
 
 use std::sync::Arc;
 
@@ -114,6 +115,7 @@ struct Slot {
     value: Option<(CategoryByte, BufferRange)>,
 }
 
+/// A [`Category`] as its discriminant, which is also how cache keys encode it.
 type CategoryByte = u8;
 
 /// The state that [`EntryState::rollback`] restores.
@@ -147,6 +149,7 @@ impl StreamState {
         } else {
             self.misses += 1;
         }
+        // Check the hit rate every 1024 lookups.
         if self.hits + self.misses >= 1024 {
             if self.hits * 4 < self.misses {
                 self.bypass_remaining = 16 * 1024;
@@ -168,7 +171,8 @@ pub(crate) struct EntryState {
     /// Incremented whenever `streams` is cleared, because stream indexes are then reused.
     epoch: u32,
 
-    /// The stream's label values, indexed by [`NameId`]. Valid only if the version equals `stream_version`.
+    /// The stream's label values, each with a version, indexed by [`NameId`]. Valid only if the version
+    /// equals `stream_version`.
     stream_values: Vec<(u32, BufferRange)>,
     stream_version: u32,
     /// The length of the prefix of `values` that holds the stream's values.
@@ -275,7 +279,7 @@ impl EntryState {
         self.stream_bytes = self.values.len();
     }
 
-    /// Returns an empty state in a new epoch, so that its cache keys differ from this state's.
+    /// Returns an empty state with the next `epoch` number, so that its cache keys differ from this state's.
     pub(crate) fn next_epoch(&self) -> Self {
         Self { epoch: self.epoch + 1, ..Self::default() }
     }
@@ -484,6 +488,8 @@ impl EntryState {
     }
 
     /// Appends an encoding of the changes to the stream's labels, which identifies a label set in its stream.
+    /// The byte 0xff is neither a category nor valid UTF-8, and `u32::MAX` is not a name ID, so both serve as
+    /// markers.
     fn append_changes(&self, key: &mut Vec<u8>) {
         for id in &self.touched {
             let slot = self.slots[*id as usize];
@@ -518,6 +524,7 @@ impl EntryState {
         self.append_changes(&mut key);
         let labels = self.streams[current].get_cached(&key).unwrap_or_else(|| {
             let labels = Arc::new(self.build());
+            // The labels take about as much memory as their key.
             self.set_bytes += 2 * key.len();
             if self.set_bytes >= MAX_SET_BYTES {
                 self.streams.iter_mut().for_each(|s| s.sets = FxHashMap::default());

@@ -283,7 +283,7 @@ fn set_json_value(
     sink.set(id, decode_json_string(value, scratch))
 }
 
-/// Returns `false` if `value` has neither a backslash nor the first byte of U+FFFD.
+/// Returns `false` if `value` has neither a backslash nor 0xef, the first byte of U+FFFD.
 #[inline]
 fn may_need_decoding(value: &[u8]) -> bool {
     // Without an early exit, the loop is vectorized.
@@ -305,6 +305,8 @@ fn decode_json_string<'v>(value: &'v [u8], scratch: &'v mut Vec<u8>) -> &'v [u8]
     scratch
 }
 
+/// Runs `json` with parameters. A path that the line lacks sets its label to the empty string, unless that
+/// label has a value.
 fn parse_json_paths(
     line: &[u8],
     paths: &[(NameId, Vec<Step>)],
@@ -435,6 +437,8 @@ fn record_logfmt_error(scanner: &Scanner<'_>, extractor: &mut Extractor<'_>) {
     }
 }
 
+/// Runs `logfmt` with parameters. Labels whose key the line lacks are set to the empty string, unless they
+/// are stream labels or structured metadata.
 fn parse_logfmt_keys(
     line: &[u8],
     strict: bool,
@@ -503,6 +507,7 @@ fn parse_regexp(
     Ok(())
 }
 
+/// Reverses Promtail's `pack` stage: `_entry` becomes the line, and the other string members become labels.
 fn unpack(
     line: &[u8],
     extractor: &mut Extractor<'_>,

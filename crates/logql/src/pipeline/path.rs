@@ -21,6 +21,7 @@ enum Token {
 }
 
 impl Token {
+    /// Returns the name of the token in Loki's syntax errors.
     fn name(&self) -> &'static str {
         match self {
             Token::Dot => "DOT",

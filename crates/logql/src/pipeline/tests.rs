@@ -1,3 +1,5 @@
+//! Tests of pipeline stages, and that pushing projections and filters into parsers does not change results.
+
 use super::*;
 use crate::ast::Expr;
 use crate::plan::LogQuery;
@@ -131,6 +133,8 @@ fn plain_labels_suffix_colliding_metadata() {
     assert!(Arc::ptr_eq(&a, &plain.labels(&stream, metadata.as_ref())));
 }
 
+/// A probe is a first parsing pass that extracts only the filtered labels. The lines are of five kinds, and
+/// too many pass for the probe to stay enabled, so they are parsed both with and without it.
 #[test]
 fn probing_does_not_change_results() {
     let Expr::Log(log) = crate::parse(r#"{a="b"} | json | n >= 3 | t="x" | drop app, pod"#).unwrap() else {

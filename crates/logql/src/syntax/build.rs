@@ -39,6 +39,7 @@ enum Node {
     Offset(i64),
     Range(LogRange),
     Grouping(Grouping),
+    /// The modifiers of a binary operator: whether it has `bool`, and its vector matching.
     Modifier(bool, VectorMatching),
     Literal(f64),
 }
@@ -138,6 +139,7 @@ impl<'a> AstBuilder<'a> {
         }
     }
 
+    /// Replaces the top `len` values of the stack with the result of the semantic action of `rule`.
     pub(super) fn reduce(&mut self, rule: u16, len: usize) -> Result<(), ParseError> {
         let action = self.grammar.actions[rule as usize];
         let children = self.stack.split_off(self.stack.len() - len);

@@ -272,6 +272,8 @@ impl<'a> Lexer<'a> {
             |c: char| if base == 16 { c.is_ascii_hexdigit() } else { c.is_ascii_digit() } || c == '_';
         let integer_start = self.offset;
         self.skip_while(is_digit);
+        // An out-of-range digit is an error only in an integer: `08` is invalid, but `08.5` is a decimal
+        // float.
         let mut invalid = self.source[integer_start..self.offset]
             .chars()
             .find(|c| base < 10 && c.to_digit(base).is_none() && *c != '_');

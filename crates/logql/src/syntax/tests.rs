@@ -1,3 +1,5 @@
+//! Tests of the parser and the printers, including Loki's error messages.
+
 use super::*;
 use crate::ast::*;
 

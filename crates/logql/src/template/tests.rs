@@ -1,3 +1,5 @@
+//! Tests of Loki's template functions and of their resource limits.
+
 use super::*;
 use skald_gotext::Budget;
 use skald_model::{Labels, LabelsRef};

@@ -23,6 +23,7 @@ const MAX_STANDALONE_BYTES: usize = 64 << 20;
 pub struct RegexBudget {
     max: usize,
     used: usize,
+    /// Number of expressions charged so far.
     compiled: usize,
     is_exceeded: bool,
 }
@@ -92,6 +93,7 @@ impl RegexBudget {
         }
         let config =
             meta::Config::new().nfa_size_limit(Some(remaining.min(MAX_AUTOMATON_BYTES))).utf8_empty(false);
+        // Later expressions get smaller lazy DFA caches, which bounds the total size of the caches.
         let config = match self.compiled {
             0..8 => config.hybrid_cache_capacity((self.max / 8).min(2 << 20)),
             8..32 => config.hybrid_cache_capacity((self.max / 32).min(512 << 10)),

@@ -14,6 +14,7 @@ pub(super) struct Translation {
     pub groups: Vec<Option<String>>,
 }
 
+/// Maximum count in `{min,max}`, as in Go.
 const MAX_REPEAT: u32 = 1000;
 /// Maximum nesting depth of groups.
 const MAX_DEPTH: usize = 1000;
@@ -400,6 +401,7 @@ fn parse_repeat(text: &str) -> Option<(u32, Option<u32>, usize)> {
     }
 }
 
+/// Returns, for the letter of a Perl class such as `\d`, whether it is negated and its ASCII members.
 fn perl_class(c: char) -> Option<(bool, &'static str)> {
     Some(match c {
         'd' => (false, "0-9"),

@@ -1,9 +1,10 @@
 //! Top-k operator: finds the newest or oldest matching entries of a block.
 //!
-//! Rows are sorted by stream, so the newest rows are spread across the pages. The operator first applies the column
-//! filters and reads the timestamps, which ranks each line page by its best candidate. It then visits the pages in
-//! rank order, keeping the best rows in a heap, until the next page cannot beat the worst of them. It therefore
-//! decompresses only pages that could contribute, once each.
+//! Rows are sorted by stream, so the newest rows are spread across the pages. The operator first applies the
+//! column filters (label filters that need no lines) and reads the timestamps, which ranks each line page by
+//! its best candidate. It then visits the pages in rank order, keeping the best rows in a heap, until the
+//! next page cannot beat the worst of them. It therefore decompresses only pages that could contribute, once
+//! each.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -30,6 +31,7 @@ struct TopK {
     direction: Direction,
     limit: usize,
     range: TimeRange,
+    /// The block's position in arrival order, which breaks timestamp ties between blocks.
     sequence: u32,
     delete_filter: Option<BlockDeleteFilter>,
     pipeline: Option<PipelineTask>,
@@ -39,18 +41,19 @@ struct TopK {
     heap: BinaryHeap<Reverse<Candidate>>,
     /// The result, once the last unit is processed.
     entries: Vec<LogEntry>,
-    /// Memory used by the three collections.
+    /// Memory used by `pages`, `heap` and `entries`, in bytes.
     bytes: usize,
 }
 
 enum Stage {
     /// Apply these column filters to a row group, and rank its pages.
     Rank { filters: Vec<usize> },
-    /// Search a line page.
+    /// Search a page of lines. `best` is the highest rank among its candidate rows.
     Search { page: usize, best: Rank },
 }
 
-/// The sort key of a row; greater is better. Ties follow storage order, reversed for backward queries.
+/// The sort key of a row, from its timestamp and row number; greater is better. Ties follow storage order,
+/// reversed for backward queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank(i64, u32);
 
@@ -140,6 +143,7 @@ impl Operator for TopK {
             }
             Stage::Search { page, .. } => self.search_page(page, unit.rows, scan)?,
         }
+        // Pages are queued best first, so none after the next can contribute if that one cannot.
         if queue.front().is_none_or(|next| next.stage.best().is_some_and(|best| !self.qualifies(best))) {
             queue.clear();
             self.finish(scan)?;
@@ -195,7 +199,8 @@ impl TopK {
         block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
         rows.retain_time_range(self.range, base, &batch.timestamps);
         for (page, rows) in rows.split_by_page(&block.meta) {
-            // Timestamps ascend, so the best row of a run is its first or its last.
+            // Timestamps ascend, so the best row of a `RowRun` (consecutive rows of one stream) is its first
+            // or its last.
             let ends = rows.runs().iter().flat_map(|run| [run.rows.start, run.rows.end - 1]);
             let Some(best) = ends.map(|row| self.rank(batch.timestamps[(row - base) as usize], row)).max()
             else {
@@ -216,6 +221,7 @@ impl TopK {
     fn search_page(&mut self, page: usize, mut rows: RowSelection, scan: &mut ScanContext<'_>) -> Result<()> {
         let (started, block, mut timestamps) = (Instant::now(), scan.block, Vec::new());
         let bytes = total_bytes(rows.line_ranges(&block.meta).chain(rows.metadata_ranges(&block.meta)));
+        // With a full heap, skip the rows that are worse than its worst.
         if let Some(worst) = self.worst().map(|worst| worst.timestamp) {
             let base = rows.runs()[0].rows.start;
             block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;

@@ -1,7 +1,9 @@
 //! Aggregation operator: computes the partial aggregate of one block.
 //!
-//! In each row group, column filters narrow the selection, and the remaining rows are aggregated from columns. Lines
-//! are read only to apply line filters and delete requests, and for rows that the columns cannot serve.
+//! In each row group, column filters (label filters that need no lines) narrow the selection, and the
+//! remaining rows are aggregated from columns. Lines are read only to apply line filters and delete requests,
+//! and for rows that the columns cannot serve. The work is split into [`Unit`]s, each with some rows of one
+//! row group.
 
 use std::sync::Arc;
 
@@ -26,7 +28,7 @@ struct Aggregate {
     delete_filter: Option<BlockDeleteFilter>,
     /// The labels that the pipeline reads when it runs on lines.
     labels: ColumnProjection,
-    /// Whether any timestamp of the block gives the same result.
+    /// Whether the whole block falls between two window edges, so that its timestamps need not be read.
     is_timeless: bool,
 }
 
@@ -70,7 +72,8 @@ pub(super) async fn aggregate_rows(
 }
 
 impl Aggregate {
-    /// Chooses the access path for the rows of one row group.
+    /// Plans the unit for the rows of one row group: which filters to apply, and whether to read columns or
+    /// lines.
     fn plan(
         &self,
         block: &Block,
@@ -95,6 +98,7 @@ impl Aggregate {
         Ok(unit)
     }
 
+    /// Creates a unit with the byte ranges that `stage` reads.
     fn unit(&self, block: &Block, group: usize, rows: RowSelection, stage: Stage) -> Result<Unit<Stage>> {
         let (meta, columns) = (&block.meta, block.check(block.meta.row_group_columns(group))?);
         let mut ranges: Vec<_> = columns.byte_ranges(self.projection(&stage)).collect();
@@ -112,7 +116,8 @@ impl Aggregate {
         Ok(Unit { group, rows, ranges, stage })
     }
 
-    /// Queues a unit that needs its lines. At the back, it is fetched together with others, but runs out of order.
+    /// Queues a unit that needs its lines. At the back of the queue it is fetched together with others, but
+    /// runs out of row order, so an order-sensitive aggregation puts it at the front.
     fn requeue(&self, queue: &mut Queue<Stage>, unit: Unit<Stage>) {
         if self.leaf.needs_timestamps() { queue.push_front(unit) } else { queue.push_back(unit) }
     }
@@ -132,12 +137,15 @@ impl Aggregate {
         !self.filter.predicate.is_trivial() || self.applies_deletes(rows)
     }
 
+    /// Returns `true` if the full structured metadata of `rows` is needed, not only the columns of single
+    /// names.
     fn reads_metadata_map(&self, block: &Block, group: usize, rows: &RowSelection) -> Result<bool> {
         let columns = block.check(block.meta.row_group_columns(group))?;
         Ok(self.applies_deletes(rows) || columns.unavailable_metadata(&self.labels).is_some())
     }
 
-    /// Aggregates `rows` from columns, and returns those that need their lines.
+    /// Aggregates `rows` from columns, and returns those that need their lines. `indexes` are the same rows,
+    /// relative to `base`, the first row of the row group.
     fn observe_columns(
         &mut self,
         groups: &mut RowGroups<'_>,

@@ -1,8 +1,8 @@
 //! The input blocks of an aggregation, and how each of them uses the results cache.
 //!
-//! An entry that occurs in several blocks is counted in the first of them. A block's cache key therefore covers the
-//! block, the earlier blocks that may share entries with it, the removal rules that apply to any of them, and the
-//! query.
+//! An entry that occurs in several blocks is counted in the first of them. A block's cache key therefore
+//! covers the block, the earlier blocks that may share entries with it, the delete and retention rules that
+//! apply to any of them, and the query.
 
 use skald_logql::metric::StepAlignment;
 use skald_model::{QueryStats, TimeRange};
@@ -41,6 +41,7 @@ impl Aggregation<'_> {
         stats: &mut QueryStats,
     ) -> Vec<BlockInput<'b>> {
         let range = self.leaf.time_range(self.steps);
+        // The flag is `true` for this task's own blocks.
         let mut all: Vec<_> = blocks
             .iter()
             .map(|block| (block, true))
@@ -51,6 +52,8 @@ impl Aggregation<'_> {
         all.sort_by_key(|(block, _)| (block.min_received, &block.path));
         let hashes: Vec<u128> = all.iter().map(|(block, _)| block_fingerprint(&self.rules, block)).collect();
 
+        // Sweep over the blocks by start time; `active` holds those that have not ended yet. Of two
+        // overlapping blocks, the one with the lower index in `all` is the earlier one.
         let mut earlier = vec![Vec::new(); all.len()];
         let (mut by_start, mut active): (Vec<usize>, Vec<usize>) = ((0..all.len()).collect(), Vec::new());
         by_start.sort_unstable_by_key(|index| all[*index].0.min_ts);
@@ -89,6 +92,7 @@ impl Aggregation<'_> {
         inputs
     }
 
+    /// Decides how one block uses the cache, and records the cost if it is scanned only in part.
     async fn lookup_cache(&self, block: &BlockRef, key: CacheKey, alignment: StepAlignment) -> CacheUse {
         let scanned = match self.querier.results.get(&key).await {
             // The failing entry may be outside the query's time range.
@@ -108,8 +112,9 @@ impl Aggregation<'_> {
         CacheUse::Bypass
     }
 
-    /// After a failure, marks blocks so that they are no longer scanned beyond the query's time range to fill the
-    /// cache. Returns `false` if `inputs` has no such block.
+    /// After a failure, marks blocks so that they are no longer scanned beyond the query's time range to fill
+    /// the cache. Returns `false` if `inputs` has no such block. The mark is a scanned fraction of negative
+    /// infinity, which never adds up to 1.
     pub(super) async fn disable_speculative_fills(&self, inputs: &[BlockInput<'_>]) -> bool {
         let mut any = false;
         for input in inputs {

@@ -193,7 +193,9 @@ impl Table {
 }
 
 impl Run {
-    /// Returns the entries that are neither deleted nor expired.
+    /// Returns the entries that are neither deleted nor expired. A delete request applies if it is newer than
+    /// those already applied to the blocks (its `generation` is higher), and was accepted after they were
+    /// received.
     pub(crate) fn retained(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
         let (mut entries, origin) = (self.entries.iter().collect::<Vec<_>>(), &self.blocks[0].origin);
         let Some(spec) = removals else { return entries };

@@ -1,5 +1,5 @@
-//! Seeded generators of tables, removal rules and queries. They share a small vocabulary, so that filters often
-//! match and names often collide.
+//! Seeded generators of tables, delete and retention rules, and queries. They share a small vocabulary, so
+//! that filters often match and names often collide.
 
 use std::sync::Arc;
 
@@ -110,6 +110,7 @@ impl Generator {
     pub(crate) async fn table(&mut self) -> Table {
         let (mut table, mut written) = (Table::new(), Vec::<Entry>::new());
         let (flushes, late_percent) = (self.rng.i64(2..=5), self.pick(&[0, 60, 100, 100]));
+        // If not 0, compaction splits its output at multiples of this duration.
         let slice = self.pick(&[0, 0, 15 * MINUTE]);
         for flush in 0..flushes {
             let span = 40 * MINUTE / flushes;
@@ -249,6 +250,7 @@ impl Generator {
     }
 
     fn value(&mut self, name: &str) -> String {
+        // Half the percentage, rounded up.
         if self.chance(self.odd_percent / 2 + self.odd_percent % 2) {
             return self.pick(ODD_VALUES).to_owned();
         }
@@ -276,6 +278,8 @@ impl Generator {
         self.traces[self.rng.usize(..self.traces.len())].clone()
     }
 
+    /// Returns up to two delete requests, and retention cutoffs for one stream selector and for all other
+    /// streams.
     pub(crate) fn removals(&mut self) -> Arc<RemovalSpec> {
         let generation = self.rng.u64(..3);
         let delete = |generation| {

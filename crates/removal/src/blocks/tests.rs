@@ -1,4 +1,4 @@
-//! Tests of block-level verdicts.
+//! Tests of whether retention and delete requests keep, drop or filter a block, judged by its statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +30,8 @@ fn block(apps: &[&str], times: (i64, i64), origin: BlockOrigin, size: u64) -> Bl
     BlockEntry { path: format!("{times:?}"), date: 0, summary, origin }
 }
 
+/// Describes a block first received in the Unix second `min_received`, to which the requests up to version
+/// `delete_generation` of the delete list have been applied.
 fn origin_at(min_received: i64, delete_generation: u64) -> BlockOrigin {
     BlockOrigin { min_received, max_received: min_received + 5, delete_generation, ..BlockOrigin::default() }
 }

@@ -9,6 +9,7 @@ use skald_storage::table::CatalogConfig;
 use super::*;
 use crate::requests::DeleteRequest;
 
+/// Returns the path of the delete list with the version number `generation`.
 fn location(generation: u64) -> Path {
     format!("tables/t/_skald/deletes/{generation:010}.json").into()
 }
@@ -93,6 +94,7 @@ async fn ignores_uncommitted_list() {
     assert_eq!(loaded.list.requests.iter().map(|r| r.generation).collect::<Vec<_>>(), [1, 4]);
 }
 
+/// The list file already exists, as after a put whose response was lost.
 #[tokio::test]
 async fn retry_after_lost_response_is_idempotent() {
     let store = Arc::new(InMemory::new());

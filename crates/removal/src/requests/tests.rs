@@ -1,4 +1,4 @@
-//! Tests of the transitions between generations of a delete list.
+//! Tests of the transitions between generations (versions) of a delete list.
 
 use super::*;
 

@@ -15,6 +15,8 @@ use crate::delete_filter::{DeleteFilter, Entry};
 use crate::rows::estimate_remaining;
 use crate::source::EntrySource;
 
+/// Compiles a request that was added in version `generation` of the delete list, in the Unix second
+/// `accepted`.
 fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> CompiledDelete {
     let range = TimeRange::new(range.0, range.1);
     CompiledDelete::compile(DeleteRule { generation, accepted, range, query: query.into() }).unwrap()
@@ -275,7 +277,6 @@ fn rules() -> impl Strategy<Value = Vec<ModelDelete>> {
     prop::collection::vec(rule, 0..4)
 }
 
-/// Builds the word index of a page that contains only `LINES[line]`.
 /// Returns `true` if the line indexes of a block with only this line do not prune it.
 fn may_match(line: &[u8], keys: &LineIndexKeys) -> bool {
     let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();

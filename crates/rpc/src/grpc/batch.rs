@@ -1,4 +1,7 @@
 //! Protobuf encoding of pushes and batches that avoids extra copies.
+//!
+//! A distributor receives a [`Push`], validates it, and sends each ingester a [`Batch`]. Both encode to a
+//! header, which describes the streams and entries, and a body, which holds the lines.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;
@@ -15,6 +18,7 @@ pub struct EncodedBatch {
     body: Bytes,
 }
 
+/// The protobuf field number of the message's only field, which holds the header followed by the body.
 const DATA_TAG: u32 = 1;
 
 impl EncodedBatch {
@@ -54,6 +58,7 @@ impl EncodedBatch {
 /// An upper bound on Snappy's expansion ratio. A larger declared length is corrupt and must not be allocated.
 const MAX_SNAPPY_RATIO: usize = 255;
 
+/// Decompresses a raw Snappy block. Returns `None` if it is corrupt or does not expand to `len` bytes.
 fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
     if snap::raw::decompress_len(compressed).ok()? != len || len / MAX_SNAPPY_RATIO > compressed.len() {
         return None;

@@ -1,4 +1,7 @@
 //! Splits responses into streams of bounded chunks, and reassembles them.
+//!
+//! A chunk here is one message of a gRPC response stream, not a Loki chunk. Each `chunk_*` function runs on
+//! the server, and its `receive_*` counterpart on the client.
 
 use skald_model::{Error, GroupVolume, Result};
 use tonic::{Response, Streaming};
@@ -59,6 +62,9 @@ fn until_last<T>(mut next: impl FnMut() -> (T, bool)) -> impl Iterator<Item = T>
 }
 
 /// Splits `items` into parts of about [`CHUNK_BYTES`]. An empty list yields no parts.
+///
+/// `item_bytes` only needs to be a rough estimate of an item's encoded size, so callers use round constants
+/// for the numeric fields.
 pub(super) fn split_by_size<T: Send + 'static>(
     items: Vec<T>,
     item_bytes: impl Fn(&T) -> usize + Send + 'static,
@@ -123,7 +129,8 @@ pub(super) fn chunk_streams(streams: Vec<StreamStats>) -> impl Iterator<Item = p
         .map(|part| proto::StreamChunk { streams: part.iter().map(convert::stream_to_proto).collect() })
 }
 
-/// Yields at least one chunk, so that the read LSN is sent even if there are no streams.
+/// Yields at least one chunk, so that the WAL position [`IngesterStreams::read_lsn`] is sent even if there
+/// are no streams.
 pub(super) fn chunk_ingester_streams(
     result: IngesterStreams,
 ) -> impl Iterator<Item = proto::IngesterStreamChunk> + Send {

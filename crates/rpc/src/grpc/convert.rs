@@ -43,7 +43,7 @@ pub(super) fn direction_from_proto(direction: proto::Direction) -> Direction {
     }
 }
 
-/// The encoded size of an [`EntryKey`].
+/// The encoded size of an [`EntryKey`]: stream ID (8 bytes), timestamp (8) and hash (16), little-endian.
 pub(super) const ENTRY_KEY_BYTES: usize = 32;
 
 pub(super) fn encode_entry_keys<'a>(keys: impl ExactSizeIterator<Item = &'a EntryKey>) -> bytes::Bytes {
@@ -76,6 +76,8 @@ pub(super) fn ids_from_proto<C: FromIterator<StreamId>>(ids: &[u64]) -> C {
     ids.iter().copied().map(StreamId).collect()
 }
 
+/// Encodes the entry count (8 bytes) and the sum of the entry hashes (16), little-endian. The digest of an
+/// empty set takes no bytes.
 fn encode_digest(digest: &Digest) -> bytes::Bytes {
     match digest.count {
         0 => bytes::Bytes::new(),
@@ -257,6 +259,7 @@ pub(super) fn stats_from_proto(s: &proto::QueryStats) -> QueryStats {
     let cache = |c: Option<proto::CacheStats>| {
         c.map(|c| CacheStats { requested: c.requested, found: c.found }).unwrap_or_default()
     };
+    // A step is a stage of query execution in EXPLAIN. Those that only a newer peer knows are skipped.
     let parse_step = |name: &str| Step::ALL.into_iter().find(|step| step.name() == name);
     let step = |&proto::StepStats { ref step, blocks, pages, rows, bytes, seconds }: &_| {
         Some((parse_step(step)?, StepStats { blocks, pages, rows, bytes, seconds }))

@@ -11,6 +11,7 @@ use super::proto;
 /// memory, because each side briefly holds a chunk both encoded and decoded.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
+/// The size of [`LogEntry::identity`], the hash by which entries are deduplicated.
 const IDENTITY_BYTES: usize = 16;
 
 /// Encodes entries into chunks.
@@ -33,6 +34,7 @@ impl EntryWriter {
         let mut identities = Vec::new();
         while size < CHUNK_BYTES {
             let Some(entry) = self.entries.next() else { break };
+            // Here and in `add_labels`, 16 bytes approximate the numeric fields and the protobuf framing.
             size += entry.line.len() + IDENTITY_BYTES + 16;
             size += self.add_labels(&mut chunk, entry.labels, entry.stream);
             chunk.timestamp_deltas.push(entry.timestamp.wrapping_sub(previous));
@@ -76,6 +78,7 @@ impl EntryWriter {
 /// Decodes entries from chunks.
 #[derive(Default)]
 pub(super) struct EntryReader {
+    /// The label dictionary received so far. Entries refer to its rows by index.
     rows: Vec<(Arc<EntryLabels>, StreamId)>,
     entries: Vec<LogEntry>,
 }

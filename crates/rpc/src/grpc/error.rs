@@ -19,7 +19,7 @@ const BLOCKED: &str = "blocked";
 /// limited to [`skald_runtime::grpc::MAX_HEADER_BYTES`].
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
-/// The status code and wire name of each error kind.
+/// The status code and wire name of each error kind except [`Kind::Blocked`]. The last is the fallback.
 const KINDS: [(Kind, Code, &str); 11] = [
     (Kind::InvalidArgument, Code::InvalidArgument, "invalid_argument"),
     (Kind::Unauthenticated, Code::Unauthenticated, "unauthenticated"),
@@ -60,6 +60,7 @@ pub(super) fn to_status(error: Error) -> Status {
 /// Decodes the error that `peer` sent. For a transport failure, returns an error that names the peer.
 pub(super) fn from_status(status: &Status, peer: &str) -> Error {
     let metadata = |key| status.metadata().get(key).and_then(|v| v.to_str().ok());
+    // 260 is the default of `block_ingestion_status_code`.
     let http_status = || metadata(HTTP_STATUS_KEY).and_then(|v| v.parse().ok()).unwrap_or(260);
     let remote_kind = match metadata(KIND_KEY) {
         Some(BLOCKED) => Some(Kind::Blocked(http_status())),

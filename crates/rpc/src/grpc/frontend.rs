@@ -1,4 +1,4 @@
-//! gRPC client and server for the query frontend.
+//! gRPC client and server for the query frontend. [`QueryFrontend`] documents the methods.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! gRPC client and server for the ingester.
+//! gRPC client and server for the ingester. [`Ingester`] documents the methods and their arguments.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -48,6 +48,7 @@ impl Ingester for IngesterClient {
     async fn push(&self, push: IngesterPush) -> Result<()> {
         let deadline = self.connection.config.remote_timeout;
         let IngesterPush { tenant, stamp, batch, write_through } = push;
+        // The stamp is the push's ID and receive time. `partial` is not sent, because the ingester sets it.
         let PushStamp { origin, sequence, second, partial: _, imported } = stamp;
         let message = proto::IngesterPushRequest {
             tenant: tenant.as_str().to_owned(),
@@ -58,6 +59,7 @@ impl Ingester for IngesterClient {
         let mut client = self.client.clone();
         let req = request_with_deadline(message, deadline);
         let response = self.connection.call("push", deadline, client.push(req)).await?;
+        // An older ingester ignores the request to commit to the table first, and leaves `written` unset.
         if write_through && !response.into_inner().written {
             return Err(Error::unavailable("ingester version does not support write-through"));
         }
@@ -91,6 +93,7 @@ impl Ingester for IngesterClient {
     async fn flush_progress(&self) -> Result<FlushProgress> {
         let deadline = self.connection.config.remote_timeout;
         let mut client = self.client.clone();
+        // `Holding` is the wire name of this method.
         let response = client.holding(request_with_deadline(proto::FlushProgressRequest {}, deadline));
         let response = self.connection.call("ingester flush progress", deadline, response).await?;
         let proto::FlushProgressResponse { name, oldest_stamp } = response.into_inner();
@@ -199,6 +202,7 @@ impl ingester_server::Ingester for Adapter {
         chunks::send(self.0.entry_keys(task, version, read_lsn).await, chunks::chunk_entry_keys)
     }
 
+    /// Serves [`Ingester::flush_progress`].
     async fn holding(&self, _: Request<proto::FlushProgressRequest>) -> Reply<proto::FlushProgressResponse> {
         let FlushProgress { name, oldest_stamp } = self.0.flush_progress().await.map_err(to_status)?;
         Ok(Response::new(proto::FlushProgressResponse { name, oldest_stamp }))

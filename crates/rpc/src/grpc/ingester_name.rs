@@ -1,7 +1,7 @@
 //! Interceptors that verify that a call reaches the intended ingester.
 //!
-//! Ingesters may swap addresses when they restart. Without this check, a caller with a stale view would
-//! attribute a response to the wrong replica.
+//! Ingesters may swap addresses when they restart. Without this check, a caller with an outdated member list
+//! would attribute a response to the wrong replica.
 
 use skald_model::Error;
 use tonic::metadata::{Ascii, MetadataValue};

@@ -1,4 +1,4 @@
-//! gRPC client and server for the querier.
+//! gRPC client and server for the querier. [`Querier`] documents the methods and their arguments.
 
 use std::sync::Arc;
 
@@ -109,6 +109,7 @@ impl querier_server::Querier for Adapter {
         chunks::send(self.0.query_logs(task, blocks).await, chunks::chunk_logs)
     }
 
+    /// Serves [`Querier::query_metric`].
     async fn aggregate(&self, req: Request<proto::BlockMetricRequest>) -> Reply<Self::AggregateStream> {
         let proto::BlockMetricRequest { task, blocks, others } = req.into_inner();
         let task = task.ok_or_else(|| Error::invalid("request is missing the task"));

@@ -1,4 +1,5 @@
-//! Protobuf conversions for the delete and retention rules that a query applies.
+//! Protobuf conversions for the delete and retention rules that a query applies, together called
+//! removals. [`RemovalSpec`] documents the fields.
 
 use std::sync::Arc;
 

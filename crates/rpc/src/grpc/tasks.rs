@@ -1,6 +1,8 @@
 //! Protobuf conversions for query tasks and their inputs.
 //!
-//! Queriers and ingesters share the `LogTask` and `MetricTask` messages. Some fields apply to only one.
+//! Queriers and ingesters share the `LogTask` and `MetricTask` messages. Some fields apply to only one: a
+//! querier reads the blocks in a list of [`BlockRef`]s, and an ingester reads the entries that are not in the
+//! table at `version`, up to the WAL position `read_lsn` (see [`MemorySource`]).
 
 use std::sync::Arc;
 

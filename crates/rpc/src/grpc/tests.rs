@@ -42,6 +42,8 @@ use crate::tasks::{
 use crate::{Distributor, Ingester, Querier, QueryFrontend};
 
 /// Implements every service. Records each request's `Debug` output, and returns canned data or `error`.
+///
+/// The canned data uses extreme values, and many lists are long enough to span several response chunks.
 #[derive(Default)]
 struct FakeService {
     requests: Mutex<Vec<String>>,
@@ -281,8 +283,8 @@ fn patterns() -> Vec<PatternSeries> {
 
 /// A tail that reports dropped entries and then fails.
 fn tail_stream() -> TailStream {
-    let listed = vec![DroppedEntry { timestamp: -7, labels: labels(&[("app", "a")]) }];
-    let dropped = DroppedEntries { count: 9, samples: listed };
+    let samples = vec![DroppedEntry { timestamp: -7, labels: labels(&[("app", "a")]) }];
+    let dropped = DroppedEntries { count: 9, samples };
     let batches = [
         Ok(TailBatch { entries: entries(3), ..TailBatch::default() }),
         Ok(TailBatch { entries: entries(5000), dropped }),
@@ -718,6 +720,7 @@ fn rejects_truncated_entry_keys() {
 fn rejects_truncated_batch() {
     let encoded = EncodedBatch::from_batch(&batch()).encode_to_vec();
     assert!(EncodedBatch::decode(&encoded[..]).unwrap().into_batch().is_ok());
+    // Strip the field key and the one-byte length, then wrap each prefix in a well-formed protobuf message.
     let inner = &encoded[2..];
     for len in 0..inner.len() {
         let mut message = vec![encoded[0], len as u8];

@@ -1,4 +1,6 @@
-//! Protobuf conversions for volumes, index stats, detected labels, detected fields and field columns.
+//! Protobuf conversions for volumes, index stats, detected labels, detected fields and field columns
+//! (see [`FieldColumnStats`]). A volume is the amount of log data per group of streams and time step, as in
+//! Loki's `index/volume`.
 
 use std::collections::HashSet;
 
@@ -52,13 +54,13 @@ fn missing_field() -> Error {
 }
 
 fn spec_to_proto(spec: VolumeSpec) -> proto::VolumeSpec {
-    let VolumeSpec { step, groups, round_to_kib: whole_kib } = spec;
+    let VolumeSpec { step, groups, round_to_kib } = spec;
     let (grouping, names) = match groups {
         VolumeGroups::Streams => (proto::VolumeGrouping::Streams, Vec::new()),
         VolumeGroups::Labels(names) => (proto::VolumeGrouping::Labels, names),
         VolumeGroups::Names(names) => (proto::VolumeGrouping::Names, names),
     };
-    proto::VolumeSpec { step, grouping: grouping.into(), names, whole_kib }
+    proto::VolumeSpec { step, grouping: grouping.into(), names, whole_kib: round_to_kib }
 }
 
 fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {

@@ -1,4 +1,8 @@
 //! The evaluation loop of a rule group, including backfill and query retries.
+//!
+//! To *backfill* is to run the evaluations that were missed during an outage, at their original timestamps.
+//! To *look back* is to query the past when a rule is new, so that the time for which its condition has
+//! already held counts toward `for`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,6 +163,7 @@ impl Group {
             let before = summarize(state);
             let result = output.and_then(|output| state.update(rule, output, time, self.limit()));
             for (labels, active_at) in backdated {
+                // `look_back` returns query times, which are `query_offset` before the evaluation times.
                 let shift = time - query_time;
                 state.alerts.backdate(&labels, active_at + shift, rule.alert_options(0).hold_duration, time);
             }
@@ -187,7 +192,9 @@ impl Group {
             context.writer.append(&self.id.tenant, &samples_to_write, query_time).await;
         }
         if !notifications.is_empty() {
-            // Alertmanager resolves an alert at `ends_at` unless the ruler resends it before then.
+            // Alertmanager resolves an alert at `ends_at` unless the ruler resends it before then. As in
+            // Prometheus, that is four resend periods ahead. A backfilled evaluation counts from now, so
+            // that its alerts do not arrive expired.
             let now = context.clock.now();
             let sent_at = if now - time >= self.interval { now } else { time };
             let ends_at = sent_at + 4 * self.interval.max(context.resend_delay);

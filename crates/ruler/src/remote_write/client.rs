@@ -21,6 +21,7 @@ use super::wal::{Position, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
 use crate::metrics::WriteMetrics;
 
+/// Maximum bytes of WAL records that are read and decoded at once.
 const MAX_READ_BYTES: usize = 4 << 20;
 
 /// Sends one tenant's samples to one remote write endpoint.

@@ -17,6 +17,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 const MAX_RECORD_BYTES: u32 = 64 << 20;
 const SEGMENT_SUFFIX: &str = ".log";
 
+/// A record boundary in the WAL. Positions are ordered by segment, then offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     /// The segment's sequence number.
@@ -214,6 +215,7 @@ mod tests {
         wal.append(b"two").unwrap();
         drop(wal);
         let (_, path) = list_segments(directory.path()).unwrap().remove(0);
+        // Each record takes 11 bytes, so this cuts off the end of the second.
         File::options().write(true).open(path).unwrap().set_len(20).unwrap();
         let wal = Wal::open(directory.path()).unwrap();
         wal.append(b"three").unwrap();
@@ -223,6 +225,7 @@ mod tests {
     #[test]
     fn truncates_by_position_size_and_age() {
         let directory = tempfile::tempdir().unwrap();
+        // Reopening starts a new segment, so the records are in segments 1 to 3, of 11, 11 and 13 bytes.
         let mut ends = vec![];
         for record in ["one", "two", "three"] {
             let wal = Wal::open(directory.path()).unwrap();

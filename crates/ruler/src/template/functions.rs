@@ -1,4 +1,6 @@
 //! Functions available in alert templates.
+//!
+//! Each declaration gives the name, the minimum and maximum number of arguments, and their types.
 
 use skald_gotext::Parameter::{Any, Int, Text};
 use skald_gotext::{Function, FunctionResult, Functions, Value, functions};
@@ -19,6 +21,7 @@ pub(super) const SAMPLES: &str = "samples";
 pub(super) const EXTERNAL_URL: &str = "externalURL";
 pub(super) const PATH_PREFIX: &str = "pathPrefix";
 
+/// Functions that need query results or ruler settings. `AlertHost` in the parent module implements them.
 const HOST_FUNCTIONS: &[Function] = &[
     Function::from_host(QUERY, 1, 1, &[Text]),
     Function::from_host(SAMPLES, 1, 1, &[Int]),

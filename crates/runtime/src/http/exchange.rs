@@ -1,7 +1,8 @@
 //! Per-connection request tracking and the memory budget for responses.
 //!
 //! Each request is waiting either on the client, to send or read data, or on the server. A client accumulates
-//! lag only while none of its requests is waiting on the server.
+//! lag, the time by which it falls behind the minimum transfer rate of [`crate::slow_clients`], only while
+//! none of its requests is waiting on the server.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -357,6 +358,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn evicts_slow_reader_under_memory_pressure() {
+        // Half of the budget, 100 KiB, is for sending, so only one of the two 90 KiB responses fits. The
+        // first client stalls after one chunk.
         let (slow_clients, budget) =
             (SlowClients::default(), ResponseBudget::new(200 << 10, SlowClients::default()));
         let slow = Peer::new(&slow_clients, None);

@@ -23,7 +23,8 @@ impl ConnectionPermit {
         Self { _permit: permit, is_overflow, open_connections }
     }
 
-    /// Returns `true` for an overflow permit, which admits only priority requests.
+    /// Returns `true` for an overflow permit, which is granted beyond the connection limit so that priority
+    /// paths stay reachable.
     pub(super) fn is_overflow(&self) -> bool {
         self.is_overflow
     }

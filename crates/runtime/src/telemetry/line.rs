@@ -41,6 +41,7 @@ pub(super) fn stderr() -> Sink {
 pub(super) struct LineLayer {
     format: Format,
     sink: Sink,
+    /// Lines written per level, from `error` to `trace`.
     counters: [IntCounter; 5],
     /// Used to look up trace IDs. Set when the layer is installed.
     dispatch: OnceLock<WeakDispatch>,

@@ -22,6 +22,7 @@ pub(crate) fn remote_parent(headers: &HeaderMap) -> Option<Context> {
     let text = headers.get(TRACEPARENT)?.to_str().ok()?;
     let mut parts = text.split('-');
     let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    // The specification forbids version `ff`, and allows extra fields only in versions after `00`.
     if version.len() != 2 || version == "ff" || (version == "00" && parts.next().is_some()) {
         return None;
     }

@@ -1,4 +1,4 @@
-//! A certificate authority for tests.
+//! A certificate authority for tests. Other crates include this file with `#[path]`.
 #![allow(dead_code, reason = "each crate that includes this file uses only part of it")]
 
 use std::path::{Path, PathBuf};

@@ -125,6 +125,7 @@ struct ClientTlsSource {
 #[derive(PartialEq)]
 struct PemFiles {
     ca: Option<Pem>,
+    /// The client certificate and its private key.
     identity: Option<(Pem, Pem)>,
 }
 

@@ -26,6 +26,7 @@ impl LokiKeys {
         let mut keys = Self::default();
         for line in table.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
             let key_and_message = || line[1..].split_once(' ').expect("`!` and `?` lines have a message");
+            // The first character classifies the key: `!` rejected, `?` unsupported, `~` performance tuning.
             match line.as_bytes()[0] {
                 b'!' => keys.rejected.push(key_and_message()),
                 b'?' => {
@@ -129,6 +130,7 @@ pub(super) fn is_known(key: &str, defaults: &Value) -> bool {
     effect(key, "", defaults).is_ok()
 }
 
+/// Walks the tree of a file beside the defaults, and collects ignored keys and errors.
 struct KeyChecker<'a> {
     /// The complete defaults, which are searched for suggestions.
     root: &'a Value,

@@ -11,7 +11,7 @@ use super::ignored::{IgnoreReason, IgnoredSetting};
 use super::keys::Effect;
 use super::{Error, Flag, expand, flags, keys, loki_file, read_file, renamed, storage, yaml};
 
-/// A tree of keys from a single source.
+/// A tree of keys from a single source. `Config::load` merges the layers in order of precedence.
 pub(super) struct Layer {
     /// The source, for error messages.
     origin: Origin,
@@ -51,7 +51,8 @@ impl Layer {
         !key.split('.').fold(&self.tree, |tree, name| &tree[name]).is_null()
     }
 
-    /// Reads a file.
+    /// Reads a YAML file and converts Loki's layout to Skald's. Here and below, `defaults` is the default
+    /// configuration as a JSON tree, which defines the known keys and their types.
     pub(super) fn from_file(
         path: &Path,
         expand_env: bool,

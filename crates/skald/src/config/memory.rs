@@ -1,7 +1,8 @@
 //! Derives the memory budgets of a process from its memory limit.
 //!
-//! The default budgets of the process's roles are scaled by a common factor, so that they fit in the memory
-//! left over by explicitly configured budgets.
+//! A budget is a setting that bounds the memory of one cache, queue or buffer. The default budgets of the
+//! process's roles are scaled by a common factor, so that they fit in the memory left over by explicitly
+//! configured budgets.
 
 use std::path::Path;
 
@@ -79,6 +80,7 @@ pub(super) fn derive_budgets(
         let mut mib = (budget_bytes(tree, key) as f64 * factor) as u64 / MIB;
         if key == COMPACTOR_BUDGET {
             let parallelism = tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1);
+            // The compactor rejects a budget below 32 MiB per concurrent merge.
             mib = mib.max(parallelism.saturating_mul(32));
         }
         (key, if key.ends_with("_mb") { mib.into() } else { format_bytes(mib.saturating_mul(MIB)).into() })
@@ -95,6 +97,7 @@ fn budget_keys(roles: &[Role]) -> impl Iterator<Item = &'static str> {
     BUDGETS.iter().filter(|(_, users)| users.iter().any(|role| roles.contains(role))).map(|(key, _)| *key)
 }
 
+/// Returns the value of the budget `key`, which is either a size with a unit or a number of MiB.
 fn budget_bytes(tree: &Value, key: &str) -> u64 {
     match key.split('.').fold(tree, |tree, name| &tree[name]) {
         Value::String(size) => parse_bytes(size).unwrap_or(0),

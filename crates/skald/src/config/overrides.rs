@@ -213,6 +213,7 @@ fn parse(file: &Path, text: &str) -> Result<Vec<ParsedOverrides>, Error> {
     let parse_tenant = |(tenant, limits): (&String, &Value)| {
         let path = format!("overrides.{tenant}");
         let id = TenantId::new(tenant).map_err(|e| fail(format!("{path}: {e}")))?;
+        // Overrides have the keys of `limits_config`, so check them under that name.
         let mut limits = Value::Object(Map::from_iter([("limits_config".to_owned(), limits.clone())]));
         let ignored = keys::check(&mut limits, &defaults, None)
             .map_err(|e| fail(e.replace("limits_config.", &format!("{path}."))))?;
@@ -263,6 +264,7 @@ mod tests {
         assert!(limits.to_yaml(LimitsView::All).contains("query_timeout: 1m"));
 
         std::fs::write(&file, "overrides:\n  a:\n    max_line_sise: 2KB\n").unwrap();
+        // A change takes effect at the second poll that sees it.
         assert!(limits.0.poll().unwrap().is_none());
         let error = limits.0.poll().err().unwrap().to_string();
         assert!(error.contains("overrides.a.max_line_sise") && error.contains("max_line_size"), "{error}");

@@ -18,6 +18,7 @@ pub(super) fn normalize(tree: &mut Value) -> Result<(), String> {
     let filesystem = tree.pointer_mut("/common/storage/filesystem").and_then(Value::as_object_mut);
     let directory = filesystem.and_then(|filesystem| filesystem.remove("rules_directory"));
     let current = tree.get_mut("ruler_storage").map(Value::take);
+    // Each layout has its own key for the backend. The current layout takes precedence.
     let sections = [(current, "backend"), (legacy, "type")];
     let configured = sections.into_iter().find_map(|(section, key)| match section {
         Some(Value::Object(section)) if !section.is_empty() => Some((section, key)),

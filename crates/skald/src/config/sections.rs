@@ -357,7 +357,7 @@ pub(crate) struct QuerierSection {
     pub(crate) multi_tenant_queries_enabled: bool,
     /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub(crate) per_request_limits_enabled: bool,
-    /// Capacity, in bytes, of the cache of block footers, indexes and rollups.
+    /// Capacity, in bytes, of the cache of block footers, indexes and precomputed counts (rollups).
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) block_cache_bytes: u64,
     /// Memory budget for compressed block data that scans have fetched.
@@ -663,7 +663,7 @@ pub(crate) struct FrontendSection {
     /// How long to wait for an ingester if the query can complete without it.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) ingester_timeout: Duration,
-    /// Maximum number of query tasks per tenant in the fair queue.
+    /// Maximum number of tasks (subqueries) per tenant in the fair queue.
     pub(crate) max_outstanding_per_tenant: usize,
     /// Maximum number of concurrent tasks that one frontend sends to a querier.
     pub(crate) max_tasks_per_querier: usize,

@@ -101,6 +101,7 @@ fn duplicate_key_error(text: &str) -> Option<String> {
     None
 }
 
+/// Records the end of a node. The nodes of a mapping alternate between keys and values.
 fn finish_node(stack: &mut [Container]) {
     if let Some(Container::Mapping { expects_key, .. }) = stack.last_mut() {
         *expects_key = !*expects_key;

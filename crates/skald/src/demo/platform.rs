@@ -76,17 +76,18 @@ impl Generator {
     }
 
     fn training(&mut self) {
-        let run = self.now.div_euclid(GPU_FAILURE_PERIOD_SECONDS);
+        // Each failure period is one attempt of the training job, and `elapsed` is the time since it started.
+        let attempt = self.now.div_euclid(GPU_FAILURE_PERIOD_SECONDS);
         let elapsed = self.now.rem_euclid(GPU_FAILURE_PERIOD_SECONDS);
-        let run_id = format!("llama-ft-{:04x}", run.div_euclid(ATTEMPTS_PER_RUN) & 0xffff);
-        let restarts = run.rem_euclid(ATTEMPTS_PER_RUN);
-        let failing_rank = run.rem_euclid(4);
+        let run_id = format!("llama-ft-{:04x}", attempt.div_euclid(ATTEMPTS_PER_RUN) & 0xffff);
+        let restarts = attempt.rem_euclid(ATTEMPTS_PER_RUN);
+        let failing_rank = attempt.rem_euclid(4);
         let pods: Vec<_> = (0..4).map(|rank| format!("llama-ft-{rank}")).collect();
         let failure_at = GPU_FAILURE_PERIOD_SECONDS - 60;
         for (rank, pod) in (0..).zip(&pods) {
             let rank_text = rank.to_string();
             let metadata = [("run_id", run_id.as_str()), ("rank", rank_text.as_str())];
-            let step = 8000 + run.rem_euclid(50) * 360 + elapsed / TRAINING_STEP_SECONDS;
+            let step = 8000 + attempt.rem_euclid(50) * 360 + elapsed / TRAINING_STEP_SECONDS;
             // `extra_fields` holds JSON members, each preceded by a comma.
             let mut log_rank = |level: &str, message: &str, extra_fields: &str| {
                 let line = format!(
@@ -110,6 +111,7 @@ impl Generator {
             } else if elapsed == failure_at + 32 {
                 log_rank("fatal", "process group aborted", r#","exit_code":1"#);
             } else if elapsed > 8 && elapsed < failure_at && elapsed % TRAINING_STEP_SECONDS == 0 {
+                // The loss, in units of 0.0001, falls with the step. The remainders add deterministic noise.
                 let loss = 11_000 + 9_000_000 / step + step * 7919 % 97;
                 let extra_fields = format!(
                     r#","loss":1.{:04},"tokens_per_s":{},"gpu":{{"mem_gb":71.5,"util":{}}}"#,
@@ -178,6 +180,7 @@ impl Generator {
     }
 
     fn pipelines(&mut self) {
+        // A DAG run starts every 20 seconds.
         let dag = ["embeddings_hourly", "train_ranker", "export_metrics", "clean_events"]
             [(self.now / 20).rem_euclid(4) as usize];
         let minute = self.now / 60;

@@ -1,5 +1,9 @@
 //! Cluster membership of this process: discovery, the cluster view, and the join and leave protocols.
 //!
+//! A *view* is this process's immutable snapshot of the members and their clients; [`Topology`] holds the
+//! current one. The *registry* lists, in the object store, every ingester that may hold unflushed entries. A
+//! registered ingester that is unreachable is *absent*, and queries count it as a missing replica.
+//!
 //! A joining process is visible through gossip but receives no calls. It becomes active after it has replayed
 //! its WAL, started its services and, if it is an ingester, registered in the object store. A leaving process
 //! rejects writes, flushes its entries, deregisters, and announces that it has left; see
@@ -57,8 +61,9 @@ pub(super) struct Cluster {
     lifecycler: LifecyclerConfig,
     /// The minimum number of active ingesters needed to acknowledge a push.
     min_writable: usize,
+    /// The services of this process, which the view calls directly instead of through gRPC.
     local: watch::Sender<LocalServices>,
-    /// The plan of the current view.
+    /// The members in the current view, with addresses instead of clients.
     plan: Mutex<ViewPlan>,
     state: watch::Sender<State>,
     /// Latches readiness, so that failures of other members do not make this process unready.
@@ -123,6 +128,7 @@ impl Cluster {
         let registry_watcher = cluster.registry_watcher.clone();
         tasks.spawn("registry-watcher", move |token| registry_watcher.run(token));
         if cluster.roles.contains(&Role::Ingester) {
+            // Allows for clock skew, and for pushes that were in flight when an ingester died.
             let margin = config.ingester.flush_interval * 2 + config.ingester_client.rpc.remote_timeout * 3;
             let this = cluster.clone();
             tasks.spawn("cluster-forget", move |token| this.run_dead_ingester_cleanup(margin, token));
@@ -175,6 +181,8 @@ impl Cluster {
     async fn register_ingester(&self, grpc_port: u16, lineage: &Lineage) {
         let name = self.membership.name();
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
+        // Each start on a WAL gets a random ID (its incarnation), and the WAL records them (its lineage). If
+        // the registered ID is not among them, the disk was wiped or rolled back.
         if let Some(lost) = previous.as_ref().filter(|p| !lineage.descends_from(&p.incarnation)) {
             self.register_lost_wal(lost).await;
         }
@@ -187,6 +195,7 @@ impl Cluster {
             incarnation: lineage.current().to_owned(),
         };
         retry_forever(|| self.registry_watcher.register(registration.clone())).await;
+        // `join_after` counts from the first registration, so a later restart does not wait again.
         let registered_for =
             previous.as_ref().map_or(0, |previous| self.clock.now().saturating_sub(previous.started_at));
         let elapsed = Duration::from_nanos(registered_for.max(0).unsigned_abs());

@@ -39,10 +39,13 @@ pub(super) struct NodeContext {
     pub(super) tasks: Tasks,
     pub(super) catalog: Arc<Catalog>,
     pub(super) caches: CacheMetrics,
+    /// Each tenant's stored delete requests.
     pub(super) delete_lists: Arc<DeleteLists>,
+    /// Accepts, lists and cancels delete requests.
     pub(super) deletes: Arc<skald_removal::Service>,
+    /// Keeps retention from deleting entries after the clock has jumped ahead.
     pub(super) clock_guard: Arc<ClockGuard>,
-    /// The archive's catalog, if this is a compactor and an archive is configured.
+    /// The tables that receive expired entries, if this is a compactor and an archive is configured.
     pub(super) archive: Option<Arc<Catalog>>,
     pub(super) query_memory: QueryMemory,
     pub(super) targets: Targets,
@@ -50,6 +53,7 @@ pub(super) struct NodeContext {
     pub(super) ingester_name: Option<String>,
     /// `None` in standalone mode.
     pub(super) cluster: Option<Arc<Cluster>>,
+    /// Holds the current cluster view: the members, and clients for their services.
     pub(super) topology: Arc<Topology>,
 }
 

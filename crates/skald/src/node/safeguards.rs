@@ -21,9 +21,11 @@ use crate::config::{Config, Storage};
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CLOCK_CHECKS_PER_SAVE: u64 = 60;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often to check the store for the heartbeats of duplicate processes.
 const DIRECTORY_PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than for a directory because list requests are billed.
 const BUCKET_PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout for deleting this process's heartbeat at shutdown.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts the process-wide safeguards.
@@ -55,6 +57,8 @@ pub(super) fn watch_disk(storage: &Storage, context: &NodeContext, compactor: Ar
     });
 }
 
+/// Advances the trusted time, at which retention is evaluated, and reports how far the clock is ahead of it.
+/// A compactor also saves it, so that a jump is detected across restarts.
 fn watch_clock(context: &NodeContext) -> Result<()> {
     let help = "Seconds by which the clock is ahead of the last trusted time used for retention; normally 0.";
     let gauge = MetricFactory(&context.registry).gauge("skald_retention_clock_jump_seconds", help)?;
@@ -83,8 +87,9 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
     Ok(())
 }
 
-/// Detects another process with the same identity. Queries cannot see the unflushed entries of both, so this
-/// process flushes continuously while the duplicate exists.
+/// Detects a second standalone process on this store, or a second ingester with this name, through heartbeat
+/// objects in the store. Queries cannot see the unflushed entries of both, so this process flushes
+/// continuously while the duplicate exists.
 fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<()> {
     let help = "Other standalone processes on this store, or other ingesters with this name.";
     let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
@@ -100,6 +105,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
             "another standalone Skald uses this store; stop one of them, or form a cluster with memberlist.join_members",
         )
     };
+    // Each start on a WAL has its own ID. Heartbeats of earlier starts on this WAL are not duplicates.
     let predecessors = instance.lineage.predecessors().map(str::to_owned).collect();
     let mut presence =
         Presence::new(catalog.store().clone(), &identity, instance.lineage.current(), predecessors);

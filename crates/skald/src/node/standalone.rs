@@ -1,4 +1,7 @@
 //! The cluster view and member list of a standalone process, which is its own only member.
+//!
+//! Roles find each other through a [`View`], a snapshot of the members and their services, so a standalone
+//! process needs one too.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -42,6 +42,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
         let step = group
             .interval
             .map_or(DEFAULT_INTERVAL, |interval| i64::try_from(interval.as_nanos()).unwrap_or(i64::MAX));
+        // Evaluate at multiples of the interval, starting after `range.start`.
         let first = range.start - range.start.rem_euclid(step) + step;
         for rule in group.rules.iter().filter(|rule| !rule.is_alerting()) {
             let mut start = first;

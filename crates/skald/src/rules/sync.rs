@@ -37,6 +37,8 @@ struct Change<'g> {
     after: Option<&'g RuleGroup>,
 }
 
+/// Prints the differences and, with `apply`, makes the changes. Returns `false` if `--exit-code` is set and
+/// differences remain.
 pub(super) async fn run(args: &Args, apply: bool) -> Result<bool> {
     let files = read_groups(&args.files.files)?;
     let desired: Groups = files.into_iter().map(|(ns, group)| ((ns, group.name.clone()), group)).collect();
@@ -93,6 +95,7 @@ impl Change<'_> {
         let lines = |group: Option<&RuleGroup>| group.map(group_to_yaml).unwrap_or_default();
         let (before, after) = (lines(self.before), lines(self.after));
         let (old, new): (Vec<_>, Vec<_>) = (before.lines().collect(), after.lines().collect());
+        // Print only the lines between the common prefix and the common suffix.
         let common_prefix = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
         let common_suffix = (old.len().min(new.len()) - common_prefix)
             .min(old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count());

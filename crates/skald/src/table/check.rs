@@ -96,6 +96,7 @@ async fn process_table(
     }
 }
 
+/// Prints each problem and a summary of the table. Unless `mode` is `Check`, also prints each remedy.
 fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
     let print_problem = |path: &str, description: &str, remedy: &str| {
         println!("{tenant}/{path}: {description}");

@@ -16,6 +16,7 @@ fn online_backup_restores_entries_deletes_and_rules() {
     let output = assert_succeeds(&data, &backup_args);
     assert!(output.contains("2 blocks, 3 rows; copied and verified 1 blocks"), "{output}");
 
+    // A corrupt block in the backup fails the restore. `--verify` copies the block again.
     let block = walk(&backup).into_iter().find(|file| path_str(file).contains("date=")).unwrap();
     let mut content = fs::read(&block).unwrap();
     content[10] ^= 1;
@@ -47,6 +48,8 @@ fn rejects_changed_storage_until_data_is_copied() {
     assert_eq!(Server::start(&data, &[&setting]).all_lines().unwrap(), ["one", "two", "wal", "wal"]);
 }
 
+/// The source compacts two backed-up blocks and then loses the result. The backup must keep the two blocks,
+/// from which `table repair` recovers the entries.
 #[test]
 fn backup_survives_and_repairs_source_data_loss() {
     let dir = tempfile::tempdir().unwrap();
@@ -73,6 +76,8 @@ fn backup_survives_and_repairs_source_data_loss() {
     }
 }
 
+/// A table that is restored from the older of two backups gets new commits. It continues the history of that
+/// backup, but not of the newer one.
 #[test]
 fn diverged_table_does_not_overwrite_newer_backup() {
     let dir = tempfile::tempdir().unwrap();
@@ -93,6 +98,8 @@ fn diverged_table_does_not_overwrite_newer_backup() {
     assert_succeeds(&restored, &["backup", "--to", path_str(&older)]);
 }
 
+/// The source loses backed-up entries and then advances past the version of the backup. The next backup must
+/// fail rather than mirror the loss.
 #[test]
 fn rejects_backup_from_source_with_lost_entries() {
     type Loss = fn(data: &Path, earlier: &Path);
@@ -100,6 +107,8 @@ fn rejects_backup_from_source_with_lost_entries() {
         fs::remove_dir_all(directory).unwrap();
         copy_dir(earlier, directory);
     }
+    // Roll back the tables, roll back the whole data directory, delete it, or delete one block and its
+    // commit.
     let losses: [Loss; 4] = [
         |data, earlier| replace(&data.join("tables"), &earlier.join("tables")),
         replace,

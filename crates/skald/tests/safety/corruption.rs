@@ -3,7 +3,9 @@
 
 use crate::*;
 
-/// A path substring and a suffix that identify each kind of object.
+/// A path substring and a suffix that identify each kind of object. In block names, `-c1-` means compaction
+/// level 1, and `-d1` that the first delete request was applied. In the WAL directory, `incarnations` has an
+/// ID for each process start, and `covered` the flushed position of each tenant.
 const OBJECT_KINDS: [(&str, &str); 14] = [
     ("/date=", ".parquet"),
     ("-c1-", ".parquet"),
@@ -21,6 +23,7 @@ const OBJECT_KINDS: [(&str, &str); 14] = [
     ("wal/", "last-start.json"),
 ];
 
+/// Files of other applications, some named like Skald's own. Neither vacuum nor repair may touch them.
 const FOREIGN_FILES: [&str; 8] = [
     "prefix/_skald/clock.json",
     "mlflow/1/artifacts/eval.parquet",
@@ -55,6 +58,7 @@ fn build_table(data: &Path, earlier: &Path) -> Vec<String> {
         push(&server, batch);
         server.flush();
     }
+    // The batches cover four days, and each day becomes one block.
     wait_until("compaction", || live_blocks(data).len() == 4);
     server.terminate();
     copy_dir(data, earlier);
@@ -96,6 +100,9 @@ fn queries_succeed(server: &Server, expected: &[String]) -> bool {
     results.iter().all(Result::is_ok)
 }
 
+/// Injects `fault` into an object of `OBJECT_KINDS[kind]`, in a copy of the table under `root`. Queries must
+/// be correct or fail, `table check` must detect the cause of any failure, and `table repair` may lose only
+/// the lines of a corrupt block.
 fn run_case(root: &Path, expected: &[String], kind: usize, fault: Fault, rng: &mut fastrand::Rng) {
     let dir = tempfile::tempdir().unwrap();
     let (substring, suffix) = OBJECT_KINDS[kind];
@@ -141,7 +148,7 @@ fn run_case(root: &Path, expected: &[String], kind: usize, fault: Fault, rng: &m
     let lines = server.all_lines().unwrap();
     let lost: Vec<_> = expected.iter().filter(|line| !lines.contains(line)).collect();
     assert_eq!(lines.len() + lost.len(), expected.len(), "duplicate or resurrected lines: {report}");
-    // Each block has one stream with at most two batches.
+    // Each block has one stream with at most two batches of 40 lines. `line[6..7]` is the batch number.
     let is_reported =
         |line: &&String| report.contains(&format!("\"app{}\"", line[6..7].parse::<u8>().unwrap() % 4));
     assert!(
@@ -204,6 +211,8 @@ fn lost_delete_requests_fail_queries_until_repair() {
     wait_until("queries to succeed", || server.all_lines() == Ok(vec!["hidden".into()]));
 }
 
+/// A repair drops a missing block from the table, and then its file returns. The vacuum must quarantine the
+/// file rather than delete it, so that a second repair can add it back.
 #[test]
 fn recovers_discarded_block_that_reappears() {
     let dir = tempfile::tempdir().unwrap();

@@ -18,6 +18,7 @@ fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
     let server = Server::start(&data, &[]);
     server.push_lines(SECRET, 0, &vec![format!("login with {SECRET} failed"); 100]);
     server.push_lines("other", 0, &["an unrelated line stays"; 100]).flush();
+    // The annotation quotes the secret label value, and `keep_firing_for` keeps the alert after the delete.
     let template = r#"{{ range query "count_over_time({app=~\".+\"}[1h])" }}{{ .Labels.app }}{{ end }}"#;
     let expr = r#"sum(count_over_time({app=~"Sw.*"}[1h]))"#;
     server.set_rules(
@@ -42,6 +43,7 @@ fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
     let server = start_compacting(&data, &[FAST_DELETES]);
     server.wait_for_body("/loki/api/v1/delete", "processed");
     server.terminate();
+    // Old commits contain the label value until the Delta log retention has elapsed.
     assert!(!files_with_secret(&data.join("tables/fake/_delta_log")).is_empty());
     backdate(&data);
     let server = start_compacting(&data, &[]);

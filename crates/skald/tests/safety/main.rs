@@ -81,7 +81,7 @@ fn copy_dir(from: &Path, to: &Path) {
         .for_each(|file| write_file(&to.join(file.strip_prefix(from).unwrap()), &fs::read(file).unwrap()));
 }
 
-/// Returns the block paths of the latest table version.
+/// Returns the paths of the data files (blocks) of the latest table version.
 fn live_blocks(data: &Path) -> Vec<PathBuf> {
     assert_succeeds(data, &["table", "files"]).lines().map(PathBuf::from).collect()
 }
@@ -97,6 +97,7 @@ fn backdate(data: &Path) {
             file.strip_prefix(data.join("tables/fake")).map(|path| (path_str(path).to_owned(), json!(0))),
         );
     }
+    // The vacuum's state: each file has been unreferenced since Unix time 0.
     let state = json!({"files": unreferenced_since}).to_string();
     write_file(&data.join("tables/_skald/vacuum/fake.json"), state.as_bytes());
 }

@@ -18,6 +18,8 @@ fn standalone_processes_on_one_store_detect_each_other() {
     wait_until("the conflict to clear", || a.metric("skald_duplicate_processes") == 0.0);
 }
 
+/// The stored time is a year behind the clock, as after a clock jump. Retention must not delete anything
+/// until the operator confirms the clock with `max_clock_jump=0s`.
 #[test]
 fn retention_ignores_unconfirmed_clock_jump() {
     let dir = tempfile::tempdir().unwrap();
@@ -65,6 +67,7 @@ fn does_not_write_to_loki_chunks_directory() {
     assert_eq!(walk(&chunks).len(), 1);
 }
 
+/// An S3 bucket with Object Lock rejects uploads that carry no checksum.
 #[test]
 fn sends_upload_checksums_to_object_lock_bucket() {
     use http::{HeaderMap, Method, StatusCode};

@@ -2,8 +2,9 @@
 //! filter and aggregate without reading lines or the `metadata` map.
 //!
 //! Lines and the map are stored unchanged, so any column may be omitted. For each row group, the *column
-//! directory* lists every metadata name and field that occurs, and locates those that have a column. A name that
-//! is not listed is therefore null in all rows.
+//! directory* lists every metadata name and field that occurs, and locates those that have a column. A name
+//! that is not listed is therefore null in all rows. A *field* is a value that the `json` or `logfmt` stage
+//! extracts. The *format* column records how each line was parsed.
 //!
 //! ```text
 //! one part per row group (see `row_group_parts`), as u32 raw length · u32 compressed length · zstd:

@@ -144,6 +144,7 @@ impl LinePage {
     }
 }
 
+/// Replaces `offsets` with the start offset of each of `lengths`, followed by their sum.
 fn prefix_sums(lengths: &[i64], offsets: &mut Vec<u32>) {
     offsets.clear();
     offsets.reserve(lengths.len() + 1);
@@ -262,8 +263,11 @@ pub(crate) struct MetadataPage {
     /// Concatenated packed label sets. The set of row `i` ends at `ends[i]`.
     packed: Vec<u8>,
     ends: Vec<u32>,
+    /// The decompressed key page and value page.
     buffers: [Vec<u8>; 2],
+    /// The repetition levels and the definition levels, which are the same in both pages.
     levels: [Vec<u32>; 2],
+    /// The lengths of the keys and of the values.
     lengths: [Vec<i64>; 2],
 }
 

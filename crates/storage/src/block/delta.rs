@@ -274,6 +274,7 @@ mod tests {
         #[test]
         fn corrupt_input_never_panics(b in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode(&b, 1000, &mut vec![]);
+            // A valid header: block size 128, 4 miniblocks, 144 values, first value 0.
             let mut with_header = vec![0x80, 1, 4, 0x90, 1, 0];
             with_header.extend_from_slice(&b);
             let _ = decode(&with_header, 1000, &mut vec![]);

@@ -147,6 +147,7 @@ fn index_location(position: u64, start: usize, end: usize) -> (i64, i32) {
     ((position + start as u64) as i64, (end - start) as i32)
 }
 
+/// Writes a `ColumnIndex`: 1 `null_pages`, 2 `min_values`, 3 `max_values`, 4 `boundary_order`.
 fn write_column_index(out: &mut Vec<u8>, pages: &[Bounds]) {
     Writer::write(out, |w| {
         w.list(1, ElementType::Bool, pages.iter(), |i, _| i.bool(false));
@@ -157,6 +158,7 @@ fn write_column_index(out: &mut Vec<u8>, pages: &[Bounds]) {
     });
 }
 
+/// Writes an `OffsetIndex`, which is a list of `PageLocation`s.
 fn write_offset_index(out: &mut Vec<u8>, pages: &[PageLocation]) {
     Writer::write(out, |w| {
         w.list(1, ElementType::Struct, pages.iter(), |i, p| {
@@ -169,6 +171,8 @@ fn write_offset_index(out: &mut Vec<u8>, pages: &[PageLocation]) {
     });
 }
 
+/// Writes the `FileMetaData`: 1 `version`, 2 `schema`, 3 `num_rows`, 4 `row_groups`, 5 `key_value_metadata`,
+/// 6 `created_by`, 7 `column_orders`.
 fn write_file_metadata(
     out: &mut Vec<u8>,
     groups: &[RowGroupMeta],
@@ -227,6 +231,9 @@ fn page_index_crc(groups: &[RowGroupMeta]) -> u32 {
     crc.finish()
 }
 
+/// Writes a `RowGroup`: 1 `columns`, 2 `total_byte_size`, 3 `num_rows`, 5 `file_offset`, 6
+/// `total_compressed_size`, 7 `ordinal`. Each `ColumnChunk` has 2 the deprecated `file_offset`, 3
+/// `meta_data`, and the offset and length of its offset index (4, 5) and column index (6, 7).
 fn write_row_group<'a>(
     w: &mut Writer<'_>,
     ordinal: usize,
@@ -318,6 +325,7 @@ fn write_field_chunk(w: &mut Writer<'_>, name: &str, chunk: &FieldChunk, rows: u
             dictionary_offset: chunk.dictionary_offset,
         };
         metadata.write(w);
+        // `statistics.null_count`
         w.structure(12, |w| w.i64(3, (rows - chunk.non_null_count) as i64));
     });
     w.i64(4, location.0);
@@ -352,6 +360,7 @@ fn write_column_metadata(w: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
         dictionary_offset: chunk.dictionary_offset,
     };
     metadata.write(w);
+    // `statistics`: the null count, the maximum, the minimum, and whether each is exact.
     if let Some((bounds, _)) = &chunk.bounds {
         w.structure(12, |w| {
             w.i64(3, 0);
@@ -366,12 +375,13 @@ fn write_column_metadata(w: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
 /// An element of the flattened schema.
 struct SchemaElement {
     name: &'static str,
-    /// Physical type of a leaf.
+    /// Physical type of a leaf: 1 is `INT32`, 2 `INT64`, 6 `BYTE_ARRAY`.
     physical_type: Option<i32>,
     /// 0 is `REQUIRED`, 1 `OPTIONAL`, 2 `REPEATED`. `None` for the root.
     repetition: Option<i32>,
     num_children: Option<i32>,
-    /// The deprecated `ConvertedType`, written alongside `LogicalType` for older readers.
+    /// The deprecated `ConvertedType`, written alongside `LogicalType` for older readers. 0 is `UTF8`, 1
+    /// `MAP`, 10 `TIMESTAMP_MICROS`.
     converted_type: Option<i32>,
     logical_type: Option<LogicalType>,
 }
@@ -405,7 +415,7 @@ const fn group(name: &'static str, repetition: Option<i32>, num_children: i32) -
 /// Template for a field column: an optional string.
 const FIELD: SchemaElement = SchemaElement { repetition: Some(1), ..string("field") };
 
-/// The fixed columns of format version 1. Field columns follow them.
+/// The columns that every block has. Field columns, which hold values parsed from the lines, follow them.
 const SCHEMA: [SchemaElement; 10] = [
     group("schema", None, 6),
     SchemaElement {
@@ -445,6 +455,7 @@ fn write_schema_element(items: &mut ListWriter<'_>, name: &str, e: &SchemaElemen
         match e.logical_type {
             Some(LogicalType::String) => w.structure(10, |w| w.structure(1, |_| {})),
             Some(LogicalType::Map) => w.structure(10, |w| w.structure(2, |_| {})),
+            // `TIMESTAMP` with `isAdjustedToUTC` and the unit `MICROS`.
             Some(LogicalType::TimestampMicros) => w.structure(10, |w| {
                 w.structure(8, |w| {
                     w.bool(1, true);

@@ -37,15 +37,16 @@ pub const KEY_SECTIONS: &str = "skald.sections";
 /// Footer key for the CRC-32 of the page locations and timestamp bounds. See `PageIndexCrc`.
 pub const KEY_PAGES: &str = "skald.pages";
 
-/// The section of the stream index.
+/// The section of the stream index, which maps labels to streams and their rows.
 pub const STREAMS: SectionKind = SectionKind { name: "streams", version: 1 };
 /// The section of the per-stream structured metadata sizes.
 pub const METADATA_SIZES: SectionKind = SectionKind { name: "metadata", version: 1 };
-/// The section of the column directory.
+/// The section of the column directory, which locates the value columns: dictionary-encoded copies of
+/// structured metadata and of fields parsed from the lines.
 pub const COLUMNS: SectionKind = SectionKind { name: "columns", version: 1 };
-/// The section of the rollup.
+/// The section of the rollup: row counts and line bytes by time and low-cardinality labels.
 pub const ROLLUP: SectionKind = SectionKind { name: "rollup", version: 1 };
-/// The section of the push list.
+/// The section of the push list, from which replicas learn which pushes the block contains.
 pub const PUSHES: SectionKind = SectionKind { name: "pushes", version: 1 };
 
 /// The magic bytes at the start and end of a Parquet file.

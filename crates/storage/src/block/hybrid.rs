@@ -1,4 +1,7 @@
 //! Parquet's RLE/bit-packing hybrid encoding of dictionary indices and of repetition and definition levels.
+//!
+//! Each run starts with a varint. Its lowest bit is 0 for an RLE run and 1 for a bit-packed one. The other
+//! bits are the length, in values or in groups of eight values, respectively.
 
 use skald_model::varint::{get_varint, put_varint};
 

@@ -20,6 +20,7 @@ const TOP_STREAMS: usize = 10;
 /// Fails like [`BlockMeta::parse`], which takes the same arguments, or if an index is corrupt.
 pub fn inspect(tail: &Bytes, file_size: u64) -> Result<String> {
     let meta = BlockMeta::parse(tail, file_size)?;
+    // The file ends with the length of the footer and the magic, four bytes each.
     let (rest, trailer) = tail.split_at(tail.len() - 8);
     let len = u32::from_le_bytes([trailer[0], trailer[1], trailer[2], trailer[3]]);
     let parquet = ParquetMetaDataReader::decode_metadata(&rest[rest.len() - len as usize..])?;

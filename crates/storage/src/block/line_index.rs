@@ -2,7 +2,7 @@
 //!
 //! An index implements [`IndexBuilder`] and [`PageIndex`], and is listed in [`LINE_INDEXES`]. The writer, the
 //! compactor and the querier use only that list. An index has a *header*, which readers load and cache, and
-//! optionally *data*, of which a lookup reads only parts.
+//! optionally *data*, of which a lookup reads only parts. A *line page* is a data page of the `line` column.
 
 mod ids;
 mod keys;

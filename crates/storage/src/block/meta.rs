@@ -1,4 +1,7 @@
 //! Block metadata: the page locations and indexes that are parsed from the tail of the file.
+//!
+//! The *tail* starts at the stream index and includes the Parquet footer. *Sections* are the parts that Skald
+//! adds to a Parquet file. See [`super::format`] for the layout.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -390,6 +393,7 @@ struct Tail {
 impl Tail {
     fn new(bytes: &Bytes, file_size: u64) -> Result<Self> {
         let len = bytes.len() as u64;
+        // Even an empty file has two magics and the footer length, four bytes each.
         if len > file_size || file_size < 12 {
             return Err(corrupt("file", format!("invalid size {file_size} for a tail of {len} bytes")));
         }

@@ -1,4 +1,8 @@
 //! Parquet page framing (header and CRC) and zstd compression.
+//!
+//! The numeric field IDs are those of `PageHeader` in `parquet.thrift`: 1 type, 2 uncompressed size, 3
+//! compressed size, 4 CRC, 5 data page header, 7 dictionary page header. The last two start with 1 value
+//! count and 2 encoding.
 
 use zstd_safe::zstd_sys::ZSTD_EndDirective::{ZSTD_e_end, ZSTD_e_flush};
 use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective};

@@ -5,7 +5,8 @@
 //! for that stream are all in the block.
 //!
 //! The list is stored between the row groups and the indexes, and the Delta log records its location
-//! ([`PushListLocation`]). It takes about one byte per stream and push.
+//! ([`PushListLocation`]). It takes about one byte per stream and push. A [`PushId`] consists of an *origin*,
+//! which identifies the process that assigned it, and a sequence number.
 //!
 //! ```text
 //! u32 uncompressed length · zstd(
@@ -23,7 +24,7 @@ use skald_model::{PushId, StreamId};
 use super::error::{Result, corrupt};
 use super::page::Compressor;
 
-/// Higher than the level for lines, at no measurable cost.
+/// Higher than the zstd level for lines, at no measurable cost.
 const ZSTD_LEVEL: i32 = 3;
 /// Larger lists are rejected as corrupt.
 const MAX_UNCOMPRESSED_BYTES: usize = 256 << 20;

@@ -162,6 +162,7 @@ impl Rollup {
     /// Returns the end timestamp and row count of each non-empty [time unit](Rollup::unit) of `class`. If
     /// `line_bytes` is set, returns the line bytes instead of the row count.
     pub fn sums(&self, class: &RowClass, line_bytes: bool) -> impl Iterator<Item = (Timestamp, u64)> {
+        // Line bytes are stored plus one, which distinguishes empty lines from no rows.
         let (counters, first, bias) = if line_bytes {
             (&self.bytes, bucket_for_minute(self.first_minute), 1)
         } else {

@@ -21,7 +21,7 @@ pub(crate) struct RowGroupLayout {
     pub(crate) line_pages: Range<usize>,
     /// Footer and page index metadata.
     pub(crate) meta: RowGroupMeta,
-    /// Byte ranges of the value column pages.
+    /// Byte ranges of the pages of the value columns, which hold single metadata names and parsed fields.
     pub(crate) value_pages: Vec<Range<u64>>,
 }
 

@@ -98,6 +98,7 @@ impl<'a> BlockDecoder<'a> {
         }
         batch.unavailable_fields.extend(columns.unavailable_fields(projection).cloned());
 
+        // Stream labels come from the stream index. All labels together form one column with an empty name.
         let (source, names) = match &projection.labels {
             LabelProjection::All => (ColumnSource::Stream, &[String::new()][..]),
             LabelProjection::Names(names) => (ColumnSource::Label, &names[..]),
@@ -110,6 +111,7 @@ impl<'a> BlockDecoder<'a> {
                 (DictionaryColumn::default(), (source == ColumnSource::Label).then_some(&**name));
             let streams = selection.runs().iter().map(|run| run.stream);
             let codes = self.meta.streams().encode_labels(streams, name_or_all, &mut column)?;
+            // Code 0 is null, so a label that no selected stream has gets no column.
             if column.code_count() > 1 {
                 column.codes = vec![0; rows.len()];
                 for (run, code) in selection.runs().iter().zip(codes) {

@@ -126,6 +126,7 @@ impl RowSelection {
     ) {
         for RowRun { stream, rows } in std::mem::take(&mut self.runs) {
             let kept = meta.pages.line.filter_rows(&rows, |page| pages.contains(page));
+            // Call `applies_to` only if the run would lose rows.
             if kept.first() == Some(&rows) || applies_to(stream) {
                 kept.into_iter().for_each(|rows| self.push(stream, rows));
             } else {
@@ -156,6 +157,7 @@ impl RowSelection {
         limit: usize,
     ) -> Result<TimeRange> {
         // For rows that are certainly in range: how far a scan must go to see all of them, and their number.
+        // Backward, `!min` reverses the order like a negation, but cannot overflow.
         let mut spans: Vec<(Timestamp, usize)> = Vec::new();
         for run in &self.runs {
             let (stream_min, stream_max) = meta.streams().time_bounds(run.stream)?;

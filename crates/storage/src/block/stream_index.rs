@@ -2,7 +2,8 @@
 //!
 //! A stream's *ordinal* is its position in the block's sort order. The index is split into pages of
 //! [`STREAMS_PER_PAGE`] streams, which are decoded lazily, so a query for ten streams does not load a
-//! million. Pages are pruned by their time range and by a small bloom filter of their label pairs.
+//! million. Pages are pruned by their time range and by a small bloom filter of their label pairs. A *digest*
+//! is the count and hash sum of a set of rows.
 //!
 //! ```text
 //! header     u32 streams · u32 pages · u64 rows, line bytes, metadata bytes · i64 min, max timestamp · digest

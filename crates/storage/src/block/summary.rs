@@ -40,7 +40,7 @@ pub struct BlockSummary {
     /// The distinct values of each label, or `None` if there are too many. The empty string represents
     /// streams without the label. If a name is absent, no stream has that label.
     pub label_values: BTreeMap<String, Option<BTreeSet<String>>>,
-    /// Digest of all rows.
+    /// The count and hash sum of all rows, which do not depend on their order.
     pub digest: Digest,
     /// The fields that have a column in the Parquet schema.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -39,6 +39,7 @@ impl TestBlock {
         let mut last = None;
         for (stream, ts, line, metadata) in &self.rows {
             if last.replace(*stream) != Some(*stream) {
+                // The top bits let `open` recover the index of the stream.
                 let id = StreamId(u64::from(*stream) << 60 | 5);
                 writer.begin_stream(&self.streams[*stream as usize], id).unwrap();
             }

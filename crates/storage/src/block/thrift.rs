@@ -92,6 +92,7 @@ impl<'a> Writer<'a> {
             ElementType::Struct => STRUCT,
         };
         let n = items.len();
+        // The high four bits hold a short length; 15 means that a varint follows.
         if n < 15 {
             self.out.push((n as u8) << 4 | kind);
         } else {

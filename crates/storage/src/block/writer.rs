@@ -1,4 +1,7 @@
 //! Streaming block writer.
+//!
+//! Each row goes to the Parquet columns and to the builders of the *sections*, the indexes that Skald adds to
+//! the file. See [`super::format`] for the layout and the purpose of each section.
 
 mod copy;
 mod fixed;

@@ -98,7 +98,7 @@ impl DiskCache {
         self.files.bytes() == 0
     }
 
-    /// Erases the pages of all files that are not `live`.
+    /// Erases the pages of all blocks that are not in `live`.
     pub(super) async fn erase_except(self: &Arc<Self>, live: FxHashSet<FileId>) {
         let cache = self.clone();
         if let Ok(Err(error)) = skald_runtime::blocking(move || cache.files.erase_except(&live)).await {

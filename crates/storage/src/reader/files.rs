@@ -67,6 +67,7 @@ struct PageLocation {
     crc: u32,
 }
 
+/// The cache file to which pages are appended.
 #[derive(Debug)]
 struct Writer {
     id: u32,
@@ -156,7 +157,8 @@ impl CacheFiles {
         result
     }
 
-    /// Overwrites all pages of the files that are not `live` with zeros, including superseded copies of these pages.
+    /// Overwrites the pages of all blocks that are not in `live` with zeros, including superseded copies of
+    /// these pages.
     ///
     /// # Errors
     /// Fails on an I/O error.
@@ -189,6 +191,8 @@ impl CacheFiles {
         self.index.lock().files.iter().map(|f| f.bytes).sum()
     }
 
+    /// Appends a page to the file in `slot`, or to a new one if that is full. Skips a page that exceeds a
+    /// whole file.
     fn append(&self, slot: &mut Option<Writer>, key: PageKey, bytes: &Bytes) -> io::Result<()> {
         let charged_bytes = (bytes.len() as u64).max(MIN_PAGE_BYTES);
         let file_bytes = (self.max_bytes / FILE_COUNT).min(u64::from(u32::MAX));

@@ -19,6 +19,7 @@ pub(super) struct InflightLoads(Mutex<FxHashMap<PageKey, Arc<Load>>>);
 pub(super) struct Load {
     /// The pages sorted by offset. Remains unset if the load fails or is cancelled.
     pages: OnceLock<Chunks>,
+    /// Cancelled when the load ends, whether or not it succeeded.
     done: CancellationToken,
 }
 

@@ -109,6 +109,7 @@ async fn concurrent_reads_share_loads() {
     let fixture = Fixture::new(1000).await;
     let reader = fixture.reader(0, 64 << 20).await;
     fixture.faults.set_enabled(true);
+    // Eight reads of four distinct pages. Only 900 and 901 are adjacent, and no read needs both.
     let reads = (0..8).map(|n| fixture.read(&reader, [100, 500, 900 + n % 2]));
     let request_counts = futures::future::join_all(reads).await;
     assert_eq!(fixture.metrics.requests(Operation::GetRange), 4, "{request_counts:?}");
@@ -117,6 +118,7 @@ async fn concurrent_reads_share_loads() {
 #[tokio::test]
 async fn cached_footer_survives_restart() {
     let fixture = Fixture::new(10).await;
+    // The count is cumulative: the second reader sends no request.
     for requests in [1, 1] {
         let reader = fixture.reader(0, 64 << 20).await;
         assert_eq!(

@@ -17,7 +17,8 @@ pub trait Removal: Send + Sync {
         max_ts: Timestamp,
     ) -> Verdict<RowFilter>;
 
-    /// Returns the generation up to which this filter applies all delete requests. Output blocks record it.
+    /// Returns the generation (version number) of the tenant's list of delete requests up to which this
+    /// filter applies all requests. Output blocks record it.
     fn generation(&self) -> u64;
 }
 

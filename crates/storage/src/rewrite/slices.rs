@@ -3,8 +3,8 @@
 use skald_model::time::DAY;
 use skald_model::{TimeRange, Timestamp};
 
-/// Returns the slices of day `date`. Each is `slice` nanoseconds long; the last may be shorter. If `slice` is 0, the whole day
-/// is one slice.
+/// Returns the slices of day `date`. Each is `slice` nanoseconds long; the last may be shorter. If `slice` is
+/// 0, the whole day is one slice.
 pub fn slices(date: i32, slice: i64) -> impl Iterator<Item = TimeRange> {
     let slice = clamp_length(slice);
     let day_start = i64::from(date).saturating_mul(DAY);

@@ -67,6 +67,7 @@ impl Fixture {
         self.catalog.commit_flush(&self.tenant, &commit).await.unwrap();
     }
 
+    /// Returns each block of the table as a sorted run of its own.
     async fn runs(&self) -> Vec<Vec<Arc<BlockEntry>>> {
         let snapshot = self.catalog.snapshot(&self.tenant).await.unwrap();
         snapshot.blocks.iter().map(|b| vec![b.clone()]).collect()
@@ -184,7 +185,8 @@ async fn drops_removed_rows() {
     assert_eq!(written.blocks[0].summary.digest.count, 1);
 }
 
-/// A field of IDs has a column only while it has priority, which the rewrite must take from the block.
+/// A field of IDs gets a column only if it is preferred or queried. A single-block rewrite must therefore
+/// treat the block's existing field columns as queried.
 #[tokio::test]
 async fn delete_keeps_field_columns() {
     let fixture = fixture();
@@ -236,7 +238,8 @@ async fn failed_rewrite_deletes_its_output() {
         fixture.flush(n, &rows).await;
     }
     let (inputs, before) = (fixture.runs().await, fixture.file_count());
-    // There are six slices; the third upload fails permanently.
+    // The output has six blocks, one per four hours. The first upload loses two responses and then succeeds;
+    // the third fails permanently.
     for path in ["-c1-", "-c1-"] {
         fixture.faults.arm(Request::Put, path, Fault::Lost);
     }

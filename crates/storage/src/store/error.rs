@@ -61,7 +61,8 @@ pub(super) fn io_error_kind(error: &object_store::Error) -> Option<io::ErrorKind
     causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind)
 }
 
-/// Returns true if a read failed because the object ends before the requested range. `object_store` has no public type for this.
+/// Returns true if a read failed because the object ends before the requested range. `object_store` has no
+/// public type for this.
 pub(crate) fn is_out_of_range(error: &object_store::Error) -> bool {
     const MESSAGES: [&str; 5] = [
         "Range Not Satisfiable",

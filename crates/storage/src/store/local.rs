@@ -1,8 +1,8 @@
 //! Object store backed by a local directory.
 //!
-//! Wraps [`LocalFileSystem`] with fsync enabled, which writes to a staging file `NAME#N`, syncs it, publishes it
-//! atomically and syncs the directory. This wrapper adds a space reserve, cleanup of abandoned staging files,
-//! sorted listings, and pooled buffers for range reads.
+//! Wraps [`LocalFileSystem`] with fsync enabled, which writes to a staging file `NAME#N`, syncs it, publishes
+//! it atomically and syncs the directory. This wrapper adds a reserve file for a full disk (see `space`),
+//! cleanup of abandoned staging files, sorted listings, and pooled buffers for range reads.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -34,6 +34,7 @@ use crate::table::BlockOrigin;
 const STORE: &str = "LocalStore";
 /// Earlier versions staged uploads here, as `PID-RANDOM#N`.
 const LEGACY_STAGING_DIR: &str = ".staging";
+/// Every this many writes, [`LocalStore::housekeep`] runs.
 const WRITES_PER_HOUSEKEEPING: u64 = 16;
 /// Staging files older than this were left by a killed process. Newer ones may belong to a running process
 /// that shares the directory.
@@ -107,6 +108,7 @@ fn delete_abandoned_uploads(dir: &FsPath) {
     }
 }
 
+/// Returns whether `path` is the staging file of a block, or `None` if it is no staging file at all.
 fn is_staged_block(path: &FsPath) -> Option<bool> {
     let (name, suffix) = path.file_name()?.to_str()?.rsplit_once('#')?;
     let partition = path.parent()?.file_name()?.to_str()?;
@@ -172,6 +174,7 @@ impl ObjectStore for LocalStore {
         let inner =
             self.inner.put_multipart_opts(location, opts).await.map_err(|e| write_error(location, e))?;
         let mut staging_path = self.inner.path_to_filesystem(location)?.into_os_string();
+        // `LocalFileSystem` numbers the staging files of a path from 1.
         staging_path.push("#1");
         let staging_path = staging_path.into();
         Ok(Box::new(LocalUpload { inner, staging_path, loan, unwritten_parts: Arc::default() }))

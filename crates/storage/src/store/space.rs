@@ -38,7 +38,8 @@ pub(crate) fn use_reserve() -> Extensions {
     extensions
 }
 
-/// The reserve file of a directory. Its operations are best effort: without them a write reports the full disk.
+/// The reserve file of a directory. Its operations are best effort: without them a write reports the full
+/// disk.
 #[derive(Debug)]
 pub(super) struct Reserve {
     root: PathBuf,
@@ -51,7 +52,8 @@ impl Reserve {
         Self { root: root.to_owned(), lent: Mutex::new(0) }
     }
 
-    /// Grows the reserve by at most half of the free space, if the disk is low on space but not nearly full.
+    /// Grows the reserve by at most half of the free space, if that is below [`LOW_SPACE_BYTES`]. The last 16
+    /// MiB, or tenth of a smaller disk, are left for writes.
     pub(super) fn fill(&self) -> io::Result<()> {
         let _lent = self.lent.lock();
         let (free, total) = disk_space(&self.root)?;

@@ -265,6 +265,7 @@ fn parses_fault_config() {
     }
 }
 
+/// Returns whether each of 50 puts succeeds under random faults, and checks the fault counts.
 async fn outcomes(seed: u64) -> Vec<bool> {
     let config = FaultConfig { seed, error: 0.2, lost: 0.2, ..Default::default() };
     let store = FaultStore::new(InMemory::new(), config);

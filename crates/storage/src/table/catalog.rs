@@ -1,7 +1,9 @@
 //! The catalog of all tenants' tables, with an in-memory snapshot cache.
 //!
-//! Methods with large futures return a [`BoxFuture`]. An `async fn` would be compiled again in every crate that
-//! awaits it.
+//! A *standalone* process runs without a cluster, and expects to be the only writer of the tables.
+//!
+//! Methods with large futures return a [`BoxFuture`]. An `async fn` would be compiled again in every crate
+//! that awaits it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -134,6 +136,7 @@ impl Catalog {
             let table = self.table(tenant);
             let before = table.cached();
             let mut refreshed = table.refresh_with_max_staleness(max_staleness).await;
+            // A table that has data files but no log at its first load has lost its log.
             let may_be_corrupt = match &refreshed {
                 Ok(snapshot) => snapshot.version == NO_VERSION && before.is_none(),
                 Err(error) => matches!(error, Error::Corrupt { .. }),
@@ -326,7 +329,8 @@ impl Catalog {
     }
 
     /// Advances the tenant's delete request generation from `base` to `generation`, creating the table if
-    /// necessary. Later snapshots report it as [`Snapshot::delete_generation`].
+    /// necessary. Later snapshots report it as [`Snapshot::delete_generation`]. The generation is the version
+    /// number of the list of delete requests.
     ///
     /// # Errors
     /// [`Error::Conflict`] if the current generation is neither `base` nor `generation`.

@@ -1,4 +1,7 @@
 //! Read-only integrity check of a table. The report also serves as the plan for `repair`.
+//!
+//! A *generation* is the version number of a tenant's list of delete requests. A *digest* is the count and
+//! hash sum of a set of entries, and does not depend on their order.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -125,13 +128,14 @@ impl Catalog {
         codec: DeleteListCodec,
     ) -> BoxFuture<'a, Result<Option<CheckReport>>> {
         Box::pin(async move {
-            // List files before reading the log, so that concurrently committed files do not look unreferenced.
+            // List files before reading the log, so that concurrently committed files do not look
+            // unreferenced.
             let mut files = self.data_files(tenant).await?;
             files.retain(|file| BlockOrigin::from_path(&file.path).is_some());
             let table = self.table(tenant);
             let mut log = table.scan_log().await?;
-            // The directory may be the root of another installation, which also has a `_skald` directory, or may
-            // contain copied blocks.
+            // The directory may be the root of another installation, which also has a `_skald` directory, or
+            // may contain copied blocks.
             if log.snapshot.table_id().is_none()
                 && self.file_size(tenant, HEAD_FILE).await?.is_none()
                 && !Box::pin(self.has_own_block(tenant, &files)).await?
@@ -183,6 +187,7 @@ impl Catalog {
         Ok(false)
     }
 
+    /// Verifies each block, and the order of the blocks that one rewrite wrote.
     async fn check_blocks(
         &self,
         tenant: &TenantId,
@@ -210,6 +215,8 @@ impl Catalog {
         Ok(corrupt)
     }
 
+    /// Returns the paths of the blocks that a lost commit must have removed: blocks whose entries are all in
+    /// blocks that may be their rewritten versions.
     async fn find_superseded(
         &self,
         tenant: &TenantId,
@@ -237,6 +244,8 @@ impl Catalog {
         Ok(superseded)
     }
 
+    /// Chooses [`Remedy::Rewrite`] if the file is the block that the log describes and all its rows are
+    /// readable, and [`Remedy::Discard`] otherwise.
     async fn choose_remedy(&self, tenant: &TenantId, block: &BlockEntry) -> Result<Remedy> {
         let mut file = block.clone();
         // Entries without a file checksum are not trusted: the log entry itself may be corrupt.
@@ -270,6 +279,7 @@ impl Catalog {
         let from_names =
             files.iter().filter_map(|f| Some(BlockOrigin::from_path(&f.path)?.delete_generation));
         let from_log = report.log.snapshot.blocks.iter().map(|b| b.origin.delete_generation);
+        // The highest generation applied to any block. Requests up to it have already removed entries.
         let applied = from_names.chain(from_log).max().unwrap_or(0);
         if report.log.is_broken {
             // A lost commit may have activated a newer list.
@@ -374,8 +384,8 @@ fn stream_bounds(meta: &BlockMeta) -> block::Result<Option<StreamBounds>> {
     }))
 }
 
-/// Finds blocks that violate the ordering invariant: within a slice, the blocks of one rewrite are sorted by
-/// stream and disjoint.
+/// Finds blocks that violate the ordering invariant: within a time slice, the blocks of one rewrite are
+/// sorted by stream and disjoint.
 fn find_overlaps(mut blocks: Vec<(&Arc<BlockEntry>, StreamBounds)>) -> Vec<(Arc<BlockEntry>, String)> {
     blocks.sort_by(|a, b| (a.0.origin.part, &a.0.path).cmp(&(b.0.origin.part, &b.0.path)));
     let mut findings = Vec::new();

@@ -57,7 +57,7 @@ pub struct DeletesAppliedCommit {
     pub blocks: Vec<NewBlock>,
 }
 
-/// Activates a new generation of the tenant's delete requests.
+/// Activates a new generation (version) of the tenant's list of delete requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DeletesCommit {
     /// The generation from which the new list was derived; 0 if there was none.
@@ -70,7 +70,8 @@ pub(super) struct DeletesCommit {
 #[derive(Clone, Debug)]
 pub(super) struct DataLossCommit {
     pub(super) paths: Vec<String>,
-    /// From [`new_fork_id`](super::snapshot::new_fork_id).
+    /// The application ID that marks the loss as a fork in the table's history, from
+    /// [`new_fork_id`](super::snapshot::new_fork_id).
     pub(super) fork_id: String,
     /// The number of earlier versions whose entries the table still accounts for.
     pub(super) intact_versions: i64,
@@ -248,7 +249,8 @@ impl Commit for DataLossCommit {
     }
 }
 
-/// Returns the actions of a reset commit; see [`RESET_APP_ID`].
+/// Returns the actions of a reset commit, which makes readers load `version` from its checkpoint; see
+/// [`RESET_APP_ID`].
 pub(super) fn reset_actions(metadata: Metadata, version: i64, now_ms: i64) -> Vec<Action> {
     let protocol = Action::Protocol(Protocol::for_new_table());
     let info = Operation::Reset.commit_info(now_ms);

@@ -1,7 +1,8 @@
 //! Storage of a tenant's delete request lists. The file content is defined by `skald-removal`.
 //!
-//! Each generation is stored twice, as `_skald/deletes/<generation>.json` and `.copy`. Unlike a commit, a list cannot be
-//! reconstructed from the blocks, and losing it would make deleted entries visible again.
+//! Every change creates a new *generation* (version) of the list. Each is stored twice, as
+//! `_skald/deletes/<generation>.json` and `.copy`. Unlike a commit, a list cannot be reconstructed from the
+//! blocks, and losing it would make deleted entries visible again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -129,6 +130,7 @@ impl Catalog {
         }
         self.replace_delete_list(tenant, current, &self.read_delete_list(tenant, current).await?).await?;
         let lists = self.delete_list_generations(tenant).await?;
+        // This generation was current at `before`, so only earlier ones are deleted.
         let oldest_needed = lists.range(..=current).rfind(|(_, modified)| **modified < before);
         for (generation, _) in lists.range(..oldest_needed.map_or(0, |(generation, _)| *generation)) {
             for path in list_paths(*generation) {

@@ -17,7 +17,7 @@ const BLOCK_TAG: &str = "skald.block";
 /// The provenance of a block: when, how and by which process it was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockOrigin {
-    /// The compaction level: 0 for a flushed block, incremented by each compaction pass.
+    /// The compaction level: 0 for a flushed block, 1 for an intermediate merge, and 2 for a final one.
     pub level: u8,
     /// When the first entry was received, in Unix seconds; 0 if unknown.
     #[serde(rename = "received_min", default)]
@@ -32,14 +32,16 @@ pub struct BlockOrigin {
     /// The ingester or compactor that wrote the block.
     #[serde(default)]
     pub writer: String,
-    /// The location of the push list in the file, if there is one.
+    /// The location of the push list, from which replicas learn which pushes are flushed, if the file has
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pushes: Option<PushListLocation>,
-    /// The generation up to which all of the tenant's delete requests have been applied to the block.
+    /// The generation (version number) of the tenant's list of delete requests up to which all requests have
+    /// been applied to the block.
     #[serde(rename = "deletes", default, skip_serializing_if = "is_zero")]
     pub delete_generation: u64,
-    /// The ID of the rewrite that wrote the block; 0 for a flushed block. Within a slice, the blocks of one
-    /// rewrite are in stream order when sorted by `part`.
+    /// The ID of the rewrite that wrote the block; 0 for a flushed block. Within a time slice, the blocks of
+    /// one rewrite are in stream order when sorted by `part`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub run: u64,
 }
@@ -49,13 +51,17 @@ impl BlockOrigin {
     /// not generate.
     ///
     /// ```text
-    /// flushed    <received>-<writer>-<first LSN>-<last LSN>-<attempt>-<hash>[-d<generation>-<deletes>][-p<part>]
+    /// flushed    <received>-<writer>-<first LSN>-<last LSN>-<attempt>-<hash>
+    ///            [-d<generation>-<deletes>][-p<part>]
     /// rewritten  <received>-<writer>-c<level>-<hash>-<part>[-d<deletes>]
     /// ```
+    ///
+    /// `<deletes>` is the `delete_generation`, and `<generation>` that of the list that the flush saw.
     pub fn from_path(path: &str) -> Option<Self> {
         let parts: Vec<&str> = path.rsplit('/').next()?.strip_suffix(".parquet")?.split('-').collect();
         let hash =
             parts.iter().rposition(|part| part.len() == 16 && u64::from_str_radix(part, 16).is_ok())?;
+        // The writer may contain dashes, so parse outward from the hash. `kind` is `c<level>` or the attempt.
         let [received, _, .., kind] = &parts[..hash] else { return None };
         let parse_prefixed = |part: &str, prefix: &str| part.strip_prefix(prefix)?.parse::<u64>().ok();
         let level = parse_prefixed(kind, "c");
@@ -139,7 +145,7 @@ impl BlockEntry {
         }
     }
 
-    /// Estimates the memory usage in bytes.
+    /// Estimates the memory usage in bytes. Includes 16 bytes for the reference counts of its `Arc`.
     pub(super) fn memory_bytes(&self) -> usize {
         let set_bytes = |values: &BTreeSet<String>| {
             btree_heap_bytes(values.len(), size_of::<String>())

@@ -3,6 +3,9 @@
 //! The copy has the same table ID, version, transaction identifiers and delete requests, so a WAL of the
 //! original table can be replayed onto it. Blocks are copied first and the Delta log last, so an interrupted
 //! run leaves the previous copy intact.
+//!
+//! A *fork marker* is a transaction identifier that records a restore or a data loss. A backup is never
+//! overwritten by a table that forked from it before the backup's version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -84,6 +87,7 @@ impl Catalog {
             return Err(Error::Diverged { tenant: tenant.clone() });
         }
         let mut report = MirrorReport { snapshot, copied_blocks: 0, copied_bytes: 0, failed: Vec::new() };
+        // A block that failed and has since left the table was probably vacuumed: copy the newer version.
         for catch_ups in 0.. {
             self.copy_version(tenant, target, &mut report, &mut verified, &progress).await?;
             let latest = self.snapshot(tenant).await?;

@@ -80,6 +80,7 @@ impl Catalog {
         }
 
         for pass in 0..orphan.summary.rows.div_ceil(ROWS_PER_PASS) {
+            // `current` caches the verdict of the last row's stream.
             let (mut keys, mut current) = (Vec::new(), (u32::MAX, Verdict::Keep));
             let collect = self.scan_rows(tenant, &orphan.path, &meta, None, |row, hash| {
                 if u64::from(row.row) / ROWS_PER_PASS != pass {
@@ -104,6 +105,7 @@ impl Catalog {
         Ok(true)
     }
 
+    /// Returns true if each of `keys` is the [`entry_key`] of a row in `blocks`.
     async fn contains_all_entries(
         &self,
         tenant: &TenantId,
@@ -141,6 +143,7 @@ impl Catalog {
     }
 }
 
+/// Identifies an entry across streams. The entry hash alone does not cover the stream.
 fn entry_key(stream: &StreamInfo, hash: EntryHash) -> u128 {
     hash.0 ^ u128::from(stream.id.0)
 }

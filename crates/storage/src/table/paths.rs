@@ -61,6 +61,7 @@ impl LogFile {
     /// Parses a file name in the Delta log directory. Returns `None` for other file types.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let version = parse_version(name)?;
+        // Skip the 20 digits and the dot.
         match &name[21..] {
             "json" => Some(Self::Commit { version }),
             "checkpoint.parquet" => Some(Self::Checkpoint { version, part: 1, parts: 1 }),

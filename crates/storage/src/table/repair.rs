@@ -1,4 +1,7 @@
 //! Repairs the problems found by a table check. Corrupt files are quarantined, not deleted.
+//!
+//! A repair that may lose entries records a *fork*, a transaction identifier that keeps later backups from
+//! overwriting earlier ones.
 
 use std::sync::Arc;
 
@@ -44,7 +47,8 @@ impl Catalog {
     /// the check and the repair again.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if a concurrent commit invalidated the report; [`Error::Store`] if the store fails.
+    /// [`Error::Conflict`] if a concurrent commit invalidated the report; [`Error::Store`] if the store
+    /// fails.
     pub async fn repair(
         &self,
         tenant: &TenantId,

@@ -39,6 +39,7 @@ impl Replay {
         }
         // Vacuum trusts tombstones, so only Skald may write them.
         let changes = &replay.changes;
+        // A commit without a checksum may also come from an earlier version of Skald.
         let is_written_by_skald = || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some();
         if may_be_external && !changes.removes.is_empty() && !changes.is_rewrite() && !is_written_by_skald() {
             return Err(modified("contains remove actions"));

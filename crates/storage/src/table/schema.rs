@@ -18,7 +18,8 @@ const PARTITION_COLUMN: &str = "date";
 const PROTOCOL: Protocol = Protocol { min_reader_version: 1, min_writer_version: 2 };
 
 /// The base schema: the block columns and the partition column. All are nullable, as with other Delta
-/// writers. Field columns are appended by schema evolution when blocks introduce them.
+/// writers. Field columns are appended by schema evolution when blocks introduce them. They hold values that
+/// the `json` and `logfmt` stages extract.
 const SCHEMA: &str = concat!(
     r#"{"type":"struct","fields":["#,
     r#"{"name":"timestamp","type":"timestamp","nullable":true,"metadata":{}},"#,
@@ -58,6 +59,7 @@ impl Metadata {
     pub(super) fn for_new_table(log_retention_hours: u64, now_ms: i64) -> Self {
         let properties = [
             (FORMAT_PROPERTY, FORMAT.to_owned()),
+            // Statistics cover only `timestamp`, `nanos` and `stream_id`.
             ("delta.dataSkippingNumIndexedCols", "3".to_owned()),
             ("delta.logRetentionDuration", format!("interval {log_retention_hours} hours")),
             ("delta.enableExpiredLogCleanup", "false".to_owned()),
@@ -135,6 +137,7 @@ impl Metadata {
 /// Generates a version 4 UUID (RFC 9562).
 fn random_uuid() -> String {
     let (high, low) = (skald_runtime::random(), skald_runtime::random());
+    // All bits are random except the version (4) and the variant (binary 10).
     let (time, version) = (high >> 16, 0x4000 | high & 0x0fff);
     let (variant, node) = (0x8000 | low >> 48 & 0x3fff, low & 0xffff_ffff_ffff);
     format!("{:08x}-{:04x}-{version:04x}-{variant:04x}-{node:012x}", time >> 16, time & 0xffff)

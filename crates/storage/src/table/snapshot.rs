@@ -16,7 +16,8 @@ pub const NO_VERSION: i64 = -1;
 /// same base conflict.
 pub(super) const REWRITE_APP_ID: &str = "skald.rewrite";
 
-/// The application ID whose version is the tenant's delete request generation.
+/// The application ID whose version is the generation (version number) of the tenant's list of delete
+/// requests.
 pub(super) const DELETES_APP_ID: &str = "skald.deletes";
 
 /// The application ID of reset commits. The state at such a version comes only from its checkpoint, not from
@@ -98,6 +99,7 @@ impl Snapshot {
     /// Returns true if this snapshot descends from `earlier` without data loss, so that a backup of `earlier`
     /// can be overwritten.
     pub(super) fn supersedes(&self, earlier: &Self) -> bool {
+        // For each fork that only `snapshot` has, the number of versions that it accounts for.
         let forks = |snapshot: &Self, other: &Self| -> Vec<i64> {
             let unshared =
                 snapshot.txns.iter().filter(|(id, _)| id.starts_with(FORK_PREFIX) && other.txn(id).is_none());
@@ -204,6 +206,7 @@ impl Snapshot {
         let txns = btree_heap_bytes(self.txns.len(), size_of::<String>() + size_of::<i64>());
         let names = self.txns.keys().map(|id| string_heap_bytes(id)).sum::<usize>();
         let metadata = self.metadata.as_ref().map_or(0, |metadata| 512 + metadata.schema_string.len());
+        // The constants approximate the fixed-size parts, and one pointer per block.
         256 + self.blocks_bytes + 8 * self.blocks.len() + txns + names + metadata
     }
 }

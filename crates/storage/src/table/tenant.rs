@@ -140,6 +140,7 @@ impl TenantTable {
             {
                 return Ok(snapshot);
             }
+            // A refresh that started after this call, while it waited for the lock, is recent enough.
             if self.last_successful_refresh.load(Ordering::SeqCst) > started_before_call
                 && let Some(snapshot) = self.cached()
             {
@@ -152,7 +153,8 @@ impl TenantTable {
                 None => None,
             };
             let (snapshot, checkpoint) = match updated {
-                // Fall back to a full load: a checkpoint may have superseded the commit that cannot be applied.
+                // Fall back to a full load: a checkpoint may have superseded the commit that cannot be
+                // applied.
                 None | Some(Err(Error::Corrupt { .. } | Error::Modified { .. })) => {
                     Box::pin(self.load()).await?
                 }

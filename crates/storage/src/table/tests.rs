@@ -24,6 +24,7 @@ use crate::store::retry::{RetryPolicy, RetryStore};
 
 const DATE: i32 = 20_000;
 
+/// Treats every list of delete requests as empty.
 const CODEC: DeleteListCodec = DeleteListCodec {
     compile: |_, _| Some(Arc::new(crate::rewrite::KeepAll::default())),
     renumber: |_, _| "{}".into(),
@@ -71,6 +72,7 @@ impl Fixture {
     }
 }
 
+/// Returns the metadata of a block that has no file.
 fn block(name: &str) -> NewBlock {
     let start = i64::from(DATE) * DAY;
     let summary = BlockSummary {

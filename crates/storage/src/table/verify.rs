@@ -19,7 +19,8 @@ pub enum VerifyDepth {
     Footer,
     /// Every byte, using the file's CRC-32. A block without one is decoded instead.
     Checksum,
-    /// Every row against the digest, and the value columns against the rows.
+    /// Every row against the digest (the count and hash sum of all entries), and the columns of fields and
+    /// structured metadata against the rows.
     Rows(FieldReaderFactory),
 }
 

@@ -109,6 +109,7 @@ fn serve_webhook(stream: TcpStream, received: &Mutex<Vec<Value>>) {
     let mut reader = BufReader::new(stream);
     loop {
         let (mut line, mut length) = (String::new(), 0);
+        // The headers end with an empty line, which is just CRLF.
         while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
             if let Some((name, value)) = line.split_once(':')
                 && name.eq_ignore_ascii_case("content-length")

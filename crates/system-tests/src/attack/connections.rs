@@ -18,6 +18,7 @@ pub(super) const ATTACKS: &[Attack] = &[
     Attack { name: "connections-unread-responses", config: "", run: unread_responses },
 ];
 
+/// The attacks that use this limit open 105 connections to exceed it.
 const LOW_CONNECTION_LIMIT: &str = "
 server: {http_listen_conn_limit: 100}
 ";
@@ -70,8 +71,10 @@ fn unread_bodies(target: &Target) -> Result<()> {
         let _ = connection.read(&mut [0; 1024]);
         connection.set_write_timeout(Some(Duration::from_millis(100))).context("failed to set a timeout")?;
         for stream in 0..50 {
+            // Streams that a client opens have odd IDs.
             let id = 2 * stream + 1;
-            // A write error means that the server accepts no more data.
+            // One HEADERS frame (type 1, flag END_HEADERS) and four DATA frames (type 0). A write error means
+            // that the server accepts no more data.
             let _ = connection.write_all(&frame(1, 4, id, &push_headers()));
             for _ in 0..4 {
                 let _ = connection.write_all(&frame(0, 0, id, &[b' '; 16 << 10]));
@@ -113,6 +116,7 @@ fn open_connections(target: &Target, count: usize, prefix: &[u8]) -> Result<Vec<
 
 /// Returns the HPACK-encoded headers of a push, without Huffman coding or the dynamic table.
 fn push_headers() -> Vec<u8> {
+    // `:method: POST` and `:scheme: http` from the static table.
     let mut headers = vec![0x83, 0x86];
     for (name, value) in [
         (":path", "/loki/api/v1/push"),

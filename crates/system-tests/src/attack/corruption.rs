@@ -94,6 +94,7 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
     let mut bystander = Bystander::default();
     let server = setup.start()?;
     bystander.push_and_verify(&client)?;
+    // Delete the first entries, so that a lost delete request shows as too high a count.
     push(&client, 0, "secret")?;
     let secrets = [("query", r#"{app="x"} |= "secret""#), ("start", "1000000000")];
     expect_204("a delete request", &client.post_as(ATTACKER, &delete_path(&secrets), FORM, &[])?)?;

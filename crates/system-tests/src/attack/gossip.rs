@@ -26,7 +26,8 @@ server: {grpc_listen_port: {grpc}}
 memberlist: {bind_port: {gossip}, join_members: ['127.0.0.1:{gossip}'], gossip_key_file: '{directory}/gossip.key'}
 ";
 
-/// A gossip SYN message with an empty digest, for the unnamed cluster.
+/// The message that opens a gossip exchange (SYN), listing no members, for the unnamed cluster. Every packet
+/// starts with a two-byte magic number, the protocol version and the message type.
 const SYN: &[u8] = b"\x53\xb0\x01\x00\x00\x06\x00skald/";
 
 /// Sends random packets, truncated packets, and decompression bombs that expand to 200 MB.
@@ -42,6 +43,7 @@ fn malformed(target: &Target) -> Result<()> {
     }
     bomb.push(0);
     for i in 0..40_000 {
+        // Mix valid SYNs, bombs and random bytes. Then give some a plausible header, and truncate a third.
         let mut packet = match i % 4 {
             0 => SYN.to_vec(),
             1 if i % 40 == 1 => bomb.clone(),

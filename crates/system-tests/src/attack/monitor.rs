@@ -3,7 +3,8 @@
 //! - the process stays alive, and `/ready` always responds within [`MAX_READY_LATENCY`];
 //! - another tenant's pushes and queries succeed within [`MAX_REQUEST_LATENCY`], and none of its entries are
 //!   lost;
-//! - resident memory stays below the sum of the budgets plus [`OVERHEAD_MIB`], and is released afterwards.
+//! - resident memory stays below the sum of the configured memory budgets plus [`OVERHEAD_MIB`], and is
+//!   released afterwards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -159,6 +159,7 @@ fn expression_time(target: &Target) -> Result<()> {
     let template = "{{ count `.*[^A-Z]|[A-Z]` (repeat 1000000 `A`) }}";
     expect_cancellation(target, &format!("{{app=\"x\"}} | line_format {template:?} |= `z`"))?;
 
+    // Pseudorandom letters from `a` to `d`: the top two bits of a multiplicative hash.
     let letter = |n: u32| char::from(b'a' + (n.wrapping_mul(2_654_435_761) >> 30) as u8);
     let long: String = (0..200_000).map(letter).collect();
     target.push(&[&long])?;

@@ -30,6 +30,7 @@ enum Fault {
     FillDisk,
 }
 
+/// The relative probability of each fault.
 const FAULT_WEIGHTS: [(Fault, u64); 10] = [
     (Fault::KillIngester, 30),
     (Fault::PauseIngester, 15),
@@ -74,12 +75,12 @@ pub(super) fn run(members: &mut Members, seed: u64, deadline: Instant) -> Result
 }
 
 fn inject(members: &mut Members, fault: Fault, random: &mut Random) -> Result<String> {
-    let steady = members.permanent_ingesters;
+    let permanent = members.permanent_ingesters;
     match fault {
-        Fault::KillIngester => kill_and_restart(pick(&mut members.ingesters[..steady], random), random),
-        Fault::PauseIngester => pause_and_resume(pick(&mut members.ingesters[..steady], random), random),
+        Fault::KillIngester => kill_and_restart(pick(&mut members.ingesters[..permanent], random), random),
+        Fault::PauseIngester => pause_and_resume(pick(&mut members.ingesters[..permanent], random), random),
         Fault::RestartIngester => {
-            let member = pick(&mut members.ingesters[..steady], random);
+            let member = pick(&mut members.ingesters[..permanent], random);
             member.stop()?;
             sleep(random.millis(0..2000));
             member.spawn()?;
@@ -87,7 +88,7 @@ fn inject(members: &mut Members, fault: Fault, random: &mut Random) -> Result<St
             Ok(member.name.clone())
         }
         Fault::Scale => {
-            let member = &mut members.ingesters[steady];
+            let member = &mut members.ingesters[permanent];
             if member.is_running()? {
                 member.stop()?;
                 return Ok(format!("{} left", member.name));
@@ -101,7 +102,7 @@ fn inject(members: &mut Members, fault: Fault, random: &mut Random) -> Result<St
         Fault::KillGateway => kill_and_restart(pick(&mut members.endpoints, random), random),
         Fault::KillCompactor => kill_and_restart(pick(&mut members.compactors, random), random),
         Fault::PartitionIngester => partition_and_heal(members, random),
-        Fault::FillDisk => fill_and_clear(pick(&mut members.ingesters[..steady], random), random),
+        Fault::FillDisk => fill_and_clear(pick(&mut members.ingesters[..permanent], random), random),
     }
 }
 

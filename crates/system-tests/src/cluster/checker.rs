@@ -1,4 +1,7 @@
 //! A thread that continuously runs queries and verifies their results.
+//!
+//! Pushes continue meanwhile, so a result must include every entry that was acknowledged before the query,
+//! and may include any that was sent before it returned.
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;

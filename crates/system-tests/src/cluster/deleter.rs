@@ -92,6 +92,7 @@ fn run_round(shared: &Shared, round: usize, random: &mut Random) -> Result<()> {
     })?;
     shared.delete_rounds.set(round, RoundState::Deleted);
     shared.delete_rounds.set(round, RoundState::RepushSent);
+    // Entry 0 is a copy of a deleted entry; entry `DELETED_PER_ROUND` is new.
     let repushed = if random.percent(50) { 0 } else { DELETED_PER_ROUND };
     push(shared, round, repushed..repushed + 1)?;
     shared.delete_rounds.set(round, RoundState::RepushAcknowledged);
@@ -115,6 +116,7 @@ pub(super) fn count(shared: &Shared, gateway: &Client, round: usize) -> Result<O
     let query = format!("sum(count_over_time({}[3602s]))", selector(round));
     let counted = super::checker::query_count(gateway, &query, end)?;
     let after = shared.delete_rounds.get(round);
+    // The round may advance during the query, so the bounds depend on its state before and after.
     let min = u64::from(before == RoundState::RepushAcknowledged);
     let max = match before {
         // The request may be accepted at any moment.

@@ -10,8 +10,9 @@ use skald_harness::server::Setup;
 use super::Shared;
 use super::archive::Archive;
 
-/// Maximum time for the compactors to finish all work. Blocks that carry push lists are merged after 30
-/// seconds at the earliest, and the replaced files are then kept for `retention_delete_delay`.
+/// Maximum time for the compactors to finish all work. A flushed block is merged only after the other
+/// replicas have had about 30 seconds to flush, and the replaced files are then kept for
+/// `retention_delete_delay`.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Waits until the table has no expired entries, and neither the table nor the archive has orphan files. Only

@@ -1,4 +1,4 @@
-//! Runs the collector as a child process.
+//! Runs the collector (the agent) as a child process, and injects faults into its clock and positions files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

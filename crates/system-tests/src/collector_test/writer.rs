@@ -130,6 +130,7 @@ impl LogFile {
         } else {
             fs::rename(&self.path, &old).with_context(failed)?;
             match self.rotation {
+                // The delay varies between 0 and 199 lines.
                 Rotation::DelayedReopen => self.lines_until_reopen = Some(self.rotations * 37 % 200),
                 _ => self.file = open(&self.path)?,
             }

@@ -1,4 +1,4 @@
-//! Reads entries back and verifies them against the ledger.
+//! Reads entries back and verifies them against the ledger, the record of what was sent and acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -108,6 +108,7 @@ pub(crate) fn read_back(
         let (mut low, mut high, mut expected) = (i64::MAX, i64::MIN, 0);
         for stream in streams {
             low = low.min(workload.time_bounds(stream, since[stream]).0);
+            // The margin covers entries that are pushed during the read.
             high = high.max(workload.time_bounds(stream, before[stream].len() + 100_000).1);
             expected += before[stream].len() - since[stream].min(before[stream].len());
         }
@@ -131,6 +132,7 @@ pub(crate) fn read_back(
     Ok((violations, count))
 }
 
+/// Returns a selector for the streams that cross midnight (`operator` is `=~`), or for the others (`!~`).
 fn midnight_selector(workload: &Workload, operator: &str) -> String {
     let streams: Vec<String> =
         (0..workload.pushers).map(|pusher| (pusher * STREAMS_PER_PUSHER).to_string()).collect();

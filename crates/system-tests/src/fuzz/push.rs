@@ -116,6 +116,7 @@ fn bad_content(random: &mut Random) -> Request {
     let push_body = |labels: Value, entry: Value| json!({"streams": [{"stream": labels, "values": [entry]}]});
     let labels = json!({"a": "b"});
     let timestamp = now().to_string();
+    // The lengths and counts below exceed the default limits.
     let long = |length: usize| "x".repeat(length);
     let body = match random.within(0..10) {
         0 => {
@@ -185,6 +186,7 @@ fn bad_protobuf(random: &mut Random) -> Request {
                 "{a=~\"b\"}",
             ];
             let text = random.pick(&invalid);
+            // A stream with these labels (field 1) and one empty entry (field 2), as field 1 of the request.
             let inner = [&[0x0a, text.len() as u8][..], text.as_bytes(), &[0x12, 0x00]].concat();
             snappy(&[&[0x0a, inner.len() as u8][..], &inner].concat())
         }

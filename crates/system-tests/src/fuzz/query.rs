@@ -105,6 +105,7 @@ fn invalid_logql(random: &mut Random) -> String {
             let open = random.pick(&openers);
             open.repeat(random.within(1..100_000 / open.len() as u64) as usize)
         }
+        // Exceeds the query length limit of 128 KiB.
         1 => format!("{{a=\"{}\"}}", "x".repeat(random.within(131_073..140_000) as usize)),
         2 => (0..random.within(1..200))
             .map(|_| char::from(random.within(1..128) as u8))

@@ -23,8 +23,8 @@ struct DeleteRequest {
     matches: fn(&RowKey) -> bool,
 }
 
-/// The first request matches some lines, the second matches none and so changes only block tags, and the
-/// third matches a whole stream.
+/// The first request matches some lines, the second matches none and so changes only file tags in the Delta
+/// log, and the third matches a whole stream.
 const REQUESTS: [DeleteRequest; 3] = [
     DeleteRequest {
         query: "{app=~\"checkout|night\"} |= \"\\\"result\\\":\\\"timeout\\\"\"",
@@ -34,7 +34,8 @@ const REQUESTS: [DeleteRequest; 3] = [
     DeleteRequest { query: "{app=\"gateway\"}", matches: |row| row.labels.contains("gateway") },
 ];
 
-/// Length of a compaction slice, in nanoseconds. Each slice of this small data set becomes one block.
+/// Length of a slice, the time window that no compacted block crosses, in nanoseconds. Each slice of this
+/// small data set becomes one block.
 const SLICE_DURATION: i64 = 2 * 3600 * SECOND;
 
 /// A row in comparable form.

@@ -12,6 +12,7 @@ use skald_harness::{clock, python, workspace};
 const ENGINES: [&str; 5] = ["duckdb", "deltalake", "polars", "daft", "daft-on-ray"];
 /// The exit status of the script if an engine is not installed.
 const EXIT_NOT_INSTALLED: i32 = 3;
+/// The ID and learning rate of each training run.
 const RUNS: [(&str, f64); 4] = [("ada-1", 0.1), ("ada-2", 0.01), ("bob-1", 0.1), ("bob-2", 0.001)];
 const STEPS: i64 = 50;
 /// From this step onward, runs with a learning rate of 0.1 log a loss of NaN.
@@ -20,7 +21,7 @@ const DIVERGENCE_STEP: i64 = 40;
 /// Pushes training logs and has every engine join them with the runs. Returns `true` if all are correct.
 pub(super) fn run(binary: &Path) -> Result<bool> {
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
-    // The engines read field columns from a flushed block.
+    // Make the flush store JSON fields in Parquet columns of their own, which the engines read.
     let config = "auth_enabled: false\ningester: {field_columns: true}\n";
     let setup = Setup::new(binary, directory.path(), config)?;
     let server = setup.start()?;
@@ -33,6 +34,7 @@ pub(super) fn run(binary: &Path) -> Result<bool> {
     let rows: String = RUNS.iter().map(|(run, rate)| format!("{run},{rate}\n")).collect();
     std::fs::write(&runs, format!("run_id,learning_rate\n{rows}")).context("failed to write the runs")?;
 
+    // One row: the learning rate, the number of runs that diverged, and their number of NaN steps.
     let expected = json!([[0.1, 2, 2 * (STEPS - DIVERGENCE_STEP)]]);
     let mut passed = true;
     for engine in ENGINES {

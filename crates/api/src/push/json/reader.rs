@@ -150,6 +150,7 @@ impl<'a> Reader<'a> {
 
     fn read_unicode_escape(&mut self, out: &mut Vec<u8>) -> Result<(), SyntaxError> {
         let mut code = self.read_hex4()?;
+        // A UTF-16 high surrogate combines with the low surrogate in the next escape.
         if (0xd800..0xdc00).contains(&code) && self.input[self.offset..].starts_with(b"\\u") {
             self.offset += 2;
             let low = self.read_hex4()?;

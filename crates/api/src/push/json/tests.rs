@@ -1,7 +1,10 @@
+//! Tests of the JSON push decoder, including property tests against `serde_json`.
+
 use super::*;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+/// A timestamp in nanoseconds, abbreviated as `T` in bodies and expected output.
 const T: &str = "1768608000000000000";
 
 /// Decodes `body` and formats each entry as a line `{labels} timestamp line {metadata}`.

@@ -57,12 +57,15 @@ enum MessageKind {
     Record,
     KeyValue,
     Value,
+    /// An `ArrayValue`.
     Values,
+    /// A `KeyValueList`.
     Pairs,
 }
 
 impl MessageKind {
-    /// Returns the type and struct size of the nested message in field `field_number`.
+    /// Returns the type and struct size of the nested message in field `field_number`, as declared in
+    /// [`super::message`]. The size is 0 for a message that is stored inline in its parent.
     fn child(self, field_number: u32) -> Option<(MessageKind, usize)> {
         Some(match (self, field_number) {
             (MessageKind::Request, 1) => (MessageKind::ResourceLogs, size_of::<ResourceLogs>()),
@@ -85,6 +88,7 @@ impl MessageKind {
     }
 }
 
+/// Sums the struct sizes of all messages nested in `message[range]`, which is a message of type `kind`.
 fn sum_struct_sizes(
     message: &[u8],
     range: Range<usize>,

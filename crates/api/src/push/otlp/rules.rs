@@ -99,7 +99,7 @@ impl CompiledRule {
     }
 }
 
-/// FIFO cache of compiled rules, keyed by the identity of the `Arc<Limits>`. Most tenants share one.
+/// FIFO cache of compiled rules, keyed by the address of the `Arc<Limits>`. Most tenants share one.
 #[derive(Debug, Default)]
 pub(crate) struct RuleCache(Mutex<Vec<(Arc<Limits>, Arc<OtlpRules>)>>);
 

@@ -1,3 +1,6 @@
+//! Tests of the mapping from OTLP records to entries. Expected entries are written as
+//! `{labels} timestamp line {metadata}`.
+
 use super::*;
 use skald_model::limits::{AttributeRule, OtlpConfig, ResourceAttributes};
 
@@ -165,6 +168,7 @@ fn applies_tenant_attribute_rules() {
 
 #[test]
 fn resource_attributes_count_against_budget_per_record() {
+    // A 10 KB attribute is copied to each of 1,000 records, so a 40 KB request decodes to 10 MB.
     let attribute = format!(r#"{{"key":"host.name","value":{{"stringValue":"{}"}}}}"#, "h".repeat(10_000));
     let records = vec![r#"{"body":{"stringValue":"x"}}"#; 1000].join(",");
     let body = format!(

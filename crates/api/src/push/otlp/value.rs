@@ -78,12 +78,14 @@ fn flatten_with_prefix(
 }
 
 fn write_json(out: &mut Vec<u8>, value: Option<&Value>, max_len: usize) -> Result<(), BudgetExceeded> {
+    // Enough for any number, boolean or null. Strings and nested values do their own check.
     check_capacity(out, 32, max_len)?;
     match value {
         None => out.extend_from_slice(b"null"),
         Some(Value::String(text)) => write_json_string(out, text, max_len)?,
         Some(Value::Bool(b)) => out.extend_from_slice(if *b { b"true" } else { b"false" }),
         Some(Value::Int(n)) => out.extend_from_slice(itoa::Buffer::new().format(*n).as_bytes()),
+        // Go prints whole numbers without `.0`. Below 1e15, the conversion to an integer is exact.
         Some(Value::Double(v)) if v.fract() == 0.0 && v.abs() < 1e15 => {
             out.extend_from_slice(itoa::Buffer::new().format(*v as i64).as_bytes());
         }

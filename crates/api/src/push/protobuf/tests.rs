@@ -1,3 +1,5 @@
+//! Tests of the protobuf push decoder, including property tests against `prost`.
+
 use super::*;
 use proptest::prelude::*;
 use prost::Message;
@@ -61,6 +63,7 @@ fn decode_normalized(body: &[u8]) -> Result<Normalized, String> {
         .collect())
 }
 
+/// Reference implementation of the decoder, based on `prost`. Returns `None` for an invalid push.
 fn oracle(body: &[u8]) -> Option<Normalized> {
     let request = PushRequest::decode(body).ok()?;
     request
@@ -220,6 +223,7 @@ fn missing_timestamp_is_go_zero_time() {
 
 #[test]
 fn rejects_flood_of_empty_entries() {
+    // `0x0a` starts a stream and `0x12` an entry; each is followed by its length as a varint.
     let entries = [0x12, 0].repeat(1 << 20);
     let len = entries.len() as u64;
     let header = [

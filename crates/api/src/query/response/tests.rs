@@ -1,3 +1,5 @@
+//! Tests that query results are encoded in Loki's JSON format.
+
 use super::*;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};

@@ -52,6 +52,7 @@ pub(super) const SPRIG: &[Function] = &[
             text(input.chars().take(width - 3).collect::<String>() + "...")
         }
     }),
+    // `plural ONE MANY COUNT`
     Function::new("plural", 3, 3, &[Text, Text, Int], |_, a| text(a.text(usize::from(a.int(2) != 1)))),
     Function::new("toString", 1, 1, &[Any], |call, a| text(stringify(call, &a[0])?)),
     Function::new("trimall", 2, 2, &[Text], |_, a| {
@@ -140,6 +141,7 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("coalesce", 0, VARIADIC, &[Any], |_, a| {
         Ok(a.iter().find(|value| value.is_truthy()).cloned().unwrap_or(Value::Nil))
     }),
+    // `ternary IF_TRUE IF_FALSE CONDITION`
     Function::new("ternary", 3, 3, &[Any], |_, a| Ok(a[usize::from(!a[2].is_truthy())].clone())),
     Function::new("fail", 1, 1, &[Text], |_, a| Err(a.text(0).to_owned())),
     Function::new("typeOf", 1, 1, &[Any], |_, a| text(a[0].type_name())),
@@ -269,6 +271,7 @@ fn to_json(value: &Value<'_>) -> serde_json::Value {
         Value::Bool(b) => (*b).into(),
         Value::Int(i) => (*i).into(),
         Value::Named(named) => named.number.into(),
+        // Go prints integral floats without a fraction. Below 9e15 (about 2^53) the conversion is exact.
         Value::Float(f) if f.fract() == 0.0 && f.abs() < 9e15 => (*f as i64).into(),
         Value::Float(f) => (*f).into(),
         Value::Text(text) => String::from_utf8_lossy(text.bytes()).into(),

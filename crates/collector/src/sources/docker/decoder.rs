@@ -45,6 +45,7 @@ impl LogDecoder {
         {
             let len = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
             let Some(message) = rest.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + len) else { break };
+            // Stream type 1 is stdout and 2 is stderr.
             self.push_message(header[0] == 2, message, &mut lines);
             rest = &rest[FRAME_HEADER_BYTES + len..];
         }

@@ -3,6 +3,9 @@
 //! A file is a sequence of objects. A chain of entry arrays lists the entries in write order, and each entry
 //! references the data objects that hold its fields. Files are append-only, and the header counts an entry
 //! only after it is completely written.
+//!
+//! Numeric offsets in this file are those of the specification's structs. The fixed part of an entry array is
+//! 24 bytes, that of an entry 64, and that of a data object 64 (72 in compact mode).
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -182,6 +185,7 @@ impl JournalFile {
 
     /// Returns the fields of an entry, each as `NAME=value`.
     pub(super) fn read_fields(&mut self, entry: &EntryHeader) -> io::Result<Vec<Arc<[u8]>>> {
+        // An item is the offset of a data object. In the regular format, a hash follows it.
         let item_bytes = if self.is_compact { 4 } else { 16 };
         let items = ((entry.size - 64) / item_bytes).min(MAX_FIELDS as u64);
         let mut item_data = vec![0; (items * item_bytes) as usize];
@@ -218,6 +222,7 @@ impl JournalFile {
         }
         let mut payload = vec![0; payload_size as usize];
         self.file.read_exact_at(&mut payload, offset + start)?;
+        // The object's flags select the compression: 1 is XZ, 2 is LZ4 and 4 is Zstandard.
         match object.header[1] & 0b111 {
             0 => Ok(payload),
             0b10 => {

@@ -22,6 +22,7 @@ fn new_source(dir: &Path, config: Journal) -> JournalSource {
         ..RelabelConfig::default()
     };
     let path = dir.display().to_string();
+    // The fixtures' entries are from 2023 and must never be too old.
     let max_age = crate::config::Period::seconds(1 << 32);
     let config = Journal { path, max_age, ..config };
     let relabeling = Relabeling::compile(&[rule]).unwrap();

@@ -1,4 +1,7 @@
 //! Aggregates column batches, without reading lines.
+//!
+//! Rows that the pipeline cannot tell apart form a *class*. The pipeline runs on the first row of each class,
+//! and its outcome applies to the others.
 
 use skald_model::{ColumnBatch, ColumnSource, Error};
 
@@ -73,6 +76,8 @@ impl RangeObserver {
         while let Some(first) = rest.first() {
             let first_timestamp = batch.timestamps[*first as usize];
             let (bucket, span) = (self.bucket(first_timestamp), self.current_span);
+            // `run` is the leading rows that share a time bucket. Their counts are added once per class,
+            // which `counted` lists.
             let (run, after) = rest.split_at(
                 rest[1..].iter().take_while(|row| span.contains(batch.timestamps[**row as usize])).count()
                     + 1,

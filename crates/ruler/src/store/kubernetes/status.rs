@@ -53,6 +53,7 @@ impl KubernetesRuleWatcher {
         let event = DynamicObject { types: None, metadata, data };
         let api = Selection::new("v1", "events").in_namespace(namespace).dynamic_api(self.client.clone());
         let result = with_timeout(api.create(&PostParams::default(), &event)).await;
+        // A conflict means that the event already exists.
         if let Err(error) = result.map(drop)
             && error.status != Some(409)
         {

@@ -1,4 +1,7 @@
 //! The member list for status pages, and deregistration of dead ingesters (Loki's "forget").
+//!
+//! An ingester is *absent* if it is in the ingester registry, and so may hold unflushed entries, but is
+//! unreachable. Entries are *stamped* with the time at which a distributor received their push.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,6 +36,7 @@ impl Cluster {
         margin: Duration,
         token: CancellationToken,
     ) {
+        // When each absent ingester was first noticed, in Unix seconds.
         let mut dead_since: HashMap<String, i64> = HashMap::new();
         loop {
             tokio::select! {
@@ -138,6 +142,7 @@ impl Members for Cluster {
                 row.tokens = (*tokens).clone();
                 row.ownership = *ownership;
             }
+            // 0 means unregistered, so a registration with an unknown start time is reported as 1.
             row.registered_at = entries.get(&row.name).map_or(0, |e| e.started_at.max(1));
         }
         rows.sort_by(|a, b| a.name.cmp(&b.name));

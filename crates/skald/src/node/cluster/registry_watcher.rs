@@ -1,4 +1,7 @@
 //! A cache of the ingester registry: the object store's listing, updated from gossip between polls.
+//!
+//! The registry has one object per ingester that may hold unflushed entries. A registered ingester that is
+//! not running is *absent*, and queries count it as a missing replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +41,7 @@ impl RegisteredIngesters {
         self.by_name.values()
     }
 
-    /// Converts every registration to an [`AbsentIngester`], which is how a view records unreachable ones.
+    /// Converts every registration to an [`AbsentIngester`]. `ViewPlan::new` keeps the unreachable ones.
     pub(super) fn to_absent(&self) -> Vec<AbsentIngester> {
         self.iter().map(|r| AbsentIngester { name: r.name.clone(), zone: r.zone.clone() }).collect()
     }
@@ -153,6 +156,7 @@ impl RegistryWatcher {
         }
     }
 
+    /// Publishes `listing`. Restores `registration`, that of this process, if the listing lacks it.
     async fn apply_listing(&self, listing: Vec<Registration>, registration: Option<Registration>) {
         if let Some(registration) = registration
             && !self.is_leaving.load(Ordering::Acquire)

@@ -66,6 +66,7 @@ fn left_state_overrides_stale_listing() {
     assert_eq!(names(&registered), ["a"], "a stopped ingester may have unflushed entries");
 }
 
+/// Returns a cluster view with the active ingesters `a` and `b`.
 fn view(replication_factor: usize) -> Arc<View> {
     let members = [member("a", State::Active), member("b", State::Active)];
     let mut builder =
@@ -73,6 +74,8 @@ fn view(replication_factor: usize) -> Arc<View> {
     Arc::new(builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default()))
 }
 
+/// A dead ingester may be deregistered only if every peer reports that its oldest unflushed push, if any, was
+/// received after the horizon, here second 100.
 #[tokio::test]
 async fn cleanup_requires_all_peers_flushed() {
     let progress = |name: &str, oldest_stamp| Some(FlushProgress { name: name.into(), oldest_stamp });

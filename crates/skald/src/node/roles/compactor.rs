@@ -20,6 +20,8 @@ pub(super) async fn create(
     context: &NodeContext,
 ) -> Result<Arc<Compactor>> {
     let CompactorSection { compaction, removal, archive: _ } = section;
+    // A flushed block lists the pushes that it contains, so that other replicas can skip them. A merge drops
+    // that list, so it must wait this long for those replicas to flush.
     let push_list_retention = skald_compactor::push_list_retention(
         ingester.flush_interval,
         ingester.max_flush_delay,

@@ -59,14 +59,14 @@ pub(super) async fn create(
     };
     // With replication, the ring determines which replica flushes each stream.
     let is_replicated = context.cluster.is_some() && replication_factor > 1;
-    let writers = |instance: &Instance| -> Option<Arc<dyn ReplicaRanker>> {
+    let ranker = |instance: &Instance| -> Option<Arc<dyn ReplicaRanker>> {
         let (topology, limits, name) =
             (context.topology.clone(), context.limits.clone(), instance.id.clone());
         is_replicated.then(|| Arc::new(RingRanker { topology, limits, name }) as Arc<dyn ReplicaRanker>)
     };
     let (memory, clock, limits) =
         (context.query_memory.clone(), context.clock.clone(), context.limits.clone());
-    let starting = Ingester::start(config, memory, clock, limits, &context.registry, open_table, writers);
+    let starting = Ingester::start(config, memory, clock, limits, &context.registry, open_table, ranker);
     Ok(Box::pin(starting).await?)
 }
 

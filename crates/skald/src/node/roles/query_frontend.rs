@@ -38,6 +38,7 @@ pub(super) async fn create(
     let (catalog, topology) = (context.catalog.clone(), context.topology.clone());
     let frontend = Frontend::new(&config, memory, clock, limits, catalog, topology, &context.registry)?;
     let frontend = frontend.with_clock_guard(context.clock_guard.clone());
+    // Persist which JSON and logfmt fields queries use, so that the compactor gives them columns.
     let (usage_saver, name) = (frontend.clone(), sanitize_file_name(context.member_name()));
     context.tasks.spawn("field-usage", move |token| usage_saver.run_field_usage_saver(name, token));
     Ok(Arc::new(frontend))

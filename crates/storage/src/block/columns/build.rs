@@ -1,4 +1,8 @@
 //! Builds the value columns of a block, and selects those that fit the size budget.
+//!
+//! A value column is a dictionary-encoded copy of one structured metadata name or one parsed field in a row
+//! group. A column is *abandoned* if it is excluded or its dictionary grows too large: its name is still
+//! listed, but its values are not stored.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,11 +28,12 @@ const MAX_COLUMNS: usize = 128;
 const MAX_METADATA_NAMES: usize = 256;
 /// Memory budget for all dictionaries of a row group.
 const MAX_DICTIONARY_BYTES: usize = 16 << 20;
+/// Estimated memory per dictionary value, in addition to its bytes.
 const VALUE_OVERHEAD_BYTES: usize = 40;
 /// Mostly distinct values of this average length are IDs, timestamps or messages. Their column would be as large
 /// as their share of the lines, so it is abandoned early.
 const ID_LIKE_VALUE_BYTES: usize = 16;
-/// The number of distinct values from which a column is checked for that.
+/// Columns with fewer distinct values are never considered to be ID-like.
 const MIN_ID_LIKE_VALUES: usize = 512;
 
 /// Options for extracting fields and selecting those that get a column.
@@ -104,7 +109,7 @@ struct ColumnBuilder {
     is_abandoned: bool,
 }
 
-/// A name of the finished row group.
+/// A metadata name or field of the finished row group, which gets a column if it fits the budget.
 struct Candidate {
     source: ColumnSource,
     name: String,
@@ -329,6 +334,7 @@ impl ColumnBuilder {
         }
         self.value_bytes += value.len();
         *dictionary_bytes += value.len() + VALUE_OVERHEAD_BYTES;
+        // More than three quarters of the values are distinct, and they are long.
         let is_id_like = distinct >= MIN_ID_LIKE_VALUES
             && 4 * distinct > 3 * self.indices.len()
             && self.value_bytes >= ID_LIKE_VALUE_BYTES * distinct;

@@ -1,4 +1,7 @@
 //! Verifies the value columns of a row group against its lines and structured metadata.
+//!
+//! A value column is a copy of one structured metadata name or one parsed field, so it must agree with every
+//! row.
 
 use skald_model::{
     ColumnBatch, ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef, LineFormat,

@@ -112,6 +112,7 @@ pub(super) fn read(
         return Err(corrupt_columns("dictionary index is out of range"));
     }
 
+    // Turn the definition levels into codes: 0 for null, and the dictionary index plus one otherwise.
     if non_null_count == rows {
         column.codes.iter_mut().zip(&indices).for_each(|(code, index)| *code = index + 1);
     } else {

@@ -1,3 +1,8 @@
+//! Tests of the columns that store structured metadata and parsed fields: their content, and which names get
+//! one.
+//!
+//! `check_columns` verifies all columns of a block, and returns the names that have none.
+
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
 use parquet::record::Field;
 use proptest::prelude::*;
@@ -56,7 +61,8 @@ fn encode_chunk(codes: &[u32]) -> (Vec<String>, chunk::EncodedChunk) {
     (values, chunk)
 }
 
-/// Generates the codes of a column with at least one value.
+/// Generates the codes of a column with at least one value. A code is a dictionary index plus one, or 0 for
+/// null.
 fn arb_codes() -> impl Strategy<Value = Vec<u32>> {
     prop::sample::select(vec![0..2u32, 1..2, 0..4, 1..7, 0..20, 0..300])
         .prop_flat_map(|codes| prop::collection::vec(codes, 1..80))

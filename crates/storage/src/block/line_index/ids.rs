@@ -156,6 +156,7 @@ fn anchor_hash(anchor: u64) -> u64 {
 fn sampled_anchors(token: &[u8]) -> impl Iterator<Item = u64> {
     let anchors = token.windows(MIN_ID_LEN).map(|bytes| load_u64_le(bytes, 0));
     anchors
+        // Selects one anchor in eight: those for which the top three bits of a multiplicative hash are zero.
         .filter(|anchor| fold_case(*anchor).wrapping_mul(0xa076_1d64_78bd_642f) >> 61 == 0)
         .map(anchor_hash)
 }
@@ -198,6 +199,7 @@ impl IdFilter {
         if self.page_flags.iter().any(|flags| flags & HAS_LONG_TOKENS != 0) { &token.sampled } else { &[] }
     }
 
+    /// Returns the pages that may contain `token`, by the cases in the module documentation.
     fn pages_with_token(&self, token: &IdToken, data: &FetchedBytes) -> PageSet {
         let [first, last] = [token.first, token.last].map(|anchor| self.pages_with_anchor(anchor, data));
         let sampled = self.needed_samples(token).iter().map(|anchor| self.pages_with_anchor(*anchor, data));
@@ -311,6 +313,7 @@ fn bucket_key(hash: u64) -> u32 {
     (hash >> 32) as u32
 }
 
+/// Maps `key` to `0..buckets` by multiplying and shifting, which avoids a division.
 #[inline]
 fn bucket_index(key: u32, buckets: u32) -> u32 {
     ((u64::from(key) * u64::from(buckets)) >> 32) as u32

@@ -1,4 +1,4 @@
-//! Bitset of line pages.
+//! Bitset of the data pages of a block's `line` column, in which line indexes return their results.
 
 use std::ops::{BitAnd, BitOr};
 

@@ -1,3 +1,7 @@
+//! Tests of the ID filter and the term index: they never prune a page with a match, and prune most others.
+//!
+//! The `ids` module defines anchors, windows and slices, and `terms` defines classes and overflow pages.
+
 use proptest::prelude::*;
 use proptest::sample::Index;
 use skald_model::LinePredicate;
@@ -239,6 +243,7 @@ fn meets_false_positive_rate_and_size_targets() {
     // Two anchors with a false positive rate of 3% each give 0.1%, or 20 in 20,000.
     assert!(hits < 60, "{hits}");
     let keys = 20 * 2 * 1000;
+    // Fewer than 7.5 bits per anchor.
     assert!(filter.memory_bytes() * 8 < keys * 15 / 2, "{} bytes", filter.memory_bytes());
 }
 

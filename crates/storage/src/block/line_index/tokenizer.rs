@@ -1,5 +1,8 @@
 //! Bit-parallel tokenizer: finds the ID-like tokens and the terms of a page, 64 bytes at a time.
 //!
+//! A *token* is a run of ASCII letters and digits. It is *ID-like* if it has at least eight bytes, including
+//! a digit. A *term* is a word, a dotted number such as an IP address, or a short ID.
+//!
 //! It computes three bitmasks with one bit per byte. The first marks digits. The second marks bytes that
 //! *continue* a token: the byte and its predecessor are letters or digits in the same line. The third marks
 //! bytes that continue a word: both are letters. A token of at least eight bytes is then a clear bit followed
@@ -78,6 +81,7 @@ impl PageMasks {
         let (mut digit_carry, mut dotted_end) = (0, 0);
         for (i, (pair, digits)) in self.continues_word.windows(2).zip(&self.digits).enumerate() {
             let (current, next) = (pair[0], pair[1]);
+            // A word starts at a clear bit that is followed by `MIN_TERM_LEN - 1` set bits.
             let mut starts = !current;
             for n in 1..MIN_TERM_LEN {
                 starts &= (current >> n) | (next << (64 - n));
@@ -107,6 +111,7 @@ impl PageMasks {
                     }
                     // The letters exclude dates and most parts of UUIDs.
                     [.., a, b, b'-'] => a.is_ascii_alphabetic() && b.is_ascii_alphabetic(),
+                    // After `a` to `f`, the number is probably part of a hexadecimal ID.
                     [.., before] => matches!(before, b'g'..=b'z' | b'G'..=b'Z' | b'_'),
                     [] => false,
                 };
@@ -153,6 +158,7 @@ impl PageMasks {
     #[inline]
     fn long_token_starts(&self, i: usize) -> u64 {
         let both = u128::from(self.continues_token[i]) | u128::from(self.continues_token[i + 1]) << 64;
+        // In each mask, a bit is set if that many bytes after it continue a token.
         let one = both >> 1;
         let two = one & (one >> 1);
         let four = two & (two >> 2);

@@ -1,4 +1,7 @@
 //! Cursor over one merge input. Yields its streams and rows in order, from bytes that the caller fetches.
+//!
+//! The cursor reads a [`Window`] of rows: the whole block for a merge, or one row group for a purge, which
+//! only removes rows. A stream's *totals* are its statistics in the stream index, which a purge must update.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,4 +1,7 @@
 //! Output side of a merge: deduplicates rows, writes them, and rolls over to a new block at the size limits.
+//!
+//! A stream's *totals* are its statistics in the stream index. When row groups are copied without decoding,
+//! the new totals are derived from those in the input block.
 
 use std::collections::VecDeque;
 
@@ -254,6 +257,7 @@ impl RowSink for Output {
     /// Writes a row of the current stream. Timestamps must not decrease.
     #[inline]
     fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
+        // With old totals, the writer does not use the hash.
         let mut hash = EntryHash(0);
         let is_new_timestamp = timestamp != self.deduplicator.timestamp;
         // The old totals count duplicates, so a stream that reuses them is not deduplicated.

@@ -6,6 +6,9 @@
 //!
 //! A purge therefore costs reading and writing the file, plus re-encoding the row groups that lose rows. If
 //! no row is removed, it can skip writing altogether.
+//!
+//! A stream's *totals* are its statistics in the stream index. [`TotalsMode`] describes how they are updated
+//! for a stream that spans row groups.
 
 use std::collections::VecDeque;
 use std::ops::Range;

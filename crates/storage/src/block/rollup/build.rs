@@ -1,4 +1,8 @@
 //! Builds the rollup while a block is written.
+//!
+//! The rollup holds row counts per minute and line bytes per five minutes for each *class*: the rows with
+//! equal labels and log level. To bound the number of classes, the names with the most values are *excluded*,
+//! that is, ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +41,7 @@ pub(crate) struct RollupBuilder {
     is_first_row: bool,
     /// The packed levels that the current stream has had, with their classes.
     stream_classes: Vec<(Vec<u8>, usize)>,
+    /// The packed level metadata of the current row.
     levels: Vec<u8>,
     /// Start of the rows' day, in minutes since the Unix epoch.
     day_start_minute: Option<i64>,
@@ -125,6 +130,7 @@ impl RollupBuilder {
         }
     }
 
+    /// Selects the counters for `timestamp`. A minute excludes its start and includes its end.
     fn select_minute(&mut self, timestamp: Timestamp) {
         let minute = timestamp.saturating_sub(1).div_euclid(MINUTE) + 1;
         let day = *self.day_start_minute.get_or_insert(timestamp.div_euclid(DAY) * (DAY / MINUTE));

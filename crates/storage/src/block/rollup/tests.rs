@@ -1,3 +1,6 @@
+//! Tests of the rollup, a block's row counts and line bytes by time and *class* (rows with equal labels and
+//! level). Names with too many values are *excluded* from classes.
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;

@@ -1,4 +1,5 @@
-//! Stream index builder.
+//! Builds the stream index, which maps labels to streams and their rows. The parent module describes the
+//! format.
 
 use std::collections::BTreeMap;
 
@@ -95,6 +96,7 @@ impl StreamIndexBuilder {
             pairs.insert(p, 0);
         });
         let (filter_start, page_start) = (self.filters.len(), self.pages.len());
+        // Ten bits per label pair.
         self.filters.resize(filter_start + (pairs.len() * 10).div_ceil(8), 0);
         let filter = &mut self.filters[filter_start..];
         let mut raw = Vec::new();

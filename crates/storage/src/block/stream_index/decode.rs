@@ -20,6 +20,7 @@ pub(super) struct DirectoryEntry {
     pub(super) max_ts: Timestamp,
 }
 
+/// Three `u32`s and two `i64`s; see the format in the parent module.
 const DIRECTORY_ENTRY_LEN: usize = 28;
 
 impl StreamIndex {

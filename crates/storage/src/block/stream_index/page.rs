@@ -168,6 +168,7 @@ impl StreamPage {
 
     /// Returns the IDs of the pairs with label name `name`, by binary search.
     fn pair_ids_for_name(&self, name: &str) -> Range<usize> {
+        // Returns the first pair whose name is not less than `name` if `strict`, or else greater.
         let partition_point = |strict: bool| {
             let (mut low, mut high) = (0, self.pair_ends.len());
             while low < high {
@@ -271,6 +272,7 @@ impl StreamPage {
     }
 }
 
+/// Returns the range of element `i` in a buffer of concatenated elements that end at `ends`.
 fn element_range(ends: &[u32], i: usize) -> Range<usize> {
     let start = if i == 0 { 0 } else { ends[i - 1] };
     start as usize..ends[i] as usize

@@ -1,3 +1,5 @@
+//! Tests of stream selection by labels and time.
+
 use proptest::prelude::*;
 use skald_model::{EntryHash, LabelsRef, Matcher};
 
@@ -67,6 +69,7 @@ proptest! {
     }
 }
 
+/// Each index page of 1,024 streams has its own `app` and time range.
 #[test]
 fn prunes_pages_without_decoding() {
     let streams: Vec<_> = (0..3000)

@@ -139,7 +139,8 @@ pub(crate) fn read_entries(file: &Bytes) -> Vec<Entry> {
 }
 
 /// Asserts that every field and metadata name has a correct column, that the line indexes have no false
-/// negatives, and that the rollup, if there is one, is correct. Fields must come from a [`PairReader`].
+/// negatives, and that the rollup (precomputed counts), if there is one, is correct. Fields must come from a
+/// [`PairReader`].
 pub(crate) fn assert_sections_match_rows(file: &Bytes) {
     assert_eq!(check_columns(file), [""; 0], "names without a column");
     let (meta, entries) = (parse_with_indexes(file), read_entries(file));

@@ -1,4 +1,7 @@
 //! Copies row groups of other blocks into a block without decoding them.
+//!
+//! A stream's *totals* are its statistics in the stream index. The writer does not see copied rows, so the
+//! caller supplies their totals.
 
 use std::io::Write;
 

@@ -1,4 +1,6 @@
 //! Encodes the fixed columns other than `line`, buffering them until the row group is complete.
+//!
+//! The *fixed* columns are those that every block has; see [`Column`].
 
 use skald_model::{Labels, LabelsRef, StreamId, Timestamp};
 
@@ -57,6 +59,7 @@ struct StreamDictionary {
 }
 
 impl StreamDictionary {
+    /// Returns the labels at dictionary index `i`, without their 4-byte length.
     fn json(&self, i: u32) -> &[u8] {
         let i = i as usize;
         let start = if i == 0 { 0 } else { self.label_ends[i - 1] };
@@ -69,11 +72,13 @@ pub(super) struct FixedColumns {
     page_rows: usize,
     timestamps: Vec<i64>,
     nanos_indices: Vec<u32>,
+    /// The dictionary index of each `nanos` value (0 to 999), or [`NOT_IN_DICTIONARY`].
     nanos_index_by_value: [u16; 1000],
     nanos_dictionary: Vec<i32>,
     streams: StreamDictionary,
     metadata: MetadataPage,
     rows: u64,
+    /// Indexed by [`Column`]. The element for `line` is unused.
     chunks: [ChunkBuffer; 7],
     scratch: Vec<u8>,
 }

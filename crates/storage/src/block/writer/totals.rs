@@ -15,6 +15,7 @@ pub(crate) struct RowTotals {
     pub(crate) bytes: u64,
     /// Total length of the structured metadata names and values.
     pub(crate) metadata_bytes: u64,
+    /// The count and hash sum of the rows.
     pub(crate) digest: Digest,
 }
 

@@ -49,6 +49,7 @@ pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), Log
         }
         Ok(())
     })?;
+    // Skald's own checkpoints have a checksum, so one without it in a Skald table is from another writer.
     match foreign {
         None => Ok(()),
         Some(reason) if is_skald_table && !has_checksum => {

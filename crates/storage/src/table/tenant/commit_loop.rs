@@ -34,6 +34,7 @@ impl TenantTable {
         match &result {
             Ok(receipt) => {
                 timer.observe_duration();
+                // Record the version outside the log, so that readers can detect a lost commit.
                 if !receipt.already_committed {
                     self.write_head(&receipt.snapshot).await;
                 }

@@ -1,4 +1,8 @@
 //! Loads snapshots from the Delta log: full loads from a checkpoint, incremental updates, and time travel.
+//!
+//! The *head file* records the latest committed version outside the log, so that lost commits can be
+//! detected. A *reset commit*, written by a repair or a backup, cannot be replayed: its version must be
+//! loaded from its checkpoint.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Log recovery: detects lost commits, scans a partially corrupt log, and supersedes it with a checkpoint.
+//!
+//! The *head file* records the latest committed version outside the log. A *reset commit* tells readers to
+//! load its version from the checkpoint and to ignore earlier commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use crate::table::error::{Error, Result};
 use crate::table::paths::{LogFile, commit_path, head_path, last_checkpoint_path, latest_checkpoint};
 use crate::table::snapshot::{NO_VERSION, Snapshot};
 
+/// Bounds how long the best-effort write of the head file delays a commit.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Running processes are assumed to lag behind the log by at most this many commits.
@@ -198,7 +202,8 @@ impl TenantTable {
         Ok(())
     }
 
-    /// Publishes `snapshot` as a new version that does not depend on earlier log files. Running processes reload the table.
+    /// Publishes `snapshot` as a new version that does not depend on earlier log files. Running processes
+    /// reload the table.
     ///
     /// # Errors
     /// [`Error::Conflict`] if that version already exists.

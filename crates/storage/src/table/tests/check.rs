@@ -8,7 +8,9 @@ use skald_model::{FieldReader, FieldReaderFactory, FieldValues, Labels, LabelsRe
 use super::*;
 use crate::block::{BlockOptions, BlockWriter, FieldOptions};
 
-/// Extracts the `level` field, but returns a wrong result for levels that start with `BUG`.
+/// Extracts the `level` field, but returns a wrong result for levels that start with `BUG`: another value for
+/// `v`, none for `n`, an unknown format for `f`, and an extra field for `e`. No level starts with `-`, so
+/// that reader is correct.
 struct LevelReader<const BUG: char>;
 
 impl<const BUG: char> FieldReader for LevelReader<BUG> {

@@ -112,6 +112,7 @@ async fn deletes_expired_log_before_checkpoint() {
         }
         maintained.push(catalog.maintain(&tenant()).await.unwrap());
     }
+    // Checkpoint version and deleted files: first commits 0 to 3, then five commits and one checkpoint.
     let expected = [(4, 4), (9, 6), (14, 6)];
     let report = |(version, count)| MaintenanceReport { checkpoint: Some(version), log_files_removed: count };
     assert_eq!(maintained, expected.map(report));

@@ -73,11 +73,12 @@ async fn reloads_stale_snapshot_after_log_cleanup() {
     let config = CatalogConfig { checkpoint_interval: 1, ..Default::default() };
     let maintainer = catalog_with_config(&config, fixture.store.clone());
     assert_eq!(maintainer.maintain(&tenant()).await.unwrap().checkpoint, Some(3));
-    // Simulate log cleanup by another process a day later.
+    // Simulate log cleanup by another process.
     for version in 0..4 {
         let path = Path::from(format!("tables/fake/_delta_log/{version:020}.json"));
         fixture.memory.delete(&path).await.unwrap();
     }
+    // A cached snapshot is stale after half of the 24-hour log retention.
     tokio::time::advance(Duration::from_secs(13 * 3600)).await;
     assert_eq!(reader.cached(&tenant()), None);
     assert_eq!(reader.snapshot(&tenant()).await.unwrap().version, 3);
@@ -239,6 +240,7 @@ async fn standalone_queries_use_cached_snapshot() {
     assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 0);
     assert_eq!(fixture.metrics.requests_total(), before);
     tool.commit_flush(&tenant(), &flush("tool", 1)).await.unwrap();
+    // A standalone process, the only expected writer, looks for external commits after 30 seconds.
     tokio::time::advance(Duration::from_secs(31)).await;
     assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 1);
     standalone.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();

@@ -100,6 +100,7 @@ async fn serializes_commits_within_process() {
     for commit in futures::future::join_all(commits).await {
         commit.unwrap().unwrap();
     }
+    // Each commit writes its commit file and the head file, without a retry.
     assert_eq!(fixture.metrics.requests(Operation::Upload), 2 * 20);
     assert_eq!(catalog.cached(&tenant()).unwrap().version, 19);
 }
@@ -202,6 +203,7 @@ async fn put_block_retries_and_skips_committed_blocks() {
     fixture.faults.arm(Request::Put, "i-1", Fault::Torn);
     catalog.put_block(&tenant(), &path, Bytes::from_static(b"12345678")).await.unwrap();
     assert_eq!(stored().await, "12345678");
+    // 40 MiB need a multipart upload.
     let large = Bytes::from((0..40u32 << 20).map(|n| (n % 251) as u8).collect::<Vec<_>>());
     fixture.faults.arm(Request::Put, "i-1", Fault::Error);
     fixture.faults.arm(Request::Put, "i-1", Fault::Lost);

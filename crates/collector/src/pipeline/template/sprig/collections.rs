@@ -5,6 +5,7 @@ use skald_gotext::{Call, Function, FunctionResult, Value, functions::VARIADIC};
 
 use super::{list, stringify, to_items, to_json};
 
+/// Each entry gives the name, the minimum and maximum argument count, the argument types, and the body.
 pub(in super::super) const COLLECTIONS: &[Function] = &[
     Function::new("tuple", 0, VARIADIC, &[Any], |call, a| list(call, a.iter().cloned())),
     Function::new("append", 2, 2, &[Any], |call, a| {

@@ -1,4 +1,8 @@
 //! ID filter builder. Buffers and encodes one window at a time.
+//!
+//! The parent module describes the format. A *window* is a group of consecutive pages, and a *slice* is about
+//! 1 KB of its posting lists. A *key* is the 32 bits of the hash of an *anchor* (eight bytes of an ID) that
+//! select its bucket.
 
 use std::ops::Range;
 

@@ -1,4 +1,8 @@
 //! Term index builder. Processes one line page at a time.
+//!
+//! The parent module defines the *classes* of terms: words, dotted numbers and short IDs. Each class has a
+//! size budget. A page that exceeds it becomes an *overflow page* for that class, and its terms of the class
+//! are not indexed.
 
 use std::ops::Range;
 
@@ -50,6 +54,7 @@ struct ClassState {
 }
 
 impl TermIndexBuilder {
+    /// Stages the term at `term` in `text` for the current page, and adds its estimated encoded size.
     #[inline(never)]
     fn stage(&mut self, class: TermClass, text: &[u8], term: Range<usize>) {
         let state = &mut self.classes[class as usize];
@@ -81,6 +86,7 @@ impl IndexBuilder for TermIndexBuilder {
         self.recent.resize(RECENT_SLOTS, 0);
         page.masks.for_each_term(text, |class, term| {
             if let Some(bytes) = text[term.start..].first_chunk().filter(|_| term.len() <= MAX_RECENT_LEN) {
+                // Load 16 bytes, and zero those after the term.
                 let padded = u128::from_le_bytes(*bytes) & (u128::MAX >> (128 - 8 * term.len()));
                 let hash = (padded as u64 ^ ((padded >> 64) as u64).rotate_left(29))
                     .wrapping_mul(0x9e37_79b9_7f4a_7c15);

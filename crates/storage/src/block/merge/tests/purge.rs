@@ -1,4 +1,7 @@
 //! Compares a purged block with a block written from scratch from the retained rows.
+//!
+//! A purge removes rows from one block, and copies the unaffected row groups without decoding them. A
+//! stream's *totals* are its statistics in the stream index.
 
 use std::sync::Arc;
 
@@ -20,6 +23,7 @@ struct RemovalSpec {
 }
 
 impl RemovalSpec {
+    /// Removes nothing, because there is no stream 9.
     const KEEP_ALL: Self = Self {
         dropped_stream: 9,
         truncated_stream: 9,
