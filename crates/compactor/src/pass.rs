@@ -427,7 +427,10 @@ impl Compactor {
         let is_merge = |t: &&RewriteTask| t.reason != "removal";
         self.status.update(tenant, |s| {
             update_from_snapshot(s, snapshot);
-            s.pending_merges = tasks.iter().filter(is_merge).count() as u64;
+            let previous =
+                std::mem::replace(&mut s.pending_merges, tasks.iter().filter(is_merge).count() as u64);
+            // A round can take minutes, so the gauge does not wait for its end.
+            self.metrics.pending_merges.add(s.pending_merges as i64 - previous as i64);
             let blocks = tasks.iter().flat_map(|t| &t.runs).flatten();
             s.pending_bytes = blocks.map(|b| b.size()).sum();
             s.pending_removals = (tasks.len() as u64 - s.pending_merges) + dropped as u64;

@@ -11,14 +11,15 @@
 //!   those or have been idle for `late_after`. Until then they are merged with each other, size-tiered.
 //!
 //! After a day has ended, small adjacent slices are coalesced, up to the whole day. Large slices get larger
-//! blocks. So the number of blocks grows more slowly than the data volume.
+//! blocks. So the number of blocks grows more slowly than the data volume. A merge takes time in proportion to
+//! its slice, and delays all others of the tenant, so the slices of a day with very large ones are halved.
 //!
 //! The inputs of a merge are sorted [runs](Run). *Arrival order* is the order in which ingesters received the
 //! entries, which may differ from the order of their timestamps.
 //!
 //! # Write amplification
 //!
-//! An entry that arrives on time is rewritten twice, and once more if slices are coalesced. An entry in a
+//! An entry that arrives on time is rewritten twice, and once more if slices are coalesced or split. An entry in a
 //! final block is rewritten again only when its slice has doubled in size, or once per `late_after`. A late
 //! entry is also rewritten each time its run grows fourfold. Total write amplification is below 4, or below 5
 //! with coalescing; a property test checks this.
@@ -45,6 +46,10 @@ const TARGET_BLOCKS_PER_SLICE: u64 = 4;
 const MAX_TARGET_SIZE_FACTOR: u64 = 4;
 /// A slice that keeps receiving entries still closes this many times `close_after` after its end.
 const FORCE_CLOSE_FACTOR: i64 = 6;
+/// Slices are halved while one has more uncompressed bytes than this, which one core merges in a few minutes.
+const MAX_SLICE_RAW_BYTES: f64 = 10e9;
+/// Bounds the number of slices, and therefore of blocks, in a day that has one short burst.
+const MAX_SLICE_HALVINGS: u32 = 5;
 
 /// The parameters of [`plan`].
 #[derive(Clone, Debug)]
@@ -125,6 +130,8 @@ struct DayPlanner<'a> {
     flushed: Vec<Arc<BlockEntry>>,
     flushed_by_slice: BTreeMap<i64, FlushedBlocks>,
     slices: BTreeMap<i64, SliceRuns>,
+    /// The compacted blocks that must be split, because they were written before the slices were halved.
+    unaligned: Vec<Arc<BlockEntry>>,
 }
 
 /// Summarizes the flushed blocks that overlap a slice.
@@ -147,7 +154,7 @@ impl<'a> DayPlanner<'a> {
     fn new(blocks: &[Arc<BlockEntry>], now: i64, settings: &'a PlanSettings) -> Self {
         let date = blocks.first().map_or(0, |b| b.date);
         let slice_nanos = choose_slice_length(blocks, date, now, settings);
-        let mut flushed = Vec::new();
+        let (mut flushed, mut unaligned) = (Vec::new(), Vec::new());
         let mut flushed_by_slice = BTreeMap::<i64, FlushedBlocks>::new();
         let mut runs: BTreeMap<(i64, u64, &str), Run> = BTreeMap::new();
         for block in blocks {
@@ -167,6 +174,18 @@ impl<'a> DayPlanner<'a> {
                 }
                 continue;
             }
+            if slice_nanos < settings.slice_nanos && slice_range(block, slice_nanos).count() > 1 {
+                // A final block can stay as it is until late entries have to be merged with it.
+                let is_unmerged_overlap = |other: &Arc<BlockEntry>| {
+                    other.origin.level < FINAL_LEVEL
+                        && other.summary.min_ts <= block.summary.max_ts
+                        && block.summary.min_ts <= other.summary.max_ts
+                };
+                if origin.level < FINAL_LEVEL || blocks.iter().any(is_unmerged_overlap) {
+                    unaligned.push(block.clone());
+                }
+                continue;
+            }
             // Blocks written by older versions have no run ID, so each is its own run.
             let name = if origin.run == 0 { block.path.as_str() } else { "" };
             let index = slice_index(block.summary.min_ts, slice_nanos);
@@ -183,11 +202,15 @@ impl<'a> DayPlanner<'a> {
             sort_by_arrival(gathered);
             sort_by_arrival(finals);
         }
-        Self { date, now, settings, slice_nanos, flushed, flushed_by_slice, slices }
+        Self { date, now, settings, slice_nanos, flushed, flushed_by_slice, slices, unaligned }
     }
 
     fn plan(mut self) -> Vec<Job> {
         let mut jobs = self.gather_flushed();
+        // Any rewrite ends its output blocks at slice boundaries.
+        jobs.extend(
+            self.unaligned.iter().map(|block| self.job(Reason::Gather, vec![vec![block.clone()]], 1)),
+        );
         let gathering: BTreeSet<i64> =
             jobs.iter().flat_map(Job::inputs).flat_map(|b| slice_range(b, self.slice_nanos)).collect();
         let slices = std::mem::take(&mut self.slices);
@@ -307,9 +330,15 @@ fn slice_range(block: &BlockEntry, slice_nanos: i64) -> RangeInclusive<i64> {
     slice_index(block.summary.min_ts, slice_nanos)..=slice_index(block.summary.max_ts, slice_nanos)
 }
 
-/// Returns the slice length for a day: the configured one, or a longer one if the day has ended and its
-/// slices are too small. Coalesced slices are never split again, even if late entries make the day larger.
+/// Returns the slice length for a day: the configured one, a shorter one if a slice is too large, or a longer one
+/// if the day has ended and its slices are too small. Coalesced slices are split again only if one is too large.
 fn choose_slice_length(blocks: &[Arc<BlockEntry>], date: i32, now: i64, settings: &PlanSettings) -> i64 {
+    let is_too_large =
+        |halvings: &u32| max_slice_raw_bytes(blocks, settings.slice_nanos >> halvings) > MAX_SLICE_RAW_BYTES;
+    let halvings = (0..MAX_SLICE_HALVINGS).take_while(is_too_large).count();
+    if halvings > 0 {
+        return settings.slice_nanos >> halvings;
+    }
     let end = slices(date, DAY).last().map_or(i64::MAX, |day| day.end.div_euclid(SECOND));
     if now.saturating_sub(end) < settings.close_after {
         return settings.slice_nanos;
@@ -323,6 +352,18 @@ fn choose_slice_length(blocks: &[Arc<BlockEntry>], date: i32, now: i64, settings
     };
     let fits = |&len: &i64| is_large_enough(len) && blocks.iter().all(|b| is_aligned(b, len));
     slice_lengths(settings.slice_nanos).find(fits).unwrap_or(DAY)
+}
+
+/// Estimates the uncompressed size of the largest slice. A block counts equally toward each slice that it overlaps.
+fn max_slice_raw_bytes(blocks: &[Arc<BlockEntry>], slice_nanos: i64) -> f64 {
+    let mut bytes = BTreeMap::<i64, f64>::new();
+    for block in blocks {
+        let slices = slice_range(block, slice_nanos);
+        let share =
+            (block.summary.raw_bytes + block.summary.metadata_bytes) as f64 / slices.clone().count() as f64;
+        slices.for_each(|slice| *bytes.entry(slice).or_default() += share);
+    }
+    bytes.into_values().fold(0.0, f64::max)
 }
 
 /// Returns the possible slice lengths, from `slice_nanos` up to a day. Each is a multiple of the previous

@@ -191,6 +191,70 @@ fn raises_target_size_for_large_slices() {
     }
 }
 
+/// Executes all due jobs on blocks whose entries are spread evenly over their time ranges. Returns the uncompressed
+/// input size of each job.
+fn compact_by_time(blocks: &mut Vec<Arc<BlockEntry>>, now: i64, next_run: &mut u64) -> Vec<u64> {
+    let mut sizes = Vec::new();
+    while let Some(job) = plan(blocks, START + now, &settings()).into_iter().next() {
+        sizes.push(job.inputs().map(|b| b.summary.raw_bytes).sum());
+        assert!(sizes.len() < 500, "compaction does not converge");
+        blocks.retain(|block| job.inputs().all(|input| input.path != block.path));
+        for slice in slices(DATE, job.slice_nanos) {
+            let parts =
+                job.inputs().filter(|b| slice.overlaps(b.summary.min_ts, b.summary.max_ts)).map(|b| {
+                    let BlockSummary { min_ts, max_ts, raw_bytes, .. } = b.summary;
+                    let (min, max) = (min_ts.max(slice.start), max_ts.min(slice.end - 1));
+                    (
+                        min,
+                        max,
+                        (raw_bytes as f64 * (max + 1 - min) as f64 / (max_ts + 1 - min_ts) as f64) as u64,
+                    )
+                });
+            let merged = parts.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1), a.2 + b.2));
+            blocks.extend(merged.map(|contents| timed_block(contents, job.level, now, next_run)));
+        }
+    }
+    sizes
+}
+
+/// Returns a block with this first and last timestamp and uncompressed size, written at second `now`.
+fn timed_block(contents: (i64, i64, u64), level: u8, now: i64, next_run: &mut u64) -> Arc<BlockEntry> {
+    let (min_ts, max_ts, raw_bytes) = contents;
+    *next_run += 1;
+    let summary =
+        BlockSummary { rows: 1, min_ts, max_ts, raw_bytes, file_size: raw_bytes / 6, ..Default::default() };
+    let (min_received, max_received) = (START + now, START + now);
+    let origin = BlockOrigin { level, min_received, max_received, run: *next_run, ..Default::default() };
+    Arc::new(BlockEntry { path: format!("date={DATE}/{next_run:08}"), date: DATE, summary, origin })
+}
+
+/// A quiet morning is followed by 10 MB/s, which would fill a configured slice with 144 GB.
+#[test]
+fn halves_slices_to_bound_merge_size() {
+    let (mut blocks, mut run, mut sizes, mut flushed) = (Vec::new(), 0, Vec::new(), 0);
+    for now in (70..12 * HOUR).step_by(70) {
+        let bytes = if now < 6 * HOUR { 70_000 } else { 700_000_000 };
+        flushed += bytes;
+        blocks.push(timed_block(
+            ((START + now - 70) * SECOND, (START + now) * SECOND - 1, bytes),
+            0,
+            now,
+            &mut run,
+        ));
+        sizes.extend(compact_by_time(&mut blocks, now, &mut run));
+    }
+    let is_morning = |block: &&Arc<BlockEntry>| block.summary.max_ts < (START + 4 * HOUR) * SECOND;
+    assert_eq!(blocks.iter().filter(is_morning).count(), 1, "a final block is not split without need");
+
+    let late = (START + HOUR) * SECOND;
+    blocks.push(timed_block((late, late, 100), 0, 12 * HOUR, &mut run));
+    sizes.extend(compact_by_time(&mut blocks, 60 * HOUR, &mut run));
+    assert!(sizes.iter().all(|size| *size as f64 <= MAX_SLICE_RAW_BYTES), "{:?}", sizes.iter().max());
+    assert!(sizes.iter().sum::<u64>() < flushed * 21 / 10, "entries are rewritten about twice");
+    blocks.sort_by_key(|block| block.summary.min_ts);
+    assert!(blocks.is_sorted_by(|a, b| a.summary.max_ts < b.summary.min_ts), "blocks overlap");
+}
+
 #[test]
 fn slice_lengths_divide_day() {
     let hours = |hours: i64| {
