@@ -2,22 +2,36 @@
 
 use std::hash::BuildHasher as _;
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use foldhash::fast::RandomState;
 
-/// Assigns dense IDs, starting at 0, to distinct byte strings.
+/// The number of strings for which [`StringInterner::prefetch`] is most effective.
+pub const PREFETCH_BATCH: usize = 64;
+/// Strings of up to this length are stored in their hash table slot.
+const MAX_INLINE_BYTES: usize = 16;
+
+/// Assigns dense IDs, starting at 0, to distinct byte strings. The total capacity is 4 GiB.
 ///
-/// Lookups in a large table are dominated by cache misses, so the strings are stored contiguously, and the table
-/// alone identifies those of up to 16 bytes. The total capacity is 4 GiB.
+/// Lookups in a large table are dominated by CPU cache misses. The table therefore uses linear probing and stores
+/// short strings inline, so that a lookup reads one cache line, which can be [prefetched](Self::prefetch).
 #[derive(Clone, Debug, Default)]
 pub struct StringInterner {
     bytes: Vec<u8>,
+    /// The end offset of each string in `bytes`.
     ends: Vec<u32>,
-    ids: HashTable<(Key, u32)>,
-    hasher: DefaultHashBuilder,
+    /// The hash table. Its length is zero or a power of two, and at most three quarters of it are occupied.
+    slots: Vec<Slot>,
+    hasher: RandomState,
 }
 
-/// The length of a string, and its first and last bytes. They cover a string of up to 16 bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default)]
+struct Slot {
+    key: Key,
+    /// One plus the ID, or 0 if the slot is vacant.
+    number: u32,
+}
+
+/// The length of a string, and either its bytes or, beyond [`MAX_INLINE_BYTES`], its hash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C, packed(4))]
 struct Key {
     head: u64,
@@ -25,41 +39,10 @@ struct Key {
     len: u32,
 }
 
-impl Key {
-    #[inline]
-    fn new(value: &[u8]) -> Self {
-        // The chunk size is inferred: 8 bytes in the first branch and 4 in the second. The chunks may
-        // overlap.
-        let (head, tail) = if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
-            (u64::from_le_bytes(*head), u64::from_le_bytes(*tail))
-        } else if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
-            (u32::from_le_bytes(*head).into(), u32::from_le_bytes(*tail).into())
-        } else {
-            (value.iter().fold(0, |head, byte| head << 8 | u64::from(*byte)), 0)
-        };
-        Self { head, tail, len: value.len() as u32 }
-    }
-
-    /// Returns `true` if the key covers the whole string, so that equal keys imply equal strings.
-    #[inline]
-    fn is_exact(self) -> bool {
-        self.len <= 16
-    }
-
-    #[inline]
-    fn hash<'v>(self, hasher: &DefaultHashBuilder, value: impl FnOnce() -> &'v [u8]) -> u64 {
-        if self.is_exact() {
-            hasher.hash_one((self.head, self.tail, self.len))
-        } else {
-            hasher.hash_one(value())
-        }
-    }
-}
-
 impl StringInterner {
     /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.capacity() + size_of::<u32>() * self.ends.capacity() + self.ids.allocation_size()
+        self.bytes.capacity() + size_of::<u32>() * self.ends.capacity() + size_of_val(&self.slots[..])
     }
 
     /// Returns the number of interned strings.
@@ -79,28 +62,44 @@ impl StringInterner {
     /// Panics if `id` is out of range.
     #[inline]
     pub fn get(&self, id: u32) -> &[u8] {
-        resolve(&self.bytes, &self.ends, id)
+        let start = id.checked_sub(1).map_or(0, |previous| self.ends[previous as usize]);
+        &self.bytes[start as usize..self.ends[id as usize] as usize]
     }
 
-    /// Returns the ID of `value`, if it is interned.
-    #[inline]
-    pub fn find(&self, value: &[u8]) -> Option<u32> {
-        let key = Key::new(value);
-        let is_match = |(found, id): &(Key, u32)| *found == key && (key.is_exact() || self.get(*id) == value);
-        self.ids.find(key.hash(&self.hasher, || value), is_match).map(|(_, id)| *id)
+    /// Iterates over the strings in the order of their IDs.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        (0..self.len() as u32).map(|id| self.get(id))
     }
 
     /// Returns all strings with their IDs, in lexicographic order.
     pub fn sorted(&self) -> impl Iterator<Item = (&[u8], u32)> {
         // Comparing a prefix as an integer avoids most memory comparisons.
-        let sort_key = |id: u32| {
-            let (value, mut prefix) = (self.get(id), [0; 8]);
+        let sort_key = |(value, id): (&[u8], u32)| {
+            let mut prefix = [0; 8];
             prefix.iter_mut().zip(value).for_each(|(slot, byte)| *slot = *byte);
             (u64::from_be_bytes(prefix), id)
         };
-        let mut keys: Vec<_> = (0..self.len() as u32).map(sort_key).collect();
-        keys.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| self.get(a.1).cmp(self.get(b.1))));
+        let mut keys: Vec<_> = self.iter().zip(0..).map(sort_key).collect();
+        keys.sort_unstable_by_key(|(prefix, _)| *prefix);
+        for ties in keys.chunk_by_mut(|a, b| a.0 == b.0) {
+            ties.sort_unstable_by_key(|(_, id)| self.get(*id));
+        }
         keys.into_iter().map(|(_, id)| (self.get(id), id))
+    }
+
+    /// Returns the ID of `value`, if it is interned.
+    #[inline]
+    pub fn find(&self, value: &[u8]) -> Option<u32> {
+        let key = self.key(value);
+        let mut position = self.first_position(key);
+        loop {
+            let slot = self.slots.get(position)?;
+            let id = slot.number.checked_sub(1)?;
+            if slot.key == key && (value.len() <= MAX_INLINE_BYTES || self.get(id) == value) {
+                return Some(id);
+            }
+            position = (position + 1) & (self.slots.len() - 1);
+        }
     }
 
     /// Returns the ID of `value`, inserting it if necessary.
@@ -109,21 +108,60 @@ impl StringInterner {
         self.find(value).unwrap_or_else(|| self.insert(value))
     }
 
-    fn insert(&mut self, value: &[u8]) -> u32 {
-        let Self { bytes, ends, ids, hasher } = self;
-        let entry = (Key::new(value), ends.len() as u32);
-        bytes.extend_from_slice(value);
-        ends.push(bytes.len() as u32);
-        let hash = |(key, id): &(Key, u32)| key.hash(hasher, || resolve(bytes, ends, *id));
-        ids.insert_unique(hash(&entry), entry, hash);
-        entry.1
+    /// Loads the slots of the first [`PREFETCH_BATCH`] `values` into the CPU cache. The misses overlap, whereas those
+    /// of successive lookups would each stall the CPU.
+    pub fn prefetch<'v>(&self, values: impl Iterator<Item = &'v [u8]>) {
+        let mut positions = [0; PREFETCH_BATCH];
+        for (position, value) in positions.iter_mut().zip(values) {
+            *position = self.first_position(self.key(value));
+        }
+        let slots = positions.iter().filter_map(|position| self.slots.get(*position));
+        // A slot may straddle two cache lines, so both of its ends are read.
+        std::hint::black_box(slots.fold(0, |all, slot| all ^ slot.key.head ^ u64::from(slot.number)));
     }
-}
 
-#[inline]
-fn resolve<'b>(bytes: &'b [u8], ends: &[u32], id: u32) -> &'b [u8] {
-    let start = id.checked_sub(1).map_or(0, |previous| ends[previous as usize]);
-    &bytes[start as usize..ends[id as usize] as usize]
+    fn insert(&mut self, value: &[u8]) -> u32 {
+        self.bytes.extend_from_slice(value);
+        self.ends.push(self.bytes.len() as u32);
+        if 4 * self.len() > 3 * self.slots.len() {
+            let grown = vec![Slot::default(); (2 * self.slots.len()).max(8)];
+            let old = std::mem::replace(&mut self.slots, grown);
+            old.into_iter().filter(|slot| slot.number != 0).for_each(|slot| self.occupy(slot));
+        }
+        let number = self.len() as u32;
+        self.occupy(Slot { key: self.key(value), number });
+        number - 1
+    }
+
+    /// Stores `slot` at the first vacant position of its probe sequence.
+    fn occupy(&mut self, slot: Slot) {
+        let mut position = self.first_position(slot.key);
+        while self.slots[position].number != 0 {
+            position = (position + 1) & (self.slots.len() - 1);
+        }
+        self.slots[position] = slot;
+    }
+
+    #[inline]
+    fn key(&self, value: &[u8]) -> Key {
+        // The chunk size is inferred: 8 bytes in the second branch and 4 in the third. The chunks may overlap.
+        let (head, tail) = if value.len() > MAX_INLINE_BYTES {
+            (self.hasher.hash_one(value), 0)
+        } else if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
+            (u64::from_le_bytes(*head), u64::from_le_bytes(*tail))
+        } else if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
+            (u32::from_le_bytes(*head).into(), u32::from_le_bytes(*tail).into())
+        } else {
+            (value.iter().fold(0, |head, byte| head << 8 | u64::from(*byte)), 0)
+        };
+        Key { head, tail, len: value.len() as u32 }
+    }
+
+    /// Returns the position at which the probe sequence of `key` starts. It is out of range if the table is empty.
+    #[inline]
+    fn first_position(&self, key: Key) -> usize {
+        self.hasher.hash_one((key.head, key.tail, key.len)) as usize & self.slots.len().wrapping_sub(1)
+    }
 }
 
 #[cfg(test)]
@@ -140,6 +178,9 @@ mod tests {
             }
         }
         assert_eq!(interner.len(), values.len());
+        let mut sorted: Vec<_> = values.iter().map(String::as_bytes).zip(0..).collect();
+        sorted.sort_unstable();
+        assert_eq!(interner.sorted().collect::<Vec<_>>(), sorted);
         assert_eq!(interner.find(b"x9"), Some(901));
         assert_eq!(interner.get(901), b"x9");
         assert_eq!(interner.find(b""), None);

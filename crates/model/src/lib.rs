@@ -59,7 +59,7 @@ pub use columns::{
 pub use digest::{Digest, EntryHash};
 pub use error::{Error, Kind, Result};
 pub use explain::{Explain, Step, StepStats};
-pub use interner::StringInterner;
+pub use interner::{PREFETCH_BATCH, StringInterner};
 pub use labels::{Labels, LabelsBuilder, LabelsRef, StreamId};
 pub use limits::{Limits, TenantLimits};
 pub use line_fields::{FieldReader, FieldReaderFactory, FieldValues, LineFormat};

@@ -86,11 +86,17 @@ impl Matcher {
 
     /// Returns `true` if `value` matches. Pass `""` for a missing label.
     pub fn matches(&self, value: &str) -> bool {
+        self.matches_bytes(value.as_bytes())
+    }
+
+    /// Like [`Self::matches`], for a value whose UTF-8 validation the caller wants to skip.
+    #[inline]
+    pub fn matches_bytes(&self, value: &[u8]) -> bool {
         match (&self.regex, self.op) {
-            (Some(r), MatchOp::Match) => r.is_match(value.as_bytes()),
-            (Some(r), _) => !r.is_match(value.as_bytes()),
-            (None, MatchOp::Equal) => value == &*self.value,
-            (None, _) => value != &*self.value,
+            (Some(r), MatchOp::Match) => r.is_match(value),
+            (Some(r), _) => !r.is_match(value),
+            (None, MatchOp::Equal) => value == self.value.as_bytes(),
+            (None, _) => value != self.value.as_bytes(),
         }
     }
 

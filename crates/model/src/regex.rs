@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 pub use budget::RegexBudget;
 use cancellable::CancellableSearch;
+use memchr::memmem::Finder;
 use regex_automata::meta;
 
 /// A compiled regular expression over bytes. Clones are cheap and share their search caches.
@@ -20,6 +21,8 @@ pub struct Regex {
     translated: Arc<str>,
     groups: Arc<[Option<String>]>,
     engine: Arc<meta::Regex>,
+    /// A literal that every match contains. The engine does not use one for anchored expressions such as `.*api.*`.
+    prefilter: Option<Arc<Finder<'static>>>,
     /// Used for long haystacks if the expression is so large that a search could take minutes.
     cancellable: Option<Arc<CancellableSearch>>,
 }
@@ -61,6 +64,9 @@ impl Regex {
     /// Returns `true` if the expression matches `haystack`. A potentially slow search aborts and returns
     /// `false` when the [current token](crate::Cancellation::current) is cancelled.
     pub fn is_match(&self, haystack: &[u8]) -> bool {
+        if self.prefilter.as_ref().is_some_and(|literal| literal.find(haystack).is_none()) {
+            return false;
+        }
         match &self.cancellable {
             Some(search) if haystack.len() > cancellable::SHORT_HAYSTACK_BYTES => search.is_match(haystack),
             _ => self.engine.is_match(haystack),

@@ -1,8 +1,8 @@
 //! Mergeable partial aggregates: one accumulator per series and time bucket. A *bucket* is the time between
 //! two adjacent window edges; see the `window` module.
 
-use rustc_hash::FxHashMap;
-use skald_model::Labels;
+use skald_model::{PREFETCH_BATCH, StringInterner};
+use smallvec::SmallVec;
 
 use super::alignment::StepAlignment;
 use super::distinct::DistinctSet;
@@ -168,12 +168,12 @@ pub(super) fn max_ignoring_nan(current: f64, value: f64) -> f64 {
 
 /// Estimated memory per bucket, including spare `Vec` capacity.
 const BUCKET_BYTES: usize = size_of::<(i64, Accumulator)>() * 3 / 2;
-/// Estimated memory per series, excluding label bytes. Covers the entries in both `labels` and `index`.
-pub(crate) const SERIES_OVERHEAD_BYTES: usize = 160;
+/// Estimated memory per series, excluding label bytes: its hash table slot and its `Buckets`.
+pub(crate) const SERIES_OVERHEAD_BYTES: usize = 100;
 
-/// The non-empty buckets of one series, sorted by bucket index.
+/// The non-empty buckets of one series, sorted by bucket index. The only one of an instant query is inline.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Buckets(pub(crate) Vec<(i64, Accumulator)>);
+pub(crate) struct Buckets(pub(crate) SmallVec<[(i64, Accumulator); 1]>);
 
 impl Buckets {
     /// Adds a sample and returns the estimated change in memory usage, in bytes.
@@ -191,8 +191,6 @@ impl Buckets {
             Err(i) => {
                 let accumulator = Accumulator::new(kind, timestamp, value);
                 let bytes = BUCKET_BYTES + accumulator.heap_bytes();
-                // An instant query has one bucket per series, and a `Vec` would start with room for four.
-                self.0.reserve_exact(usize::from(self.0.is_empty()));
                 self.0.insert(i, (bucket, accumulator));
                 bytes as isize
             }
@@ -234,16 +232,16 @@ impl Buckets {
 #[derive(Clone, Debug)]
 pub struct PartialAggregate {
     pub(crate) kind: AccumulatorKind,
-    pub(crate) labels: Vec<Labels>,
+    /// The packed labels of the series. Their IDs index `buckets`.
+    pub(crate) labels: StringInterner,
     pub(crate) buckets: Vec<Buckets>,
-    pub(crate) index: FxHashMap<Labels, u32>,
     /// The first pipeline error: the value of `__error__` and the formatted labels of its series.
     pub(crate) error: Option<(String, String)>,
 }
 
 impl PartialAggregate {
     pub(crate) fn new(kind: AccumulatorKind) -> Self {
-        Self { kind, labels: vec![], buckets: vec![], index: FxHashMap::default(), error: None }
+        Self { kind, labels: StringInterner::default(), buckets: vec![], error: None }
     }
 
     /// Returns the number of series.
@@ -253,7 +251,7 @@ impl PartialAggregate {
 
     /// Returns the estimated memory usage in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let labels: usize = self.labels.iter().map(|l| l.packed().len() + SERIES_OVERHEAD_BYTES).sum();
+        let labels: usize = self.labels.iter().map(|l| l.len() + SERIES_OVERHEAD_BYTES).sum();
         let buckets: usize = self.buckets.iter().map(|b| b.0.len() * BUCKET_BYTES).sum();
         // The other accumulator kinds do not allocate.
         let values: usize = match self.kind {
@@ -265,31 +263,20 @@ impl PartialAggregate {
         labels + buckets + values
     }
 
-    /// Returns the index of the series with these labels, inserting it if necessary.
-    pub(crate) fn get_or_insert_series(&mut self, labels: Labels) -> u32 {
-        if let Some(i) = self.index.get(&labels) {
-            return *i;
-        }
-        let i = self.labels.len() as u32;
-        self.labels.push(labels.clone());
-        self.buckets.push(Buckets::default());
-        self.index.insert(labels, i);
-        i
+    /// Returns the index of the series with these packed labels, inserting it if necessary.
+    pub(crate) fn get_or_insert_series(&mut self, labels: &[u8]) -> u32 {
+        let series = self.labels.intern(labels);
+        self.buckets.resize_with(self.labels.len(), Buckets::default);
+        series
     }
 
     /// Merges a block's partial aggregate, remapping its bucket indexes and discarding buckets outside the
     /// query's range.
-    pub fn merge_aligned(&mut self, block: PartialAggregate, alignment: &StepAlignment) {
-        for (labels, mut buckets) in block.labels.into_iter().zip(block.buckets) {
-            buckets.0.retain_mut(|(index, _)| alignment.remap_bucket(index));
-            if !buckets.0.is_empty() {
-                let i = self.get_or_insert_series(labels) as usize;
-                self.buckets[i].merge(buckets);
-            }
+    pub fn merge_aligned(&mut self, mut block: PartialAggregate, alignment: &StepAlignment) {
+        for buckets in &mut block.buckets {
+            buckets.0.retain(|(index, _)| alignment.remap_bucket(index));
         }
-        if self.error.is_none() {
-            self.error = block.error;
-        }
+        self.merge(block);
     }
 
     /// Returns `true` if an entry had a pipeline error that fails the query.
@@ -299,18 +286,19 @@ impl PartialAggregate {
 
     /// Merges another partial aggregate of the same aggregation and steps into this one.
     pub fn merge(&mut self, other: PartialAggregate) {
-        if self.labels.is_empty() {
-            let error = self.error.take().or(other.error.clone());
-            *self = other;
-            self.error = error;
+        self.error = self.error.take().or(other.error);
+        if self.labels.is_empty() && other.buckets.iter().all(|buckets| !buckets.0.is_empty()) {
+            (self.labels, self.buckets) = (other.labels, other.buckets);
             return;
         }
-        for (labels, buckets) in other.labels.into_iter().zip(other.buckets) {
-            let i = self.get_or_insert_series(labels) as usize;
-            self.buckets[i].merge(buckets);
-        }
-        if self.error.is_none() {
-            self.error = other.error;
+        for (buckets, id) in other.buckets.into_iter().zip(0..) {
+            if (id as usize).is_multiple_of(PREFETCH_BATCH) {
+                self.labels.prefetch((id..other.labels.len() as u32).map(|id| other.labels.get(id)));
+            }
+            if !buckets.0.is_empty() {
+                let series = self.get_or_insert_series(other.labels.get(id));
+                self.buckets[series as usize].merge(buckets);
+            }
         }
     }
 }

@@ -16,7 +16,7 @@
 //!   distinct:       varint n > 0, n × u64 hash | varint 0, 16384 × u8 register
 //! ```
 
-use skald_model::Labels;
+use skald_model::LabelsRef;
 use skald_model::varint::{get_varint, put_varint};
 
 use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate};
@@ -58,7 +58,7 @@ impl PartialAggregate {
         }
         put_varint(&mut out, self.labels.len() as u64);
         for (labels, buckets) in self.labels.iter().zip(&self.buckets) {
-            put_bytes(&mut out, labels.packed());
+            put_bytes(&mut out, labels);
             put_varint(&mut out, buckets.0.len() as u64);
             for (bucket, accumulator) in &buckets.0 {
                 put_varint(&mut out, ((bucket << 1) ^ (bucket >> 63)) as u64);
@@ -164,9 +164,9 @@ fn decode(bytes: &[u8]) -> Option<PartialAggregate> {
         partial.error = Some((reader.string()?, reader.string()?));
     }
     for _ in 0..reader.count(2)? {
-        let labels = Labels::from_packed(reader.bytes()?)?;
-        let series = partial.get_or_insert_series(labels) as usize;
-        let mut buckets = vec![];
+        let labels = LabelsRef::try_from_packed(reader.bytes()?)?;
+        let series = partial.get_or_insert_series(labels.packed()) as usize;
+        let Buckets(mut buckets) = Buckets::default();
         for _ in 0..reader.count(2)? {
             let bucket = reader.varint()?;
             let bucket = (bucket >> 1) as i64 ^ -((bucket & 1) as i64);

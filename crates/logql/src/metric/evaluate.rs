@@ -10,7 +10,8 @@ use std::cmp::Ordering;
 
 use rustc_hash::FxHashMap;
 use skald_model::labels::{pack_pair, pack_pair_bytes};
-use skald_model::{Cancellation, Error, Labels, LabelsRef, Timestamp};
+use skald_model::{Cancellation, Error, Labels, LabelsRef, StringInterner, Timestamp};
+use smallvec::{SmallVec, smallvec};
 
 use super::aggregate::{Accumulator, PartialAggregate};
 use super::apply_binary_op;
@@ -63,7 +64,7 @@ pub struct Series {
 #[derive(Clone, Debug)]
 struct DenseSeries {
     labels: Labels,
-    values: Vec<Option<f64>>,
+    values: SmallVec<[Option<f64>; 1]>,
 }
 
 enum NodeValue {
@@ -203,7 +204,7 @@ impl Evaluator<'_> {
     }
 
     fn constant(&self, value: f64) -> Vec<DenseSeries> {
-        vec![DenseSeries { labels: Labels::empty(), values: vec![Some(value); self.steps.count()] }]
+        vec![DenseSeries { labels: Labels::empty(), values: smallvec![Some(value); self.steps.count()] }]
     }
 
     fn eval_series(&self, node: &Node) -> Result<Vec<DenseSeries>, Error> {
@@ -239,7 +240,10 @@ impl Evaluator<'_> {
                 let window = Window { start, end, seconds, parameter: leaf.parameter };
                 Some((leaf.function.finalize)(&accumulator, &window))
             });
-            rows.push(DenseSeries { labels: labels.clone(), values: values.collect() });
+            rows.push(DenseSeries {
+                labels: LabelsRef::from_trusted(labels).to_owned(),
+                values: values.collect(),
+            });
             self.cancellation.check()?;
         }
         if !leaf.function.is_absent {
@@ -298,35 +302,35 @@ fn merge_buckets(buckets: &[(i64, Accumulator)]) -> Option<Cow<'_, Accumulator>>
     Some(merged)
 }
 
-/// Returns the grouping key of a series.
-fn group_labels(labels: &Labels, grouping: &Grouping) -> Labels {
+/// Appends the packed grouping key of a series to `key`.
+fn pack_group_key(labels: &Labels, grouping: &Grouping, key: &mut Vec<u8>) {
     let is_listed = |name: &[u8]| grouping.labels.iter().any(|l| l.as_bytes() == name);
     let is_kept = |(name, value): &(&[u8], &[u8])| is_listed(name) != grouping.without && !value.is_empty();
-    // Grouping pushdown usually leaves nothing to remove.
-    if labels.as_ref().iter_bytes().all(|pair| is_kept(&pair)) {
-        return labels.clone();
-    }
-    let mut packed = Vec::new();
-    labels
-        .as_ref()
-        .iter_bytes()
-        .filter(is_kept)
-        .for_each(|(name, value)| pack_pair_bytes(&mut packed, name, value));
-    LabelsRef::from_trusted(&packed).to_owned()
+    labels.as_ref().iter_bytes().filter(is_kept).for_each(|(name, value)| pack_pair_bytes(key, name, value));
 }
 
-/// Groups series by `key`. Returns each key with its row indexes, in order of first occurrence.
-fn group_by(rows: &[DenseSeries], key: impl Fn(&Labels) -> Labels) -> Vec<(Labels, Vec<usize>)> {
-    let (mut index, mut out) = (skald_model::StringInterner::default(), Vec::<(Labels, Vec<usize>)>::new());
-    for (i, row) in rows.iter().enumerate() {
-        let labels = key(&row.labels);
-        let group = index.intern(labels.packed()) as usize;
-        if group == out.len() {
-            out.push((labels, vec![]));
+/// The indexes of the series in a group.
+type Members = SmallVec<[usize; 2]>;
+
+/// Groups series by the labels that `pack_key` writes. Returns the groups in order of first occurrence.
+fn group_by(rows: &[DenseSeries], pack_key: impl Fn(&Labels, &mut Vec<u8>)) -> Vec<(Labels, Members)> {
+    let (mut index, mut groups, mut key) = (StringInterner::default(), Vec::new(), Vec::new());
+    for (i, DenseSeries { labels, .. }) in rows.iter().enumerate() {
+        key.clear();
+        pack_key(labels, &mut key);
+        let group = index.intern(&key) as usize;
+        if group == groups.len() {
+            // Grouping pushdown usually leaves nothing to remove, which saves an allocation.
+            let labels = if key == labels.packed() {
+                labels.clone()
+            } else {
+                LabelsRef::from_trusted(&key).to_owned()
+            };
+            groups.push((labels, Members::new()));
         }
-        out[group].1.push(i);
+        groups[group].1.push(i);
     }
-    out
+    groups
 }
 
 fn aggregate(
@@ -340,8 +344,8 @@ fn aggregate(
         VectorKind::TopK { descending, approximate: _ } => top_k(descending, parameter, grouping, rows),
         VectorKind::Reduce(reduce) => {
             let steps = rows.first().map_or(0, |r| r.values.len());
-            let groups = group_by(&rows, |l| group_labels(l, grouping));
-            let reduce_group = |(labels, members): (Labels, Vec<usize>)| {
+            let groups = group_by(&rows, |labels, key| pack_group_key(labels, grouping, key));
+            let reduce_group = |(labels, members): (Labels, Members)| {
                 let values = match members[..] {
                     // Fast path: grouping pushdown usually leaves one series per group.
                     [only] => {
@@ -390,25 +394,24 @@ fn top_k(descending: bool, k: usize, grouping: &Grouping, mut rows: Vec<DenseSer
     let steps = rows.first().map_or(0, |r| r.values.len());
     let mut order: Vec<usize> = vec![];
     // Ties are broken by labels, because the order of the series depends on how partials were merged.
-    let labels: Vec<Labels> = rows.iter().map(|row| row.labels.clone()).collect();
-    let by_value = |&(a, i): &(f64, usize), &(b, j): &(f64, usize)| {
-        compare_values(a, b, descending).then_with(|| labels[i].cmp(&labels[j]))
+    let compare = |rows: &[DenseSeries], &(a, i): &(f64, usize), &(b, j): &(f64, usize)| {
+        compare_values(a, b, descending).then_with(|| rows[i].labels.cmp(&rows[j].labels))
     };
     let mut present: Vec<(f64, usize)> = vec![];
-    let mut groups = group_by(&rows, |l| group_labels(l, grouping));
-    groups.sort_by_cached_key(|(_, members)| members.iter().map(|i| &labels[*i]).min());
+    let mut groups = group_by(&rows, |labels, key| pack_group_key(labels, grouping, key));
+    groups.sort_by_cached_key(|(_, members)| members.iter().map(|i| &rows[*i].labels).min());
     for (_, members) in groups {
         for step in 0..steps {
             present.clear();
             present.extend(members.iter().filter_map(|i| rows[*i].values[step].map(|v| (v, *i))));
             if k < present.len() {
-                present.select_nth_unstable_by(k, by_value);
+                present.select_nth_unstable_by(k, |a, b| compare(&rows, a, b));
                 for (_, i) in present.drain(k..) {
                     rows[i].values[step] = None;
                 }
             }
             if steps == 1 {
-                present.sort_unstable_by(by_value);
+                present.sort_unstable_by(|a, b| compare(&rows, a, b));
                 order.extend(present.iter().map(|(_, i)| *i));
             }
         }
@@ -527,8 +530,9 @@ fn vector_vector_op(
     let swapped = matching.cardinality == Cardinality::OneToMany;
     let one_to_one = matching.cardinality == Cardinality::OneToOne;
     let (many, one) = if swapped { (right, left) } else { (left, right) };
-    let one_groups: FxHashMap<Labels, Vec<usize>> =
-        group_by(&one, |l| signature(l, matching)).into_iter().collect();
+    let pack_signature =
+        |labels: &Labels, key: &mut Vec<u8>| key.extend(signature(labels, matching).packed());
+    let one_groups: FxHashMap<Labels, Members> = group_by(&one, pack_signature).into_iter().collect();
     for members in one_groups.values() {
         for step in 0..steps {
             if members.iter().filter(|i| one[**i].values[step].is_some()).count() > 1 {
@@ -544,7 +548,7 @@ fn vector_vector_op(
     // A "many" series usually yields one output series, but the included labels can change from step to step.
     let max_series = 4 * (many.len() + one.len()) + JOIN_SERIES_SLACK;
     let mut index: FxHashMap<Labels, usize> = FxHashMap::default();
-    for (key, members) in group_by(&many, |l| signature(l, matching)) {
+    for (key, members) in group_by(&many, pack_signature) {
         let Some(candidates) = one_groups.get(&key) else { continue };
         for step in 0..steps {
             let partner = candidates.iter().find_map(|i| one[*i].values[step].map(|v| (*i, v)));
@@ -563,7 +567,7 @@ fn vector_vector_op(
                 let labels = result_labels(&many[*i].labels, &one[one_index].labels, matching);
                 let (x, y) = if swapped { (b, a) } else { (a, b) };
                 let row = *index.entry(labels.clone()).or_insert_with(|| {
-                    out.push(DenseSeries { labels, values: vec![None; steps] });
+                    out.push(DenseSeries { labels, values: smallvec![None; steps] });
                     out.len() - 1
                 });
                 if out.len() > max_series {

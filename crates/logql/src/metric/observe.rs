@@ -7,7 +7,7 @@ mod batch;
 
 use std::sync::Arc;
 
-use skald_model::labels::pack_pair_bytes;
+use skald_model::labels::{pack_pair, pack_pair_bytes};
 use skald_model::{
     Cancellation, Error, LabelProjection, Labels, LabelsRef, QueryBounds, StringInterner, Timestamp,
 };
@@ -47,8 +47,7 @@ pub struct RangeObserver {
     /// The `by` labels with their interned IDs. `None` groups by all labels except those in `without`.
     by: Option<Vec<(String, NameId)>>,
     without: Vec<NameId>,
-    /// Recent series keys, which save building the labels of a series again. A key encodes the values of the
-    /// `by` labels or, without `by`, all labels.
+    /// Without `by`, the recent label sets in the order of extraction, which saves sorting them again.
     keys: StringInterner,
     /// The series of each key.
     key_series: Vec<u32>,
@@ -293,45 +292,38 @@ impl RangeObserver {
     /// Returns the series index of the current entry, creating the series if necessary.
     fn resolve_series(&mut self) -> Result<u32, Error> {
         self.key.clear();
-        let state = &self.task.state;
-        match &self.by {
-            Some(by) => {
-                for (name, id) in by {
-                    push_key_value(&mut self.key, grouping_value(state, name, *id));
-                }
+        let (state, series_count) = (&self.task.state, self.partial.series_count());
+        let series = if let Some(by) = &self.by {
+            for (name, id) in by {
+                grouping_value(state, name, *id)
+                    .into_iter()
+                    .for_each(|value| pack_pair(&mut self.key, name, value));
             }
-            None => state.append_cache_key(&mut self.key),
-        }
-        if let Some(id) = self.keys.find(&self.key) {
-            return Ok(self.key_series[id as usize]);
-        }
-        if self.partial.labels.len() >= MAX_SERIES {
-            return Err(Error::invalid(format!(
-                "maximum number of series ({MAX_SERIES}) reached for one range aggregation; consider reducing query \
-                 cardinality by adding more specific stream selectors or aggregating with sum by()"
-            )));
-        }
-        let labels = match &self.by {
-            Some(by) => {
-                let pairs =
-                    by.iter().filter_map(|(name, id)| Some((&**name, grouping_value(state, name, *id)?)));
-                pack(pairs.collect())
+            self.partial.get_or_insert_series(&self.key)
+        } else {
+            state.append_cache_key(&mut self.key);
+            if let Some(id) = self.keys.find(&self.key) {
+                return Ok(self.key_series[id as usize]);
             }
-            None => {
-                let is_excluded = |name: &str| self.without.iter().any(|id| state.names.name(*id) == name);
-                pack(state.pairs().filter(|(name, _)| !is_excluded(name)).collect())
+            let is_excluded = |name: &str| self.without.iter().any(|id| state.names.name(*id) == name);
+            let labels = pack(state.pairs().filter(|(name, _)| !is_excluded(name)).collect());
+            let series = self.partial.get_or_insert_series(labels.packed());
+            if self.keys.memory_bytes() >= MAX_CACHED_KEY_BYTES {
+                (self.keys, self.key_series) = Default::default();
             }
+            self.keys.intern(&self.key);
+            self.key_series.push(series);
+            series
         };
-        let (series_count, bytes) = (self.partial.series_count(), labels.packed().len());
-        let series = self.partial.get_or_insert_series(labels);
-        if self.partial.series_count() > series_count {
-            self.partial_bytes += (bytes + SERIES_OVERHEAD_BYTES) as isize;
+        if series as usize == series_count {
+            if series_count >= MAX_SERIES {
+                return Err(Error::invalid(format!(
+                    "maximum number of series ({MAX_SERIES}) reached for one range aggregation; consider reducing query \
+                     cardinality by adding more specific stream selectors or aggregating with sum by()"
+                )));
+            }
+            self.partial_bytes += (self.partial.labels.get(series).len() + SERIES_OVERHEAD_BYTES) as isize;
         }
-        if self.keys.memory_bytes() >= MAX_CACHED_KEY_BYTES {
-            (self.keys, self.key_series) = Default::default();
-        }
-        self.keys.intern(&self.key);
-        self.key_series.push(series);
         Ok(series)
     }
 
@@ -385,17 +377,6 @@ impl StreamSeriesCache {
         if self.by_metadata.len() < Self::CAPACITY {
             self.by_metadata.push((metadata.packed().into(), series));
         }
-    }
-}
-
-/// Appends a length-prefixed label value to a series cache key.
-fn push_key_value(key: &mut Vec<u8>, value: Option<&str>) {
-    match value {
-        Some(value) => {
-            key.extend_from_slice(&(value.len() as u32).to_le_bytes());
-            key.extend_from_slice(value.as_bytes());
-        }
-        None => key.extend_from_slice(&u32::MAX.to_le_bytes()),
     }
 }
 

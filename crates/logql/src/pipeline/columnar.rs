@@ -33,6 +33,8 @@ const MAX_COLUMN_FILTERS: usize = 16;
 const MAX_INPUT_LABELS: usize = 64;
 /// Combined classes are indexes into a table while there are at most this many, and hash keys beyond that.
 const MAX_DENSE_CLASSES: usize = 1 << 17;
+/// With this many selected rows per dictionary value, classifying all values is cheaper than finding the used ones.
+const MIN_ROWS_PER_CODE: usize = 8;
 /// Marks a code that no selected row has.
 const UNSET: u32 = u32::MAX;
 
@@ -300,9 +302,8 @@ impl Usage {
         if self.is_exact || self.filters.len() > 64 {
             return None;
         }
-        let value = std::str::from_utf8(value).ok()?;
         if let Some(sample) = sample {
-            *sample = to_sample(value)?;
+            *sample = to_sample(std::str::from_utf8(value).ok()?)?;
         }
         self.filters.iter().try_fold(0, |key, filter| Some(key << 1 | u64::from(filter.test_value(value)?)))
     }
@@ -321,13 +322,23 @@ impl<'a> RowClasses<'a> {
         // NaN marks the codes whose class has a single value, from which the pipeline computes the sample.
         let mut samples = vec![f64::NAN; if usage.is_sample { column.code_count() } else { 0 }];
         let (mut class_by_code, mut class_by_key) = (vec![UNSET; column.code_count()], FxHashMap::default());
-        // Only the codes that occur in `rows` get a class.
-        rows.iter().for_each(|row| class_by_code[column.codes[*row as usize] as usize] = 0);
-        let mut count = 0;
+        // Only the codes that may occur in `rows` get a class.
+        if rows.len() >= MIN_ROWS_PER_CODE * column.code_count() {
+            class_by_code[1..].fill(0);
+            class_by_code[0] = if column.codes.contains(&0) { 0 } else { UNSET };
+        } else {
+            rows.iter().for_each(|row| class_by_code[column.codes[*row as usize] as usize] = 0);
+        }
+        // Successive values mostly have the same key, so the last lookup is cached.
+        let (mut count, mut last) = (0, None);
         for (code, class) in class_by_code.iter_mut().enumerate().filter(|(_, class)| **class != UNSET) {
             let value = column.value(code as u32);
             let key = value.and_then(|value| usage.class_key(value, samples.get_mut(code), to_sample));
-            *class = key.map_or(count, |key| *class_by_key.entry(key).or_insert(count));
+            *class = match (key, last) {
+                (None, _) => count,
+                (Some(key), Some((last_key, last_class))) if key == last_key => last_class,
+                (Some(key), _) => last.insert((key, *class_by_key.entry(key).or_insert(count))).1,
+            };
             count += u32::from(*class == count);
         }
         if usage.is_sample {
@@ -447,6 +458,13 @@ impl ColumnFilter {
     ) {
         let (mut task, mut classes) = (self.pipeline.task(), self.plan.classify(batch, rows, &|_| None));
         task.set_bounds(bounds, cancellation);
+        // Often no value of a row group passes, or all do.
+        if let (1, Some(first)) = (classes.count, rows.first()) {
+            if matches!(classes.evaluate(&mut task, *first), Ok(false)) {
+                rows.clear();
+            }
+            return;
+        }
         let mut may_pass: Vec<Option<bool>> = vec![None; classes.count];
         rows.retain(|row| {
             let class = classes.classes[*row as usize] as usize;

@@ -80,21 +80,24 @@ impl Filter {
 
     /// Returns `true` if this single-label filter rejects `value`. Typed comparisons pass unparsable values.
     pub(crate) fn rejects_value(&self, value: &str) -> bool {
-        self.test_value(value) == Some(false)
+        self.test_value(value.as_bytes()) == Some(false)
     }
 
     /// Returns whether this single-label filter passes `value`, or `None` if it cannot parse it.
-    pub(crate) fn test_value(&self, value: &str) -> Option<bool> {
+    pub(crate) fn test_value(&self, value: &[u8]) -> Option<bool> {
+        let text = || std::str::from_utf8(value).ok();
         match self {
             Filter::Number(_, op, operand) => {
-                units::parse_go_float(value).ok().map(|v| op.compare(&v, operand))
+                units::parse_go_float(text()?).ok().map(|v| op.compare(&v, operand))
             }
             Filter::Duration(_, op, operand) => {
-                units::parse_go_duration(value).ok().map(|v| op.compare(&v, operand))
+                units::parse_go_duration(text()?).ok().map(|v| op.compare(&v, operand))
             }
-            Filter::Bytes(_, op, operand) => units::parse_bytes(value).ok().map(|v| op.compare(&v, operand)),
-            Filter::Matcher(_, m) => Some(m.matches(value)),
-            Filter::Ip(_, negated, ip) => Some(ip.is_match(value.as_bytes()) != *negated),
+            Filter::Bytes(_, op, operand) => {
+                units::parse_bytes(text()?).ok().map(|v| op.compare(&v, operand))
+            }
+            Filter::Matcher(_, m) => Some(m.matches_bytes(value)),
+            Filter::Ip(_, negated, ip) => Some(ip.is_match(value) != *negated),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,
         }
     }

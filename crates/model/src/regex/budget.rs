@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use memchr::memmem::Finder;
 use regex_automata::meta;
 use regex_automata::util::syntax;
+use regex_syntax::hir::{Hir, HirKind};
 
 use super::cancellable::CancellableSearch;
 use super::{Mode, Regex, translate};
@@ -71,8 +73,8 @@ impl RegexBudget {
             Mode::Search => translated.text,
         };
         let groups = translated.groups.len();
-        let engine = self.build_engine(&text).filter(|engine| self.charge(engine.memory_usage(), groups));
-        let Some(engine) = engine else {
+        let built = self.build_engine(&text).filter(|(engine, _)| self.charge(engine.memory_usage(), groups));
+        let Some((engine, hir)) = built else {
             self.is_exceeded = true;
             return Err(format!("error parsing regexp: expression too large: `{pattern}`"));
         };
@@ -82,11 +84,14 @@ impl RegexBudget {
             translated: text.into(),
             groups: translated.groups.into(),
             engine: Arc::new(engine),
+            prefilter: longest_literal(&hir)
+                .filter(|_| mode == Mode::Anchored)
+                .map(|literal| Arc::new(Finder::new(literal).into_owned())),
             cancellable,
         })
     }
 
-    fn build_engine(&self, pattern: &str) -> Option<meta::Regex> {
+    fn build_engine(&self, pattern: &str) -> Option<(meta::Regex, Hir)> {
         let remaining = self.max - self.used;
         if self.is_exceeded || remaining == 0 {
             return None;
@@ -99,8 +104,8 @@ impl RegexBudget {
             8..32 => config.hybrid_cache_capacity((self.max / 32).min(512 << 10)),
             _ => config.hybrid(false).backtrack(false),
         };
-        let syntax = syntax::Config::new().utf8(false);
-        meta::Builder::new().configure(config).syntax(syntax).build(pattern).ok()
+        let hir = syntax::parse_with(pattern, &syntax::Config::new().utf8(false)).ok()?;
+        Some((meta::Builder::new().configure(config).build_from_hir(&hir).ok()?, hir))
     }
 
     /// Charges an expression whose engine uses `bytes`. A search may store every group's offsets for every
@@ -112,6 +117,16 @@ impl RegexBudget {
         self.used = self.used.min(self.max);
         fits
     }
+}
+
+/// Returns the longest literal that is a top-level part of the expression, and therefore of every match.
+fn longest_literal(hir: &Hir) -> Option<&[u8]> {
+    let HirKind::Concat(parts) = hir.kind() else { return None };
+    let literals = parts.iter().filter_map(|part| match part.kind() {
+        HirKind::Literal(literal) => Some(&*literal.0),
+        _ => None,
+    });
+    literals.max_by_key(|literal| literal.len())
 }
 
 #[cfg(test)]

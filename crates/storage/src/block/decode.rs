@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use skald_model::labels::pack_pair_bytes;
+use skald_model::varint::varint_len;
 use skald_model::{LabelsRef, Timestamp};
 
 use super::delta;
@@ -106,7 +108,7 @@ impl LinePage {
         self.lengths.clear();
         self.data_start = delta::decode(&self.buffer, n, &mut self.lengths)?;
         self.first_row = rows.start;
-        prefix_sums(&self.lengths, &mut self.offsets);
+        prefix_sums(&self.lengths, 0, &mut self.offsets);
         let sum = self.offsets.last().map_or(0, |e| *e as usize);
         if self.lengths.len() != n
             || self.lengths.iter().any(|l| *l < 0 || *l > 1 << 30)
@@ -144,16 +146,16 @@ impl LinePage {
     }
 }
 
-/// Replaces `offsets` with the start offset of each of `lengths`, followed by their sum.
-fn prefix_sums(lengths: &[i64], offsets: &mut Vec<u32>) {
+/// Replaces `offsets` with the start offsets of consecutive strings with `lengths`, the first of which is at
+/// `start`, followed by the end offset of the last.
+fn prefix_sums(lengths: &[i64], start: u32, offsets: &mut Vec<u32>) {
+    let mut end = start;
     offsets.clear();
-    offsets.reserve(lengths.len() + 1);
-    let mut sum = 0u32;
-    offsets.push(0);
-    for l in lengths {
-        sum = sum.wrapping_add(*l as u32);
-        offsets.push(sum);
-    }
+    offsets.push(start);
+    offsets.extend(lengths.iter().map(|length| {
+        end = end.wrapping_add(*length as u32);
+        end
+    }));
 }
 
 /// The decoded timestamps of one page: `timestamp` and `nanos` combined.
@@ -260,15 +262,18 @@ impl TimestampPage {
 pub(crate) struct MetadataPage {
     is_loaded: bool,
     rows: Range<u32>,
-    /// Concatenated packed label sets. The set of row `i` ends at `ends[i]`.
-    packed: Vec<u8>,
-    ends: Vec<u32>,
+    /// The index of each row's first pair, followed by the number of pairs.
+    first_pairs: Vec<u32>,
+    /// The row that was assembled last, and its packed label set.
+    assembled: (Option<u32>, Vec<u8>),
     /// The decompressed key page and value page.
     buffers: [Vec<u8>; 2],
     /// The repetition levels and the definition levels, which are the same in both pages.
     levels: [Vec<u32>; 2],
-    /// The lengths of the keys and of the values.
-    lengths: [Vec<i64>; 2],
+    /// The lengths of the keys or values that were decoded last.
+    lengths: Vec<i64>,
+    /// The offset of each key and each value in its buffer, followed by the buffer's length.
+    offsets: [Vec<u32>; 2],
 }
 
 impl MetadataPage {
@@ -287,9 +292,19 @@ impl MetadataPage {
         if !self.contains(row) {
             self.load(meta, fetched, row, decompressor)?;
         }
-        let i = (row - self.rows.start) as usize;
-        let start = if i == 0 { 0 } else { self.ends[i - 1] };
-        Ok(LabelsRef::from_trusted(&self.packed[start as usize..self.ends[i] as usize]))
+        let (assembled_row, packed) = &mut self.assembled;
+        if assembled_row.replace(row) != Some(row) {
+            packed.clear();
+            let i = (row - self.rows.start) as usize;
+            for pair in self.first_pairs[i] as usize..self.first_pairs[i + 1] as usize {
+                let [key, value] = [0, 1].map(|column| {
+                    let offsets = &self.offsets[column];
+                    &self.buffers[column][offsets[pair] as usize..offsets[pair + 1] as usize]
+                });
+                pack_pair_bytes(packed, key, value);
+            }
+        }
+        Ok(LabelsRef::from_trusted(packed))
     }
 
     fn load(
@@ -302,36 +317,37 @@ impl MetadataPage {
         let page = meta.pages.metadata_key.page_for_row(row);
         self.is_loaded = false;
         self.rows = meta.pages.metadata_key.rows(page);
-        let mut data_offsets = [0; 2];
+        self.assembled.0 = None;
         for (column, pages) in [&meta.pages.metadata_key, &meta.pages.metadata_value].into_iter().enumerate()
         {
-            data_offsets[column] =
-                self.decode_page(column, fetched.get(pages.byte_range(page))?, decompressor)?;
+            let data_offset = self.decode_page(column, fetched.get(pages.byte_range(page))?, decompressor)?;
+            prefix_sums(&self.lengths, data_offset as u32, &mut self.offsets[column]);
         }
-        self.assemble_rows(data_offsets)?;
+        self.locate_rows()?;
         self.is_loaded = true;
         Ok(())
     }
 
-    /// Decodes the levels and lengths of a key page (`column` 0) or a value page (`column` 1). Returns the
-    /// offset of the string data in that column's buffer.
+    /// Decodes the levels and lengths of a key page (`column` 0), or the lengths of its value page (`column` 1).
+    /// Returns the offset of the string data in that column's buffer.
     fn decode_page(&mut self, column: usize, page: &[u8], decompressor: &mut Decompressor) -> Result<usize> {
         let (header, body) = page::read(page)?;
         check_header(&header, Encoding::DeltaLengthByteArray, None)?;
         decompressor.decompress(body, header.uncompressed_size, &mut self.buffers[column])?;
         let buffer = &self.buffers[column];
-        let (mut offset, mut num_entries) = (0, 0);
+        let mut offset = 0;
         for level in &mut self.levels {
             let len = buffer.get(offset..offset + 4).ok_or_else(|| corrupt("metadata page", "truncated"))?;
             let len = u32::from_le_bytes(len.try_into().expect("four bytes")) as usize;
             let runs = buffer.get(offset + 4..(offset + 4).saturating_add(len));
             let runs = runs.ok_or_else(|| corrupt("metadata page", "truncated"))?;
-            level.clear();
-            hybrid::decode(runs, 1, header.num_values, level)?;
-            num_entries = level.iter().filter(|l| **l == 1).count();
+            if column == 0 {
+                level.clear();
+                hybrid::decode(runs, 1, header.num_values, level)?;
+            }
             offset += 4 + len;
         }
-        let lengths = &mut self.lengths[column];
+        let (lengths, num_entries) = (&mut self.lengths, self.levels[1].iter().filter(|l| **l == 1).count());
         lengths.clear();
         let data_offset = offset + delta::decode(&buffer[offset..], num_entries, lengths)?;
         let total: i64 = lengths.iter().fold(0, |sum, l| sum.saturating_add(*l));
@@ -345,35 +361,19 @@ impl MetadataPage {
     /// Returns the size in bytes of a page's keys or values in the packed label encoding.
     pub(crate) fn packed_bytes(&mut self, page: &[u8], decompressor: &mut Decompressor) -> Result<u64> {
         self.decode_page(0, page, decompressor)?;
-        let varint_len = |v: u64| u64::from((64 - v.leading_zeros()).div_ceil(7).max(1));
-        Ok(self.lengths[0].iter().map(|l| *l as u64 + varint_len(*l as u64)).sum())
+        Ok(self.lengths.iter().map(|l| *l as u64 + varint_len(*l as u64) as u64).sum())
     }
 
-    /// Assembles each row's packed label set from the decoded keys, values and levels.
-    fn assemble_rows(&mut self, data_offsets: [usize; 2]) -> Result<()> {
-        self.packed.clear();
-        self.ends.clear();
-        let [mut key_offset, mut value_offset] = data_offsets;
-        let mut lengths = self.lengths[0].iter().zip(&self.lengths[1]);
-        for (i, (repetition, definition)) in self.levels[0].iter().zip(&self.levels[1]).enumerate() {
-            if *repetition == 0 && i > 0 {
-                self.ends.push(self.packed.len() as u32);
-            }
-            if *definition == 0 {
-                continue;
-            }
-            let (key, value) = lengths.next().ok_or_else(|| corrupt("metadata page", "too few values"))?;
-            for (offset, len, buffer) in
-                [(&mut key_offset, *key, &self.buffers[0]), (&mut value_offset, *value, &self.buffers[1])]
-            {
-                let bytes = &buffer[*offset..*offset + len as usize];
-                skald_model::varint::put_varint(&mut self.packed, bytes.len() as u64);
-                self.packed.extend_from_slice(bytes);
-                *offset += len as usize;
-            }
+    /// Finds each row's pairs. Repetition level 0 starts a row, and definition level 1 marks a pair.
+    fn locate_rows(&mut self) -> Result<()> {
+        self.first_pairs.clear();
+        let mut pairs = 0;
+        for (repetition, definition) in self.levels[0].iter().zip(&self.levels[1]) {
+            self.first_pairs.extend((*repetition == 0).then_some(pairs));
+            pairs += u32::from(*definition == 1);
         }
-        self.ends.push(self.packed.len() as u32);
-        if self.ends.len() != self.rows.len() {
+        self.first_pairs.push(pairs);
+        if self.first_pairs.len() != self.rows.len() + 1 {
             return Err(corrupt("metadata page", "row count does not match the page index"));
         }
         Ok(())

@@ -86,6 +86,12 @@ impl RangeObserver {
                 rest = after;
                 continue;
             };
+            // If rows are only counted and all have one class, the first stands for the others.
+            let class_at = |row: &u32| groups.classes.classes[*row as usize];
+            let is_uniform = !needs_lengths
+                && matches!(groups.outcomes[class_at(first) as usize], Outcome::Count { .. })
+                && run.iter().all(|row| class_at(row) == class_at(first));
+            let (run, weight) = if is_uniform { (&run[..1], run.len() as u64) } else { (run, 1) };
             for (position, row) in run.iter().map(|row| *row as usize).enumerate() {
                 let class = groups.classes.classes[row] as usize;
                 if let Outcome::Unknown = groups.outcomes[class] {
@@ -103,7 +109,7 @@ impl RangeObserver {
                         if *pending == 0 {
                             counted.push(class);
                         }
-                        *pending += if needs_lengths { batch.line_lengths[row].into() } else { 1 };
+                        *pending += if needs_lengths { batch.line_lengths[row].into() } else { weight };
                     }
                     Outcome::Sample { series, column, value } => {
                         let stored = column.map(|index| {

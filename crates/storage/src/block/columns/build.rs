@@ -5,10 +5,13 @@
 //! listed, but its values are not stored.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use skald_model::varint::put_varint;
-use skald_model::{ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef, StringInterner};
+use skald_model::{
+    ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef, PREFETCH_BATCH, StringInterner,
+};
 
 use super::chunk::{self, EncodedChunk};
 use super::{RowGroupColumns, STORED_SOURCES, select_exposed_fields};
@@ -29,7 +32,9 @@ const MAX_METADATA_NAMES: usize = 256;
 /// Memory budget for all dictionaries of a row group.
 const MAX_DICTIONARY_BYTES: usize = 16 << 20;
 /// Estimated memory per dictionary value, in addition to its bytes.
-const VALUE_OVERHEAD_BYTES: usize = 40;
+const VALUE_OVERHEAD_BYTES: usize = 56;
+/// A dictionary with this many values tends to miss the CPU cache, so further values are looked up in batches.
+const MIN_BATCHED_VALUES: usize = 1024;
 /// Mostly distinct values of this average length are IDs, timestamps or messages. Their column would be as large
 /// as their share of the lines, so it is abandoned early.
 const ID_LIKE_VALUE_BYTES: usize = 16;
@@ -103,6 +108,8 @@ struct ColumnBuilder {
     value_bytes: usize,
     /// The dictionary index of each non-null value.
     indices: Vec<u16>,
+    /// The concatenated values that follow those of `indices` and await their lookup, and their ranges.
+    pending: (Vec<u8>, Vec<Range<usize>>),
     /// One bit per row, set if it has a value. Trailing nulls are omitted.
     validity: Vec<u64>,
     priority: Option<usize>,
@@ -289,7 +296,10 @@ impl RowGroupBuilder {
         }
     }
 
-    fn into_candidates(self) -> Vec<Candidate> {
+    fn into_candidates(mut self) -> Vec<Candidate> {
+        for builder in self.metadata.iter_mut().chain(&mut self.fields) {
+            builder.intern_pending(&mut self.dictionary_bytes);
+        }
         let mut candidates = Vec::new();
         for (builder, id) in self.metadata.into_iter().zip(0..) {
             let name = String::from_utf8_lossy(self.metadata_names.get(id)).into_owned();
@@ -316,21 +326,42 @@ impl ColumnBuilder {
         if self.is_abandoned {
             return;
         }
-        let Some(index) = self.intern(value, dictionary_bytes) else { return };
-        self.indices.push(index);
         if self.validity.len() <= row / 64 {
             self.validity.resize(row / 64 + 1, 0);
         }
         self.validity[row / 64] |= 1 << (row % 64);
+        if self.dictionary.len() < MIN_BATCHED_VALUES {
+            return self.intern(value, dictionary_bytes);
+        }
+        let (bytes, ranges) = &mut self.pending;
+        ranges.push(bytes.len()..bytes.len() + value.len());
+        bytes.extend_from_slice(value);
+        if ranges.len() == PREFETCH_BATCH {
+            self.intern_pending(dictionary_bytes);
+        }
     }
 
-    /// Returns the dictionary index of `value`, or abandons the column if the dictionary grows too large.
+    fn intern_pending(&mut self, dictionary_bytes: &mut usize) {
+        let (mut bytes, mut ranges) = std::mem::take(&mut self.pending);
+        self.dictionary.prefetch(ranges.iter().map(|range| &bytes[range.clone()]));
+        for range in ranges.drain(..) {
+            self.intern(&bytes[range], dictionary_bytes);
+            if self.is_abandoned {
+                return;
+            }
+        }
+        bytes.clear();
+        self.pending = (bytes, ranges);
+    }
+
+    /// Appends the dictionary index of `value`, or abandons the column if the dictionary grows too large.
     #[inline]
-    fn intern(&mut self, value: &[u8], dictionary_bytes: &mut usize) -> Option<u16> {
+    fn intern(&mut self, value: &[u8], dictionary_bytes: &mut usize) {
         let distinct = self.dictionary.len();
         let index = u16::try_from(self.dictionary.intern(value)).ok();
+        self.indices.extend(index);
         if self.dictionary.len() == distinct {
-            return index;
+            return;
         }
         self.value_bytes += value.len();
         *dictionary_bytes += value.len() + VALUE_OVERHEAD_BYTES;
@@ -344,9 +375,7 @@ impl ColumnBuilder {
         {
             *dictionary_bytes -= self.value_bytes + VALUE_OVERHEAD_BYTES * self.dictionary.len();
             *self = Self { is_abandoned: true, ..Self::default() };
-            return None;
         }
-        index
     }
 
     /// Estimates the encoded size from the number of times that the value changes.

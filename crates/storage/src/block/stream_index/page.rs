@@ -147,7 +147,7 @@ impl StreamPage {
         let mut has_label: StreamSet = [0; STREAMS_PER_PAGE / 64];
         let matches_empty = matcher.matches_empty();
         for pair_id in pair_ids {
-            let is_match = self.pair(pair_id).is_some_and(|(_, value)| matcher.matches(value));
+            let is_match = matcher.matches_bytes(self.pair_bytes(pair_id).1);
             if !is_match && !matches_empty {
                 continue;
             }
@@ -173,7 +173,7 @@ impl StreamPage {
             let (mut low, mut high) = (0, self.pair_ends.len());
             while low < high {
                 let middle = (low + high) / 2;
-                let other = self.pair(middle).map_or("", |(n, _)| n);
+                let (other, name) = (self.pair_bytes(middle).0, name.as_bytes());
                 if other < name || (!strict && other == name) { low = middle + 1 } else { high = middle }
             }
             low
@@ -184,6 +184,12 @@ impl StreamPage {
     fn pair(&self, pair_id: usize) -> Option<(&str, &str)> {
         let packed = &self.pairs[element_range(&self.pair_ends, pair_id)];
         skald_model::LabelsRef::from_trusted(packed).iter().next()
+    }
+
+    /// Like [`Self::pair`], but does not validate UTF-8 again.
+    fn pair_bytes(&self, pair_id: usize) -> (&[u8], &[u8]) {
+        let packed = &self.pairs[element_range(&self.pair_ends, pair_id)];
+        LabelsRef::from_trusted(packed).iter_bytes().next().unwrap_or_default()
     }
 
     pub(super) fn for_each_pair(&self, visit: &mut impl FnMut(&str, &str)) {
@@ -244,7 +250,7 @@ impl StreamPage {
                     pair_ids.find(|id| named.contains(id)).map_or(0, |id| {
                         let code = &mut code_by_pair[id - named.start];
                         if *code == 0 {
-                            *code = column.push_value(self.pair(id).map(|(_, value)| value.as_bytes()));
+                            *code = column.push_value([self.pair_bytes(id).1]);
                         }
                         *code
                     })

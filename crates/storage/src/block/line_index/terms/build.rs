@@ -6,8 +6,8 @@
 
 use std::ops::Range;
 
-use skald_model::StringInterner;
 use skald_model::varint::put_varint;
+use skald_model::{PREFETCH_BATCH, StringInterner};
 
 use super::{SEPARATOR, TermIndex};
 use crate::block::error::Result;
@@ -54,13 +54,20 @@ struct ClassState {
 }
 
 impl TermIndexBuilder {
-    /// Stages the term at `term` in `text` for the current page, and adds its estimated encoded size.
+    /// Stages and removes a batch of the terms of `text`.
     #[inline(never)]
+    fn stage_batch(&mut self, text: &[u8], batch: &mut Vec<(TermClass, Range<usize>)>) {
+        batch.retain(|(class, term)| {
+            self.classes[*class as usize].staged_bytes <= MAX_BYTES_PER_PAGE
+                && class.is_indexed(&text[term.clone()])
+        });
+        self.dictionary.prefetch(batch.iter().map(|(_, term)| &text[term.clone()]));
+        batch.drain(..).for_each(|(class, term)| self.stage(class, text, term));
+    }
+
+    /// Stages the term at `term` in `text` for the current page, and adds its estimated encoded size.
     fn stage(&mut self, class: TermClass, text: &[u8], term: Range<usize>) {
         let state = &mut self.classes[class as usize];
-        if state.staged_bytes > MAX_BYTES_PER_PAGE || !class.is_indexed(&text[term.clone()]) {
-            return;
-        }
         let Some(id) = self.dictionary.find(&text[term.clone()]) else {
             state.staged_bytes += 1 + term.len() / 2;
             return state.new_terms.push(term);
@@ -84,6 +91,7 @@ impl IndexBuilder for TermIndexBuilder {
         let text = page.lines;
         self.recent.clear();
         self.recent.resize(RECENT_SLOTS, 0);
+        let mut batch = Vec::with_capacity(PREFETCH_BATCH);
         page.masks.for_each_term(text, |class, term| {
             if let Some(bytes) = text[term.start..].first_chunk().filter(|_| term.len() <= MAX_RECENT_LEN) {
                 // Load 16 bytes, and zero those after the term.
@@ -95,8 +103,12 @@ impl IndexBuilder for TermIndexBuilder {
                     return;
                 }
             }
-            self.stage(class, text, term);
+            batch.push((class, term));
+            if batch.len() == PREFETCH_BATCH {
+                self.stage_batch(text, &mut batch);
+            }
         });
+        self.stage_batch(text, &mut batch);
 
         let budget = BASE_BUDGET_BYTES + (self.pages + 1) * BUDGET_BYTES_PER_PAGE;
         for class in 0..TermClass::COUNT {
