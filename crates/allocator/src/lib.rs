@@ -151,7 +151,12 @@ unsafe impl GlobalAlloc for Allocator {
 
 #[cfg(test)]
 mod tests {
+    use std::hint::black_box;
+
     use super::*;
+
+    #[global_allocator]
+    static ALLOCATOR: Allocator = Allocator;
 
     #[test]
     fn pads_only_medium_allocations() {
@@ -164,7 +169,9 @@ mod tests {
 
     #[test]
     fn zeroes_and_preserves_content_on_resize() {
-        let mut bytes = vec![0_u8; 100_000];
+        // Fresh memory is zero anyway, so leave a dirty allocation to be reused.
+        drop(black_box(vec![7_u8; 100_000]));
+        let mut bytes = black_box(vec![0_u8; 100_000]);
         assert!(bytes.iter().all(|b| *b == 0));
         bytes.fill(7);
         bytes.resize(700_000, 8);

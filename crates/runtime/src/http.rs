@@ -654,12 +654,15 @@ mod tests {
         TestServer { address, stop, handle, metrics }
     }
 
+    /// Connects and sends the request without yielding. The server shares the thread, so it cannot start a
+    /// timeout for the connection before the request is sent.
     async fn http_get(address: SocketAddr, path: &str) -> String {
-        let mut stream = TcpStream::connect(address).await.unwrap();
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
+        io::Write::write_all(&mut stream, request.as_bytes()).unwrap();
+        stream.set_nonblocking(true).unwrap();
         let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
+        TcpStream::from_std(stream).unwrap().read_to_string(&mut response).await.unwrap();
         response
     }
 

@@ -111,7 +111,8 @@ fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
         404,
         "ingester must not serve the push API"
     );
-    assert_eq!(get_json(&b, "/memberlist")["members"].as_array().unwrap().len(), 5);
+    let members = || get_json(&b, "/memberlist")["members"].clone();
+    poll_until(|| members().as_array().unwrap().len() == 5, || members().to_string());
     let tokens = get_json(&gateway, "/ring")["shards"][1]["tokens"].clone();
     let mut pushed = Vec::new();
     push_and_check(&gateway, &mut pushed, 50);
@@ -165,9 +166,10 @@ fn ring_forget_requires_unhealthy_ingester() {
     // The response redirects to the ring page.
     assert_eq!(a.post("/ring", form, "forget=b").0, 200);
     assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json"]);
-    // Gossip still lists `b`, but without a registration.
-    let row = get_json(&a, "/ring")["shards"][1].clone();
-    assert_eq!(row["registered_timestamp"], "1970-01-01T00:00:00Z", "{row}");
+    // Gossip still lists `b`, but without a registration. A concurrent listing of the registry may restore
+    // the cached registration until the next listing.
+    let row = || get_json(&a, "/ring")["shards"][1].clone();
+    poll_until(|| row()["registered_timestamp"] == "1970-01-01T00:00:00Z", || row().to_string());
 }
 
 #[test]

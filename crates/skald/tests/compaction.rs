@@ -225,18 +225,26 @@ limits_config:
     let count = |server: &Server, app: &str| {
         let query = url_encode(&format!(r#"sum(count_over_time({{app=~"{app}"}}[200h]))"#));
         let response = server.get_json(&format!("/loki/api/v1/query?query={query}"));
-        response["data"]["result"][0]["value"][1].as_str().unwrap().to_owned()
+        response["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned()
     };
     assert_eq!(count(&server, ".+"), "3");
-    wait_for_table(&server, |t| t["rows"] == 3);
-    assert_eq!(count(&server, ".+"), "3");
 
-    // Another process reads the expired entries from the archive.
-    let reader_dir = tempfile::tempdir().unwrap();
+    // Another process reads the expired entries from the archive. It must not find data files without a Delta
+    // log, which it would take for corruption.
+    poll_until(|| archive.join("fake/_delta_log/00000000000000000000.json").exists(), || server.log());
     let storage =
         format!("common: {{storage: {{filesystem: {{chunks_directory: {}}}}}}}\n", archive.display());
-    let reader = start_with(reader_dir.path(), &storage, "");
-    assert_eq!((count(&reader, ".+").as_str(), count(&reader, "long").as_str()), ("2", "1"));
+    // Each attempt starts a new reader, because a standalone server caches its snapshot.
+    let archived = || {
+        let reader_dir = tempfile::tempdir().unwrap();
+        let reader = start_with(reader_dir.path(), &storage, "");
+        [".+", "long"].map(|app| count(&reader, app))
+    };
+    poll_until(|| archived() == ["2", "1"], || format!("{:?} {}", archived(), server.log()));
+
+    // The source table is committed before the archive, so retention has been applied to it.
+    wait_for_table(&server, |t| t["rows"] == 3);
+    assert_eq!(count(&server, ".+"), "3");
 }
 
 /// A field column stores the values of one JSON field beside the lines. A field that gets no column at flush

@@ -5,9 +5,8 @@
 mod support;
 
 use serde_json::{Value, json};
+use skald_model::time::{DAY, SECOND};
 use support::{Server, now};
-
-const SECOND: i64 = 1_000_000_000;
 
 /// Formats a timestamp as Grafana's apps do.
 fn rfc3339(nanos: i64) -> String {
@@ -80,6 +79,8 @@ fn push_services(server: &Server, start: i64, lines: i64) {
 fn serves_grafana_requests() {
     let (_dir, server) = Server::start_temp(&["--set", "limits_config.max_query_series=5"]);
     let start = now() / SECOND * SECOND - 600 * SECOND;
+    // Entries on both sides of midnight would be flushed to two blocks, which doubles the chunk count.
+    let start = start.min((start / DAY + 1) * DAY - 60 * SECOND);
     push_services(&server, start, 30);
     let grafana = Grafana { server, start, end: start + 60 * SECOND };
     for phase in ["memory", "table"] {

@@ -109,7 +109,10 @@ fn inspects_block() {
         blocks.iter().find(|(name, _)| name.ends_with(".parquet") && !name.contains("_delta_log")).unwrap();
     let output = run(&["block", "inspect", block]);
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success() && text.contains("1 streams") && text.contains("app=\"test\""), "{text}");
+    assert!(
+        output.status.success() && text.contains("1 row group, 1 stream\n") && text.contains("app=\"test\""),
+        "{text}"
+    );
     let error = expect_failure(&["block", "inspect", "Cargo.toml"]);
     assert!(error.contains("Cargo.toml is not a valid Skald block"), "{error}");
 }
@@ -224,16 +227,27 @@ fn not_ready_while_object_store_is_unreachable() {
 fn rejects_second_process_on_same_data_directory() {
     let (dir, server) = Server::start_temp(&[]);
     server.push(&[(now(), "one")]);
-    // The running server writes its heartbeat and its patterns in the background.
+    // The running server writes its WAL watermarks and its patterns in the background.
     let wal_files = || {
         let all = list_files(&dir.path().join("wal")).into_iter();
-        all.filter(|(path, _)| !path.contains("patterns")).collect::<Vec<_>>()
+        all.filter(|(path, _)| !path.contains("patterns") && !path.contains("covered")).collect::<Vec<_>>()
     };
     let before = wal_files();
     let error = expect_failure(&["serve", "--listen", "127.0.0.1:0", "--data", dir.path().to_str().unwrap()]);
     assert!(error.contains("in use by another process"), "{error}");
     assert_eq!(wal_files(), before);
     assert_eq!(server.lines(), ["one"]);
+}
+
+#[test]
+fn ignores_environment_variable_that_is_not_utf8() {
+    use std::os::unix::ffi::OsStrExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("tables")).unwrap();
+    let mut command = skald(&["retention", "plan", "--data", dir.path().to_str().unwrap()]);
+    let output = command.env("OTHER", std::ffi::OsStr::from_bytes(b"\xff")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

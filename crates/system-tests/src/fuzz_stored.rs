@@ -96,7 +96,10 @@ fn run_round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
         push(&client, BYSTANDER, n)?;
         // Any status is acceptable, but the server must respond.
         client.get_as(VICTIM, "/loki/api/v1/query_range", &[("query", r#"{app="x"}"#)])?;
-        client.flush().or_else(|e| if n == 3 { Ok(()) } else { Err(e) }).ok();
+        // A flush of all tenants may fail because of the victim, but that of the bystander must succeed.
+        client.flush().ok();
+        let flush = client.post_as(BYSTANDER, "/flush/tenant", "text/plain", b"")?;
+        ensure!(flush.status == 204, "bystander's flush returned status {}: {}", flush.status, flush.text());
         let query = [("query", r#"sum(count_over_time({app="x"}[1h]))"#)];
         let found = client.get_as(BYSTANDER, "/loki/api/v1/query", &query)?.json()?;
         let found = found["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned();

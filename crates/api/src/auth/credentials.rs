@@ -91,6 +91,12 @@ impl PasswordVerifier {
         }
     }
 
+    /// Makes a test independent of the number of cores.
+    #[cfg(test)]
+    pub(super) fn set_max_concurrency(&mut self, max_concurrency: usize) {
+        self.max_concurrency = max_concurrency;
+    }
+
     /// Returns the account of `user` if the password is valid. `peer` is the client's address.
     pub(super) async fn verify(
         &self,

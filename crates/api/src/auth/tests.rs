@@ -120,7 +120,8 @@ async fn reload_invalidates_cached_password() {
 
 #[tokio::test]
 async fn invalid_password_flood_does_not_starve_other_clients() {
-    let (_dir, auth) = load_auth(&users_yaml());
+    let (_dir, mut auth) = load_auth(&users_yaml());
+    Arc::get_mut(&mut auth).unwrap().verifier.set_max_concurrency(1);
     let log_in = |host: u8, user: &str, password: String| {
         let value = HeaderValue::from_str(&basic(user, &password)).unwrap();
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);

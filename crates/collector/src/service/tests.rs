@@ -100,6 +100,14 @@ async fn wait_until(condition: impl Fn() -> bool) -> bool {
     tokio::time::timeout(TIMEOUT, waiting).await.is_ok()
 }
 
+/// Waits for a list request followed by a watch, ignoring the first `skip` requests. A pod that is deleted
+/// before the list cannot be discovered.
+async fn wait_for_list_and_watch(api: &TestServer, skip: usize) {
+    let is_watch = |request: &String| request.contains("watch=true");
+    let is_watching = || api.requests().into_iter().skip(skip).skip_while(is_watch).any(|r| is_watch(&r));
+    assert!(wait_until(is_watching).await, "{:?}", api.requests());
+}
+
 fn pod(index: usize, status: &Value) -> Value {
     json!({
         "metadata": {"namespace": "n", "name": format!("p{index}"), "uid": format!("u{index}"), "labels": {"app": "x"}},
@@ -130,6 +138,7 @@ async fn delivers_all_lines_of_short_lived_pods() {
         api.url()
     );
     let service = start(dir.path(), &url, &jobs).await;
+    wait_for_list_and_watch(&api, 0).await;
     for index in 0..PODS {
         let pod_dir = dir.path().join(format!("pods/n_p{index}_u{index}/main"));
         append(&pod_dir.join("0.log"), "first\n");
@@ -143,7 +152,9 @@ async fn delivers_all_lines_of_short_lived_pods() {
             // Catch up first: pods whose watch history expires before it is read cannot be discovered.
             40 => {
                 wait_for(&received, 2 * (index + 1)).await;
+                let requests = api.requests().len();
                 api.compact();
+                wait_for_list_and_watch(&api, requests).await;
             }
             _ => {}
         }

@@ -15,7 +15,7 @@ use skald_runtime::clock::ManualClock;
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
-use super::{Entry, Fault, MemoryTable, Node, START, config};
+use super::{Entry, Fault, MemoryTable, Node, START, config_without_patterns};
 use crate::Config;
 use crate::takeover::{RankFn, ReplicaRanker};
 use crate::test_util::{TestEntry, batch, entries, tenant};
@@ -40,19 +40,28 @@ struct Cluster {
     nodes: Vec<Option<Node>>,
     sequence: u64,
     pushed: BTreeSet<Entry>,
-    /// Nanoseconds that the manual clock advances per 5 ms of real time during a flush.
-    clock_step: i64,
+    pace: ClockPace,
+}
+
+/// How the manual clock advances during a flush, in nanoseconds.
+struct ClockPace {
+    /// The advance per 5 ms of real time.
+    step: i64,
+    /// The maximum advance per flush. The takeover delay is 5 s per rank.
+    max_advance: i64,
 }
 
 /// Fast enough that a briefly delayed replica may have its streams taken over.
-const FAST_CLOCK: i64 = SECOND / 4;
-/// Slow enough that no takeover from a live replica occurs.
-const SLOW_CLOCK: i64 = SECOND / 50;
+const FAST_CLOCK: ClockPace = ClockPace { step: SECOND / 4, max_advance: i64::MAX };
+/// Gives primaries over a second to flush, and stops before rank 2 can compete with rank 1 for a takeover.
+const SLOW_CLOCK: ClockPace = ClockPace { step: SECOND / 50, max_advance: 9 * SECOND };
+/// No takeover occurs.
+const FROZEN_CLOCK: ClockPace = ClockPace { step: 0, max_advance: 0 };
 
 impl Cluster {
-    async fn start(members: usize, clock_step: i64) -> Self {
+    async fn start(members: usize, pace: ClockPace) -> Self {
         let mut cluster = Self {
-            clock_step,
+            pace,
             table: Arc::default(),
             clock: ManualClock::new(START),
             dirs: (0..members).map(|_| tempfile::tempdir().unwrap()).collect(),
@@ -70,7 +79,7 @@ impl Cluster {
         let config = Config {
             // Run housekeeping often. The manual clock determines when work is due.
             flush_interval: Duration::from_secs(1),
-            ..config(self.dirs[member].path())
+            ..config_without_patterns(self.dirs[member].path())
         };
         let ranker: Arc<dyn ReplicaRanker> =
             Arc::new(ModuloRanker { own_index: member, members: self.nodes.len() });
@@ -104,10 +113,11 @@ impl Cluster {
     async fn flush(&self, members: &[usize]) {
         let nodes = members.iter().filter_map(|m| self.nodes[*m].as_ref());
         let flushes = nodes.map(|node| async move { while node.ingester.flush(None).await.is_err() {} });
+        let end = self.clock.now().saturating_add(self.pace.max_advance);
         let advance_clock = async {
             loop {
                 tokio::time::sleep(Duration::from_millis(5)).await;
-                self.clock.set(self.clock.now() + self.clock_step);
+                self.clock.set(end.min(self.clock.now() + self.pace.step));
             }
         };
         tokio::select! {
@@ -166,7 +176,7 @@ async fn push_to_all_streams(cluster: &mut Cluster, targets: &[usize], n: i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_flush_one_copy() {
-    let mut cluster = Cluster::start(3, SLOW_CLOCK).await;
+    let mut cluster = Cluster::start(3, FROZEN_CLOCK).await;
     for n in 0..20 {
         push_to_all_streams(&mut cluster, &ALL, n).await;
     }

@@ -145,6 +145,8 @@ fn run_case(root: &Path, expected: &[String], kind: usize, fault: Fault, rng: &m
     queries_succeed(&server, expected);
 
     let report = assert_succeeds(data, &["table", "repair"]);
+    // Queries use a cached snapshot, which the compactor refreshes.
+    server.wait_for_compaction_round();
     let lines = server.all_lines().unwrap();
     let lost: Vec<_> = expected.iter().filter(|line| !lines.contains(line)).collect();
     assert_eq!(lines.len() + lost.len(), expected.len(), "duplicate or resurrected lines: {report}");

@@ -13,6 +13,7 @@ mod support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
@@ -105,7 +106,9 @@ fn backdate(data: &Path) {
 impl Server {
     /// Pushes to `{app="…"}`, timestamped at the start of the day `days_ago`, or now if that is 0.
     fn push_lines(&self, app: &str, days_ago: i64, lines: &[impl AsRef<str>]) -> &Self {
-        let start = if days_ago == 0 { now() } else { (now() / DAY - days_ago) * DAY };
+        // Fixed once, so that `days_ago` means the same day before and after midnight.
+        static TODAY: LazyLock<i64> = LazyLock::new(|| now() / DAY);
+        let start = if days_ago == 0 { now() } else { (*TODAY - days_ago) * DAY };
         let values: Vec<_> =
             lines.iter().zip(start..).map(|(line, time)| json!([time.to_string(), line.as_ref()])).collect();
         let body = json!({"streams": [{"stream": {"app": app}, "values": values}]}).to_string();
