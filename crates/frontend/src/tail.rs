@@ -3,8 +3,8 @@
 //!
 //! The tail subscribes to the ingesters before it queries the existing entries, so that it misses none.
 //! Duplicates from this overlap and from replicas are removed by entry hash. When an ingester joins or
-//! rejoins the cluster, the tail subscribes to it and runs a catch-up query for the entries that it appended
-//! earlier.
+//! rejoins the cluster, the tail subscribes to it and runs a catch-up query for the time in which it had no
+//! subscription.
 //!
 //! # Backpressure
 //!
@@ -16,7 +16,7 @@ mod reorder;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub(crate) struct Settings {
 
 /// Interval between attempts to subscribe to an unreachable ingester.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A catch-up query starts this many nanoseconds before the subscription attempt.
+/// A catch-up query starts this many nanoseconds before the tail noticed the missing subscription.
 const CATCH_UP_MARGIN: i64 = 2 * SECOND;
 /// Maximum number of entries that a catch-up query returns.
 const CATCH_UP_LIMIT: usize = 1000;
@@ -109,6 +109,9 @@ struct RunningTail {
 struct Subscriptions {
     /// The ingesters with an active or pending subscription.
     names: HashSet<String>,
+    /// The start of the catch-up query for each ingester without an active subscription. Failed attempts keep
+    /// it, so that the query covers the entire disconnection.
+    catch_up_starts: HashMap<String, Timestamp>,
     streams: SelectAll<BoxStream<'static, IngesterEvent>>,
     connecting: FuturesUnordered<BoxFuture<'static, SubscribeAttempt>>,
     /// Queries for entries that ingesters appended before the tail subscribed to them.
@@ -149,6 +152,8 @@ impl TailContext {
     /// Subscribes to all ingesters in the view. Succeeds if any responds. The rest are retried later.
     async fn subscribe_all(&self, subscriptions: &mut Subscriptions) -> Result<()> {
         let view = self.frontend.topology.view();
+        let since = self.catch_up_start();
+        subscriptions.catch_up_starts.extend(view.ingesters().iter().map(|m| (m.name.clone(), since)));
         let replicas = self.frontend.replicas(&self.task.tenant, view.clone(), &Warnings::default());
         let requests = view.ingesters().iter().enumerate().map(|(position, m)| {
             let task = self.task.clone();
@@ -172,6 +177,11 @@ impl TailContext {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns the start of the catch-up query for a subscription that is missing as of now.
+    fn catch_up_start(&self) -> Timestamp {
+        self.frontend.clock.now().saturating_sub(CATCH_UP_MARGIN)
     }
 
     /// Removes entries that are already past retention on arrival. Delete requests are irrelevant here,
@@ -231,6 +241,7 @@ async fn fetch_entries(frontend: &Frontend, query: RangeQuery) -> Result<Vec<Log
 impl Subscriptions {
     fn add(&mut self, name: String, stream: TailStream) {
         self.names.insert(name.clone());
+        self.catch_up_starts.remove(&name);
         // Emit exactly one `End`, at the first error or at the end of the stream.
         let items = stream.map(Some).chain(stream::iter([None]));
         let items = items.scan(false, move |ended, item| {
@@ -249,6 +260,7 @@ impl Subscriptions {
     fn subscribe(&mut self, name: &str, service: Arc<dyn Ingester>, task: TailTask, since: Timestamp) {
         self.names.insert(name.to_owned());
         let name = name.to_owned();
+        let since = *self.catch_up_starts.entry(name.clone()).or_insert(since);
         self.connecting
             .push(async move { SubscribeAttempt { name, since, result: service.tail(task).await } }.boxed());
     }
@@ -265,7 +277,7 @@ impl RunningTail {
             }
             let due = self.reorder_buffer.due_at();
             let Self { context, subscriptions, retry, .. } = self;
-            let Subscriptions { names, streams, connecting, catch_ups } = subscriptions;
+            let Subscriptions { names, catch_up_starts, streams, connecting, catch_ups } = subscriptions;
             tokio::select! {
                 () = sleep_until(context.deadline) => {
                     return Err(Error::new(Kind::Timeout, "reached tail max duration limit"));
@@ -275,6 +287,7 @@ impl RunningTail {
                     IngesterEvent::End(name, error) => {
                         tracing::debug!(ingester = name, ?error, "ingester closed the tail stream");
                         names.remove(&name);
+                        catch_up_starts.insert(name, context.catch_up_start());
                     }
                 },
                 Some(attempt) = connecting.next(), if !connecting.is_empty() => self.on_subscribe_result(attempt),
@@ -300,7 +313,7 @@ impl RunningTail {
     /// Starts subscribing to each ingester in the view that has no active or pending subscription.
     fn subscribe_missing(&mut self) {
         let view = self.context.frontend.topology.view();
-        let since = self.context.frontend.clock.now().saturating_sub(CATCH_UP_MARGIN);
+        let since = self.context.catch_up_start();
         for member in view
             .ingesters()
             .iter()

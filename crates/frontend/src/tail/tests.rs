@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use skald_cluster::topology::Member;
 use skald_cluster::{Topology, View};
 use skald_model::ring::RingMember;
+use skald_model::time::SECOND;
 use skald_model::{Error, GroupVolume, Labels, Result, StreamId, TenantId};
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
@@ -20,6 +21,7 @@ use skald_rpc::tasks::{
     StreamStats, StreamsTask, VolumesTask,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend as _};
+use skald_runtime::clock::ManualClock;
 
 use crate::tests::{Row, entry, evaluate_logs, frontend_without_blocks, tenant};
 use crate::{Config, Frontend};
@@ -127,18 +129,15 @@ fn view(ingesters: &[&Arc<FakeIngester>]) -> View {
 
 fn tail_frontend(topology: &Arc<Topology>, max_duration: Duration) -> Frontend {
     let config = Config { tail_max_duration: max_duration, ..Config::default() };
-    frontend_without_blocks(&config, topology.clone())
+    Frontend { clock: Arc::new(ManualClock::new(NOW)), ..frontend_without_blocks(&config, topology.clone()) }
 }
 
 const HOUR: Duration = Duration::from_secs(3600);
+/// Midnight UTC, 2026-01-17.
+const NOW: i64 = 1_768_608_000 * SECOND;
 
 fn query(limit: usize, delay: Duration) -> TailQuery {
-    TailQuery { tenant: tenant(), query: r#"{app="a"}"#.into(), start: now() - 1_000_000_000, limit, delay }
-}
-
-fn now() -> i64 {
-    use skald_runtime::Clock as _;
-    skald_runtime::SystemClock.now()
+    TailQuery { tenant: tenant(), query: r#"{app="a"}"#.into(), start: NOW - SECOND, limit, delay }
 }
 
 /// Reads at least `count` entries and returns their timestamps relative to `base`.
@@ -154,7 +153,7 @@ async fn next_offsets(tail: &mut TailStream, count: usize, base: i64) -> Vec<i64
 #[tokio::test]
 async fn switches_from_history_to_live_without_gaps_or_duplicates() {
     let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
-    let t = now();
+    let t = NOW;
     a.append(&[(t, 0), (t + 1, 0), (t + 2, 0)]);
     // A second replica has one of these entries, and receives another while the tail starts.
     b.append(&[(t + 2, 0)]);
@@ -180,7 +179,7 @@ async fn deduplicates_replicas_with_different_batch_sizes() {
     let topology = Topology::new(view(&fakes.each_ref()));
     let frontend = tail_frontend(&topology, HOUR);
     let mut tail = frontend.tail(query(10, Duration::ZERO)).await.unwrap();
-    let t = now();
+    let t = NOW;
     let rows: Vec<Row> = (0..60).map(|i| (t + i / 2, i as u32)).collect();
     for (fake, batch_size) in fakes.iter().zip([1, 7, 60]) {
         for batch in rows.chunks(batch_size) {
@@ -199,7 +198,7 @@ async fn catches_up_on_new_and_restarted_ingesters() {
     let topology = Topology::new(view(&[&a]));
     let frontend = tail_frontend(&topology, HOUR);
     let mut tail = frontend.tail(query(10, Duration::ZERO)).await.unwrap();
-    let t = now();
+    let t = NOW;
     b.append(&[(t, 1)]);
     topology.publish(view(&[&a, &b]));
     assert_eq!(next_offsets(&mut tail, 1, t).await, [0], "expected the entry from the catch-up query");
@@ -214,6 +213,32 @@ async fn catches_up_on_new_and_restarted_ingesters() {
     assert_eq!(next_offsets(&mut tail, 1, t).await, [3]);
     b.append(&[(t + 4, 1)]);
     assert_eq!(next_offsets(&mut tail, 1, t).await, [4]);
+}
+
+#[tokio::test]
+async fn catch_up_covers_entire_disconnection() {
+    for is_down_at_start in [true, false] {
+        let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
+        let topology = Topology::new(view(&[&a, &b]));
+        let clock = ManualClock::new(NOW);
+        let frontend = Frontend { clock: Arc::new(clock.clone()), ..tail_frontend(&topology, HOUR) };
+        let refused = Error::unavailable("connection refused");
+        *b.tail_error.lock() = is_down_at_start.then(|| refused.clone());
+        let mut tail = frontend.tail(query(10, Duration::ZERO)).await.unwrap();
+        *b.tail_error.lock() = Some(refused);
+        b.crash();
+        assert!(tail.next().now_or_never().is_none());
+        b.append(&[(NOW, 1)]);
+
+        // Each view change triggers an attempt to subscribe. The first one fails.
+        clock.set(NOW + 60 * SECOND);
+        topology.publish(view(&[&a, &b]));
+        assert!(tail.next().now_or_never().is_none());
+        b.append(&[(NOW + 60 * SECOND, 1)]);
+        *b.tail_error.lock() = None;
+        topology.publish(view(&[&a, &b]));
+        assert_eq!(next_offsets(&mut tail, 1, NOW).await, [0, 60 * SECOND], "{is_down_at_start}");
+    }
 }
 
 #[tokio::test]
@@ -239,7 +264,7 @@ async fn reorders_late_entries_within_delay() {
     let topology = Topology::new(view(&[&a]));
     let frontend = tail_frontend(&topology, HOUR);
     let mut tail = frontend.tail(query(10, Duration::from_secs(3))).await.unwrap();
-    let t = now();
+    let t = NOW;
     a.append(&[(t + 2, 0), (t + 1, 0)]);
     let reading = next_offsets(&mut tail, 3, t);
     let late = async {
