@@ -23,6 +23,7 @@ jobs:
           - system-test fuzz-stored --seconds 900 --seed "$(date +%s)"
           - xtask sim --seeds 300 --from "$((GITHUB_RUN_NUMBER * 1000))"
           - test --profile ci -p skald-querier --test differential
+          - test --profile ci -p skald-sim --test differential
     env:
       SKALD_SEEDS: 1000
     runs-on: ubuntu-24.04

@@ -1,5 +1,6 @@
 //! Differential test of the read path: random tasks over random tables must return what a plain scan returns,
-//! whichever optimizations and caches serve them.
+//! whichever optimizations and caches serve them. `crates/sim/tests/differential.rs` covers the query frontend
+//! and the ingesters.
 //!
 //! `SKALD_SEEDS=N` runs N tables per test. A failure names its seed and its query.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
@@ -12,16 +13,15 @@ use std::sync::Arc;
 use skald_logql::Steps;
 use skald_model::removal::RemovalSpec;
 use skald_model::time::SECOND;
-use skald_model::{
-    Direction, Explain, Labels, LogEntry, Result, Step, TimeRange, Verdict, VolumeGroups, VolumeSpec,
-};
+use skald_model::{Direction, Explain, Labels, LogEntry, Step, TimeRange, Verdict, VolumeGroups, VolumeSpec};
 use skald_querier::{Config, Optimizations, Querier};
 use skald_removal::RemovalRules;
 use skald_rpc::Querier as _;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{EntryKey, FindEntriesTask, LogTask, MetricTask, StreamsTask, VolumesTask};
 
-use model::random::Generator;
+use model::compare::{compare_logs, compare_samples};
+use model::random::{Generator, seeds};
 use model::{
     Entry, Samples, Table, compile_metric, log_task, merge_results, metric_task, rewrite_options, scan_logs,
     scan_metric, tenant,
@@ -217,11 +217,6 @@ async fn volume_of_a_burst_survives_compaction() {
     assert_eq!(steps, [(0, 1, 4), (30, 2000, 8000), (83, 1, 4)]);
 }
 
-#[expect(clippy::disallowed_methods, reason = "longer runs set the number of seeds")]
-fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("SKALD_SEEDS").map_or(16, |count| count.parse().unwrap())
-}
-
 fn streams_task(range: TimeRange) -> StreamsTask {
     StreamsTask { tenant: tenant(), range, selectors: [].into(), removals: None }
 }
@@ -342,61 +337,6 @@ impl Fixture {
         let cached = [("results cache", &self.cached), ("warm results cache", &self.cached)];
         uncached.map(|(name, querier)| (name.as_str(), querier)).chain(cached)
     }
-}
-
-/// Describes how `actual` differs from the first `limit` of `expected`. Entries with equal timestamps must be in
-/// arrival order within a result stream, except for `duplicates`, which have arrived more than once.
-fn compare_logs(
-    actual: &[LogEntry],
-    expected: &[LogEntry],
-    limit: usize,
-    duplicates: &BTreeSet<EntryKey>,
-) -> Option<String> {
-    let key = |e: &LogEntry| EntryKey { stream: e.stream, timestamp: e.timestamp, hash: e.identity };
-    let (actual_by_key, expected_by_key): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        (actual.iter().map(|e| (key(e), e)).collect(), expected.iter().map(|e| (key(e), e)).collect());
-    for entry in actual {
-        let counterpart = expected_by_key.get(&key(entry));
-        if counterpart.is_none_or(|e| (&e.line, &e.labels) != (&entry.line, &entry.labels)) {
-            return Some(format!("got {entry:?}, expected {counterpart:?}"));
-        }
-    }
-    let first = &expected[..limit.min(expected.len())];
-    if actual_by_key.len() != actual.len()
-        || !actual.iter().map(|e| e.timestamp).eq(first.iter().map(|e| e.timestamp))
-    {
-        let missing = first.iter().find(|e| !actual_by_key.contains_key(&key(e)));
-        return Some(format!(
-            "got {} entries, expected {}, among them {missing:?}",
-            actual.len(),
-            first.len()
-        ));
-    }
-    let ties = |entries: &[LogEntry]| {
-        let mut ties: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for e in entries.iter().filter(|e| !duplicates.contains(&key(e))) {
-            ties.entry((e.timestamp, e.stream, e.labels.stream.clone())).or_default().push(e.identity);
-        }
-        ties
-    };
-    let expected_ties = ties(expected);
-    let unordered = ties(actual).into_iter().find(|(tie, order)| !expected_ties[tie].starts_with(order));
-    unordered.map(|(tie, _)| format!("entries are out of order at {tie:?}"))
-}
-
-/// Describes how two results differ, apart from rounding and the entry that a pipeline error names.
-fn compare_samples(actual: &Result<Samples>, expected: &Result<Samples>) -> Option<String> {
-    let (actual, expected) = match (actual, expected) {
-        (Ok(actual), Ok(expected)) => (actual, expected),
-        (Err(a), Err(b)) if [a, b].iter().all(|e| e.message.contains("pipeline error")) => return None,
-        _ => return Some(format!("got {:?}, expected {:?}", actual.as_ref().err(), expected.as_ref().err())),
-    };
-    let is_close =
-        |a: f64, b: f64| a == b || (a.is_nan() && b.is_nan()) || (a - b).abs() / a.abs().max(1.0) < 1e-7;
-    actual.keys().chain(expected.keys()).find_map(|key| match (actual.get(key), expected.get(key)) {
-        (Some(a), Some(b)) if is_close(*a, *b) => None,
-        (a, b) => Some(format!("got {a:?}, expected {b:?} for {key:?}")),
-    })
 }
 
 impl Report {

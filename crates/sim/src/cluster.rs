@@ -19,6 +19,7 @@ use skald_querier::Querier;
 use skald_removal::DeleteLists;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::Clock as _;
+use skald_storage::block::FieldOptions;
 use skald_storage::cache::CacheMetrics;
 use skald_storage::store::fault::{FaultConfig, FaultHandle, FaultStore};
 use skald_storage::store::retry::{RetryPolicy, RetryStore};
@@ -52,6 +53,12 @@ pub struct ClusterConfig {
     pub replication_factor: usize,
     /// Memory budget of each ingester, in bytes.
     pub memory_budget: u64,
+    /// Flush timing and out-of-order window of the ingesters.
+    pub ingester: skald_ingester::Config,
+    /// The field columns of flushed blocks, if any.
+    pub fields: Option<FieldOptions>,
+    /// The tenant's limits, except for the retention period.
+    pub limits: Limits,
     /// Retention period; zero disables retention.
     pub retention: Duration,
     /// Probability that an object store put takes 0.5 to 8 seconds.
@@ -69,6 +76,13 @@ impl Default for ClusterConfig {
             ingesters: vec!["a", "b", "c"],
             replication_factor: 3,
             memory_budget: 8 << 20,
+            // Entries are accepted up to half of `max_chunk_age`, two minutes, out of order.
+            ingester: skald_ingester::Config {
+                max_chunk_age: Duration::from_secs(240),
+                ..ingester_flush_config()
+            },
+            fields: None,
+            limits: Limits { max_entries_limit_per_query: 1 << 20, ..Limits::default() },
             retention: Duration::ZERO,
             slow_put_probability: 0.0,
             store_faults: FaultConfig {
@@ -140,9 +154,8 @@ impl Cluster {
         let network = Network::new(trace.clone());
         let store = Arc::new(InMemory::new());
         let limits = Limits {
-            max_entries_limit_per_query: 1 << 20,
             retention_period: i64::try_from(cluster_config.retention.as_nanos()).unwrap_or(i64::MAX),
-            ..Limits::default()
+            ..cluster_config.limits.clone()
         };
         let limits = Arc::new(limits);
         let store_faults = Arc::default();
@@ -222,6 +235,21 @@ impl Cluster {
     /// Returns the true simulated time, without any clock skew.
     pub fn now(&self) -> Timestamp {
         self.0.clock.now()
+    }
+
+    /// Returns the first distributor, `distributor-0`. The history does not record its pushes.
+    pub fn distributor(&self) -> &dyn skald_rpc::Distributor {
+        &self.0.distributors[0]
+    }
+
+    /// Returns the query frontend. Its results are not checked against the history.
+    pub fn frontend(&self) -> &dyn skald_rpc::QueryFrontend {
+        &self.0.frontend
+    }
+
+    /// Returns the delete request service. The history does not record its requests.
+    pub fn delete_requests(&self) -> &dyn skald_rpc::DeleteRequests {
+        &self.0.deletes
     }
 
     /// Returns the clock shared by both distributors.

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::SimClock;
-use crate::cluster::{CANCEL_PERIOD, Cluster, empty_topology, ingester_flush_config};
+use crate::cluster::{CANCEL_PERIOD, Cluster, empty_topology};
 use crate::rng;
 use crate::trace::trace_event;
 
@@ -234,9 +234,10 @@ impl Cluster {
                 clock: clock.clone(),
                 cancel_period: CANCEL_PERIOD,
             };
+            let fields = self.0.config.fields.clone();
             let open_table = move |instance: &Instance| -> Arc<dyn skald_ingester::table::Table> {
                 let table = DeltaTable::new(catalog, BlockOptions::default(), instance);
-                Arc::new(table.with_deletes(deletes))
+                Arc::new(table.with_deletes(deletes).with_fields(fields))
             };
             let ranker =
                 RingRanker { topology: topology.clone(), limits: limits.clone(), name: name.to_owned() };
@@ -277,10 +278,8 @@ impl Cluster {
             memory_budget: self.0.config.memory_budget,
             flush_op_backoff_max: Duration::from_secs(3),
             flush_abandon_after: Duration::from_secs(90),
-            // Entries are accepted up to half of this, two minutes, out of order.
-            max_chunk_age: Duration::from_secs(240),
             patterns: skald_ingester::patterns::Config { enabled: false, ..Default::default() },
-            ..ingester_flush_config()
+            ..self.0.config.ingester.clone()
         }
     }
 

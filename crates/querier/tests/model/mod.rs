@@ -1,6 +1,8 @@
 //! Writes entries to blocks, and evaluates queries on the same entries with a plain row-by-row scan.
+//! `crates/sim/tests/differential.rs` also includes this module.
 #![allow(dead_code, reason = "each test binary uses a subset of this module")]
 
+pub(crate) mod compare;
 pub(crate) mod random;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,6 +151,7 @@ impl Table {
             part: block.origin.part,
             sequence,
             min_received: block.origin.min_received,
+            max_received: block.origin.max_received,
             delete_generation: block.origin.delete_generation,
             min_ts: block.summary.min_ts,
             max_ts: block.summary.max_ts,

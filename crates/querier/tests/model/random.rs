@@ -113,19 +113,7 @@ impl Generator {
         // If not 0, compaction splits its output at multiples of this duration.
         let slice = self.pick(&[0, 0, 15 * MINUTE]);
         for flush in 0..flushes {
-            let span = 40 * MINUTE / flushes;
-            let range = TimeRange::new(START + flush * span, START + (flush + 1) * span);
-            let count = self.pick(&[3, 60, 250, 600]);
-            let mut entries = self.entries(count, range);
-            if !written.is_empty() && self.chance(late_percent) {
-                // A replica has a stretch of the same entries. Late entries collide with earlier timestamps.
-                let (first, copies) = (self.rng.usize(..written.len()), self.pick(&[0, 1, 30, 100]));
-                entries.extend(written[first..].iter().take(copies).cloned());
-                for _ in 0..self.pick(&[1, 2, 20]) {
-                    let earlier = &written[self.rng.usize(..written.len())];
-                    entries.push(self.entry(earlier.stream.clone(), earlier.timestamp));
-                }
-            }
+            let entries = self.batch(flush, flushes, &written, late_percent);
             written.extend_from_slice(&entries);
             let (options, fields, generation) = (self.block_options(), self.fields(), self.pick(&[0, 0, 1]));
             table.flush_with(entries, &options, fields, generation).await;
@@ -143,6 +131,31 @@ impl Generator {
         table
     }
 
+    /// Returns the entries of one of `batches` consecutive time ranges. With a probability of `late_percent`, they
+    /// also overlap `written`.
+    pub(crate) fn batch(
+        &mut self,
+        index: i64,
+        batches: i64,
+        written: &[Entry],
+        late_percent: u32,
+    ) -> Vec<Entry> {
+        let span = 40 * MINUTE / batches;
+        let range = TimeRange::new(START + index * span, START + (index + 1) * span);
+        let count = self.pick(&[3, 60, 250, 600]);
+        let mut entries = self.entries(count, range);
+        if !written.is_empty() && self.chance(late_percent) {
+            // A replica has a stretch of the same entries. Late entries collide with earlier timestamps.
+            let (first, copies) = (self.rng.usize(..written.len()), self.pick(&[0, 1, 30, 100]));
+            entries.extend(written[first..].iter().take(copies).cloned());
+            for _ in 0..self.pick(&[1, 2, 20]) {
+                let earlier = &written[self.rng.usize(..written.len())];
+                entries.push(self.entry(earlier.stream.clone(), earlier.timestamp));
+            }
+        }
+        entries
+    }
+
     fn block_options(&mut self) -> BlockOptions {
         BlockOptions {
             line_page_bytes: self.pick(&[600, 4000, 4000, 256 << 10]),
@@ -152,7 +165,7 @@ impl Generator {
         }
     }
 
-    fn fields(&mut self) -> Option<FieldOptions> {
+    pub(crate) fn fields(&mut self) -> Option<FieldOptions> {
         let mut names =
             |percent| NAMES.iter().filter(|_| self.chance(percent)).map(|n| n.to_string()).collect();
         let (queried, excluded) = (names(10), names(7));
@@ -282,17 +295,17 @@ impl Generator {
     /// streams.
     pub(crate) fn removals(&mut self) -> Arc<RemovalSpec> {
         let generation = self.rng.u64(..3);
-        let delete = |generation| {
-            let selector = self.pick(&[r#"{app=~".+"}"#, r#"{app="json"}"#, r#"{pod="1"}"#]);
-            let filter =
-                self.pick(&["", "", r#"|= "secret""#, r#"| json | user="eve""#, r#"| level="error""#]);
-            let query = format!("{selector} {filter}").into();
-            DeleteRule { generation, accepted: self.rng.i64(0..7), range: self.range(), query }
-        };
-        let deletes = (1..=generation).map(delete).collect();
+        let deletes = (1..=generation).map(|generation| self.delete_rule(generation)).collect();
         let mut cutoff = || if self.chance(50) { NEVER } else { START + self.rng.i64(0..900) * SECOND };
         let cutoffs = vec![CutoffRule { selector: r#"{app="logfmt"}"#.into(), cutoff: cutoff() }];
         Arc::new(RemovalSpec { generation, deletes, cutoffs, cutoff: cutoff() })
+    }
+
+    pub(crate) fn delete_rule(&mut self, generation: u64) -> DeleteRule {
+        let selector = self.pick(&[r#"{app=~".+"}"#, r#"{app="json"}"#, r#"{pod="1"}"#]);
+        let filter = self.pick(&["", "", r#"|= "secret""#, r#"| json | user="eve""#, r#"| level="error""#]);
+        let query = format!("{selector} {filter}").into();
+        DeleteRule { generation, accepted: self.rng.i64(0..7), range: self.range(), query }
     }
 
     pub(crate) fn range(&mut self) -> TimeRange {
@@ -511,6 +524,11 @@ impl Generator {
             _ => format!("by ({})", self.name()),
         }
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "longer runs set the number of seeds")]
+pub(crate) fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("SKALD_SEEDS").map_or(16, |count| count.parse().unwrap())
 }
 
 /// Escapes text for a string in JSON, logfmt or LogQL.
