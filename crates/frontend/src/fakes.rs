@@ -238,11 +238,16 @@ impl Ingester for FakeIngester {
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
         self.handle_call("metric").await?;
         self.record_task(&task.removals);
-        let is_included =
-            |e: &FakeEntry| !source.skip.contains(&e.stream_id()) && !source.exclude.contains(&e.key());
+        let is_included = |e: &FakeEntry| {
+            source.range.contains(e.timestamp)
+                && !source.skip.contains(&e.stream_id())
+                && !source.exclude.contains(&e.key())
+        };
         let read_lsn = source.read_lsn.unwrap_or(u64::MAX);
-        let result =
-            evaluate_metric(|| self.unflushed(read_lsn).into_iter().filter(is_included).collect(), &task);
+        let entries: Vec<_> = self.unflushed(read_lsn).into_iter().filter(is_included).collect();
+        let mut result = evaluate_metric(|| entries.clone(), &task);
+        result.stats.ingesters = 1;
+        result.stats.streams = entries.chunk_by(|a, b| a.stream == b.stream).count() as u64;
         self.apply_pending();
         Ok(result)
     }
@@ -259,9 +264,9 @@ impl Ingester for FakeIngester {
         self.handle_call("entry_keys").await?;
         self.record_task(&task.removals);
         let is_selected =
-            |e: &&FakeEntry| task.streams.contains(&e.stream_id()) && task.range.contains(e.timestamp);
+            |e: &&FakeEntry| task.range.contains(e.timestamp) && task.streams.contains(&e.stream_id());
         let unflushed = self.unflushed(read_lsn);
-        let found = unflushed.iter().filter(is_selected).map(FakeEntry::key).collect();
+        let found = unflushed.iter().filter(is_selected).take(task.limit).map(FakeEntry::key).collect();
         self.apply_pending();
         Ok(found)
     }
@@ -358,7 +363,7 @@ impl Querier for FakeQuerier {
         // Like a real querier, count an entry only in the earliest block that has it.
         let mut counted = BTreeSet::new();
         for block in &blocks {
-            let earlier = blocks.iter().chain(&others).filter(|b| b.min_received < block.min_received);
+            let earlier = blocks.iter().chain(&others).filter(|b| b.arrival() < block.arrival());
             counted.extend(&self.entries_in([block]) - &self.entries_in(earlier));
         }
         self.metric_tasks.lock().push((blocks, others));

@@ -14,7 +14,7 @@ use skald_model::{
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
 use skald_rpc::memory::QueryReservation;
-use skald_rpc::querier::BlockRef;
+use skald_rpc::querier::{Arrival, BlockRef};
 use skald_rpc::tasks::LogTask;
 use skald_rpc::{Ingester, Querier};
 use skald_storage::block::LineIndexKeys;
@@ -335,6 +335,7 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
         part: block.origin.part,
         sequence: 0,
         min_received: block.origin.min_received,
+        max_received: block.origin.max_received,
         delete_generation: block.origin.delete_generation,
         min_ts: block.summary.min_ts,
         max_ts: block.summary.max_ts,
@@ -390,9 +391,10 @@ impl BlockQueue {
     }
 }
 
-/// Orders blocks by arrival. Within one second, the names of an ingester's blocks ascend.
-fn arrival(block: &BlockEntry) -> (i64, i64, &str) {
-    (block.origin.min_received, block.origin.max_received, &block.path)
+/// Equals [`BlockRef::arrival`], without the allocations of a [`BlockRef`] for each candidate.
+fn arrival(block: &BlockEntry) -> Arrival<'_> {
+    let origin = &block.origin;
+    Arrival { min_received: origin.min_received, max_received: origin.max_received, path: &block.path }
 }
 
 #[cfg(test)]

@@ -5,7 +5,10 @@
 //! first returns a *listing*: its matching streams, each with a checksum of its entries, and the WAL position
 //! (`read_lsn`) that later requests read up to. From the listings, `replicas::plan` assigns each stream to an
 //! ingester. Where replicas *diverge* (their checksums differ) or overlap the table in time, single entries
-//! are compared by key, and the duplicates are excluded.
+//! are compared by key, and the duplicates are excluded; see [`unflushed`].
+
+mod merge;
+mod unflushed;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,37 +19,26 @@ use skald_logql::ast::{Expr, MetricExpr};
 use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Sample, Steps};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::metric_for_tenant;
-use skald_model::rendezvous::rank;
-use skald_model::{Error, Limits, QueryStats, Result, Selector, Step, StreamId, TenantId, TimeRange};
+use skald_model::{Limits, QueryStats, Result, Selector, Step, StreamId, TenantId, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
     InstantQuery, QueryData, QueryResponse, RangeQuery, Series, allows_partial_results,
 };
 use skald_rpc::ingester::{IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryReservation;
-use skald_rpc::tasks::{
-    EntryKey, EntryKeysTask, FindEntriesTask, MetricResult, MetricTask, StreamStats, StreamsTask,
-};
+use skald_rpc::tasks::{MetricResult, MetricTask, StreamStats, StreamsTask};
 use skald_rpc::{Ingester, Querier};
 use skald_runtime::pool::Cancellation;
 use skald_storage::table::{BlockEntry, Snapshot};
 
+use self::merge::Merged;
 use crate::admission::{check_bytes, check_cardinality, total_bytes};
 use crate::log_query::{apply_range_limits, block_ref};
 use crate::metadata::{TableStreams, group_by_querier};
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
-use crate::replicas::{KeysBySource, Plan, Replicas, Source, Warnings};
-use crate::{Frontend, metadata, replicas};
-
-/// Maximum number of times that the ingesters' streams are listed again because too many entries diverge.
-const MAX_DIVERGENCE_RETRIES: usize = 2;
-/// Encoded partial aggregates below this size are merged inline instead of on the work pool.
-const MAX_INLINE_MERGE_BYTES: usize = 256 << 10;
-/// If more entries than this are in divergent streams, the streams are listed again before comparing entries.
-const MAX_DIVERGENT_ENTRIES: u64 = 50_000;
-/// The number of entries that one task looks up in blocks. It bounds the task's size and memory.
-const MAX_LOOKUP_ENTRIES: usize = 64 << 10;
+use crate::replicas::{Replicas, Warnings};
+use crate::{Frontend, metadata};
 
 /// Runs a range metric query. Queriers and ingesters receive the canonical `text`, which parses identically
 /// for all tenants.
@@ -201,10 +193,8 @@ fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
 /// entries that are not in the snapshot.
 async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
     let mut stats = QueryStats::default();
-    let tenant = &attempt.task.tenant;
-    let mut reservation = attempt.frontend.memory.new_tenant_reservation(tenant);
     // Results are merged in order of arrival, which breaks ties in `first_over_time` and `last_over_time`.
-    let mut results = if attempt.replicas.is_single() {
+    let results = if attempt.replicas.is_single() {
         let listings = attempt.list_ingester_streams().await?;
         let speculative = attempt.aggregate_speculatively(&listings);
         let (speculative, tables) =
@@ -227,36 +217,9 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
         let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
         [blocks, unflushed].concat()
     };
-    let mut partials: Vec<_> = attempt.query.leaves().iter().map(|l| l.empty_aggregate()).collect();
-    // The reservation covers the merged aggregates and all results that are still encoded.
-    let mut encoded_bytes: usize = results.iter().map(|r| r.partials.len()).sum();
-    for result in results.drain(..) {
-        let merged_bytes: usize = partials.iter().map(PartialAggregate::memory_bytes).sum();
-        reservation.resize(encoded_bytes + merged_bytes).await?;
-        encoded_bytes -= result.partials.len();
-        stats.subqueries += 1;
-        stats.merge(&result.stats);
-        if result.partials.len() < MAX_INLINE_MERGE_BYTES {
-            merge_result(&mut partials, &result)?;
-            continue;
-        }
-        let merge = move |_: &Cancellation| merge_result(&mut partials, &result).map(|()| partials);
-        (partials, _) = attempt.frontend.pool.run_for(tenant, merge).await?;
-    }
-    reservation.resize(partials.iter().map(PartialAggregate::memory_bytes).sum()).await?;
-    Ok((partials, stats, reservation))
-}
-
-/// Decodes the partial aggregates of a task result and merges them into `partials`.
-fn merge_result(partials: &mut [PartialAggregate], result: &MetricResult) -> Result<()> {
-    let malformed = || Error::internal("malformed partial aggregates in task result");
-    let encoded_partials = MetricResult::unpack(&result.partials).ok_or_else(malformed)?;
-    for (merged, encoded) in partials.iter_mut().zip(encoded_partials) {
-        if !encoded.is_empty() {
-            merged.merge(PartialAggregate::decode(encoded).map_err(|_| malformed())?);
-        }
-    }
-    Ok(())
+    let mut merged = Merged::new(&attempt, stats);
+    merged.add(results).await?;
+    Ok((merged.partials, merged.stats, merged.reservation))
 }
 
 /// The stream listing of each responding ingester, with its position in the view (this attempt's list of
@@ -424,146 +387,6 @@ impl Attempt<'_> {
             check_bytes(bytes, self.limits)?;
         }
         Ok(())
-    }
-
-    /// Aggregates the ingesters' entries, deduplicated across replicas and against the table.
-    ///
-    /// `speculative` is the result of [`Self::aggregate_speculatively`]. It is reused if no entry has to be
-    /// excluded. Returns `None` if an ingester became unreachable during the attempt.
-    async fn aggregate_ingesters(
-        &self,
-        mut listings: StreamsByIngester,
-        mut tables: Vec<Arc<TableStreams>>,
-        speculative: Option<Vec<MetricResult>>,
-    ) -> Result<Option<Vec<MetricResult>>> {
-        let mut plan = self.plan(&listings, &tables);
-        // Replicas usually diverge only because a push is in flight, so a new listing often agrees.
-        for _ in 0..MAX_DIVERGENCE_RETRIES {
-            if plan.divergent_entries > MAX_DIVERGENT_ENTRIES {
-                (listings, tables) = self.list_streams().await?;
-                plan = self.plan(&listings, &tables);
-            }
-        }
-        let mut reservation = self.frontend.memory.new_tenant_reservation(&self.task.tenant);
-        let Some(compared) = self.fetch_keys(&listings, &plan, &mut reservation).await? else {
-            return Ok(None);
-        };
-        let mut exclude =
-            replicas::exclusions(compared, &plan.evaluators.keys().copied().collect::<Vec<_>>());
-        if speculative.is_some() && exclude.is_empty() {
-            return Ok(speculative);
-        }
-        let tasks = plan.evaluators.into_iter().map(|(n, skip)| {
-            let (position, listing) = &listings[n];
-            let source = MemorySource {
-                version: self.snapshot.version,
-                read_lsn: Some(listing.read_lsn),
-                skip: Arc::new(skip),
-                exclude: Arc::new(exclude.remove(&n).unwrap_or_default()),
-            };
-            let ingester = self.replicas.view().ingesters()[*position].service.clone();
-            (*position, async move { ingester.query_metric(self.task.clone(), source).await })
-        });
-        let results = self.replicas.query_assigned(tasks).await?;
-        Ok(results.map(|all| all.into_iter().map(|(_, result)| result).collect()))
-    }
-
-    /// Assigns the streams to ingesters. The plan identifies an ingester by its index in `listings`.
-    fn plan(&self, listings: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Plan {
-        let view = self.replicas.view();
-        let streams: Vec<&[StreamStats]> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
-        let table_bounds = |s: &StreamStats| {
-            let bounds = tables.iter().filter_map(|t| t.time_bounds(s));
-            bounds.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
-        };
-        let positions = |indexes: &[usize]| indexes.iter().map(|n| listings[*n].0).collect::<Vec<_>>();
-        let has_quorum_without =
-            |indexes: &[usize]| self.replicas.has_read_quorum_without(&positions(indexes));
-        // Rendezvous hashing on the query text spreads different queries across the ingesters.
-        let names = listings.iter().map(|(position, _)| &*view.ingesters()[*position].name);
-        let preference: Vec<usize> = rank(&self.task.query, names).collect();
-        replicas::plan(&streams, table_bounds, view.write_quorum(), has_quorum_without, &preference)
-    }
-
-    /// Fetches the keys of the ingesters' entries that `plan` compares, and looks them up in the table. The
-    /// cost thus depends on the unflushed entries, not on the size of the table. Returns `None` if an
-    /// ingester became unreachable during the attempt.
-    async fn fetch_keys(
-        &self,
-        listings: &StreamsByIngester,
-        plan: &Plan,
-        reservation: &mut QueryReservation,
-    ) -> Result<Option<KeysBySource>> {
-        let compared = Mutex::new((KeysBySource::new(), reservation));
-        let add = |source, keys: Vec<EntryKey>| {
-            let (by_source, reservation) = &mut *compared.lock();
-            // Computing the exclusions may copy the keys.
-            reservation.grow_to(reservation.bytes() + 2 * size_of_val(&keys[..]))?;
-            by_source.entry(source).or_default().extend(keys);
-            Ok::<_, Error>(())
-        };
-        let requests = listings.iter().enumerate().map(|(n, (position, listing))| {
-            let ingester = self.replicas.view().ingesters()[*position].service.clone();
-            let (add, streams) = (&add, plan.compared.get(&Source::Ingester(n)));
-            let fetch = async move {
-                for (range, streams) in
-                    streams.into_iter().flat_map(|streams| replicas::group_requests(streams))
-                {
-                    let (tenant, removals) = (self.task.tenant.clone(), self.task.removals.clone());
-                    let task = EntryKeysTask { tenant, range, streams, removals };
-                    add(
-                        Source::Ingester(n),
-                        ingester.entry_keys(task, self.snapshot.version, listing.read_lsn).await?,
-                    )?;
-                }
-                Ok(())
-            };
-            (*position, fetch)
-        });
-        if self.replicas.query_assigned(requests).await?.is_none() {
-            return Ok(None);
-        }
-
-        let in_table: HashMap<StreamId, TimeRange> =
-            plan.compared.get(&Source::Table).into_iter().flatten().copied().collect();
-        let may_be_in_table =
-            |key: &&EntryKey| in_table.get(&key.stream).is_some_and(|range| range.contains(key.timestamp));
-        let mut candidates: Vec<EntryKey> =
-            compared.lock().0.values().flatten().filter(may_be_in_table).copied().collect();
-        candidates.sort_unstable();
-        candidates.dedup();
-        for entries in candidates.chunks(MAX_LOOKUP_ENTRIES) {
-            add(Source::Table, self.find_in_table(entries).await?)?;
-        }
-        Ok(Some(compared.into_inner().0))
-    }
-
-    /// Returns those of `entries` that the table has.
-    async fn find_in_table(&self, entries: &[EntryKey]) -> Result<Vec<EntryKey>> {
-        let mut timestamps: Vec<_> = entries.iter().map(|key| key.timestamp).collect();
-        timestamps.sort_unstable();
-        let Some((first, last)) = timestamps.first().zip(timestamps.last()) else { return Ok(Vec::new()) };
-        // The entries match the query's selectors, so the selectors can prune blocks here too.
-        let (range, selectors) = (TimeRange::inclusive(*first, *last), self.selectors());
-        let has_timestamp = |block: &&Arc<BlockEntry>| {
-            !TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts)
-                .index_range(&timestamps)
-                .is_empty()
-        };
-        let blocks = self.snapshot.select(range, &selectors).filter(has_timestamp);
-        let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::new(blocks, &self.rules, range);
-        let send = |querier: Arc<dyn Querier>, blocks| {
-            let task = FindEntriesTask {
-                tenant: self.task.tenant.clone(),
-                entries: entries.to_vec(),
-                removals: removals.clone(),
-            };
-            async move { querier.find_entries(task, blocks).await }
-        };
-        let view = self.replicas.view();
-        Ok(metadata::fan_out_to_queriers(self.frontend, view, &self.task.tenant, blocks, send)
-            .await?
-            .concat())
     }
 
     /// Aggregates the table's entries. Each block goes whole to its preferred querier, which has it cached.

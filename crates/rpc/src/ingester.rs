@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::{Batch, GroupVolume, PushStamp, Result, StreamId, TenantId};
+use skald_model::{Batch, GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
 
 use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
@@ -34,6 +34,8 @@ pub struct MemorySource {
     pub version: i64,
     /// Read only entries up to this WAL position ([`IngesterStreams::read_lsn`]); `None` reads all.
     pub read_lsn: Option<u64>,
+    /// Read only entries in this range.
+    pub range: TimeRange,
     /// Streams to skip, because another source serves them.
     pub skip: Arc<HashSet<StreamId>>,
     /// Entries to skip, because they are duplicated in another source. Usually empty.
@@ -43,7 +45,7 @@ pub struct MemorySource {
 impl MemorySource {
     /// Selects all entries that are not in the table at `version`.
     pub fn at_version(version: i64) -> Self {
-        Self { version, read_lsn: None, skip: Arc::default(), exclude: Arc::default() }
+        Self { version, read_lsn: None, range: TimeRange::ALL, skip: Arc::default(), exclude: Arc::default() }
     }
 }
 

@@ -27,11 +27,13 @@ pub struct BlockRef {
     pub run: u64,
     /// The position of the block in that compaction's output.
     pub part: u32,
-    /// The block's position among the blocks of a log query, by arrival. It orders entries with equal
-    /// timestamps.
+    /// The block's position among the blocks of a log query, by [`Arrival`]. It orders entries with equal
+    /// timestamps. It is 0 in metric tasks, whose cache keys must not depend on the blocks of other tasks.
     pub sequence: u32,
     /// When the earliest entry was received, in seconds since the Unix epoch; 0 if unknown.
     pub min_received: i64,
+    /// When the latest entry was received, in seconds since the Unix epoch; 0 if unknown.
+    pub max_received: i64,
     /// The generation (version number) of the tenant's list of delete requests up to which all have been
     /// applied to the block.
     pub delete_generation: u64,
@@ -39,6 +41,24 @@ pub struct BlockRef {
     pub min_ts: Timestamp,
     /// Timestamp of the newest entry.
     pub max_ts: Timestamp,
+}
+
+impl BlockRef {
+    /// Returns the key that sorts blocks by arrival.
+    pub fn arrival(&self) -> Arrival<'_> {
+        Arrival { min_received: self.min_received, max_received: self.max_received, path: &self.path }
+    }
+}
+
+/// The sort key of a block in arrival order, oldest first. Fields compare in the order of their declaration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Arrival<'a> {
+    /// See [`BlockRef::min_received`].
+    pub min_received: i64,
+    /// See [`BlockRef::max_received`].
+    pub max_received: i64,
+    /// The block's path. Within one second, the names of an ingester's blocks ascend.
+    pub path: &'a str,
 }
 
 /// Runs query tasks over the blocks that the caller specifies.

@@ -162,6 +162,8 @@ pub struct EntryKeysTask {
     pub range: TimeRange,
     /// Only entries of these streams are collected.
     pub streams: Vec<StreamId>,
+    /// The maximum number of keys. A response with fewer is complete. Otherwise it is an arbitrary subset.
+    pub limit: usize,
     /// Delete and retention rules to apply; `None` if there are none.
     pub removals: Option<Arc<RemovalSpec>>,
 }

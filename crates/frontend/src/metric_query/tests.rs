@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use skald_cluster::Topology;
-use skald_model::{Kind, Limits, Result};
+use skald_model::{Kind, Limits, QueryStats, Result};
 use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::{InstantQuery, QueryData};
+use skald_rpc::memory::{QueryMemory, QueryMemoryConfig};
 use skald_rpc::querier::BlockRef;
 
+use super::unflushed::MAX_WINDOW_KEYS;
 use crate::fakes::{
     FakeEntry, FakeIngester, FakeQuerier, build_frontend, cluster, create_table, tenant, view,
 };
@@ -263,6 +265,42 @@ async fn reuses_speculative_result_unless_table_overlaps() {
     let (frontend, _) = cluster(&ingesters, &[entries(0, 0..6)], 1).await;
     assert!(counts_by_line(&frontend).await.unwrap().values().all(|n| *n == 1));
     assert_eq!(ingesters[0].calls.lock()[2..], ["streams", "metric", "entry_keys", "metric"]);
+}
+
+/// Counts all entries, with enough query memory for the keys of one and a half windows.
+async fn count_with_little_memory(mut frontend: Frontend) -> (usize, QueryStats) {
+    let max_query_bytes = (3 * MAX_WINDOW_KEYS * size_of::<skald_rpc::tasks::EntryKey>()) as u64;
+    frontend.memory =
+        QueryMemory::new(&QueryMemoryConfig { max_query_bytes, ..QueryMemoryConfig::default() });
+    let query = r#"sum(count_over_time({app=~".+"}[1s]))"#.into();
+    let response = frontend.query(InstantQuery { query, time: 1_000_000, ..base_query() }).await.unwrap();
+    let QueryData::Vector(series) = response.data else { panic!("expected a vector") };
+    (series[0].samples[0].1 as usize, response.stats)
+}
+
+#[tokio::test(start_paused = true)]
+async fn deduplicates_more_entries_than_fit_in_memory() {
+    // The ties at timestamp 150 alone exceed each replica's fraction of a window.
+    let stream = |s| entries(s, 0..300).into_iter().chain((1..240).map(move |number| entry(s, 150, number)));
+    let all: Vec<_> = (0..200).flat_map(stream).collect();
+    let replica = |n| FakeIngester::new(all.iter().zip(0..).filter(|(_, i)| i % 16 != n).map(|(e, _)| *e));
+    let ingesters = [0, 1, 2].map(replica);
+    let flushed = vec![entry(0, 5, 0), entry(0, 150, 7), entry(0, 295, 0), entry(0, 295, 1)];
+    let (frontend, _) = cluster(&ingesters, &[flushed], 3).await;
+    let (count, stats) = count_with_little_memory(frontend).await;
+    assert_eq!(count, all.len() + 1);
+    assert_eq!(stats.ingesters, 3);
+    assert!((200..=600).contains(&stats.streams), "{stats:?}");
+    assert_eq!(stats.subqueries as usize, 1 + call_counts(&ingesters, "metric").iter().sum::<usize>());
+}
+
+#[tokio::test]
+async fn reuses_speculative_result_if_no_window_has_duplicates() {
+    let end = 2 * MAX_WINDOW_KEYS as i64;
+    let ingesters = [FakeIngester::new(entries(0, 0..end))];
+    let (frontend, _) = cluster(&ingesters, &[vec![entry(0, 0, 1), entry(0, end, 1)]], 1).await;
+    assert_eq!(count_with_little_memory(frontend).await.0, end as usize + 2);
+    assert_eq!(call_counts(&ingesters, "metric"), [1]);
 }
 
 #[tokio::test]

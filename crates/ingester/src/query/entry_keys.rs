@@ -14,8 +14,8 @@ use skald_runtime::pool::Cancellation;
 use super::removals;
 use crate::segment::Segment;
 
-/// Returns the distinct keys of the task's entries up to the WAL position `read_lsn`, sorted. Their memory is
-/// charged to `reservation`.
+/// Returns the distinct keys of the task's entries up to the WAL position `read_lsn`, sorted, and at most
+/// `task.limit` of them. Their memory is charged to `reservation`.
 pub(crate) fn entry_keys(
     segments: &[Arc<Segment>],
     task: &EntryKeysTask,
@@ -26,7 +26,7 @@ pub(crate) fn entry_keys(
     let stream_ids: HashSet<StreamId> = task.streams.iter().copied().collect();
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
     let mut found = Vec::new();
-    for segment in segments {
+    'scan: for segment in segments {
         let batches = segment.batches();
         for stream in segment.streams().iter().filter(|s| stream_ids.contains(&s.id)) {
             cancellation.check()?;
@@ -37,11 +37,22 @@ pub(crate) fn entry_keys(
                     timestamp: row.timestamp,
                     hash: batches.identity(row),
                 });
+                // Only distinct keys count toward the limit, because a shorter response must be complete.
+                // Collecting twice the limit amortizes the sort.
+                if found.len() / 2 >= task.limit {
+                    reservation.grow_to(size_of_val(&found[..]))?;
+                    found.sort_unstable();
+                    found.dedup();
+                    if found.len() >= task.limit {
+                        break 'scan;
+                    }
+                }
             }
             reservation.grow_to(size_of_val(&found[..]))?;
         }
     }
     found.sort_unstable();
     found.dedup();
+    found.truncate(task.limit);
     Ok(found)
 }

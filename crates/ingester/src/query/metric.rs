@@ -1,8 +1,8 @@
 //! Metric queries over in-memory segments: one partial aggregate per range aggregation.
 //!
 //! The query frontend merges these with the partial aggregates of blocks and of other ingesters. So that no
-//! entry is counted twice, its [`MemorySource`] names the streams and entries to skip, and the WAL position
-//! up to which to read.
+//! entry is counted twice, its [`MemorySource`] names the streams and entries to skip, and the time range
+//! and WAL position to read.
 
 use std::sync::Arc;
 
@@ -73,7 +73,10 @@ fn aggregate(
     reserve: &mut dyn FnMut(usize) -> Result<()>,
 ) -> Result<Vec<u8>> {
     let MetricScan { segments, steps, memory_source, budget } = scan;
-    let range = leaf.time_range(steps);
+    let range = leaf.time_range(steps).intersect(&memory_source.range);
+    if range.is_empty() {
+        return Ok(Vec::new());
+    }
     let is_included = |id| !memory_source.skip.contains(&id);
     let sources = Sources::select(segments, &leaf.selector, range, delete_filter.rules(), is_included);
     let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);

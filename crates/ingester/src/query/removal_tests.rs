@@ -181,7 +181,7 @@ proptest! {
         prop_assert_eq!(found, counts);
 
         let ids: BTreeSet<StreamId> = segments.iter().flat_map(|s| s.streams()).map(|s| s.id).collect();
-        let task = EntryKeysTask { tenant, range, streams: ids.into_iter().collect(), removals };
+        let task = EntryKeysTask { tenant, range, streams: ids.into_iter().collect(), limit: usize::MAX, removals };
         let keys = entry_keys(&segments, &task, u64::MAX, &mut QueryMemory::default().new_reservation(), &cancellation);
         prop_assert_eq!(keys.unwrap().len(), expected.len());
     }

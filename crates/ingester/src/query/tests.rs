@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use skald_model::{Direction, LogEntry, PushStamp, TimeRange};
+use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tasks::{EntryKey, LogResult, LogTask, StreamsTask, VolumesTask};
 use std::collections::HashSet;
@@ -221,7 +222,6 @@ proptest! {
 fn range_aggregations_deduplicate_entries() {
     use skald_logql::metric::{PartialAggregate, QueryLimits, Steps};
     use skald_model::{EntryHash, LabelsRef, StreamId};
-    use skald_rpc::ingester::MemorySource;
     use skald_rpc::tasks::{MetricResult, MetricTask};
     const S: i64 = 1_000_000_000;
     let segments = [
@@ -259,6 +259,44 @@ fn range_aggregations_deduplicate_entries() {
     let in_table = EntryKey { stream: a.id, timestamp: S, hash: EntryHash::new(S, b"x", LabelsRef::EMPTY) };
     let excluded = run(&[], &[in_table]);
     assert_eq!(excluded.stats.post_filter_lines, 4, "both aggregations skip the excluded entry");
+}
+
+#[test]
+fn counts_only_distinct_keys_toward_limit() {
+    let mut segments: Vec<_> = (1..=4).map(|n| segment(n, &[("a", &[(1, "x", "")])])).collect();
+    segments.push(segment(5, &[("a", &[(2, "x", ""), (3, "x", "")])]));
+    let count_keys = |limit| {
+        let (range, streams) = (TimeRange::ALL, vec![segments[0].streams()[0].id]);
+        let task =
+            skald_rpc::tasks::EntryKeysTask { tenant: tenant("t"), range, streams, limit, removals: None };
+        let mut reservation = QueryMemory::default().new_reservation();
+        entry_keys(&segments, &task, u64::MAX, &mut reservation, &Cancellation::default()).unwrap().len()
+    };
+    assert_eq!([1, 2, 3, 4].map(count_keys), [1, 2, 3, 3]);
+}
+
+#[test]
+fn reads_only_range_of_memory_source() {
+    let segments = [segment(1, &[("a", &[(1, "x", ""), (2, "x", ""), (3, "x", ""), (4, "x", "")])])];
+    let logql = r#"count_over_time({app="a"}[1s])"#;
+    let (query, _) = parse_metric(logql, QueryBounds::default()).unwrap();
+    let task = skald_rpc::tasks::MetricTask {
+        tenant: tenant("t"),
+        query: logql.into(),
+        start: 3,
+        end: 3,
+        step: 0,
+        max_bytes: u64::MAX,
+        removals: None,
+    };
+    let count_lines = |start| {
+        let source = MemorySource { range: TimeRange::new(start, 9), ..MemorySource::at_version(-1) };
+        let mut reservation = QueryMemory::default().new_reservation();
+        let result =
+            query_metric(&segments, &query, &task, &source, &mut reservation, &Cancellation::default());
+        result.unwrap().stats.post_filter_lines
+    };
+    assert_eq!([2, 5].map(count_lines), [2, 0]);
 }
 
 #[test]

@@ -49,7 +49,7 @@ impl Aggregation<'_> {
             .collect();
         all.retain(|(block, _)| range.overlaps(block.min_ts, block.max_ts));
         // New blocks sort last, so they do not change the cache keys of older blocks.
-        all.sort_by_key(|(block, _)| (block.min_received, &block.path));
+        all.sort_by_key(|(block, _)| block.arrival());
         let hashes: Vec<u128> = all.iter().map(|(block, _)| block_fingerprint(&self.rules, block)).collect();
 
         // Sweep over the blocks by start time; `active` holds those that have not ended yet. Of two

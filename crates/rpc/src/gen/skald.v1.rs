@@ -206,6 +206,8 @@ pub struct BlockRef {
     pub part: u32,
     #[prost(uint32, tag = "14")]
     pub sequence: u32,
+    #[prost(sint64, tag = "15")]
+    pub max_received: i64,
 }
 /// A delete request, as applied at query time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -300,6 +302,9 @@ pub struct MetricTask {
     pub skip: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "14")]
     pub removals: ::core::option::Option<RemovalSpec>,
+    /// Ingesters only: the time range in which entries are read; unset reads all.
+    #[prost(message, optional, tag = "16")]
+    pub range: ::core::option::Option<TimeRange>,
 }
 /// One chunk of the encoded partial aggregates. The last chunk carries the stats.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -771,6 +776,9 @@ pub struct EntryKeysRequest {
     pub streams: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "6")]
     pub removals: ::core::option::Option<RemovalSpec>,
+    /// The maximum number of keys in the response; unset returns all.
+    #[prost(uint64, optional, tag = "7")]
+    pub limit: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FlushProgressRequest {}

@@ -12,7 +12,7 @@ use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Series};
 use crate::tasks::{EntryKey, StreamStats};
 
 /// Parses the tenant ID of a query, which may list several tenants separated by `|`.
-fn parse_tenants(id: &str) -> Result<TenantId> {
+pub(super) fn parse_tenants(id: &str) -> Result<TenantId> {
     TenantId::parse_multi(id).map_err(|e| e.context("malformed request"))
 }
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use skald_model::label_text::parse_printed_selector;
-use skald_model::{Error, Result, Selector};
+use skald_model::{Error, Result, Selector, TimeRange};
 
 use super::convert::{
     decode_entry_keys, direction_from_proto, direction_to_proto, encode_entry_keys, ids_from_proto,
@@ -25,6 +25,7 @@ pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
         size: b.size,
         footer_offset: b.tail_offset,
         min_received: b.min_received,
+        max_received: b.max_received,
         delete_generation: b.delete_generation,
         min_ts: b.min_ts,
         max_ts: b.max_ts,
@@ -46,6 +47,7 @@ pub(super) fn blocks_from_proto(blocks: &[proto::BlockRef]) -> Vec<BlockRef> {
         part: b.part,
         sequence: b.sequence,
         min_received: b.min_received,
+        max_received: b.max_received,
         delete_generation: b.delete_generation,
         min_ts: b.min_ts,
         max_ts: b.max_ts,
@@ -94,9 +96,16 @@ pub(super) fn querier_metric_task_to_proto(
 }
 
 pub(super) fn ingester_metric_task_to_proto(task: MetricTask, source: MemorySource) -> proto::MetricTask {
-    let MemorySource { version, read_lsn, skip, exclude } = source;
+    let MemorySource { version, read_lsn, range, skip, exclude } = source;
     let (skip, exclude) = (ids_to_proto(skip.iter()), encode_entry_keys(exclude.iter()));
-    proto::MetricTask { version, read_lsn, skip, exclude, ..metric_task_to_proto(task) }
+    proto::MetricTask {
+        version,
+        read_lsn,
+        range: range_to_proto(range),
+        skip,
+        exclude,
+        ..metric_task_to_proto(task)
+    }
 }
 
 /// Leaves the ingester's fields at their defaults.
@@ -112,6 +121,7 @@ fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
         max_bytes,
         exclude: bytes::Bytes::new(),
         read_lsn: None,
+        range: None,
         skip: Vec::new(),
         removals: removals_to_proto(removals),
     }
@@ -133,6 +143,7 @@ pub(super) fn memory_source_from_proto(task: &proto::MetricTask) -> Result<Memor
     Ok(MemorySource {
         version: task.version,
         read_lsn: task.read_lsn,
+        range: range_from_proto(task.range).unwrap_or(TimeRange::ALL),
         skip: Arc::new(ids_from_proto(&task.skip)),
         exclude: Arc::new(decode_entry_keys(&task.exclude)?),
     })
@@ -217,21 +228,23 @@ pub(super) fn entry_keys_to_proto(
     version: i64,
     read_lsn: u64,
 ) -> proto::EntryKeysRequest {
-    let EntryKeysTask { tenant, range, streams, removals } = task;
+    let EntryKeysTask { tenant, range, streams, limit, removals } = task;
     proto::EntryKeysRequest {
         tenant: tenant.as_str().to_owned(),
         version,
         read_lsn,
         range: range_to_proto(range),
         streams: ids_to_proto(streams.iter()),
+        limit: Some(limit as u64),
         removals: removals_to_proto(removals),
     }
 }
 
 pub(super) fn entry_keys_from_proto(req: proto::EntryKeysRequest) -> Result<(EntryKeysTask, i64, u64)> {
-    let proto::EntryKeysRequest { tenant: id, version, read_lsn, range, streams, removals } = req;
+    let proto::EntryKeysRequest { tenant: id, version, read_lsn, range, streams, limit, removals } = req;
     let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
-    let task = EntryKeysTask { tenant, range, streams, removals: removals_from_proto(removals)? };
+    let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+    let task = EntryKeysTask { tenant, range, streams, limit, removals: removals_from_proto(removals)? };
     Ok((task, version, read_lsn))
 }
 

@@ -317,7 +317,7 @@ fn volume_spec(groups: VolumeGroups) -> VolumeSpec {
 
 fn volume_query() -> VolumeQuery {
     VolumeQuery {
-        tenant: tenant(),
+        tenant: tenants(),
         query: "{app=\"a\"}".into(),
         start: -1,
         end: 7,
@@ -330,7 +330,7 @@ fn volume_query() -> VolumeQuery {
 
 fn fields_query() -> DetectedFieldsQuery {
     let query = "{app=\"a\"} | json".into();
-    DetectedFieldsQuery { tenant: tenant(), query, start: -1, end: 7, line_limit: 100, limit: 1000 }
+    DetectedFieldsQuery { tenant: tenants(), query, start: -1, end: 7, line_limit: 100, limit: 1000 }
 }
 
 fn series(points: usize) -> Vec<Series> {
@@ -343,6 +343,10 @@ fn series(points: usize) -> Vec<Series> {
 
 fn tenant() -> TenantId {
     TenantId::new("team-a").unwrap()
+}
+
+fn tenants() -> TenantId {
+    TenantId::parse_multi("team-a|team-b").unwrap()
 }
 
 fn batch() -> Batch {
@@ -392,6 +396,7 @@ fn blocks() -> Vec<BlockRef> {
         part: 2,
         sequence: 3,
         min_received: -3,
+        max_received: -2,
         delete_generation: 7,
         min_ts: -5,
         max_ts: 8,
@@ -435,7 +440,7 @@ fn streams_task() -> StreamsTask {
 
 fn entry_keys_task() -> EntryKeysTask {
     let streams = vec![StreamId(u64::MAX)];
-    EntryKeysTask { tenant: tenant(), range: TimeRange::new(1, 2), streams, removals: None }
+    EntryKeysTask { tenant: tenant(), range: TimeRange::new(1, 2), streams, limit: 7, removals: None }
 }
 
 fn metadata() -> MetadataRequest {
@@ -547,6 +552,7 @@ async fn ingester_client_matches_local_service() {
     let source = MemorySource {
         version: 4,
         read_lsn: Some(0),
+        range: TimeRange::new(-6, 11),
         skip: Arc::new(HashSet::from([StreamId(9)])),
         exclude: Arc::new(HashSet::from([EntryKey {
             stream: StreamId(3),
@@ -615,7 +621,7 @@ async fn frontend_client_matches_local_service() {
     assert_same_response!(fake, client, QueryFrontend, |s| s.label_names(metadata()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.label_values(metadata(), "app"));
     assert_same_response!(fake, client, QueryFrontend, |s| s.series(metadata()));
-    let query = PatternsQuery { tenant: tenant(), query: "{a=\"b\"}".into(), start: -3, end: 4, step: 7 };
+    let query = PatternsQuery { tenant: tenants(), query: "{a=\"b\"}".into(), start: -3, end: 4, step: 7 };
     assert_same_response!(fake, client, QueryFrontend, |s| s.patterns(query.clone()));
     let delay = Duration::from_millis(1500);
     let query = TailQuery { tenant: tenant(), query: "{app=\"a\"}".into(), start: -5, limit: 10, delay };
@@ -630,10 +636,8 @@ async fn frontend_client_matches_local_service() {
 
 #[tokio::test]
 async fn unreachable_peer_error_names_peer() {
-    // Bind and release a port to get an address with no listener.
-    let server = Server::bind("grpc", "127.0.0.1", 0, "x").await.unwrap();
-    let peer = server.address().to_string();
-    drop(server);
+    // Port 1 is outside the ephemeral range, so no concurrent test can listen on it.
+    let peer = "127.0.0.1:1".to_owned();
     let connection =
         Connection::new(&peer, &ClientConfig::default(), MessageLimits::default(), None).unwrap();
     let error = Ingester::flush(&IngesterClient::new(connection, "i"), None).await.unwrap_err();
@@ -691,6 +695,15 @@ fn deduplicates_label_sets_and_bounds_chunks() {
     }
     assert_eq!(sets, 2);
     assert!(chunks > 2);
+}
+
+#[test]
+fn holds_memory_reservation_while_sending_series() {
+    let memory = Arc::new(crate::memory::QueryMemory::default().new_reservation());
+    let response = QueryResponse::new(QueryData::Matrix(series(1)), stats());
+    let mut chunks = chunks::chunk_query_response(QueryResponse { memory: Some(memory.clone()), ..response });
+    chunks.next().unwrap();
+    assert_eq!(Arc::strong_count(&memory), 2);
 }
 
 #[test]

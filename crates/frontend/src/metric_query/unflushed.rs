@@ -1,0 +1,314 @@
+//! Aggregates the ingesters' entries, deduplicated across replicas and against the table.
+//!
+//! Entries are compared by key in *time windows*, oldest first, so that memory does not grow with their
+//! number. Duplicates have equal timestamps and thus share a window. The first window is all time. A window
+//! with too many keys is split in two.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use skald_model::rendezvous::rank;
+use skald_model::{QueryStats, Result, StreamId, TimeRange, Timestamp};
+use skald_rpc::Querier;
+use skald_rpc::ingester::MemorySource;
+use skald_rpc::memory::QueryReservation;
+use skald_rpc::tasks::{EntryKey, EntryKeysTask, FindEntriesTask, MetricResult, MetricTask, StreamStats};
+use skald_runtime::pool::Cancellation;
+use skald_storage::table::BlockEntry;
+
+use super::merge::Merged;
+use super::{Attempt, StreamsByIngester};
+use crate::metadata::{self, TableStreams};
+use crate::removals::RemainingBlocks;
+use crate::replicas::{self, KeysBySource, Plan, Source};
+
+/// Maximum number of times that the ingesters' streams are listed again because too many entries diverge.
+const MAX_DIVERGENCE_RETRIES: usize = 2;
+/// If more entries than this are in divergent streams, the streams are listed again before comparing entries.
+const MAX_DIVERGENT_ENTRIES: u64 = 50_000;
+/// The number of keys in a window, which is divided among the ingesters whose entries are compared.
+pub(super) const MAX_WINDOW_KEYS: usize = 128 << 10;
+/// The smallest fraction of a window's keys for one ingester. It bounds the round trips in a large cluster.
+const MIN_INGESTER_KEYS: usize = 16 << 10;
+/// Fewer keys than this are sorted inline instead of on the work pool.
+const MAX_INLINE_KEYS: usize = 4 << 10;
+/// The number of entries that one task looks up in blocks. It bounds the task's size and memory.
+const MAX_LOOKUP_ENTRIES: usize = 64 << 10;
+
+/// See [`Plan::compared`].
+type ComparedRanges = BTreeMap<Source, Vec<(StreamId, TimeRange)>>;
+/// The entries that each ingester must exclude, by its index in the listings.
+type Exclusions = BTreeMap<usize, HashSet<EntryKey>>;
+
+/// The keys of the ingesters' entries in a window.
+enum WindowKeys {
+    Complete(KeysBySource),
+    /// There are too many. The window must be split at this timestamp, which leaves neither part empty.
+    SplitAt(Timestamp),
+}
+
+/// An ingester that evaluates streams, and what it has read in earlier windows.
+struct Evaluator {
+    /// Its index in the listings.
+    index: usize,
+    skip: Arc<HashSet<StreamId>>,
+    is_counted: bool,
+    streams: u64,
+    bytes_read: u64,
+}
+
+impl Evaluator {
+    /// Records the statistics of a window, and removes from them what earlier windows have counted. Windows
+    /// mostly have the same streams, so the stream count is that of the window with the most.
+    fn record(&mut self, stats: &mut QueryStats) {
+        if std::mem::replace(&mut self.is_counted, true) {
+            stats.ingesters = 0;
+        }
+        stats.streams = stats.streams.saturating_sub(self.streams);
+        self.streams += stats.streams;
+        self.bytes_read += stats.head_bytes;
+    }
+}
+
+impl Attempt<'_> {
+    /// Aggregates the ingesters' entries, counting each once and none that the table has.
+    ///
+    /// `speculative` is the result of [`Self::aggregate_speculatively`]. It is reused if no entry has to be
+    /// excluded. Returns `None` if an ingester became unreachable during the attempt.
+    pub(super) async fn aggregate_ingesters(
+        &self,
+        mut listings: StreamsByIngester,
+        mut tables: Vec<Arc<TableStreams>>,
+        speculative: Option<Vec<MetricResult>>,
+    ) -> Result<Option<Vec<MetricResult>>> {
+        let mut plan = self.plan(&listings, &tables);
+        // Replicas usually diverge only because a push is in flight, so a new listing often agrees.
+        for _ in 0..MAX_DIVERGENCE_RETRIES {
+            if plan.divergent_entries > MAX_DIVERGENT_ENTRIES {
+                (listings, tables) = self.list_streams().await?;
+                plan = self.plan(&listings, &tables);
+            }
+        }
+        self.aggregate_windows(&listings, plan, speculative).await
+    }
+
+    /// Assigns the streams to ingesters. The plan identifies an ingester by its index in `listings`.
+    fn plan(&self, listings: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Plan {
+        let view = self.replicas.view();
+        let streams: Vec<&[StreamStats]> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
+        let table_bounds = |s: &StreamStats| {
+            let bounds = tables.iter().filter_map(|t| t.time_bounds(s));
+            bounds.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+        };
+        let positions = |indexes: &[usize]| indexes.iter().map(|n| listings[*n].0).collect::<Vec<_>>();
+        let has_quorum_without =
+            |indexes: &[usize]| self.replicas.has_read_quorum_without(&positions(indexes));
+        // Rendezvous hashing on the query text spreads different queries across the ingesters.
+        let names = listings.iter().map(|(position, _)| &*view.ingesters()[*position].name);
+        let preference: Vec<usize> = rank(&self.task.query, names).collect();
+        replicas::plan(&streams, table_bounds, view.write_quorum(), has_quorum_without, &preference)
+    }
+
+    /// Executes `plan` window by window. See [`Self::aggregate_ingesters`].
+    async fn aggregate_windows(
+        &self,
+        listings: &StreamsByIngester,
+        plan: Plan,
+        mut speculative: Option<Vec<MetricResult>>,
+    ) -> Result<Option<Vec<MetricResult>>> {
+        let Plan { evaluators, compared, .. } = plan;
+        let new_evaluator = |(index, skip)| Evaluator {
+            index,
+            skip: Arc::new(skip),
+            is_counted: false,
+            streams: 0,
+            bytes_read: 0,
+        };
+        let mut evaluators: Vec<_> = evaluators.into_iter().map(new_evaluator).collect();
+        // The entries before `start` are aggregated, and their results are in `merged`.
+        let (mut start, mut merged) = (TimeRange::ALL.start, None);
+        let mut windows = vec![TimeRange::ALL];
+        while let Some(window) = windows.pop() {
+            let mut reservation = self.frontend.memory.new_tenant_reservation(&self.task.tenant);
+            let keys = match self.fetch_keys(listings, &compared, window, &mut reservation).await? {
+                Some(WindowKeys::Complete(keys)) => keys,
+                Some(WindowKeys::SplitAt(middle)) => {
+                    windows
+                        .extend([TimeRange::new(middle, window.end), TimeRange::new(window.start, middle)]);
+                    continue;
+                }
+                None => return Ok(None),
+            };
+            let exclude = self.find_exclusions(keys, &compared, &evaluators, &mut reservation).await?;
+            if !exclude.is_empty() {
+                speculative = None;
+            } else if !windows.is_empty() || speculative.is_some() {
+                // A window without exclusions needs no tasks of its own: those of the next one cover it.
+                continue;
+            }
+            let range = TimeRange::new(start, window.end);
+            let Some(results) = self.evaluate(listings, &mut evaluators, range, exclude).await? else {
+                return Ok(None);
+            };
+            if range == TimeRange::ALL {
+                return Ok(Some(results));
+            }
+            drop(reservation);
+            merged.get_or_insert_with(|| Merged::new(self, QueryStats::default())).add(results).await?;
+            start = window.end;
+        }
+        match merged {
+            Some(merged) => Ok(Some(vec![merged.into_result().await?])),
+            None => Ok(speculative),
+        }
+    }
+
+    /// Fetches the keys of the ingesters' `compared` entries in `window`. Returns `None` if an ingester became
+    /// unreachable during the attempt.
+    async fn fetch_keys(
+        &self,
+        listings: &StreamsByIngester,
+        compared: &ComparedRanges,
+        window: TimeRange,
+        reservation: &mut QueryReservation,
+    ) -> Result<Option<WindowKeys>> {
+        let ingesters = compared.keys().filter(|source| **source != Source::Table).count();
+        // A window of one nanosecond cannot be split.
+        let limit = if window.start + 1 == window.end {
+            usize::MAX
+        } else {
+            (MAX_WINDOW_KEYS / ingesters.max(1)).max(MIN_INGESTER_KEYS)
+        };
+        let reservation = &Mutex::new(reservation);
+        let requests = listings.iter().enumerate().map(|(n, (position, listing))| {
+            let ingester = self.replicas.view().ingesters()[*position].service.clone();
+            let streams = compared.get(&Source::Ingester(n)).into_iter().flatten();
+            let mut streams: Vec<_> = streams.map(|(id, range)| (*id, range.intersect(&window))).collect();
+            streams.retain(|(_, range)| !range.is_empty());
+            let fetch = async move {
+                let mut keys = Vec::new();
+                for (range, streams) in replicas::group_requests(&streams) {
+                    let (tenant, removals) = (self.task.tenant.clone(), self.task.removals.clone());
+                    let task = EntryKeysTask { tenant, range, streams, limit: limit - keys.len(), removals };
+                    let received = ingester.entry_keys(task, self.snapshot.version, listing.read_lsn).await?;
+                    reserve_keys(&mut reservation.lock(), &received)?;
+                    keys.extend(received);
+                    if keys.len() >= limit {
+                        break;
+                    }
+                }
+                Ok((Source::Ingester(n), keys))
+            };
+            (*position, fetch)
+        });
+        let Some(responses) = self.replicas.query_assigned(requests).await? else { return Ok(None) };
+        let mut keys: KeysBySource = responses.into_iter().map(|(_, response)| response).collect();
+        if let Some(truncated) = keys.values_mut().find(|keys| keys.len() >= limit) {
+            let middle = truncated.len() / 2;
+            let (_, median, _) = truncated.select_nth_unstable_by_key(middle, |key| key.timestamp);
+            return Ok(Some(WindowKeys::SplitAt(median.timestamp.max(window.start + 1))));
+        }
+        Ok(Some(WindowKeys::Complete(keys)))
+    }
+
+    /// Looks up the ingesters' `keys` in the table, and returns the duplicates. The cost thus depends on the
+    /// unflushed entries, not on the size of the table.
+    async fn find_exclusions(
+        &self,
+        mut keys: KeysBySource,
+        compared: &ComparedRanges,
+        evaluators: &[Evaluator],
+        reservation: &mut QueryReservation,
+    ) -> Result<Exclusions> {
+        let in_table: HashMap<StreamId, TimeRange> =
+            compared.get(&Source::Table).into_iter().flatten().copied().collect();
+        let may_be_in_table =
+            |key: &&EntryKey| in_table.get(&key.stream).is_some_and(|range| range.contains(key.timestamp));
+        let mut candidates: Vec<EntryKey> =
+            keys.values().flatten().filter(may_be_in_table).copied().collect();
+        let (pool, tenant) = (&self.frontend.pool, &self.task.tenant);
+        let is_short = candidates.len() < MAX_INLINE_KEYS;
+        let sort = move |_: &Cancellation| {
+            candidates.sort_unstable();
+            candidates.dedup();
+            Ok(candidates)
+        };
+        let (candidates, _) = pool.run_inline_if(is_short, tenant, sort).await?;
+        for entries in candidates.chunks(MAX_LOOKUP_ENTRIES) {
+            let found = self.find_in_table(entries).await?;
+            reserve_keys(reservation, &found)?;
+            keys.entry(Source::Table).or_default().extend(found);
+        }
+        drop(candidates);
+        let order: Vec<_> = evaluators.iter().map(|evaluator| evaluator.index).collect();
+        let is_short = keys.values().map(Vec::len).sum::<usize>() < MAX_INLINE_KEYS;
+        let compare = move |_: &Cancellation| Ok(replicas::exclusions(keys, &order));
+        Ok(pool.run_inline_if(is_short, tenant, compare).await?.0)
+    }
+
+    /// Returns those of `entries` that the table has.
+    async fn find_in_table(&self, entries: &[EntryKey]) -> Result<Vec<EntryKey>> {
+        let mut timestamps: Vec<_> = entries.iter().map(|key| key.timestamp).collect();
+        timestamps.sort_unstable();
+        let Some((first, last)) = timestamps.first().zip(timestamps.last()) else { return Ok(Vec::new()) };
+        // The entries match the query's selectors, so the selectors can prune blocks here too.
+        let (range, selectors) = (TimeRange::inclusive(*first, *last), self.selectors());
+        let has_timestamp = |block: &&Arc<BlockEntry>| {
+            !TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts)
+                .index_range(&timestamps)
+                .is_empty()
+        };
+        let blocks = self.snapshot.select(range, &selectors).filter(has_timestamp);
+        let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::new(blocks, &self.rules, range);
+        let send = |querier: Arc<dyn Querier>, blocks| {
+            let task = FindEntriesTask {
+                tenant: self.task.tenant.clone(),
+                entries: entries.to_vec(),
+                removals: removals.clone(),
+            };
+            async move { querier.find_entries(task, blocks).await }
+        };
+        let view = self.replicas.view();
+        Ok(metadata::fan_out_to_queriers(self.frontend, view, &self.task.tenant, blocks, send)
+            .await?
+            .concat())
+    }
+
+    /// Runs the metric task on each evaluator, over its entries in `range`. Returns `None` if an ingester
+    /// became unreachable during the attempt.
+    async fn evaluate(
+        &self,
+        listings: &StreamsByIngester,
+        evaluators: &mut [Evaluator],
+        range: TimeRange,
+        mut exclude: Exclusions,
+    ) -> Result<Option<Vec<MetricResult>>> {
+        let tasks = evaluators.iter_mut().map(|evaluator| {
+            let (position, listing) = &listings[evaluator.index];
+            let source = MemorySource {
+                version: self.snapshot.version,
+                read_lsn: Some(listing.read_lsn),
+                range,
+                skip: evaluator.skip.clone(),
+                exclude: Arc::new(exclude.remove(&evaluator.index).unwrap_or_default()),
+            };
+            let max_bytes = self.task.max_bytes.saturating_sub(evaluator.bytes_read);
+            let task = MetricTask { max_bytes, ..self.task.clone() };
+            let ingester = self.replicas.view().ingesters()[*position].service.clone();
+            let run = async move {
+                let mut result = ingester.query_metric(task, source).await?;
+                evaluator.record(&mut result.stats);
+                Ok(result)
+            };
+            (*position, run)
+        });
+        let results = self.replicas.query_assigned(tasks).await?;
+        Ok(results.map(|all| all.into_iter().map(|(_, result)| result).collect()))
+    }
+}
+
+/// Adds `keys` to `reservation` twice, because computing the exclusions may copy them.
+fn reserve_keys(reservation: &mut QueryReservation, keys: &[EntryKey]) -> Result<()> {
+    reservation.grow_to(reservation.bytes() + 2 * size_of_val(keys))
+}
