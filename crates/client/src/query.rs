@@ -16,7 +16,7 @@ use crate::http::{Client, RetryMode};
 use crate::metric;
 use crate::output::{DisplayFlags, Printer};
 use crate::pagination::{PageRequest, Pager, parse_entry_limit};
-use crate::reporter::format_count;
+use crate::reporter::{format_count, format_quantity};
 use crate::response::{self, Entry, QueryResponse, QueryResult, QueryStats};
 use crate::session::Session;
 use crate::time;
@@ -222,11 +222,15 @@ fn print_stats(session: &Session, stats: &QueryStats) {
     let bytes = stats.total_bytes_processed;
     let rate = if stats.exec_time > 0.0 { bytes as f64 / stats.exec_time } else { 0.0 };
     let lines = [
-        format!("processed {} in {} lines", format_bytes(bytes), format_count(stats.total_lines_processed)),
         format!(
-            "matched   {} lines, returned {} entries",
-            format_count(stats.total_post_filter_lines),
-            format_count(stats.total_entries_returned)
+            "processed {} in {}",
+            format_bytes(bytes),
+            format_quantity(stats.total_lines_processed, "line", "lines")
+        ),
+        format!(
+            "matched   {}, returned {}",
+            format_quantity(stats.total_post_filter_lines, "line", "lines"),
+            format_quantity(stats.total_entries_returned, "entry", "entries")
         ),
         format!(
             "took      {:.3} s ({}/s), queued for {:.3} s",

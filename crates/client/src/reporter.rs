@@ -128,6 +128,11 @@ pub(crate) fn format_count(number: u64) -> String {
     HumanCount(number).to_string()
 }
 
+/// Formats `number` followed by the matching form of a noun, such as `1 entry` or `1,000 entries`.
+pub(crate) fn format_quantity(number: u64, singular: &str, plural: &str) -> String {
+    format!("{} {}", format_count(number), if number == 1 { singular } else { plural })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

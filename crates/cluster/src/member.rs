@@ -116,7 +116,7 @@ impl MemberInfo {
         format_incarnation(&self.name, self.generation)
     }
 
-    /// Returns `true` if the member is a running query frontend that has not yet acknowledged the given
+    /// Returns `true` if the member is a running query frontend that has not yet discovered the given
     /// ingester incarnation.
     pub(crate) fn has_not_discovered(&self, incarnation: &str) -> bool {
         let is_known =
@@ -229,7 +229,7 @@ mod tests {
         assert!(frontend(State::Joining, Some(&["a/1"])).has_not_discovered("a/2"), "generations differ");
         assert!(!frontend(State::Active, Some(&["b/1", "a/2"])).has_not_discovered("a/2"));
         assert!(!frontend(State::Left, Some(&[])).has_not_discovered("a/2"));
-        assert!(!frontend(State::Active, None).has_not_discovered("a/2"), "older versions never acknowledge");
+        assert!(!frontend(State::Active, None).has_not_discovered("a/2"), "older versions publish no list");
         assert!(!member(&[Role::Distributor], State::Active, Some(&[])).has_not_discovered("a/2"));
     }
 }

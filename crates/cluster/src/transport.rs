@@ -250,6 +250,6 @@ mod tests {
                 assert_eq!(to.recv().await.unwrap().envelope, syn(keys));
             }
         }
-        assert_eq!(receiver.rejected_packets.with_label_values(&["not signed"]).get(), 2);
+        assert_eq!(receiver.rejected_packets.with_label_values(&["not_signed"]).get(), 2);
     }
 }

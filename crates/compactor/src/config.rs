@@ -58,7 +58,8 @@ pub struct Config {
     /// and how long `skald table restore` can undo a rewrite.
     #[serde(with = "skald_runtime::units::duration")]
     pub retention_delete_delay: Duration,
-    /// How often vacuum lists a table's files to find unreferenced ones.
+    /// How often vacuum lists a table's files to find unreferenced ones. Capped at a quarter of
+    /// `retention_delete_delay`.
     #[serde(with = "skald_runtime::units::duration")]
     pub vacuum_interval: Duration,
 }

@@ -28,7 +28,7 @@ use crate::instance::Instance;
 use crate::lineage::Lineage;
 use crate::push_lists::PushListCache;
 use crate::segment::{DayRows, Segment};
-use crate::table::{FlushPart, PartWatermark, Table, TableWatermark};
+use crate::table::{FlushPart, PartCommit, PartWatermark, Table, TableWatermark};
 use crate::wal::Lsn;
 
 /// Maximum number of push lists that one call reads from the object store concurrently.
@@ -180,8 +180,9 @@ impl Table for DeltaTable {
         Ok(self.watermark_at(&snapshot))
     }
 
-    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64> {
+    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<PartCommit> {
         let built = self.build_blocks(tenant, part).await?;
+        let block_bytes = built.iter().map(|block| block.bytes.len() as u64).sum();
         let blocks = self.upload(tenant, built).await?;
         // Both kinds of commit are idempotent. A complete part is deduplicated by its last LSN (a Delta
         // transaction version), even after its blocks were compacted. A partial one is deduplicated by its
@@ -200,7 +201,7 @@ impl Table for DeltaTable {
             }
         };
         self.maintain(tenant).await;
-        Ok(committed.snapshot.version)
+        Ok(PartCommit { version: committed.snapshot.version, block_bytes })
     }
 }
 

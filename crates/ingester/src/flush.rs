@@ -135,9 +135,10 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
         let _permit = core.flush_limiter.acquire(&due.part).await;
         let timer = core.metrics.flush_seconds.start_timer();
         tenant.lock().sealed.begin_commit(&due);
-        let version = core.table.commit(&tenant.id, &due.part).await?;
+        let commit = core.table.commit(&tenant.id, &due.part).await?;
         timer.observe_duration();
-        version
+        core.metrics.flushed_bytes.inc_by(commit.block_bytes);
+        commit.version
     };
     core.metrics.flushes.with_label_values(&["success"]).inc();
     if due.taken_over > 0 {

@@ -48,6 +48,15 @@ pub enum PartWatermark {
     Partial(Option<Lsn>),
 }
 
+/// The outcome of committing a [`FlushPart`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartCommit {
+    /// A table version that contains the part.
+    pub version: i64,
+    /// The total file size of the part's blocks.
+    pub block_bytes: u64,
+}
+
 /// The tenants' tables, as seen by one ingester.
 #[async_trait]
 pub trait Table: Send + Sync + 'static {
@@ -66,11 +75,11 @@ pub trait Table: Send + Sync + 'static {
         since: i64,
     ) -> Result<TableWatermark>;
 
-    /// Writes and commits `part`. Returns a table version that contains it.
+    /// Writes and commits `part`.
     ///
     /// # Errors
     /// The commit may have succeeded despite an error. Call [`Table::read_push_lists`] to find out.
-    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64>;
+    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<PartCommit>;
 
     /// Returns the delete requests that the tenant's queries must apply.
     async fn delete_requests(&self, _tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {

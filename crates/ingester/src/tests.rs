@@ -19,7 +19,7 @@ use skald_storage::block::PushList;
 use tokio::sync::Notify;
 
 use crate::push_lists::PushListCache;
-use crate::table::{FlushPart, PartWatermark, Table, TableWatermark};
+use crate::table::{FlushPart, PartCommit, PartWatermark, Table, TableWatermark};
 use crate::takeover::ReplicaRanker;
 use crate::test_util::{TestEntry, batch, tenant};
 use crate::wal::{Lsn, WalConfig};
@@ -126,7 +126,7 @@ impl Table for TableHandle {
         Ok(stored.watermark(&self.writer))
     }
 
-    async fn commit(&self, id: &TenantId, part: &FlushPart) -> Result<i64> {
+    async fn commit(&self, id: &TenantId, part: &FlushPart) -> Result<PartCommit> {
         let gate = self.table.commit_gate.lock().clone();
         if let Some(gate) = gate {
             gate.notified().await;
@@ -160,7 +160,8 @@ impl Table for TableHandle {
             }
             block.version
         };
-        if fault == Some(Fault::LostResponse) { Err(injected_error()) } else { Ok(version) }
+        let commit = PartCommit { version, block_bytes: 100 };
+        if fault == Some(Fault::LostResponse) { Err(injected_error()) } else { Ok(commit) }
     }
 }
 
@@ -192,6 +193,11 @@ pub(crate) fn config(dir: &Path) -> Config {
         flush_op_backoff_max: Duration::from_millis(10),
         ..Config::default()
     }
+}
+
+/// Disables pattern mining, whose queue can keep batches in memory after they are flushed.
+fn config_without_patterns(dir: &Path) -> Config {
+    Config { patterns: crate::patterns::Config { enabled: false, ..Default::default() }, ..config(dir) }
 }
 
 impl Node {
@@ -311,12 +317,13 @@ async fn entries_visible_exactly_once_across_flush_and_restart() {
     assert_eq!(node.visible("t").await, all);
     node.crash().await;
 
-    let node = Node::start(config(dir.path()), &table).await;
+    let node = Node::start(config_without_patterns(dir.path()), &table).await;
     assert_eq!(node.visible("t").await, all, "replayed");
     node.ingester.flush(None).await.unwrap();
     assert_eq!((node.visible("t").await, table.version(&tenant("t"))), (all.to_vec(), 0));
     let metrics = &node.ingester.core.metrics;
     assert_eq!(metrics.memory_chunks.get(), 0, "flush should empty memory");
+    assert_eq!(metrics.flushed_bytes.get(), 100);
     assert_eq!(node.ingester.core.memory.used(), 0);
     node.push("t", &[("b", &[(START + 2, "four", "")])]).await.unwrap();
     node.crash().await;
@@ -333,9 +340,7 @@ async fn entries_visible_exactly_once_across_flush_and_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_commit_response_causes_no_duplicates() {
     let (dir, table) = storage();
-    // Disable pattern mining, whose queue would keep batches in memory.
-    let patterns = crate::patterns::Config { enabled: false, ..Default::default() };
-    let node = Node::start(Config { patterns, ..config(dir.path()) }, &table).await;
+    let node = Node::start(config_without_patterns(dir.path()), &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     table.inject_faults([Fault::LostResponse]);
     // Fails, unless a retry has already discovered the commit.
@@ -436,8 +441,11 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
 #[tokio::test(flavor = "multi_thread")]
 async fn applies_backpressure_when_memory_is_full_and_recovers() {
     let (dir, table) = storage();
-    let config =
-        Config { memory_budget: 32 << 10, memory_wait: Duration::from_millis(20), ..config(dir.path()) };
+    let config = Config {
+        memory_budget: 32 << 10,
+        memory_wait: Duration::from_millis(20),
+        ..config_without_patterns(dir.path())
+    };
     let node = Node::start(config, &table).await;
     let gate = Arc::new(Notify::new());
     *table.commit_gate.lock() = Some(gate.clone());
@@ -454,7 +462,7 @@ async fn applies_backpressure_when_memory_is_full_and_recovers() {
     assert!(error.retry_after.is_some());
     assert!(error.message.contains("ingester.memory_budget"), "{error}");
     *table.commit_gate.lock() = None;
-    gate.notify_waiters();
+    gate.notify_one();
     node.ingester.flush(None).await.unwrap();
     node.push("t", &[("a", &[(START + sent, &line, "")])]).await.unwrap();
     assert_eq!(node.visible("t").await.len() as i64, sent + 1);

@@ -131,11 +131,12 @@ pub(crate) fn check_fields(projection: &ColumnProjection, columns: &RowGroupColu
 }
 
 fn check_columns(projection: &ColumnProjection, columns: &RowGroupColumns) -> Decision {
+    let reject = |reason: String| Err(if columns.is_legacy() { LEGACY_BLOCK.to_owned() } else { reason });
     if let Some(name) = columns.unavailable_metadata(projection) {
-        return Err(format!("structured metadata {name} has no column"));
+        return reject(format!("structured metadata {name} has no column"));
     }
-    require(
-        projection.fields.is_none() || columns.has_fields(),
-        "the block was written without field columns",
-    )
+    if projection.fields.is_some() && !columns.has_fields() {
+        return reject("the block was written without field columns".to_owned());
+    }
+    Ok(())
 }

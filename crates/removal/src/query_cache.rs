@@ -77,11 +77,11 @@ impl CompiledQueryCache {
                     .ok_or_else(tenant_budget_error)?;
                 Ok(delete)
             });
-            Arc::new(delete.unwrap_or_else(|error| {
+            Arc::new(delete.unwrap_or_else(|_| {
                 self.quarantined.with_label_values(&[tenant.as_str()]).inc();
                 let generation = rule.generation;
-                let query = &*rule.query;
-                tracing::error!(%tenant, generation, query, %error, "failed to compile delete request, not applying it");
+                // The query and the error are omitted, because both can quote the text to be deleted.
+                tracing::error!(%tenant, generation, "delete request is invalid or over a limit, not applying it");
                 CompiledDelete::quarantined(rule)
             }))
         };

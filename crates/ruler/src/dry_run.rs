@@ -93,6 +93,12 @@ impl DryRun {
         self.groups.iter().map(|group| group.interval).min().unwrap_or(0)
     }
 
+    /// Returns the first time after `time` at which a group is due, or `Timestamp::MAX` if there are no groups.
+    pub fn next_evaluation(&self, start: Timestamp, time: Timestamp) -> Timestamp {
+        let next = |group: &Group| time.saturating_add(group.interval - (time - start) % group.interval);
+        self.groups.iter().map(next).min().unwrap_or(Timestamp::MAX)
+    }
+
     /// Evaluates the groups that are due at `time`, given that every group's schedule starts at `start`.
     pub async fn evaluate(&mut self, start: Timestamp, time: Timestamp) -> Vec<RuleOutcome> {
         let mut outcomes = vec![];
@@ -160,7 +166,7 @@ mod tests {
     #[tokio::test]
     async fn alert_goes_pending_fires_and_resolves() {
         let rules = "groups:\n- name: g\n  rules:\n  - alert: A\n    expr: 'rate({a=\"b\"}[1m]) > 0'\n    for: 2s\n    \
-                     annotations: {lines: '{{ samples 1 }}'}\n";
+                     annotations: {lines: '{{ samples 1 }}', more: '{{ samples 2 }}'}\n";
         let options = DryRunOptions { interval: SECOND, ..DryRunOptions::default() };
         let tenant = TenantId::new("t").unwrap();
         let mut dry_run =
@@ -175,5 +181,17 @@ mod tests {
         assert_eq!(seen, [none, none, none, pending, pending, firing, firing, none]);
         dry_run.evaluate(0, 3 * SECOND).await;
         assert_eq!(dry_run.alerts()[0].annotations["lines"], "0: {a=\"b\"} | app=\"x\"");
+        assert!(dry_run.alerts()[0].annotations["more"].contains("1: {"));
+    }
+
+    #[test]
+    fn schedules_groups_with_different_intervals() {
+        let rules = "groups:\n- {name: a, interval: 30s, rules: [{record: r, expr: '1'}]}\n\
+                     - {name: b, interval: 45s, rules: [{record: r, expr: '1'}]}\n";
+        let (groups, tenant) = (parse_file(rules).unwrap(), TenantId::new("t").unwrap());
+        let dry_run =
+            DryRun::new(&groups, &tenant, Arc::new(MockQueryClient), DryRunOptions::default()).unwrap();
+        let next = [0, 30, 45, 60].map(|second| dry_run.next_evaluation(0, second * SECOND) / SECOND);
+        assert_eq!(next, [30, 45, 60, 90]);
     }
 }

@@ -21,6 +21,9 @@ const MAX_QUERIES_PER_RULE: usize = 100;
 const MAX_LINES: usize = 100;
 const MAX_LINE_BYTES: usize = 2048;
 
+/// The text of a template query and, for a log query, the number of lines.
+type CacheKey = (String, Option<usize>);
+
 /// The output of one rule evaluation.
 #[derive(Debug, PartialEq)]
 pub(crate) enum RuleOutput {
@@ -107,7 +110,7 @@ impl Evaluator {
         series: &Labels,
         template_query: &TemplateQuery,
         time: Timestamp,
-        cache: &mut HashMap<String, QueryResult>,
+        cache: &mut HashMap<CacheKey, QueryResult>,
     ) -> QueryResult {
         let (query, lines) = match (template_query, &rule.line_source) {
             (TemplateQuery::Metric(query), _) => (query.clone(), None),
@@ -116,7 +119,8 @@ impl Evaluator {
             }
             (TemplateQuery::Lines(_), None) => return QueryResult::Lines(vec![]),
         };
-        if let Some(result) = cache.get(&query) {
+        let key = (query.clone(), lines.map(|(_, count)| count));
+        if let Some(result) = cache.get(&key) {
             return result.clone();
         }
         if cache.len() >= MAX_QUERIES_PER_RULE {
@@ -136,7 +140,7 @@ impl Evaluator {
             }
         };
         let result = result.unwrap_or_else(|error| QueryResult::Failed(error.message));
-        cache.insert(query, result.clone());
+        cache.insert(key, result.clone());
         result
     }
 }

@@ -52,10 +52,12 @@ pub(crate) const HTTP_TLS: &str = "server.http_tls_config";
 pub(crate) const GRPC_TLS: &str = "server.grpc_tls_config";
 pub(crate) const CLIENT_TLS: &str = "ingester_client.grpc_client_config";
 
-/// Returns the environment variables of the process.
+/// Returns the environment variables of the process, except those that are not valid UTF-8.
 #[expect(clippy::disallowed_methods, reason = "the environment is a configuration layer")]
 pub(crate) fn environment() -> Vec<(String, String)> {
-    std::env::vars().collect()
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
 }
 
 /// Returns the value of the environment variable `name`.

@@ -7,10 +7,9 @@ use prometheus::Registry;
 use skald_model::{TenantId, TenantLimits as _};
 use skald_removal::plan::{RetentionPlan, plan};
 use skald_runtime::{Clock as _, SystemClock};
-use skald_storage::store::{self, StoreConfig};
-use skald_storage::table::Catalog;
 
 use crate::config::{Config, Overrides};
+use crate::stores::{self, Access};
 
 /// Describes what retention under `config` would remove from the tables of `tenants` (all if empty).
 ///
@@ -20,12 +19,9 @@ pub(crate) async fn describe(config: Config, tenants: &[String]) -> Result<Strin
     let registry = Registry::new();
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &registry)
         .context("runtime_config.file")?;
-    let faults = store::fault::FaultConfig::from_env().map_err(anyhow::Error::msg)?;
-    let store_config = StoreConfig { faults, ..config.common.storage.store_config() };
-    let store = store::open(&store_config, &registry).await?;
-    let catalog = Catalog::new(&config.table, store, "", &registry)?;
+    let catalog = stores::open(&config, &config.common.storage, Access::Read).await?;
     let tenants: Vec<TenantId> = match tenants {
-        [] => crate::stores::list_tables(&catalog).await?.into_iter().map(|table| table.tenant).collect(),
+        [] => stores::list_tables(&catalog).await?.into_iter().map(|table| table.tenant).collect(),
         names => names.iter().map(|t| TenantId::new(t)).collect::<Result<_, _>>()?,
     };
     let now = SystemClock.now();

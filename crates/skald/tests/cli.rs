@@ -52,7 +52,7 @@ fn queries_pushed_lines() {
     let args = ["push", "-l", "app=demo", "-l", "env=test", "-m", "trace_id=7f"];
     let pushed = run_client(&server, &args, "one\ntwo\n\nthree");
     assert!(pushed.status.success(), "{pushed:?}");
-    assert_eq!(stderr(&pushed), "pushed 3 entries in 1 requests\n");
+    assert_eq!(stderr(&pushed), "pushed 3 entries in 1 request\n");
 
     let raw = |arguments: &[&str]| {
         client_stdout(&server, &[&["query", r#"{app="demo"}"#, "-o", "raw"], arguments].concat(), "")

@@ -229,6 +229,9 @@ fn hides_expired_entries() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
+    let missing = dir.path().join("missing");
+    run(&["retention", "plan", "--data", missing.to_str().unwrap()]);
+    assert!(!missing.exists(), "a dry run must not write");
     let data = data.to_str().unwrap();
     let report = plan(&["retention", "plan", "--data", data, "--config.file", file]);
     assert!(report.starts_with("tenant fake\n"), "{report}");

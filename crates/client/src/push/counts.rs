@@ -4,7 +4,7 @@ use std::fmt;
 
 use http::StatusCode;
 
-use crate::reporter::{Reporter, format_count};
+use crate::reporter::{Reporter, format_count, format_quantity};
 
 /// Further errors are counted but not printed.
 const MAX_WARNINGS: u64 = 10;
@@ -79,8 +79,9 @@ impl PushCounts {
 
 impl fmt::Display for PushCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (entries, requests) = (format_count(self.acknowledged), format_count(self.requests));
-        write!(f, "pushed {entries} entries in {requests} requests")?;
+        let entries = format_quantity(self.acknowledged, "entry", "entries");
+        let requests = format_quantity(self.requests, "request", "requests");
+        write!(f, "pushed {entries} in {requests}")?;
         if self.in_rejected_requests > 0 {
             let amount = match self.rejected {
                 0 => "some or all".to_owned(),
@@ -124,7 +125,7 @@ mod tests {
         let mut counts = PushCounts::default();
         counts.record_accepted(1000);
         assert!(counts.is_complete());
-        assert_eq!(counts.to_string(), "pushed 1,000 entries in 1 requests");
+        assert_eq!(counts.to_string(), "pushed 1,000 entries in 1 request");
         counts.record_rejected(&reporter, 10, StatusCode::BAD_REQUEST, "total ignored: 3 out of 10");
         counts.record_invalid_line(&reporter, "line 7: x");
         counts.record_failed(5);

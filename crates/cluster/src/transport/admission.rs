@@ -48,9 +48,9 @@ impl RejectReason {
     /// Returns the value of the `reason` metric label.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::NotSigned => "not signed",
+            Self::NotSigned => "not_signed",
             Self::Malformed => "malformed",
-            Self::TooLarge => "too large",
+            Self::TooLarge => "too_large",
             Self::UnknownPeer => "unknown_peer",
         }
     }

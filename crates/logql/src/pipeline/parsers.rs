@@ -377,25 +377,26 @@ fn find_path<'d>(data: &'d [u8], steps: &[Step]) -> Result<Option<(&'d [u8], Kin
     }
 }
 
-/// Unescapes a logfmt value and replaces U+FFFD with spaces.
+/// Unescapes a quoted logfmt value, and replaces U+FFFD with spaces in any value.
 fn decode_logfmt_value<'v>(value: Value<'v>, scratch: &'v mut Vec<u8>) -> &'v [u8] {
+    scratch.clear();
     match value {
         Value::Plain(text)
             if !may_need_decoding(text) || memchr::memmem::find(text, "\u{fffd}".as_bytes()).is_none() =>
         {
-            text
+            return text;
         }
-        Value::Plain(text) | Value::Escaped(text) => {
-            scratch.clear();
+        Value::Plain(text) => scratch.extend_from_slice(text),
+        Value::Escaped(text) => {
             unescape(text, scratch);
-            if let Ok(text) = std::str::from_utf8(scratch)
-                && text.contains(char::REPLACEMENT_CHARACTER)
-            {
-                *scratch = text.replace(char::REPLACEMENT_CHARACTER, " ").into_bytes();
-            }
-            scratch
         }
     }
+    if let Ok(text) = std::str::from_utf8(scratch)
+        && text.contains(char::REPLACEMENT_CHARACTER)
+    {
+        *scratch = text.replace(char::REPLACEMENT_CHARACTER, " ").into_bytes();
+    }
+    scratch
 }
 
 /// Extracts the pairs of a logfmt line. The last syntax error remains available from `scanner`.

@@ -26,6 +26,11 @@ fn check(query: &str, line: &str, expected: &str) {
 }
 
 #[test]
+fn logfmt_keeps_backslashes_in_unquoted_values() {
+    assert_passes(r"| logfmt | path=`C:\new x`", "path=C:\\new\u{fffd}x", true);
+}
+
+#[test]
 fn json_flattens_and_renames() {
     check(
         r#"{a="b"} | json | drop app, pod"#,

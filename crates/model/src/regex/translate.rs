@@ -225,13 +225,10 @@ impl<'a> Translator<'a> {
                 }
                 ':' | ')' if !negative || saw_flag => {
                     let flags = &group[2..at];
-                    // Drop an empty `(?)` and repeated flags: no-ops that the `regex` crates reject.
-                    let mut unique = String::new();
-                    for f in flags.chars() {
-                        if !unique.contains(f) {
-                            unique.push(f);
-                        }
-                    }
+                    // The `regex` crates reject an empty `(?)` and repeated flags. As in Go, the last occurrence
+                    // of a flag wins.
+                    let is_last = |&(i, flag): &(usize, char)| !flags[i + 1..].contains(flag);
+                    let unique: String = flags.char_indices().filter(is_last).map(|(_, flag)| flag).collect();
                     if c == ':' {
                         self.depth += 1;
                         let _ = write!(self.out, "(?{unique}:");

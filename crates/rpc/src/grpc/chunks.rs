@@ -206,12 +206,11 @@ pub(super) async fn receive_strings(stream: Streaming<proto::StringChunk>) -> Gr
 pub(super) fn chunk_query_response(response: QueryResponse) -> Box<dyn Iterator<Item = QueryChunk> + Send> {
     let QueryResponse { data, stats, warnings, memory } = response;
     let trailer = QueryChunk { stats: Some(convert::stats_to_proto(&stats)), warnings, ..Default::default() };
-    match data {
+    let chunks: Box<dyn Iterator<Item = QueryChunk> + Send> = match data {
         QueryData::Streams(entries) => {
             let mut writer = EntryWriter::new(entries);
             let mut trailer = Some(trailer);
             Box::new(until_last(move || {
-                let _held_until_sent = &memory;
                 let (entries, is_last) = writer.next_chunk();
                 let rest = if is_last { trailer.take().unwrap_or_default() } else { Default::default() };
                 let kind = ResultKind::Streams.into();
@@ -224,7 +223,10 @@ pub(super) fn chunk_query_response(response: QueryResponse) -> Box<dyn Iterator<
             let labels = skald_model::Labels::empty();
             chunk_series(ResultKind::Scalar, vec![Series { labels, samples: vec![(time, value)] }], trailer)
         }
-    }
+    };
+    Box::new(chunks.inspect(move |_| {
+        let _held_until_sent = &memory;
+    }))
 }
 
 /// Never splits a series, which has at most a few tens of thousands of steps.

@@ -37,7 +37,7 @@ pub(super) fn query_to_proto(query: PatternsQuery) -> proto::PatternsQuery {
 
 pub(super) fn query_from_proto(query: proto::PatternsQuery) -> Result<PatternsQuery> {
     let proto::PatternsQuery { tenant, query, start, end, step } = query;
-    Ok(PatternsQuery { tenant: convert::parse_tenant(&tenant)?, query, start, end, step })
+    Ok(PatternsQuery { tenant: convert::parse_tenants(&tenant)?, query, start, end, step })
 }
 
 pub(super) fn chunk_patterns(series: Vec<PatternSeries>) -> impl Iterator<Item = proto::PatternChunk> + Send {

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeGroups, VolumeSpec};
 
-use super::convert::{self, decode_labels, parse_tenant};
+use super::convert::{self, decode_labels, parse_tenants};
 use super::{proto, tasks};
 use crate::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, VolumeQuery};
 use crate::querier::BlockRef;
@@ -121,7 +121,7 @@ pub(super) fn volume_query_to_proto(query: VolumeQuery) -> proto::VolumeRequest 
 
 pub(super) fn volume_query_from_proto(query: proto::VolumeRequest) -> Result<VolumeQuery> {
     let proto::VolumeRequest { tenant: id, query, start, end, step, limit, target_labels, by_name } = query;
-    let (tenant, limit) = (parse_tenant(&id)?, limit as usize);
+    let (tenant, limit) = (parse_tenants(&id)?, limit as usize);
     Ok(VolumeQuery { tenant, query, start, end, step, limit, target_labels, by_name })
 }
 
@@ -150,7 +150,7 @@ pub(super) fn fields_query_from_proto(
     query: proto::DetectedFieldsRequest,
 ) -> Result<(DetectedFieldsQuery, String)> {
     let proto::DetectedFieldsRequest { tenant: id, query, start, end, line_limit, limit, name } = query;
-    let (tenant, line_limit, limit) = (parse_tenant(&id)?, line_limit as usize, limit as usize);
+    let (tenant, line_limit, limit) = (parse_tenants(&id)?, line_limit as usize, limit as usize);
     Ok((DetectedFieldsQuery { tenant, query, start, end, line_limit, limit }, name))
 }
 

@@ -203,10 +203,10 @@ impl KubernetesRuleWatcher {
     fn parse(&self, object: &RuleObject) -> CachedObject {
         let document =
             serde_yaml_ng::to_value(object).map_err(|e| e.to_string()).and_then(|o| parse_object(&o));
-        let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).cloned();
-        let declared_tenant =
-            document.as_ref().ok().and_then(|document| document.tenant.clone()).or(annotated);
-        let (tenant, tenant_error) = match declared_tenant.as_deref().map(TenantId::new) {
+        // Not taken from `document`, because an invalid object must stay with its tenant.
+        let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).map(String::as_str);
+        let declared_tenant = object.spec["tenantID"].as_str().or(annotated);
+        let (tenant, tenant_error) = match declared_tenant.map(TenantId::new) {
             None => (self.default_tenant.clone(), None),
             Some(Ok(tenant)) => (tenant, None),
             Some(Err(error)) => (self.default_tenant.clone(), Some(error.message)),
@@ -221,6 +221,14 @@ impl KubernetesRuleWatcher {
 
 fn object_key(kind: &'static ObjectKind, object: &RuleObject) -> ObjectKey {
     (kind.name, object.metadata.namespace.clone(), object.metadata.name.clone())
+}
+
+/// Returns the rule namespace of an object. Kubernetes names are unique only within a kind.
+fn rule_namespace((kind, namespace, name): &ObjectKey) -> String {
+    match *kind {
+        "PrometheusRule" => format!("{namespace}/{name}"),
+        _ => format!("{namespace}/{name}/{kind}"),
+    }
 }
 
 /// Merges the rules from Kubernetes into another store's. Writes go to that store.
@@ -240,8 +248,8 @@ impl RuleStore for MergedRuleStore {
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
         let mut namespaces = self.store.groups(tenant).await?;
         let objects = self.kubernetes.objects.lock();
-        for ((_, namespace, name), object) in objects.iter().filter(|(_, object)| object.tenant == *tenant) {
-            namespaces.insert(format!("{namespace}/{name}"), object.rules.clone());
+        for (key, object) in objects.iter().filter(|(_, object)| object.tenant == *tenant) {
+            namespaces.insert(rule_namespace(key), object.rules.clone());
         }
         Ok(namespaces)
     }
@@ -297,6 +305,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn invalid_objects_keep_their_tenant_and_their_own_namespace() {
+        let server = TestServer::start().await;
+        let tenant = TenantId::new("fake").unwrap();
+        let kubernetes = KubernetesRuleWatcher::new(server.client(), Arc::new(SystemClock), "", tenant);
+        let mut invalid = object("one", "up == 0");
+        invalid["spec"]["tenantID"] = json!("team");
+        for kind in &KINDS {
+            kubernetes.apply(kind, serde_json::from_value(invalid.clone()).unwrap()).await;
+        }
+        let store = Arc::new(LocalRuleStore::new("/none".into()));
+        let rules = MergedRuleStore { store, kubernetes: Arc::new(kubernetes) };
+        assert_eq!(rules.groups(&TenantId::new("team").unwrap()).await.unwrap().len(), KINDS.len());
+    }
+
+    #[tokio::test]
     async fn tracks_object_lifecycle_and_reports_invalid_rules() {
         let server = TestServer::start().await;
         let kind = &KINDS[1];
@@ -317,7 +340,7 @@ mod tests {
             assert_eq!(kubernetes.apply(kind, object).await, [tenant.clone()].into());
         }
         assert_eq!(rules.tenants().await.unwrap(), std::slice::from_ref(&tenant));
-        assert_eq!(rules.group(&tenant, "logging/one", "g").await.unwrap().rules[0].alert, "A");
+        assert_eq!(rules.group(&tenant, "logging/one/AlertingRule", "g").await.unwrap().rules[0].alert, "A");
         let condition = |name: &str| server.find(name)[0]["status"]["conditions"][0].clone();
         assert_eq!(condition("/one")["status"], "True");
         // A status-only update does not change any rules.
@@ -328,8 +351,8 @@ mod tests {
         let Change::Applied(invalid) = watch.next().await else { panic!() };
         kubernetes.apply(kind, invalid).await;
         let groups = rules.groups(&tenant).await.unwrap();
-        assert!(groups["logging/one"].is_ok());
-        let error = groups["logging/two"].as_ref().unwrap_err();
+        assert!(groups["logging/one/AlertingRule"].is_ok());
+        let error = groups["logging/two/AlertingRule"].as_ref().unwrap_err();
         assert!(error.starts_with("two: could not parse expression for alert 'A'"), "{error}");
         let events = server.find("/events/");
         assert_eq!(events[0]["message"], *error);

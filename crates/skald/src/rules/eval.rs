@@ -63,8 +63,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
     let tenant = TenantId::new("any")?;
     let queries = Arc::new(HttpQueries::new(session));
     let mut dry_run = DryRun::new(&groups, &tenant, queries, settings).map_err(anyhow::Error::msg)?;
-    let step = dry_run.interval();
-    let count = (range.end - range.start) / step;
+    let count = (range.end - range.start) / dry_run.interval();
     anyhow::ensure!(
         count <= MAX_EVALUATIONS,
         "the range requires {count} evaluations, limit is {MAX_EVALUATIONS}; choose a shorter range (--since)"
@@ -79,7 +78,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
             }
         }
         update_history(&dry_run, time, &mut active, &mut history);
-        time += step;
+        time = dry_run.next_evaluation(range.start, time);
     }
     history.extend(active.into_values());
     history.sort_by(|a, b| a.active_at.cmp(&b.active_at));

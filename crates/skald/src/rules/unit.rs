@@ -86,16 +86,15 @@ async fn run_test(
     let mut errors = vec![];
     let mut expected: Vec<&AlertTest> = test.alert_rule_test.iter().collect();
     expected.sort_by_key(|expected| expected.eval_time.0);
-    let step = dry_run.interval().min(interval).max(1);
-    let mut time = 0;
+    let mut time = START_TIME;
     for check in expected {
-        while time <= check.eval_time.0 {
-            for outcome in dry_run.evaluate(START_TIME, START_TIME + time).await {
+        while time - START_TIME <= check.eval_time.0 {
+            for outcome in dry_run.evaluate(START_TIME, time).await {
                 errors.extend(
                     outcome.error.map(|error| format!("{}: {}: {error}", outcome.group, outcome.rule)),
                 );
             }
-            time += step;
+            time = dry_run.next_evaluation(START_TIME, time);
         }
         errors.extend(check_alerts(check, &dry_run.alerts()));
     }

@@ -43,12 +43,13 @@ fn describe(
     let written_by = parquet.file_metadata().created_by().unwrap_or("unknown");
     writeln!(out, "block format {}, written by {written_by}", meta.version())?;
     writeln!(out, "time    {} to {}", format_timestamp(totals.min_ts), format_timestamp(totals.max_ts))?;
-    let row_groups = parquet.num_row_groups();
-    writeln!(out, "rows    {} in {row_groups} row groups, {} streams", totals.rows, totals.streams)?;
+    let quantity = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let row_groups = quantity(parquet.num_row_groups(), "row group");
+    writeln!(out, "rows    {} in {row_groups}, {}", totals.rows, quantity(meta.streams().len(), "stream"))?;
     let ratio = totals.raw_bytes as f64 / file_size as f64;
     let (lines, metadata) = (totals.raw_bytes, totals.metadata_bytes);
     writeln!(out, "bytes   {lines} lines, {metadata} metadata, {file_size} file (ratio {ratio:.2})")?;
-    writeln!(out, "digest  {} rows, {:032x}", totals.digest.count, totals.digest.sum)?;
+    writeln!(out, "digest  {}, {:032x}", quantity(totals.digest.count as usize, "row"), totals.digest.sum)?;
     writeln!(out, "\npart                          encoded       stored of file     B/row   pages")?;
     let mut write_part = |name: &str, encoded: u64, stored: u64, pages: Option<usize>| {
         let percent = stored as f64 * 100.0 / file_size as f64;

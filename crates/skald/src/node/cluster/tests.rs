@@ -74,8 +74,9 @@ fn view(replication_factor: usize) -> Arc<View> {
     Arc::new(builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default()))
 }
 
-/// A dead ingester may be deregistered only if every peer reports that its oldest unflushed push, if any, was
-/// received after the horizon, here second 100.
+/// The peers of a dead ingester hold copies of its pushes. It may therefore be deregistered once every peer has
+/// flushed all pushes received up to the *horizon*, a time shortly after its death: here, second 100. A peer reports
+/// the receive time of its oldest unflushed push.
 #[tokio::test]
 async fn cleanup_requires_all_peers_flushed() {
     let progress = |name: &str, oldest_stamp| Some(FlushProgress { name: name.into(), oldest_stamp });

@@ -1,4 +1,7 @@
 //! Compatibility tests against files of each format version. Deployed tables contain such files.
+//!
+//! The versions differ in their *sections*, the indexes that Skald adds to a Parquet file. `probe` looks a string up
+//! in those, and returns the pages that may contain it, or `None` if no index applies.
 
 use skald_model::time::SECOND;
 
@@ -8,7 +11,7 @@ use super::*;
 pub(crate) const V1: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v1.parquet"));
 /// The rows of [`entries`] in three row groups, with the fields that [`field_options`] extracts.
 const V2: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v2.parquet"));
-/// Earlier variants of version 1: with per-page Bloom filters, and with the ID filter in the tail.
+/// Earlier variants of version 1: the index of trace IDs is a Bloom filter per page, or lies next to the footer.
 pub(crate) const EARLY_V1: [Bytes; 2] = [
     Bytes::from_static(include_bytes!("../../../tests/golden/old-id-filter.parquet")),
     Bytes::from_static(include_bytes!("../../../tests/golden/id-filter-in-tail.parquet")),
@@ -43,10 +46,11 @@ fn reads_version_1_without_its_indexes() {
         assert!(BlockSummary::from_footer(&meta).unwrap().is_legacy());
         assert_eq!(meta.probe(&substring_keys("nowhere 0123456789")), None);
         let columns = meta.row_group_columns(0).unwrap();
-        assert!(!columns.has_fields());
+        assert!(columns.is_legacy() && !columns.has_fields());
         assert_eq!(columns.unavailable_metadata(&projection(&["user"], &[])).is_some(), meta.has_metadata());
         assert!(inspect(&file, file.len() as u64).unwrap().starts_with("block format 1"));
     }
+    // 20 rows of the first stream have structured metadata, each 30 bytes of names and values.
     assert_eq!(parse_with_indexes(&V1).streams().get(0).unwrap().metadata_bytes, 20 * 30);
 }
 
