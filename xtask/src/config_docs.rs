@@ -166,6 +166,7 @@ mod tests {
     #[test]
     fn reports_missing_keys_unknown_keys_and_wrong_defaults() {
         assert_eq!(findings(DOCUMENT, &format!("{YAML}new: 1\n")), ["undocumented key new"]);
+        // A misspelled key is reported twice: `prot` is unknown, and `port` is undocumented.
         assert_eq!(findings(&DOCUMENT.replace("`port`", "`prot`"), YAML).len(), 2);
         assert_eq!(findings(&DOCUMENT.replace("`1`", "`2`"), YAML).len(), 1);
         assert_eq!(findings(&DOCUMENT.replace("`a`", "`b`"), YAML).len(), 1);

@@ -35,6 +35,7 @@ struct ActiveQuery {
     route: &'static str,
     tenant: TenantId,
     text: String,
+    /// The `name=value` pairs with which the client labels the query, as in the `X-Query-Tags` header.
     tags: String,
     start: Timestamp,
     end: Timestamp,
@@ -163,6 +164,8 @@ impl Drop for ActiveQueryGuard {
 /// `GET /api/v1/active-queries`: lists the queries of the request's tenant.
 pub(crate) async fn list_for_tenant(State(state): State<QueryState>, request: Request) -> HandlerResult {
     let tenant = query_tenant(request.headers(), &state.config)?;
+    // A `TenantId` can name several tenants (`a|b`). A query is listed only if this request names all of the
+    // query's tenants.
     let is_own = |other: &TenantId| other.tenants().all(|id| tenant.tenants().any(|own| own == id));
     Ok(json_response(&state.active.to_json(state.clock.now(), is_own)))
 }
@@ -174,7 +177,8 @@ pub(crate) async fn list_all(State(state): State<QueryState>) -> Response {
 
 /// `DELETE /api/v1/active-queries/{id}`: cancels a query of any tenant.
 pub(crate) async fn cancel(State(state): State<QueryState>, Path(id): Path<String>) -> HandlerResult {
-    // Remove the query now: if its client is not reading the response, the handler misses the cancellation.
+    // Remove the query here instead of leaving that to its guard. If the query's client has stopped reading
+    // the response, nothing polls the query, so it does not notice the cancellation and would stay listed.
     let query = id.parse().ok().and_then(|id: u64| state.active.running.lock().remove(&id));
     let Some(query) = query else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no active query with ID {id:?}")));

@@ -1,4 +1,8 @@
 //! Reads request bodies under a memory budget and a minimum transfer rate.
+//!
+//! Each request holds a `BodyReservation`, which is its share of a budget that concurrent requests draw from.
+//! A slow client would tie up that memory, so it times out once it falls too far behind the minimum rate. It
+//! is evicted (its request fails) sooner if another request is waiting for memory.
 
 pub(crate) mod budget;
 
@@ -90,8 +94,10 @@ impl BodyReservation {
         Ok(if buffer.is_empty() { first_frame } else { buffer.freeze() })
     }
 
-    /// Returns the next data frame, or an error if the client is too slow. `transfer` starts tracking the
-    /// client the first time that a frame is not ready.
+    /// Returns the next data frame, or an error if the client is too slow.
+    ///
+    /// `transfer` measures how far the client lags behind the minimum rate. This method creates it the first
+    /// time that it has to wait for a frame, so a body that has already arrived is never tracked.
     async fn next_data(&self, body: &mut Body, transfer: &mut Option<Transfer>) -> Result<Option<Bytes>> {
         let frame = match body.frame().now_or_never() {
             Some(frame) => frame,
@@ -152,6 +158,8 @@ mod tests {
         HeaderMap::from_iter([(header::CONTENT_LENGTH, bytes.parse().unwrap())])
     }
 
+    /// Reads a body made of `frames`, with `len` as its `Content-Length` and a size limit of `limit` bytes.
+    /// The memory budget is 1 MiB.
     async fn read_frames(frames: &[&'static str], len: Option<&str>, limit: usize) -> Result<Bytes, Kind> {
         let headers = len.map(with_content_length).unwrap_or_default();
         let limit = BodyLimit { bytes: limit, setting: "x" };

@@ -137,6 +137,7 @@ pub(crate) async fn prepare_shutdown(State(state): State<LifecycleState>, method
 /// derived from the member name, so `delete_ring_tokens` has no effect.
 pub(crate) async fn shutdown(State(state): State<LifecycleState>, request: Request) -> HandlerResult {
     let (_, params) = Params::from_request(request).await?;
+    // `flush` and `terminate` default to `true`. The result for `delete_ring_tokens` is discarded.
     let [flush, _, terminate] = ["flush", "delete_ring_tokens", "terminate"]
         .map(|name| bool_param(&params, name, name != "delete_ring_tokens"));
     state.lifecycle.shutdown(flush?, terminate?).await?;

@@ -146,15 +146,17 @@ fn memory_bytes(push: &Push) -> usize {
     push.entries.memory_bytes() + push.streams.len() * size_of::<PushStream>()
 }
 
-/// Returns the memory that entry and stream descriptors use in addition to the body, in bytes.
+/// Returns the memory that a decoded push uses in addition to its body, in bytes. Each entry needs an
+/// `EntryRef`, which locates its line in the body, and each stream needs a `PushStream`.
 fn overhead_bytes(entries: usize, streams: usize) -> usize {
     entries * size_of::<EntryRef>() + streams * size_of::<PushStream>()
 }
 
 /// Returns the maximum [`overhead_bytes`] allowed for a body of `body_bytes`.
 ///
-/// Real pushes stay far below it, since a timestamp alone takes 12 bytes. Without this limit, a body of empty
-/// entries would expand to 12 times its size.
+/// An empty protobuf entry takes two bytes in the body but needs a whole `EntryRef`, so without this limit a
+/// body of empty entries would expand to 12 times its size. Real pushes stay far below the limit, because the
+/// timestamp of each entry alone takes about 12 bytes of the body.
 fn max_overhead_bytes(body_bytes: usize) -> usize {
     body_bytes * 4 + (1 << 20)
 }

@@ -1,7 +1,7 @@
 //! The executed plan that `skald query --explain` prints.
 //!
-//! A step is one stage of query execution, such as an index lookup, with the blocks (Parquet files), pages
-//! and rows that it processed. A rejection says why a cheaper step was not used.
+//! A step is one stage of query execution, such as an index lookup, with the blocks (Parquet files), Parquet
+//! pages and rows that it processed. A rejection says why a cheaper step was not used.
 
 use std::io::{self, Write};
 
@@ -13,7 +13,8 @@ use crate::metric::Align::{Left, Right};
 use crate::metric::write_table;
 use crate::reporter::format_count;
 
-/// The `stats.explain` object of a response. Steps are strings, because a newer server may have more of them.
+/// The `stats.explain` object of a response. Step names are strings rather than `Step` values, because a
+/// newer server may report steps that this client does not know.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Plan {
     steps: Vec<ExecutedStep>,
@@ -35,7 +36,8 @@ struct Rejection {
 }
 
 impl Plan {
-    /// Adds the plan of another page of the query.
+    /// Adds the plan from another response. A paginated query sends several requests, and the server reports
+    /// a separate plan for each.
     pub(crate) fn merge(&mut self, other: Self) {
         for added in other.steps {
             match self.steps.iter_mut().find(|found| found.step == added.step) {
@@ -95,6 +97,8 @@ mod tests {
 
     use crate::response::QueryStats;
 
+    /// Builds the statistics of one response of a paginated query. Each of `steps` reports the same numbers,
+    /// and each of `reasons` is a rejection of the step `columns` for one block.
     fn page(steps: &[&str], reasons: &[&str]) -> QueryStats {
         let step =
             |step| json!({"step": step, "blocks": 1, "pages": 0, "rows": 600, "bytes": 40, "seconds": 1});

@@ -277,6 +277,7 @@ mod tests {
 
     #[test]
     fn shrinks_pages_to_server_limit() {
+        // The pager reads the range `0..10` in pages of 5000 entries, with no overall limit.
         let mut pager = Pager::new(Direction::Backward, 0, 10, 5000, 0);
         let message =
             "max entries limit per query exceeded, limit > max_entries_limit_per_query (5000 > 1000)";
@@ -286,9 +287,12 @@ mod tests {
         assert_eq!(pager.next_request().unwrap().unwrap().limit, 1000);
         assert!(!pager.lower_server_limit(1000), "the limit is unchanged");
         let page = pager.next_request().unwrap().unwrap();
+        // The first page has 400 entries at timestamp 4 and 600 at timestamp 3. The next request starts at
+        // timestamp 3 again, so its response repeats those 600.
         pager.accept(page, (0..1000).map(|line| entry(3 + i64::from(line < 400), line)).collect());
         assert_eq!(pager.next_request().unwrap().unwrap().limit, 1000, "600 duplicates plus 400 new entries");
         let page = pager.next_request().unwrap().unwrap();
+        // The second page lies entirely at timestamp 3, so no further response has room for a new entry.
         pager.accept(page, (400..1400).map(|line| entry(3, line)).collect());
         assert_eq!(pager.next_request(), Err(TimestampOverflow { entries: 1000, timestamp: 3 }));
     }

@@ -12,7 +12,7 @@ pub enum Role {
     Distributor,
     /// Buffers and serves unflushed entries.
     Ingester,
-    /// Runs tasks over blocks.
+    /// Executes the parts of a query that read blocks, the Parquet files in the object store.
     Querier,
     /// Plans queries and merges their results.
     QueryFrontend,
@@ -105,8 +105,9 @@ pub struct MemberInfo {
     pub http_addr: String,
     /// The number of ring tokens that the member owns while it is an active ingester.
     pub num_tokens: usize,
-    /// The incarnations of the joining ingesters that this member has discovered. A query frontend includes
-    /// them in reads. `None` if the member runs an older version that does not publish the list.
+    /// The incarnations of the joining ingesters that this member has discovered. A joining ingester accepts
+    /// no writes until every query frontend lists it here, because a frontend reads only from the ingesters
+    /// that it knows. `None` if the member runs an older version that does not publish the list.
     pub known_ingesters: Option<Vec<String>>,
 }
 
@@ -129,8 +130,8 @@ impl MemberInfo {
         self.roles.contains(&role)
     }
 
-    /// Encodes the metadata as gossip key-values. The name, generation and gossip address are part of the
-    /// chitchat ID instead.
+    /// Encodes the metadata as gossip key-values. The name, generation and gossip address are omitted,
+    /// because they are part of the node ID in `chitchat`, the gossip library.
     pub(crate) fn to_key_values(&self) -> Vec<(String, String)> {
         let roles: Vec<_> = self.roles.iter().map(|r| r.name()).collect();
         [

@@ -248,8 +248,9 @@ impl Membership {
         }
     }
 
-    /// Logs an error, once per offender, if a process that started later uses this member's name and so
-    /// shadows it. `reported` holds the generations (start times) of those already logged.
+    /// Logs an error if a process that started later uses this member's name. Other members then ignore this
+    /// process, because they keep only the latest process of each name. `reported` holds the generations
+    /// (start times) of the processes already logged, so that each is logged once.
     fn report_name_conflicts(&self, observed: &[ObservedNode], reported: &mut HashSet<u64>) {
         let self_id = self.handle.chitchat_id();
         for node in observed {
@@ -337,16 +338,20 @@ fn chitchat_config(config: &MemberlistConfig, self_id: ChitchatId, bind: SocketA
 
 /// Configures the phi accrual detector to act as a fixed `failure_timeout`.
 ///
-/// The detector's timeout is proportional to the mean heartbeat interval. That interval shrinks as the
-/// cluster grows, until a short stall on a loaded machine looks like a failure. With a window of one sample,
-/// the prior (weight 5) dominates the mean, so the effective timeout is between 1 and 7/6 times
-/// `failure_timeout`.
+/// With a threshold of 1, chitchat declares a member dead once the time since its last heartbeat exceeds the
+/// mean interval between its heartbeats. That interval shrinks as the cluster grows, until a short stall on a
+/// loaded machine looks like a failure.
+///
+/// chitchat computes the mean from the measured intervals and from `initial_interval`, which it counts as
+/// five samples. These settings keep only one measured interval, so `initial_interval` dominates the mean,
+/// and the effective timeout is between 1 and 7/6 times `failure_timeout`.
 fn failure_detector(config: &MemberlistConfig) -> FailureDetectorConfig {
     FailureDetectorConfig {
         phi_threshold: 1.0,
         sampling_window_size: 1,
         max_interval: config.failure_timeout,
-        // The prior. With one sample, the mean is `failure_timeout + sample / 6`.
+        // The mean is `(5 * initial_interval + sample) / 6`, which this value turns into `failure_timeout +
+        // sample / 6`.
         initial_interval: config.failure_timeout * 6 / 5,
         dead_node_grace_period: config.left_ingesters_timeout,
     }

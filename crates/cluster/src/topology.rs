@@ -160,8 +160,10 @@ impl View {
     /// Returns `true` if a read that skips the `missing` ingesters (name and zone) still sees every
     /// acknowledged entry.
     ///
-    /// This holds if the view is complete and fewer ingesters are missing than the write quorum. With
-    /// zone-aware replication, ingesters of one zone count as one, because a zone holds at most one replica.
+    /// Every acknowledged entry is stored on a write quorum of ingesters, so a read finds at least one copy
+    /// if fewer ingesters than that are missing. With zone-aware replication, the missing ingesters of one
+    /// zone count as one, because a zone holds at most one replica. An incomplete view never has a read
+    /// quorum, because it cannot tell which ingesters are missing.
     pub fn has_read_quorum_without<'a>(&self, missing: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
         if !self.is_complete {
             return false;
@@ -189,8 +191,9 @@ impl View {
 
     /// Returns the replicas of `stream` as indexes into [`View::ingesters`], in ring order.
     ///
-    /// With a `shuffle_shard`, only its members are eligible. An ingester without tokens is never eligible, because
-    /// query frontends may not have discovered it yet.
+    /// With a `shuffle_shard`, only its members are eligible. An ingester without ring tokens is never
+    /// eligible: it is either leaving, or still joining and possibly unknown to query frontends, which would
+    /// miss its entries.
     pub fn replicas(&self, stream: StreamId, shuffle_shard: Option<&ShuffleShard>) -> Vec<usize> {
         if let [only] = self.ring.members() {
             return if only.tokens.is_empty() { Vec::new() } else { vec![0] };

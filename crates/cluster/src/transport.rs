@@ -2,6 +2,9 @@
 //!
 //! The `chitchat` crate exposes its codec only through its own UDP socket. That socket is therefore bound to
 //! the loopback interface, and [`GossipSocket`] relays packets between it and the network.
+//!
+//! Admission control rejects packets that would decompress to an excessive size, and rate-limits unknown
+//! peers. A SYN is the message that starts a round of gossip.
 
 mod admission;
 mod key;
@@ -26,10 +29,12 @@ pub(crate) use self::key::Keys;
 
 /// The maximum UDP payload, in bytes.
 const MAX_PACKET_BYTES: usize = 65_507;
-/// A valid no-op message that is sent to the codec after each packet. The codec silently drops packets that
-/// it cannot decode, so the sentinel signals that it has finished with the packet. Its bytes are the magic
-/// number, protocol version 0 and the message type `BadCluster`, which admission control never accepts from
-/// the network.
+/// A valid message that is sent to the codec after each packet. The codec silently drops a packet that it
+/// cannot decode, so `recv` would otherwise wait for a result that never comes. If the codec yields the
+/// sentinel first, it has dropped the packet.
+///
+/// The bytes are the magic number, protocol version 0 and the message type `BadCluster`. Admission control
+/// rejects that type, so a packet from the network cannot be mistaken for the sentinel.
 const SENTINEL: [u8; 4] = [0x53, 0xb0, 0, admission::BAD_CLUSTER];
 /// The delay after a socket error, which avoids a busy loop if the error persists.
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
@@ -234,6 +239,7 @@ mod tests {
             let received = b.recv().await.unwrap();
             assert_eq!((received.from_addr, received.envelope), (from, syn(&name)));
         }
+        // Each of the three rounds sends four malformed packets.
         assert_eq!(transport.rejected_packets.with_label_values(&["malformed"]).get(), 3 * 4);
     }
 

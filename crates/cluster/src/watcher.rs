@@ -34,8 +34,9 @@ pub struct KnownMember {
 /// Tracks which members are live.
 #[derive(Default)]
 pub(crate) struct Watcher {
-    /// How long a member must stay marked dead before it is removed. After a local stall, all peers briefly
-    /// appear dead.
+    /// How long a member must stay marked dead before it is removed. If this process stalls, it misses
+    /// heartbeats and all peers briefly appear dead. The delay keeps them listed until their next heartbeats
+    /// arrive.
     grace_period: Duration,
     live: BTreeMap<String, MemberInfo>,
     /// When each member that is in its grace period was first seen dead.
@@ -145,6 +146,8 @@ mod tests {
     fn removes_dead_member_after_grace_period() {
         let mut watcher = Watcher::new(GRACE_PERIOD);
         let start = Instant::now();
+        // Member `a` is always alive, and the argument says whether `b` is. `update` returns `None` while the
+        // live members are unchanged. Its last argument, the wall-clock time, does not matter here.
         let both = |b: bool| vec![observed("a", 1, State::Active, true), observed("b", 1, State::Active, b)];
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(addresses(watcher.update(both(true), at(0), 1)), Some(vec!["a:1".into(), "b:1".into()]));

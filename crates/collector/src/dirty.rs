@@ -1,4 +1,5 @@
-//! Dirty tracking for file positions, so that a save visits only the paths that changed.
+//! Tracks which log files have a changed read position. The collector saves these positions to disk
+//! periodically, and each save visits only the paths that are marked dirty here.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +57,7 @@ mod tests {
         [&a, &b, &a].into_iter().for_each(DirtyFlag::set);
         assert_eq!(dirty_paths.take(), ["a".into(), "b".into()]);
         assert!(a.clear() && !a.clear());
+        // The flag of `b` is still set, so only `a` is queued again.
         [&a, &b].into_iter().for_each(DirtyFlag::set);
         assert_eq!(dirty_paths.take(), ["a".into()]);
     }

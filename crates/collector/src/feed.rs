@@ -64,7 +64,7 @@ pub(crate) struct Delivery {
     pub(crate) pushes: Vec<Vec<Push>>,
     /// The checkpoints to advance, and their new positions, once all clients have finished.
     checkpoints: Vec<(Arc<Checkpoint>, u64)>,
-    /// Whether the collector generated the timestamp of any entry.
+    /// Whether the collector generated the timestamp of any entry, instead of taking it from the log itself.
     pub(crate) has_generated_timestamps: bool,
 }
 
@@ -77,7 +77,9 @@ pub(crate) struct Push {
 }
 
 impl Delivery {
-    /// Creates a delivery without checkpoints: those advanced when it was written to the spool.
+    /// Recreates a delivery that was read back from the spool, the job's on-disk queue of unsent deliveries.
+    ///
+    /// It has no checkpoints, because the job already advanced them when it wrote the delivery to the spool.
     pub(crate) fn from_spool(pushes: Vec<Vec<Push>>) -> Self {
         Self { pushes, ..Self::default() }
     }
@@ -93,7 +95,7 @@ struct FileProgress {
     checkpoint: Arc<Checkpoint>,
     /// The position up to which lines have entered the pipeline.
     consumed: u64,
-    /// The position that the last sealed batch acknowledges.
+    /// The position that the checkpoint reaches once all batches sealed so far have been acknowledged.
     batched: u64,
 }
 
@@ -164,7 +166,8 @@ impl Feed {
     /// Stops tracking a file. Deliveries in flight still advance its checkpoint.
     pub(crate) fn unregister_file(&mut self, file_id: u32) {
         self.files.remove(&file_id);
-        // Most files become idle and are unregistered soon after startup. A large, sparse map would be slow.
+        // Most files become idle and are unregistered soon after startup. Shrink the map when that happens,
+        // because lookups in a large, mostly empty map miss the CPU cache more often.
         if self.files.len() < self.files.capacity() / 16 {
             self.files.shrink_to(2 * self.files.len());
         }

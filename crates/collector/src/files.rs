@@ -3,6 +3,11 @@
 //! A target is a glob pattern with labels. Tailers push their lines into the job's [`Feed`], which runs the
 //! pipeline and builds batches. Active files are polled. An idle file is *parked*: it is skipped until an
 //! inotify event reports a change. All intervals and thresholds in this module are in nanoseconds.
+//!
+//! When a target is removed, its tailers *drain*: each one finishes its file and then stops. If another
+//! target matches the same path, the tailer for that target is the *successor*, and it starts only after the
+//! draining tailer has stopped. A job that is configured to read compressed files uses decompressors instead
+//! of tailers, which read each file once.
 
 mod content;
 mod decompressor;
@@ -103,7 +108,8 @@ pub(crate) struct FileSource {
     last_feed_id: u32,
     /// Limit on the files that active tailers keep open.
     max_open_files: usize,
-    /// Signals the job's spool that a rotated or deleted file has unacknowledged lines.
+    /// Set while a rotated or deleted file has unacknowledged lines, which a restart could lose. This tells
+    /// the job to save its unsent batches to the spool, its on-disk queue.
     files_at_risk: Arc<AtomicBool>,
 }
 
@@ -290,7 +296,8 @@ impl FileSource {
         }
     }
 
-    /// Handles a file event: reactivates the tailer if it is parked, and forces a path check.
+    /// Handles a file event: reactivates the tailer if it is parked, and makes its next poll check whether
+    /// the path still refers to the same file.
     fn unpark(&mut self, key: &TailerKey, feed: &mut Feed) {
         if let Some(ParkedTailer { mut tailer, .. }) = self.parked.remove(key) {
             (tailer.next_poll, tailer.next_path_check, tailer.is_watched) = (0, 0, false);

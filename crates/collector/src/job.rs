@@ -6,7 +6,8 @@
 //!
 //! A job is one `scrape_configs` element. Its [`Feed`] runs the pipeline and produces [`Delivery`]s: groups
 //! of encoded batches that are acknowledged together. Files are *at risk* if they were rotated or deleted
-//! while they had unacknowledged lines. During an outage, deliveries are then written to a disk spool.
+//! while they had unacknowledged lines, because a restart might not find those lines again. During an outage,
+//! the job protects such lines by writing its deliveries to a disk spool.
 
 mod spool;
 
@@ -258,8 +259,10 @@ async fn wait_until_spool_needed(spool: Option<&mut DeliverySpool>) {
     }
 }
 
-/// Persists generated timestamps before they are sent, so that lines resent after a restart can be
-/// deduplicated.
+/// Saves the times at which the delivery's lines were read, before the delivery is sent.
+///
+/// A line without a timestamp of its own gets a *generated* one, derived from its read time. If the line is
+/// sent again after a restart, the server can deduplicate it only if that timestamp is the same.
 ///
 /// Retries for up to [`SAVE_TIMEOUT`]. Then the delivery proceeds, and a restart may produce duplicates.
 async fn persist_read_times(delivery: &Delivery, context: &JobContext) {
@@ -327,6 +330,7 @@ mod tests {
         let source = move |feed: &mut Feed, now: Timestamp| {
             let labels = feed.new_label_set([("job", "a")]);
             for start in lines.by_ref() {
+                // Push bytes `0..4` of the buffer as one line, which ends at position `start + 1`.
                 feed.line_writer(b"line", &labels, now).push(0, 4, now, Origin { file: 0, start }, start + 1);
             }
             PollResult::Idle(Timestamp::MAX)

@@ -84,7 +84,8 @@ impl Pipeline {
         while let Some(stage) = self.0.get_mut(index) {
             let flow = stage.run(entry, ctx);
             if !ctx.flushed.is_empty() {
-                // A stage flushes buffered entries only when it also buffers the current one.
+                // The stage has released entries that it was holding. A stage does this only when it also
+                // takes the current entry into its buffer, so `entry` is free to be reused for them.
                 let flushed = std::mem::take(&mut ctx.flushed);
                 self.resume(index + 1, &flushed, entry, ctx, emit);
                 return;

@@ -222,8 +222,9 @@ impl Service {
         Ok(())
     }
 
-    /// Opens the disk spool for a job whose senders do not support backpressure. Without it, lines are
-    /// buffered in memory.
+    /// Opens the disk spool for a job that only receives pushed lines. Such lines cannot be read again from
+    /// their source, so the spool holds them during an outage. Returns `None` if the job has no spool, in
+    /// which case it buffers lines in memory.
     fn open_receiver_spool(
         &self,
         config: &Config,

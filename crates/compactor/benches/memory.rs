@@ -67,6 +67,7 @@ async fn measure() -> BenchResult<()> {
     rewrite_single_block(&config, &catalog, &tenant).await?;
     println!("merging");
     let after = run_round(&config, &catalog, &tenant, Arc::new(KeepAllPolicy)).await?;
+    // Level 0 means that an ingester flushed the block and no merge has rewritten it.
     if after.blocks.iter().any(|b| b.origin.level == 0) {
         return Err("some flushed blocks were not merged".into());
     }
@@ -163,7 +164,9 @@ struct DropOneStream;
 #[async_trait]
 impl RemovalPolicy for DropOneStream {
     async fn plan(&self, _: &TenantId, snapshot: &Snapshot) -> skald_model::Result<RemovalPlan> {
-        // Rewritten blocks record generation 1, so each block is rewritten once.
+        // A block records the version (generation) of the list of delete requests that was last applied to
+        // it. It is 0 at first, and a rewrite sets it to the 1 that `generation` returns below. The filter
+        // therefore selects each block only once.
         let due = snapshot.blocks.iter().filter(|b| b.origin.delete_generation == 0);
         let rewrite = due.map(|b| b.path.clone()).collect();
         Ok(RemovalPlan { removal: Arc::new(Self), rewrite, ..RemovalPlan::default() })
@@ -252,9 +255,12 @@ async fn flush(catalog: &Catalog, tenant: &TenantId, block_index: i64, bytes: u6
 /// Resets the kernel's peak RSS counter and returns the current RSS in bytes.
 #[expect(unsafe_code, reason = "mimalloc has no safe API for this")]
 fn reset_peak_rss() -> BenchResult<u64> {
-    // The server does this every second.
+    // Return freed memory to the operating system, as the server does every second, so that it does not count
+    // toward the baseline.
+    //
     // SAFETY: `mi_collect` has no preconditions.
     unsafe { libmimalloc_sys::mi_collect(true) };
+    // Writing 5 sets the peak RSS to the current RSS; see proc(5).
     std::fs::write("/proc/self/clear_refs", "5")?;
     peak_rss()
 }

@@ -20,6 +20,9 @@ pub(crate) const MAX_DROPS_PER_COMMIT: usize = 16;
 
 /// A filter that keeps only the rows to archive: those that `removal` drops and that no delete request
 /// matches.
+///
+/// A filter's `Verdict` applies to a group of rows. It keeps all of them, drops all of them, or (`Check`)
+/// provides another filter that decides row by row.
 pub(crate) struct ExpiredRows {
     /// The delete requests only.
     pub(crate) deletes: Arc<dyn Removal>,
@@ -37,7 +40,9 @@ impl Removal for ExpiredRows {
     ) -> Verdict<RowFilter> {
         let undeleted = self.deletes.verdict(origin, labels, min_ts, max_ts);
         match (undeleted, self.removal.verdict(origin, labels, min_ts, max_ts)) {
+            // The rows are all deleted, or they all stay in the table. Either way, none is archived.
             (Verdict::Drop, _) | (_, Verdict::Keep) => Verdict::Drop,
+            // All rows leave the table, so the archive receives those that are not deleted.
             (undeleted, Verdict::Drop) => undeleted,
             (Verdict::Keep, Verdict::Check(mut retained)) => {
                 Verdict::Check(RowFilter::new(move |ts, line, metadata| !retained.keeps(ts, line, metadata)))
@@ -56,11 +61,15 @@ impl Removal for ExpiredRows {
 }
 
 impl Compactor {
-    /// Uploads the expired entries of `blocks` to the archive, if there is one, and writes their manifest.
+    /// Uploads the expired entries of `blocks` to the archive, if there is one, and writes a *manifest*,
+    /// which lists the uploaded files.
     ///
     /// Returns the `txn` action (application ID and version) that the caller must add to the commit that
     /// drops or rewrites `blocks` on top of `snapshot`. [`publish_to_archive`](Self::publish_to_archive) then
-    /// commits the uploaded files to the archive table. It must already have been called for `snapshot`.
+    /// commits the uploaded files to the archive table.
+    ///
+    /// The caller must first call `publish_to_archive` for `snapshot`. The new `txn` action replaces the
+    /// previous one, so the files of an unpublished manifest would otherwise never be committed.
     pub(crate) async fn stage_for_archive<'a>(
         &self,
         tenant: &TenantId,
@@ -100,7 +109,8 @@ impl Compactor {
             // A block in an older format is rewritten instead of copied, which upgrades it.
             Verdict::Keep if block.summary.is_legacy() => Arc::new(KeepAll::default()),
             Verdict::Keep => {
-                // The name is unique to this call, so the file is a plain orphan if the commit conflicts.
+                // The copy gets a random name, so that no other attempt writes or commits the same file. If
+                // the caller's commit conflicts, the file stays unreferenced and vacuum deletes it.
                 let origin = BlockOrigin { writer: writer.clone(), ..block.origin.clone() };
                 let path = block_path(block.date, &block_name(&origin, skald_runtime::random(), 0));
                 return Ok(vec![catalog.copy_block(tenant, block, archive, &path).await?]);

@@ -58,6 +58,9 @@ impl Compactor {
         for day in
             snapshot.blocks.chunk_by(|a, b| a.date == b.date).rev().filter(|day| is_closed(day[0].date))
         {
+            // The name contains a hash of the day's compacted blocks. When they change, the day needs an
+            // index with a new name, and the old one is deleted below. A day with too few compacted blocks
+            // gets no index.
             let Some(name) = DayIndexName::for_blocks(day) else { continue };
             if !existing.contains(&name) && Instant::now() < deadline {
                 match indexes.write(&name, day).await {

@@ -82,8 +82,8 @@ pub struct Dependencies {
     pub removal_policy: Arc<dyn RemovalPolicy>,
     /// The tables that receive expired entries; `None` if archiving is disabled.
     pub archive: Option<Arc<Catalog>>,
-    /// How long replicas need a block's push list after its last entry was received; see
-    /// [`push_list_retention`].
+    /// How long the compactor waits before it merges a flushed block, counted from when the block's last
+    /// entry was received; see [`push_list_retention`].
     pub push_list_retention: Duration,
 }
 
@@ -93,13 +93,14 @@ pub struct Compactor {
     pub(crate) deps: Dependencies,
     pub(crate) metrics: Metrics,
     pub(crate) status: StatusRegistry,
-    /// Per tenant, the ID of the last manifest known to be committed to the archive.
+    /// Per tenant, the ID of the last manifest (a list of files uploaded to the archive) whose files are
+    /// known to be committed to the archive table.
     pub(crate) published_manifests: Mutex<HashMap<TenantId, i64>>,
     /// The time of the last vacuum of each table.
     pub(crate) last_vacuum: Mutex<HashMap<TenantId, Instant>>,
     /// Set while the disk that stores the tables is nearly full.
     pub(crate) disk_pressure: AtomicBool,
-    /// Starts the next round early.
+    /// Starts the next round early. A *round* processes the table of each owned tenant once.
     pub(crate) wakeup: Notify,
     pub(crate) queried_fields: QueriedFieldsCache,
     pub(crate) day_indexes: DayIndexRegistry,
@@ -157,12 +158,13 @@ impl Compaction for Compactor {
     }
 }
 
-/// Returns how long a flushed block must keep its push list, and so cannot be merged. The push list names the
-/// pushes that the block contains, so that other replicas do not flush them again.
+/// Returns how long the compactor must wait before it merges a flushed block.
 ///
-/// Within this time, every running replica of the same pushes has stopped buffering them, waited for the
-/// replicas ahead of it, and checked the table. One that flushes later writes duplicates, which the next
-/// merge removes.
+/// Several ingesters hold replicas of each push, and they take turns to flush it. A flushed block has a *push
+/// list*, which names the pushes that it contains. The other ingesters read that list and skip those pushes.
+/// A merge discards the list, so it must wait until every running ingester has had its turn.
+///
+/// An ingester that flushes even later writes duplicates, which the next merge removes.
 pub fn push_list_retention(
     flush_interval: Duration,
     max_flush_delay: Duration,

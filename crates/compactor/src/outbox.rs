@@ -6,9 +6,9 @@
 //! 2. Commit their removal from the source table, with the manifest ID in a `txn` action.
 //! 3. Commit the listed files to the archive table, and delete the manifest.
 //!
-//! Any compactor that finds the manifest recorded in the source table completes step 3, and no commit records
-//! another ID before that. So crashes and concurrent compactors neither lose nor duplicate entries. If step 2
-//! conflicts, the manifest and its files are orphans, which vacuum deletes.
+//! Any compactor that finds a manifest ID in the source table completes step 3 for that manifest, and only
+//! then records a new ID. Crashes and concurrent compactors therefore neither lose nor duplicate entries. If
+//! step 2 conflicts, the manifest and its files are orphans, which vacuum deletes.
 
 use std::sync::Arc;
 
@@ -53,7 +53,9 @@ impl<'a> Outbox<'a> {
         let json = json.map_err(|e| self.store_error("read the archive manifest", e))?;
         match json.as_deref().map(serde_json::from_slice).transpose() {
             Ok(blocks) => Ok(blocks),
-            // Vacuum quarantines the listed files, and a repair of the archive adds them.
+            // Treat a corrupt manifest as missing. Its files are not lost: vacuum keeps unreferenced files
+            // that may hold the only copy of an entry, and `skald table repair` adds them to the archive
+            // table.
             Err(error) => {
                 tracing::error!(path = %self.path(id), %error, "corrupt archive manifest; run `skald table repair` on the archive");
                 Ok(None)
@@ -74,7 +76,8 @@ impl<'a> Outbox<'a> {
         if manifests.is_empty() {
             return Ok(());
         }
-        // A manifest is written after its files, so this later listing has the files of all listed manifests.
+        // List the files after the manifests. A compactor uploads its files before it writes their manifest,
+        // so the listing includes every remaining file of the manifests found above.
         let mut unreferenced = self.archive.data_files(self.tenant).await?;
         let archived = self.archive.snapshot(self.tenant).await?;
         unreferenced.retain(|file| archived.block(&file.path).is_none());

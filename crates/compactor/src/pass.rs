@@ -2,6 +2,8 @@
 //!
 //! The scheduler runs one pass per tenant and round. *Removals* are the deleted and expired entries, which a
 //! [`RemovalPlan`] selects. A *run* is a sequence of blocks in stream order; see [`crate::plan::Run`].
+//!
+//! A tenant's delete requests are stored in a list, whose version number is its *generation*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,6 +82,7 @@ impl Compactor {
         let catalog = &self.deps.catalog;
         let snapshot = match catalog.snapshot(tenant).await {
             Ok(snapshot) if snapshot.version != NO_VERSION => snapshot,
+            // The table does not exist, or this version of Skald did not write it (`Foreign`).
             Ok(_) | Err(table::Error::Foreign { .. }) => return Ok(PassOutcome::NoTable),
             Err(error) => return Err(error.into()),
         };
@@ -119,8 +122,11 @@ impl Compactor {
             if !self.deps.ownership.owns(tenant.as_str()) {
                 break PassOutcome::NotOwned;
             }
-            // Replan whenever the delete list changes: a merge must not mix entries from before and after any
-            // request in its snapshot. A later request is harmless: all entries of the snapshot precede it.
+            // A delete request applies only to entries that were received before it, so a merge must not mix
+            // entries from before and after a request. The removal plan keeps them apart only for the
+            // requests that it knows, so it is recomputed whenever the snapshot has a new generation. A
+            // request that is newer than the snapshot is harmless, because all entries of the snapshot
+            // precede it.
             let generation = snapshot.delete_generation();
             if planned_generation.replace(generation) != Some(generation) {
                 *removals = self.plan_removals(tenant, &snapshot).await?;
@@ -147,6 +153,7 @@ impl Compactor {
             };
             match result {
                 Ok(after) => {
+                    // An input that is still in the table had no entries to remove.
                     unchanged.extend(inputs.into_iter().filter(|path| after.block(path).is_some()));
                     snapshot = after;
                     if self.has_disk_pressure() {
@@ -210,14 +217,15 @@ impl Compactor {
             snapshot.blocks.iter().filter(|b| !skipped.contains(&b.path)).cloned().collect();
         let now = self.deps.clock.now().div_euclid(skald_model::time::SECOND);
         let settings = self.plan_settings();
-        // Each group keeps the order of the blocks.
+        // Only blocks with the same merge key may be merged. The key separates the blocks received before a
+        // pending delete request from those received after it. Each group keeps the order of the blocks.
         let mut groups: BTreeMap<Vec<u64>, Vec<Arc<BlockEntry>>> = BTreeMap::new();
         for block in &usable {
             groups.entry((removals.merge_key)(block)).or_default().push(block.clone());
         }
         let mut jobs: Vec<_> = groups.values().flat_map(|blocks| plan(blocks, now, &settings)).collect();
-        // Merges also apply removals. A single-block rewrite preserves the push list, which replicas read to
-        // avoid flushing duplicates, so unlike a merge it need not wait for `push_list_retention`.
+        // A block with entries to remove is rewritten on its own, unless it is part of a merge, which removes
+        // them too.
         let due = removals.rewrite.iter().filter(|path| !unchanged.contains(*path));
         let due: BTreeSet<&str> = due.map(String::as_str).collect();
         if self.has_disk_pressure() {
@@ -270,7 +278,10 @@ impl Compactor {
         RewriteTask { reason, runs: job.runs, options }
     }
 
-    /// Plans the rewrite of a single block, which preserves its position in its run and its push list.
+    /// Plans the rewrite of a single block, which keeps its position in its run.
+    ///
+    /// The block also keeps its *push list*, which tells other ingesters which pushes are already flushed. A
+    /// merge discards that list and must therefore wait for `push_list_retention`, but this rewrite need not.
     fn single_block_task(&self, block: &Arc<BlockEntry>, reason: &'static str) -> RewriteTask {
         RewriteTask { reason, runs: vec![vec![block.clone()]], options: self.single_block_options(block) }
     }

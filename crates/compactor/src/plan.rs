@@ -64,8 +64,9 @@ pub struct PlanSettings {
     pub min_blocks: usize,
     /// The maximum number of runs in one merge (the fan-in).
     pub max_runs: usize,
-    /// Seconds after its last entry was received for which a block with a push list must not be merged.
-    /// Replicas read that list to avoid flushing the same pushes again.
+    /// Seconds for which a block with a *push list* must not be merged, counted from when its last entry was
+    /// received. The list names the pushes in a flushed block, so that the ingesters with other replicas of
+    /// those pushes do not flush them again.
     pub push_list_retention: i64,
     /// Seconds after the end of a slice, and after its last entry arrived, until it closes.
     pub close_after: i64,
@@ -207,7 +208,8 @@ impl<'a> DayPlanner<'a> {
 
     fn plan(mut self) -> Vec<Job> {
         let mut jobs = self.gather_flushed();
-        // Any rewrite ends its output blocks at slice boundaries.
+        // Rewriting an unaligned block on its own splits it, because every rewrite starts a new output block
+        // at each slice boundary.
         jobs.extend(
             self.unaligned.iter().map(|block| self.job(Reason::Gather, vec![vec![block.clone()]], 1)),
         );
@@ -281,7 +283,8 @@ impl<'a> DayPlanner<'a> {
         // are only merged with each other.
         if !finals.is_empty() {
             let total_bytes = |runs: &[Run]| runs.iter().map(|r| run_bytes(r)).sum::<u64>();
-            // Each such merge doubles the slice, so together they write at most twice its final size.
+            // Waiting until the late entries are as large as the final blocks means that each merge doubles
+            // the slice. All these merges together then write at most twice the slice's eventual size.
             let has_doubled = total_bytes(&gathered) >= total_bytes(&finals) && !gathered.is_empty();
             let is_idle = !gathered.is_empty() && self.now - max_received(&gathered) >= late_after;
             if !(is_closed && (has_doubled || is_idle || finals.len() > 1)) {

@@ -1,4 +1,7 @@
 //! The [`RemovalPolicy`] that applies retention and delete requests.
+//!
+//! The rules give a `Verdict` for each block: keep all of its entries, drop all of them, or check them
+//! individually.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +34,9 @@ pub struct RetentionAndDeletes {
 impl RetentionAndDeletes {
     /// Creates a policy from the retention rules in `limits` and the delete requests stored in `catalog`.
     ///
-    /// `flush_drain_time` bounds how long a flush that has not seen a request may take to commit. A request
-    /// is marked as processed no earlier than this long after its cancel period has ended.
+    /// An ingester may start a flush before it learns of a delete request, and so commit entries that the
+    /// request matches. `flush_drain_time` bounds how long such a flush takes. After a request's cancel
+    /// period has ended, the policy waits at least this long before it marks the request as processed.
     pub fn new(
         catalog: Arc<Catalog>,
         limits: Arc<dyn TenantLimits>,
@@ -99,8 +103,9 @@ impl RemovalPolicy for RetentionAndDeletes {
         }
         let lists = self.resolver.lists();
         let trusted_now = self.trusted_time(now);
-        // Old delete requests expire only if vacuum has no quarantined block. A repair may add such a block
-        // to the table, and the requests must then apply to it.
+        // Requests that were processed long ago are removed from the tenant's list, unless vacuum has
+        // quarantined a block. Such a block is not in the table, but may hold entries that the table lacks. A
+        // repair may add it to the table later, and the old requests must then still apply to it.
         let loaded = lists.for_snapshot(tenant, snapshot).await?;
         if loaded.is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
             && !crate::vacuum::load_state(&self.catalog, tenant).await?.has_quarantined()

@@ -20,7 +20,8 @@ pub struct RestoreOutcome {
 /// flushed since then are kept. The restore is itself a rewrite, so it can be undone too.
 ///
 /// `now` is in Unix seconds, and `delay` is `retention_delete_delay` in seconds. Vacuum deletes unreferenced
-/// files after that delay. The last eighth of it is a safety margin, in which a restore is rejected.
+/// files after that delay. A restore fails if it needs a file that is in the last eighth of its delay,
+/// because vacuum might delete that file before the restore commits.
 ///
 /// # Errors
 /// Fails if the Delta log or the files of `version` are no longer available, or if another rewrite commits

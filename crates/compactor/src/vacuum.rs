@@ -102,7 +102,8 @@ impl Compactor {
     /// Vacuums a tenant's table and its archive table if the interval has passed or the disk is nearly full.
     /// `removal` selects the deleted and expired entries.
     pub(crate) async fn vacuum_if_due(&self, tenant: &TenantId, removal: &dyn Removal) -> Result<()> {
-        // Run at least four times per deletion delay: the delay starts only when a run marks the file.
+        // `commit_timeout` is a quarter of the deletion delay. Vacuum runs at least that often, because a
+        // file's delay does not start until vacuum marks the file.
         let period = self.config.vacuum_interval.min(self.config.commit_timeout());
         let is_due = self.last_vacuum.lock().get(tenant).is_none_or(|at| at.elapsed() >= period);
         if !is_due && !self.has_disk_pressure() {
@@ -119,8 +120,9 @@ impl Compactor {
         });
         let snapshot = catalog.snapshot(tenant).await?;
         let cutoff = self.now_seconds() - self.delay_seconds();
-        // Expire the corrupt files that a repair moved to `_skald/quarantine`. This does not affect
-        // quarantined orphans. Use retention's clock, which guards against jumps of the wall clock.
+        // A repair moves corrupt files to the directory `_skald/quarantine`, and this step deletes the old
+        // ones. Despite the name, they are unrelated to quarantined orphans, which stay in place. Their age
+        // is measured with the same clock as retention, which guards against jumps of the wall clock.
         let retention_now = self.deps.removal_policy.trusted_time(self.deps.clock.now());
         catalog.vacuum_quarantine(tenant, retention_now / SECOND).await?;
         // Delete superseded versions of the tenant's list of delete requests.
@@ -159,8 +161,8 @@ impl Compactor {
         let mut state = previous.clone();
         let mut due = state.mark(&files, |path| snapshot.block(path).is_some(), now, self.delay_seconds());
         if self.has_disk_pressure() {
-            // Skip the delay for files with a tombstone, except those that are newer than it: they were
-            // uploaded again for an in-flight commit.
+            // Skip the delay for files with a tombstone. The exception is a file that was modified after its
+            // tombstone was written: a writer has uploaded it again, and may be about to commit it.
             let is_removed =
                 |f: &&DataFile| tombstones.get(&f.path).is_some_and(|ms| f.modified <= ms / 1000);
             due.extend(files.iter().filter(is_removed));
@@ -279,6 +281,8 @@ mod tests {
         DataFile { path: path.into(), size: 1, modified }
     }
 
+    /// Marks the files that are not `referenced` at second `now`, with a deletion delay of 100 seconds.
+    /// Returns the paths of the files whose delay has passed.
     #[track_caller]
     fn due_paths(state: &mut VacuumState, files: &[DataFile], referenced: &[&str], now: i64) -> Vec<String> {
         let due = state.mark(files, |p| referenced.contains(&p), now, 100);

@@ -3,6 +3,10 @@
 //! Compactors race each other on a faulty object store and are killed at arbitrary requests. Meanwhile blocks
 //! are flushed, and both the latest and older snapshots are read. Time is simulated, and all randomness
 //! derives from the seed.
+//!
+//! An *orphan* is a block file that the Delta log does not mention. Vacuum deletes it only if the table has
+//! all of its entries. Otherwise vacuum *quarantines* it: the file stays in place until a repair adds it to
+//! the table.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 #![expect(clippy::disallowed_methods, reason = "tests may read the system clock and the environment")]
@@ -95,6 +99,8 @@ impl Simulation {
             duplicated: BTreeSet::new(),
             flush_count: 0,
             open_snapshots: Vec::new(),
+            // These are the probabilities that a request fails (`error`), takes effect but reports a failure
+            // (`lost`), stops halfway through an upload (`torn`), or is delayed (`slow`).
             faults: FaultConfig {
                 error: 0.04,
                 lost: 0.04,
@@ -519,6 +525,7 @@ fn reports_and_skips_corrupt_blocks() {
         sim.store.delete(&location(missing)).await.unwrap();
         sim.store.put(&location(truncated), half.into()).await.unwrap();
         sim.store.put(&location(flipped), corrupt.into()).await.unwrap();
+        // Skald does not generate this file name, so both the check and vacuum must ignore the file.
         let orphan = block_path(epoch_day(sim.day_start), "orphan");
         sim.store.put(&catalog.location(&tenant, &orphan), "x".into()).await.unwrap();
         let report = check(&catalog, &tenant).await;
@@ -587,10 +594,12 @@ fn exports_time_range_and_rebuilds_lost_delta_log() {
 fn quarantines_block_of_lost_commit_until_repair() {
     simulate(4, || async {
         let mut sim = Simulation::with_flushes(4).await;
-        // Lose the last commit, and the head file that would reveal the loss. Its block is now an orphan.
+        // Delete the last commit, which makes its block an orphan. Also delete `head.json`, which records the
+        // latest version outside the Delta log and would reveal that a commit is missing.
         for path in ["_delta_log/00000000000000000003.json", "_skald/head.json"] {
             sim.store.delete(&sim.catalog().location(&sim.tenant, path)).await.unwrap();
         }
+        // Vacuum quarantines exactly one file, the orphan.
         assert_eq!(sim.run_past_delays().await, 1);
         repair(&sim.catalog(), &sim.tenant).await;
         assert_converges(&mut sim, 4).await;

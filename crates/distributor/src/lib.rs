@@ -138,6 +138,7 @@ impl Distributor {
         registry: &Registry,
     ) -> std::result::Result<Self, prometheus::Error> {
         let metrics = Metrics::new(registry)?;
+        // 0 means one worker per core.
         let pool = Arc::new(WorkPool::new(0));
         let replicator = Replicator::new(config, pool.clone(), metrics.replication.clone());
         Ok(Self {
@@ -191,6 +192,8 @@ impl skald_rpc::Distributor for Distributor {
         self.metrics.touch_tenant(tenant, now);
         let imported = push.imported;
         let mut prepared = self.limits_cache.get_or_prepare(&self.limits.for_tenant(tenant));
+        // An imported push contains entries that `skald import` copies from another server. That server has
+        // already accepted them, so they get relaxed limits and are neither rate-limited nor sharded.
         if imported {
             prepared = prepared.for_imports().clone();
         }
@@ -220,6 +223,8 @@ impl skald_rpc::Distributor for Distributor {
         self.metrics.record_received(tenant, lines, bytes);
         let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
         let second = now.div_euclid(SECOND);
+        // The stamp gives all replicas of the push the same ID and receive time. An ingester sets `partial`
+        // if it rejects some of the entries.
         let stamp = PushStamp { origin: self.origin, sequence, second, partial: false, imported };
         let shard_size = limits.ingestion_tenant_shard_size;
         self.replicator.replicate(&view, tenant, stamp, batch, shard_size).await.inspect_err(|_| {

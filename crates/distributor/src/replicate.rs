@@ -1,8 +1,8 @@
 //! Quorum replication: sends each ingester its streams, and responds once every stream has a write quorum.
 //!
 //! Each push runs in its own task, which outlives both a cancelled caller and the response, until all
-//! replicas have responded. No request accounts for its memory at that point, so a background budget bounds
-//! these tasks.
+//! replicas have responded. While the client's request is open, the push's memory is charged to that request.
+//! A task that outlives the request must instead reserve this memory from the *background budget*.
 //!
 //! If a slow or failed replica puts a stream's quorum at risk, a hedged request goes to the next ingester on
 //! the ring. If there is none, the failed replica is retried. All *deliveries* (requests to ingesters) of a
@@ -174,6 +174,8 @@ impl ReplicationTask {
                     }
                 }
                 () = &mut hedge_timer, if is_timer_armed => {
+                    // Mark the unanswered deliveries as slow, and those that were slow already as
+                    // unresponsive. The timer must fire again only if some delivery has just become slow.
                     is_timer_armed = self.quorum.age_pending();
                     hedge_timer.as_mut().reset(Instant::now() + self.hedge_after);
                 }

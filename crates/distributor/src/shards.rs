@@ -150,6 +150,9 @@ mod tests {
         TenantId::new("t").unwrap()
     }
 
+    /// Shards a push of `entries` lines of 100 bytes each, at a desired rate of 1000 bytes per second.
+    /// Returns the shard label and the entry range of each resulting stream. The label is `"-"` if the stream
+    /// is not sharded.
     fn shard_batch(sharder: &Sharder, entries: u32, now: Timestamp) -> Vec<(String, std::ops::Range<u32>)> {
         let mut b = batch(entries, now);
         let config = ShardStreams { enabled: true, desired_rate: 1000, ..ShardStreams::default() };
@@ -175,6 +178,7 @@ mod tests {
     #[test]
     fn spreads_small_pushes_over_all_shards() {
         let sharder = Sharder::default();
+        // The first window has 2500 bytes, so the stream needs 3 shards in the next one.
         shard_batch(&sharder, 25, 0);
         let names: std::collections::BTreeSet<_> =
             (0..40).flat_map(|i| shard_batch(&sharder, 1, SECOND + i)).map(|p| p.0).collect();

@@ -266,6 +266,7 @@ mod tests {
         };
         assert_eq!(rejection(15, "}"), None);
         assert!(rejection(16, "}").unwrap().ends_with("has 16 label names; limit 15"));
+        // Parsing stops after twice the limit plus 1000 names, so it never reaches the invalid suffix.
         let message = rejection(60_000, "unparsed suffix").unwrap();
         assert!(message.contains("more than 1030 label names; limit 15"));
     }

@@ -159,6 +159,7 @@ impl TruncatedLines {
             (e.line_start, e.line_len) = (start as u32, (body.len() - start) as u32);
         }
         entries.body = body.into();
+        // This field holds the body as the client compressed it, which no longer matches the modified body.
         entries.compressed = None;
     }
 }
@@ -297,6 +298,7 @@ mod tests {
     use skald_model::limits::PolicySelector;
     use skald_model::{Kind, Labels, PushLabels, PushStream};
 
+    /// Builds a push. Each stream is given as its `app` label and its `(timestamp, line)` entries.
     fn push(streams: &[(&str, &[(i64, &str)])]) -> Push {
         let mut out = Push::default();
         let mut body = Vec::new();
@@ -364,6 +366,7 @@ mod tests {
         };
         let p = push(&[("a", &[(0, "short"), (1, "too long"), (2, "fine"), (3, "übermässig")])]);
         let v = validate_push(p.clone(), limits.clone());
+        // The identifier leaves 3 bytes for the text, so the two long lines, of 8 and 12 bytes, lose 5 and 9.
         assert_eq!((v.truncated_lines, v.truncated_bytes), (2, 5 + 9));
         assert_eq!(lines_and_error(p, limits).0, ["a short", "a too...", "a fine", "a üb..."]);
     }
@@ -386,6 +389,7 @@ mod tests {
             ..Limits::default()
         };
         let v = validate_push(push(&[("a", &[(0, "x")]), ("b", &[(0, "y"), (0, "z")])]), limits.clone());
+        // Two entries are rejected, with two bytes in total.
         assert_eq!(v.rejections.counts, [(DiscardReason::BlockedIngestionPolicy, 2, 2)]);
         assert_eq!(v.batch.streams.len(), 1);
         let error = v.rejections.to_error(&limits).unwrap();

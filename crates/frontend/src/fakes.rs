@@ -129,7 +129,8 @@ fn evaluate_metric(entries: impl Fn() -> Vec<FakeEntry>, task: &MetricTask) -> M
     MetricResult { partials: MetricResult::pack(&partials.collect::<Vec<_>>()), ..MetricResult::default() }
 }
 
-/// Evaluates a log task over entries in arrival order, each with the sequence number of its source.
+/// Evaluates a log task over entries in arrival order. Each entry comes with the position of its block in
+/// that order, or with `u32::MAX` if it is unflushed. The position orders entries with equal timestamps.
 fn evaluate_logs(entries: impl Iterator<Item = (FakeEntry, u32)>, task: &LogTask) -> LogResult {
     let Expr::Log(LogExpr { selector, .. }) = skald_logql::parse(&task.query).unwrap() else {
         panic!("{}", task.query)
@@ -154,8 +155,8 @@ pub(crate) struct TaskRecord {
 }
 
 impl TaskRecord {
-    /// Returns the number of blocks and the generation (version of the tenant's list) in which each delete
-    /// request was added.
+    /// Returns the number of blocks in the task, and one number for each of its delete requests. That number
+    /// is the request's *generation*: the version of the tenant's list of delete requests that added it.
     pub(crate) fn summary(&self) -> (usize, Vec<u64>) {
         let deletes = self.removals.iter().flat_map(|r| &r.deletes);
         (self.blocks, deletes.map(|d| d.generation).collect())
@@ -179,7 +180,8 @@ pub(crate) struct FakeIngester {
     pub(crate) hangs: Mutex<bool>,
     /// The names of the methods called so far.
     pub(crate) calls: Mutex<Vec<&'static str>>,
-    /// If `true`, stream statistics have no [`Digest`], so replicas cannot be compared as a whole.
+    /// If `true`, stream statistics have no [`Digest`] (a checksum of the stream's entries). The frontend
+    /// then cannot tell from the statistics whether two replicas of a stream are equal.
     pub(crate) omits_digests: bool,
     /// The tasks received so far.
     pub(crate) tasks: Mutex<Vec<TaskRecord>>,
@@ -439,7 +441,8 @@ pub(crate) async fn create_table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec
     (catalog, Arc::new(committed))
 }
 
-/// Builds a cluster view with ingesters `i0`, `i1`, … and queriers `q0`, `q1`, ….
+/// Builds a cluster view with ingesters `i0`, `i1`, … and queriers `q0`, `q1`, …. `absent` names further
+/// ingesters that belong to the cluster but cannot be queried.
 pub(crate) fn view(
     fakes: &[Arc<FakeIngester>],
     queriers: &[Arc<FakeQuerier>],

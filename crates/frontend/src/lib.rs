@@ -127,6 +127,8 @@ impl Frontend {
         skald_logql::syntax::init_tables();
         let metrics = Metrics::new(registry)?;
         let queue_length = Some(metrics.queue_length.clone());
+        // With overcommit, a tenant that has no running task may start one even if all queriers are busy, so
+        // the long tasks of other tenants cannot starve it.
         let queue = FairQueue::new(config.max_outstanding_per_tenant, queue_length).with_overcommit();
         Ok(Self {
             topology,
@@ -174,8 +176,9 @@ impl Frontend {
     /// apply.
     ///
     /// The order matters: take the view (the list of cluster members), then the snapshot, then query the
-    /// members. If an ingester releases entries in between, a newer table version contains them, and the
-    /// ingester rejects the older version.
+    /// members. In the meantime, an ingester may flush entries to a newer table version and release them from
+    /// memory. Those entries are then in neither the snapshot nor the ingester, so the ingester reports that
+    /// the snapshot is too old.
     ///
     /// With `query_partial_data`, a corrupt block also causes a retry, which skips that block.
     async fn with_snapshot<T, F>(
@@ -201,6 +204,7 @@ impl Frontend {
                 Err(error) => error,
             };
             match error.corrupt_block_path() {
+                // The corrupt block is still in the latest table version, so a plain retry would fail again.
                 Some(path) if self.snapshot(tenant, true).await?.block(path).is_some() => {
                     self.catalog.count_corruption(ObjectKind::Block);
                     let allows_partial = self.limits.for_tenant(tenant).query_partial_data;

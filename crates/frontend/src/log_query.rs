@@ -68,6 +68,8 @@ pub(crate) async fn run(
             }
         })
     };
+    // These stages can make entries of different streams identical. Loki returns only one of them, and so
+    // does Skald if the tenant has `loki_strict` set.
     let changes_labels =
         |stage: &Stage| matches!(stage, Stage::LabelFormat(_) | Stage::Drop(_) | Stage::Keep(_));
     let page = if query.interval > 0 {
@@ -99,7 +101,8 @@ const MAX_WAVE_BLOCKS: usize = 1024;
 /// Minimum page size of a query with `interval`, which discards most of the entries it reads.
 pub(crate) const MIN_SAMPLING_PAGE_ENTRIES: usize = 1000;
 
-/// Maximum number of entries with the same timestamp in one page. The memory limit usually comes first.
+/// Maximum number of entries with the same timestamp in one page. A query usually reaches its memory limit
+/// long before this one.
 const MAX_TIED_ENTRIES: usize = u32::MAX as usize;
 
 /// Samples the result so that returned entries are at least `interval` nanoseconds apart.
@@ -175,8 +178,8 @@ fn effective_range(
     limits: &Limits,
 ) -> Result<Option<TimeRange>> {
     let mut range = TimeRange::new(query.start, query.end);
-    // With `with_ties`, the caller paginates and `query.end` varies by page, so the caller applies the
-    // trailing range.
+    // With `with_ties`, this query is one page of a larger result, and `query.end` is only the end of that
+    // page. The trailing range counts from the end of the whole result, so the caller applies it instead.
     if let Some(trailing) = expr.range.filter(|_| !query.with_ties) {
         range.start = range.start.max(query.end.saturating_sub(trailing));
     }
@@ -305,6 +308,8 @@ impl WaveSchedule {
     /// such as a trace ID, so an ID lookup starts with the largest wave. Other queries are often satisfied by
     /// the first block, so their waves start at one block and grow exponentially.
     fn new(expr: &LogExpr, parallelism: usize) -> Self {
+        // `keys` holds what a querier can look up in a block's line indexes for this query. If there is
+        // nothing to look up, the indexes prune no blocks, so grouping blocks has no benefit.
         let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
         let values = required_values.iter().map(|required| LineIndexKeys::for_value(&required.value));
         let keys: Vec<_> = values.chain([LineIndexKeys::new(&predicate)]).collect();
@@ -324,7 +329,9 @@ impl WaveSchedule {
     }
 }
 
-/// Builds the block reference that is sent with a task.
+/// Builds the block reference that is sent with a task. It has what a querier needs to open the block without
+/// reading the Delta log, such as where the indexes and the footer start (`tail_offset`), and where each
+/// index is (`sections`).
 pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
     BlockRef {
         path: block.path.as_str().into(),
@@ -345,7 +352,8 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
 /// Candidate blocks in read order: by newest entry for backward queries, by oldest entry for forward queries.
 struct BlockQueue {
     blocks: std::collections::VecDeque<Arc<BlockEntry>>,
-    /// All candidates, in the order of their arrival.
+    /// All candidates in *arrival order*, which is the order in which ingesters received their entries. It
+    /// breaks ties between entries of a stream that have the same timestamp.
     by_arrival: Vec<Arc<BlockEntry>>,
     pruned: u64,
 }

@@ -198,6 +198,7 @@ pub(crate) async fn find_streams_at(
     let table = table_streams(frontend, task, replicas.view(), &snapshot, &rules);
     let (in_memory, table) = try_join(ingester_streams(task, &replicas, &snapshot, &rules), table).await?;
     let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+    // Reserve twice the size of the streams, because the response is built from a copy of them.
     reservation.resize(2 * (table.memory_bytes() + streams_memory_bytes(&in_memory))).await?;
     Ok(MatchedStreams { table, in_memory, _reservation: reservation })
 }
@@ -231,7 +232,8 @@ pub(crate) async fn table_streams(
     streams_in_blocks(frontend, task, view, snapshot, remaining).await
 }
 
-/// Finds the matching streams in the `remaining` blocks, using the table cache.
+/// Finds the matching streams in the `remaining` blocks, using the table cache. These are the candidate
+/// blocks that delete requests and retention do not hide entirely.
 async fn streams_in_blocks(
     frontend: &Frontend,
     task: &StreamsTask,

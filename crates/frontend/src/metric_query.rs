@@ -101,6 +101,8 @@ async fn run(
         response.memory = Some(Arc::new(reservation));
         Ok(response)
     };
+    // The *leaves* of a query are its range aggregations. A query without any, such as `vector(1)`, reads no
+    // entries.
     if query.leaves().is_empty() {
         return finish(Vec::new(), QueryStats::default(), frontend.memory.new_tenant_reservation(tenant))
             .await;
@@ -187,13 +189,17 @@ fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
 
 /// Computes one merged partial aggregate per range aggregation against one table snapshot.
 ///
-/// Ingesters first list their streams, then aggregate the streams assigned to them. A single ingester
-/// aggregates speculatively while the table's streams are looked up, and aggregates again only if the table
-/// has some of its entries. Listing comes first because it is fast: later, an ingester may have released
-/// entries that are not in the snapshot.
+/// Ingesters first list their streams, then aggregate the streams assigned to them. If the cluster has only
+/// one ingester, it aggregates speculatively while the table's streams are looked up, and aggregates again
+/// only if the table turns out to have some of its entries.
+///
+/// The listings are requested before any slow work. The longer the query waits, the more likely it is that an
+/// ingester flushes entries to a newer table version and drops them from memory, which forces the query to
+/// restart.
 async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
     let mut stats = QueryStats::default();
-    // Results are merged in order of arrival, which breaks ties in `first_over_time` and `last_over_time`.
+    // The results of blocks precede those of ingesters, whose entries were received later. This order breaks
+    // ties between equal timestamps in `first_over_time` and `last_over_time`.
     let results = if attempt.replicas.is_single() {
         let listings = attempt.list_ingester_streams().await?;
         let speculative = attempt.aggregate_speculatively(&listings);
@@ -201,10 +207,12 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
             try_join(speculative, attempt.check_limits_and_list_table(&listings)).await?;
         let unflushed = attempt.aggregate_ingesters(listings, tables, Some(speculative));
         let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
-        // `None` is possible only with `query_partial_data`.
+        // `None` means that the ingester became unreachable, which is tolerated only with
+        // `query_partial_data`.
         [blocks, unflushed.unwrap_or_default()].concat()
     } else {
-        // The first listing precedes the work on blocks. Only a retry lists the streams again.
+        // List the streams before the work on blocks starts. The closure uses this listing on its first call,
+        // and lists the streams again if it is retried because an ingester became unreachable.
         let initial = Mutex::new(Some(attempt.list_streams().await?));
         let unflushed = attempt.replicas.retry_on_ingester_loss(|| async {
             let initial = initial.lock().take();
@@ -305,7 +313,9 @@ impl Attempt<'_> {
             let unflushed = TimeRange::inclusive(start, end);
             return self.table_streams_in(|leaf| leaf.time_range(self.steps).intersect(&unflushed)).await;
         }
-        // Try block-aligned ranges first: their results stay cached while the query's time range slides.
+        // First list the streams of whole blocks. This overestimates what the query reads, but the result
+        // stays cached while a dashboard's time range slides. The exact range is needed only if the
+        // overestimate exceeds a limit.
         let tables = self.table_streams_in(|leaf| self.block_aligned_range(leaf)).await?;
         if self.check_limits(listings, &tables).is_ok() {
             return Ok(tables);
@@ -404,6 +414,8 @@ impl Attempt<'_> {
         let tasks = group_by_querier(view, candidates.iter().copied()).into_iter().map(|group| {
             let task = MetricTask { removals: removals.clone(), ..self.task.clone() };
             let route = Route { tenant: &self.task.tenant, key: &group[0].path };
+            // Blocks that overlap in time may share entries. The querier also receives the overlapping blocks
+            // of other groups, so that it counts a shared entry only in the earliest block that has it.
             let others: Vec<_> = overlapping_others(&group, &candidates).map(block_ref).collect();
             let blocks: Vec<_> = group.iter().map(|b| block_ref(b)).collect();
             let run = move |querier: Arc<dyn Querier>| {

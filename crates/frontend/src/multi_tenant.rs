@@ -48,10 +48,11 @@ async fn sample_logs(
         max => max.min(log_query::MIN_SAMPLING_PAGE_ENTRIES),
     };
     let mut page = RangeQuery { interval: 0, limit: query.limit.max(min_page_entries), ..query.clone() };
+    // A log query may end in a range, as in `{app="a"} [5m]`, which limits it to that duration before `end`.
     if let Some(trailing) = expr.range {
         page.start = page.start.max(page.end.saturating_sub(trailing));
     }
-    // An empty range selects its start timestamp.
+    // A query whose start equals its end selects the entries at exactly that timestamp.
     page.end = page.end.max(page.start.saturating_add(1));
     let mut reservation = frontend.memory.new_tenant_reservation(&query.tenant);
     let (mut sampled, mut stats, mut warnings) = (Vec::new(), QueryStats::default(), BTreeSet::new());
@@ -96,8 +97,8 @@ async fn merge_logs(
         log_query::run(frontend, &query, &expr, &canonical_query, limits).await
     });
     let mut queries = stream::iter(queries).buffered(TENANT_CONCURRENCY);
-    // With `with_ties`, no tenant's page splits a run of equal timestamps, and the merged page must not
-    // either.
+    // `with_ties` extends a page past `limit` to include all entries that share the last entry's timestamp.
+    // The merger must not cut those off, so it keeps everything and the page is truncated afterwards.
     let max_entries = if query.with_ties { usize::MAX } else { query.limit };
     let mut merger = LogMerger::new(query.direction, max_entries);
     let mut reservation = frontend.memory.new_tenant_reservation(&query.tenant);
@@ -121,7 +122,8 @@ async fn merge_logs(
     Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(entries), stats) })
 }
 
-/// Turns the tenant label, which a pipeline stage added as a parsed label, into a stream label.
+/// Turns the tenant label into a stream label. `log_for_tenant` adds the label with a pipeline stage, so the
+/// entries arrive with it among their parsed labels.
 fn promote_tenant_label(mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
     // Entries with the same label set share one allocation, so cache by address.
     let mut promoted: HashMap<*const EntryLabels, Arc<EntryLabels>> = HashMap::new();

@@ -76,7 +76,11 @@ fn add_volume(collector: &mut VolumeCollector, rows: &[Row]) -> Result<()> {
     })
 }
 
-/// An ingester that rejects log queries for table versions before `released_version`.
+/// An ingester that serves `rows` from memory.
+///
+/// A real ingester releases entries from memory once they are flushed, and can then no longer serve a query
+/// that reads an older table version. This one simulates that by rejecting log queries for table versions
+/// before `released_version`.
 #[derive(Default)]
 struct FakeIngester {
     rows: Vec<Row>,
@@ -202,6 +206,7 @@ pub(crate) fn frontend_without_blocks(config: &Config, topology: Arc<Topology>) 
     build_frontend(config, empty_catalog(), topology, Limits::default())
 }
 
+/// Builds a log query for the test stream that returns at most `limit` entries.
 fn query(range: TimeRange, limit: usize, direction: Direction) -> RangeQuery {
     RangeQuery {
         tenant: tenant(),
@@ -278,6 +283,7 @@ async fn interval_samples_merged_result() {
 
 #[tokio::test]
 async fn interval_spans_multiple_pages() {
+    // Without blocks, the table does not exist and its version is -1.
     let ingester = FakeIngester { rows: (0..5000).map(|t| (t, 0)).collect(), released_version: -1 };
     let (frontend, _) = setup(&[], ingester, Limits::default()).await;
     let q = RangeQuery { interval: 999, ..query(TimeRange::new(0, 5000), 4, Direction::Forward) };
@@ -357,6 +363,7 @@ async fn index_stats_sum_sources_and_cache_table_result() {
     let ingester = FakeIngester { rows: vec![(50, 1)], ..FakeIngester::default() };
     let (frontend, querier) =
         setup(&[vec![(1, 1), (9, 2)], vec![(20, 3)]], ingester, Limits::default()).await;
+    // The two blocks and the ingester each report one chunk, and each entry counts as ten bytes.
     let expected = IndexStats { streams: 1, chunks: 3, bytes: 40, entries: 4 };
     assert_eq!(frontend.index_stats(metadata_request(0, 100)).await.unwrap(), expected);
     assert_eq!(std::mem::take(&mut *querier.blocks_read.lock()).len(), 2);
@@ -399,6 +406,8 @@ async fn volume_returns_vector_or_matrix_by_step() {
     let QueryData::Matrix(series) = volume(volume_query(20_000_000)).await.unwrap() else {
         panic!("expected a matrix")
     };
+    // Each sample is at the last millisecond of its 20 ms step, except that the final one is at the end of
+    // the range. Each entry counts as ten bytes.
     assert_eq!(series[0].samples, [(19_000_000, 20.0), (39_000_000, 10.0), (60_000_000, 10.0)]);
     let by_name = VolumeQuery { by_name: true, ..volume_query(0) };
     let QueryData::Vector(series) = volume(by_name).await.unwrap() else { panic!("expected a vector") };
@@ -422,6 +431,7 @@ async fn index_stats_deduplicate_replicas() {
     let entry = |timestamp, number| fakes::FakeEntry { stream: 0, timestamp, number };
     let all = [entry(1, 0), entry(2, 0), entry(3, 0)];
     let ingesters = [Replica::new(all), Replica::new(all[..2].to_vec()), Replica::new(all)];
+    // The table has no blocks, and the replication factor is 3.
     let (frontend, _) = fakes::cluster(&ingesters, &[], 3).await;
     let request = MetadataRequest {
         tenant: tenant(),

@@ -3,6 +3,10 @@
 //! A push takes three steps: it reserves memory and WAL queue capacity ([`AdmittedPush`]), is checked and
 //! logged ([`Core::append`]), and enters the tenant's active [`Segment`], a memtable
 //! ([`Core::apply_logged`]). Sealed segments go to the workers in [`crate::flush`].
+//!
+//! A tenant's flush *watermark* is the LSN up to which its WAL records are in its Delta table, together with
+//! the table version that shows this. The ingester releases segments from memory once the watermark covers
+//! them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -153,6 +157,7 @@ impl Core {
         let context = PushContext {
             tenant: id,
             limits: &limits,
+            // As in Loki, an entry may lag the newest entry of its stream by half of `max_chunk_age`.
             max_lag: (self.config.max_chunk_age.as_nanos() / 2) as i64,
             max_listed: self.config.max_returned_stream_errors,
             now,
@@ -229,8 +234,9 @@ impl Core {
                 Some(accepted) => batch = accepted,
                 None => return Ok(PushOutcome { rejection, ..PushOutcome::default() }),
             }
-            // Other replicas may have accepted the rejected entries, so this copy must not stand in for
-            // theirs.
+            // Other replicas may have accepted the entries that were rejected here. Marking the push as
+            // partial keeps them from skipping their own copy of it when they see that this ingester has
+            // flushed the push.
             stamp.partial = true;
             if let Some((record, _)) = &mut record {
                 *record = EncodedRecord::new(id, &stamp, &batch)?;
@@ -343,8 +349,12 @@ impl Core {
         self.schedule_flush(tenant);
     }
 
-    /// Seals the tenant's active segment and schedules an immediate flush of all sealed segments, regardless
-    /// of replica rank. Returns their last LSN, or `None` if there is nothing to flush.
+    /// Starts a *write-through*, which commits a push to the table before it is acknowledged because no
+    /// quorum of ingesters is available.
+    ///
+    /// Seals the tenant's active segment and schedules an immediate flush of all sealed segments, including
+    /// the streams that another replica would normally flush. Returns their last LSN, or `None` if there is
+    /// nothing to flush.
     pub(crate) fn begin_write_through(&self, tenant: &Arc<Tenant>) -> Option<Lsn> {
         let last_lsn = {
             let mut state = tenant.lock();
@@ -454,8 +464,9 @@ impl Core {
         self.ranker.is_some()
     }
 
-    /// Returns this ingester's position (*rank*) among the replicas of each of the tenant's streams. Always 0
-    /// without replication.
+    /// Returns a function that gives this ingester's position (*rank*) among the replicas of each of the
+    /// tenant's streams. The replica with rank 0 flushes the stream, and the others take over if it does not.
+    /// Without replication, the rank is always 0.
     pub(crate) fn rank_fn(&self, id: &TenantId) -> RankFn {
         match &self.ranker {
             Some(ranker) => ranker.rank_fn(id),

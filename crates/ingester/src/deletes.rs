@@ -37,16 +37,19 @@ impl std::fmt::Debug for FlushDeletes {
 impl FlushDeletes {
     /// Returns the delete rules for a flush that starts now, or `None` if the tenant never had a request.
     ///
-    /// The cached snapshot is fresh enough, because the flush refreshed it after the segment was sealed. Any
-    /// later request applies to the whole segment, and the block's delete generation shows that it has not
-    /// been applied yet.
+    /// The request list comes from the cached table snapshot, which the flush refreshed after the segment was
+    /// sealed. A request that is missing from that snapshot is therefore newer than all entries of the
+    /// segment, so the segment need not be split for it. The request is not lost either: the block's delete
+    /// generation shows readers that they still have to apply it.
     pub(crate) async fn flush_rules(&self, tenant: &TenantId) -> Result<Option<FlushRules>> {
         let Some(compiled) = self.load(tenant).await? else { return Ok(None) };
         let limits = self.limits.for_tenant(tenant);
         Ok(Some(FlushRules::new(&compiled, &limits, self.clock.now(), self.cancel_period)))
     }
 
-    /// Returns the Unix second of the newest delete request that has expired from the list, or 0 if none has.
+    /// Returns the *delete horizon*: the Unix second at which the newest of the requests that have been
+    /// purged from the list was accepted, or 0 if none has been purged. Entries received up to that second
+    /// may have been deleted by a request that is no longer on record.
     pub(crate) async fn delete_horizon(&self, tenant: &TenantId) -> Result<i64> {
         Ok(self.load(tenant).await?.map_or(0, |compiled| compiled.list.forgotten))
     }
@@ -61,11 +64,12 @@ impl FlushDeletes {
     }
 }
 
-/// Removes the entries that match final delete requests, and splits the rest at pending requests.
+/// Removes the entries that match final delete requests, and splits the remaining entries into parts that are
+/// written as separate blocks.
 ///
 /// A request applies only to entries received up to its acceptance time. If the segment also has later
-/// entries in the request's streams and time range, they go to a separate part. A pending request thus
-/// applies either to a whole block or not at all.
+/// entries in the streams and time range of a pending request, they go to a separate part. A block thus never
+/// mixes entries that the request covers with matching entries that arrived after it.
 pub(crate) fn apply_deletes(segment: &Arc<Segment>, rules: Option<&FlushRules>) -> Vec<Arc<Segment>> {
     let Some(rules) = rules else { return vec![segment.clone()] };
     let remaining = if rules.applied.is_empty() { segment.clone() } else { without_deleted(segment, rules) };
@@ -137,10 +141,13 @@ mod tests {
         Arc::new(segment)
     }
 
+    /// Builds a request that was accepted at the Unix second `accepted` and covers the timestamps of all test
+    /// entries.
     fn rule(generation: u64, accepted: i64, query: &str) -> DeleteRule {
         DeleteRule { generation, accepted, range: TimeRange::new(0, 100), query: query.into() }
     }
 
+    /// Builds the rules for a flush from the final (`applied`) and the `pending` requests.
     fn flush_rules(applied: &[DeleteRule], pending: &[DeleteRule]) -> FlushRules {
         let spec = RemovalSpec { generation: 9, deletes: applied.to_vec(), ..RemovalSpec::default() };
         FlushRules {

@@ -3,6 +3,9 @@
 //! Commits record how far the WAL is flushed as a Delta transaction (`txn`) version. The application ID
 //! includes the *incarnation*, a random ID per process start ([`Lineage`]). With replication, a commit also
 //! carries a [`PushList`], which names its pushes so that other replicas can skip them.
+//!
+//! A *segment* is a tenant's memtable, and a *part* is the share of its streams that one commit writes.
+//! Without replication, a part is the whole segment.
 
 use std::sync::Arc;
 
@@ -67,7 +70,8 @@ impl DeltaTable {
         Self { deletes: Some(deletes), ..self }
     }
 
-    /// Adds field columns to flushed blocks, unless `fields` is `None`.
+    /// Adds field columns to flushed blocks, unless `fields` is `None`. A field column stores a value that
+    /// the `json` or `logfmt` stage would extract, so that queries need not parse the lines.
     #[must_use]
     pub fn with_fields(self, fields: Option<FieldOptions>) -> Self {
         Self { fields, ..self }
@@ -85,7 +89,8 @@ impl DeltaTable {
             Some(deletes) => deletes.flush_rules(tenant).await?,
             None => None,
         };
-        // Clones of a volume may assign the same LSNs to different entries, so the name uses the incarnation.
+        // Clones of a WAL volume may assign the same LSNs to different entries. The fingerprint is part of
+        // the block names, so mixing the incarnation into it keeps the clones' names distinct.
         let incarnation = self.lineage.incarnation_at(part.segment.lsn_range().unwrap_or_default().1);
         let fingerprint = xxh3_64_with_seed(incarnation.as_bytes(), part.fingerprint);
         let part = FlushPart { fingerprint, ..part.clone() };
@@ -184,9 +189,12 @@ impl Table for DeltaTable {
         let built = self.build_blocks(tenant, part).await?;
         let block_bytes = built.iter().map(|block| block.bytes.len() as u64).sum();
         let blocks = self.upload(tenant, built).await?;
-        // Both kinds of commit are idempotent. A complete part is deduplicated by its last LSN (a Delta
-        // transaction version), even after its blocks were compacted. A partial one is deduplicated by its
-        // block names.
+        // A `Complete` part finishes the oldest segment and advances the flushed LSN. A `Partial` part leaves
+        // that LSN unchanged, because earlier or other entries are still unflushed.
+        //
+        // Both kinds of commit are idempotent. The catalog recognizes a repeated complete part by its last
+        // LSN (a Delta transaction version), even after its blocks were compacted. It recognizes a repeated
+        // partial part by its block names.
         let committed = match part.watermark {
             PartWatermark::Complete(last_lsn) => {
                 let app_id = self.app_id(self.lineage.incarnation_at(last_lsn));
@@ -205,8 +213,9 @@ impl Table for DeltaTable {
     }
 }
 
-/// Applies delete requests to `part` and encodes one block per UTC day. A pending request that was accepted
-/// while the segment was active may split a day into several blocks.
+/// Applies delete requests to `part` and encodes one block per UTC day. If a delete request that can still be
+/// canceled was accepted while the segment was filling, the entries received before and after it may go to
+/// separate blocks, because the request applies only to the earlier ones.
 ///
 /// Block names are deterministic: the same part and rules produce the same names.
 fn encode_blocks(
@@ -228,13 +237,15 @@ fn encode_blocks(
         let rows = segment.rows_by_day().into_iter();
         days.extend(rows.map(|(date, streams)| (split_index, segment.clone(), date, streams)));
     }
-    // Commits are atomic, so only the last block needs to carry the push list.
+    // The push list describes the whole part. All blocks of the part become visible in one commit, so it is
+    // enough to store the list in one of them, the last.
     let block_count = days.len();
     let mut blocks = Vec::with_capacity(block_count);
     for (block_index, (split_index, segment, date, streams)) in days.into_iter().enumerate() {
         let list = part.pushes.as_ref().filter(|_| block_index + 1 == block_count).cloned();
         let (bytes, summary, pushes) = encode_block(&segment, &streams, list, options, fields)?;
         let (min_received, max_received) = segment.received_range().unwrap_or_default();
+        // `level` and `run` describe the compaction that wrote a block, and are 0 for a flushed block.
         let origin = BlockOrigin {
             level: 0,
             min_received,

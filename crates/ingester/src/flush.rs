@@ -1,8 +1,13 @@
 //! Flush workers: write sealed segments to the table, with retries and bounded concurrency.
 //!
-//! Each commit writes one [`FlushPart`]: the streams of a segment that are due on this replica (see
-//! [`crate::takeover`]). Before that, the worker checks what the table already has, from this ingester's
-//! flushed LSN (the *watermark*) and from the *push lists* in which blocks name their pushes.
+//! A *segment* is a tenant's memtable. With replication, one replica of each stream is responsible for
+//! flushing it, and the others take over only after a delay (see [`crate::takeover`]). Each commit writes one
+//! [`FlushPart`]: the streams of a segment that are *due*, meaning that it is this replica's turn to flush
+//! them.
+//!
+//! Before it writes, the worker checks what the table already has. The *watermark* is the LSN up to which
+//! this ingester's own WAL is flushed. A *push list*, stored in a block, names the pushes that a replica has
+//! flushed, so that the other replicas can skip them.
 
 use std::sync::Arc;
 use std::time::Duration;

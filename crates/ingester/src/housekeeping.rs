@@ -1,7 +1,8 @@
 //! Periodic maintenance: seals segments at the end of their epoch, evicts idle streams and tenants,
 //! reschedules failed flushes, and truncates the WAL.
 //!
-//! An *epoch* is one `flush_interval`, aligned to the Unix epoch so that replicas seal at the same time.
+//! A *segment* is a tenant's memtable, and sealing it makes it ready to flush. An *epoch* is one
+//! `flush_interval`. Epochs are aligned to Unix time zero, so that replicas seal at the same time.
 
 use std::hash::Hasher;
 use std::sync::Arc;
@@ -26,11 +27,14 @@ pub(crate) async fn tick(core: Arc<Core>) {
     let now = core.clock.now();
     let idle_cutoff = now.saturating_sub(nanos(core.config.chunk_idle_period));
     let max_wal_bytes = core.config.wal.size_target_bytes;
+    // If the WAL is too large, these tenants are flushed early, because their unflushed records keep its
+    // oldest files from being deleted.
     let pinning_tenants = core.wal.get().map(|w| w.tenants_pinning_excess(max_wal_bytes)).unwrap_or_default();
     let mut streams = 0;
     for tenant in core.all_tenants() {
         if !tenant.lock().in_flight.is_empty() {
-            // Normally the push handler does this, but it may have been canceled while waiting for the WAL.
+            // Move the pushes that have reached the WAL into the segment. Normally the push handler does
+            // this, but the handler may have been canceled while waiting for the WAL.
             core.apply_logged(&tenant);
         }
         let (reason, tenant_streams) = {
@@ -95,6 +99,8 @@ mod tests {
     fn seals_after_epoch_end_plus_grace_and_jitter() {
         let config = Config::default();
         let id = tenant("t");
+        // The oldest push arrived at minute 14. By default, its five-minute epoch ends at minute 15, and the
+        // grace period is 10 s.
         let seal_at = 15 * MINUTE + 10 * SECOND + tenant_jitter(&id, 5 * MINUTE);
         let active = ActiveSegment { since: 12 * MINUTE, oldest_second: 14 * 60, bytes: 2 << 20 };
         assert!(!should_seal(&config, &id, active, seal_at - 1));
@@ -104,6 +110,7 @@ mod tests {
     #[test]
     fn defers_small_segment_until_max_flush_delay() {
         let config = Config::default();
+        // The segment starts at minute 12, and the default `max_flush_delay` is 30 minutes.
         let small = ActiveSegment { since: 12 * MINUTE, oldest_second: 12 * 60, bytes: 100 };
         assert!(!should_seal(&config, &tenant("t"), small, 41 * MINUTE));
         assert!(should_seal(&config, &tenant("t"), small, 42 * MINUTE));

@@ -5,7 +5,9 @@
 //! record. An (incarnation, LSN) pair identifies one prefix of one WAL. The *lineage* is the list of a WAL's
 //! incarnations. Only Delta transactions from this lineage mark its records as flushed.
 //!
-//! If the `incarnations` file is lost, extra records are replayed and later deduplicated.
+//! The lineage is stored in the file `incarnations` in the WAL directory. If that file is lost, the ingester
+//! no longer recognizes its earlier commits. It then replays records that are already flushed, and the
+//! resulting duplicates are removed later.
 
 use std::path::Path;
 
@@ -16,8 +18,9 @@ use crate::wal::{Error, Lsn};
 
 const FILE_NAME: &str = "incarnations";
 
-/// Number of past incarnations retained even without records, so that the ingester recognizes its own
-/// registration in the cluster, which names an incarnation.
+/// Number of past incarnations that are retained even if the WAL no longer has records from them. An
+/// ingester's registration in the cluster names an incarnation, and after a restart the ingester must still
+/// recognize that incarnation as its own.
 const MIN_RETAINED: usize = 32;
 
 /// The incarnations of one WAL, oldest first.
@@ -106,6 +109,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut original = Lineage::read(dir.path(), "base");
         let mut clone = original.clone();
+        // Both copies of the volume start an incarnation at LSN 100, and only the original commits, up to LSN
+        // 150.
         original.start_incarnation(0, 100);
         clone.start_incarnation(0, 100);
         let committed_lsn = |id: &str| (id == original.current()).then_some(150);
@@ -120,8 +125,10 @@ mod tests {
     #[test]
     fn drops_only_incarnations_without_records() {
         let mut lineage = Lineage::default();
+        // The WAL still has LSN 1, so all 100 incarnations have records.
         (1..=100).for_each(|lsn| lineage.start_incarnation(1, lsn));
         assert_eq!(lineage.predecessors().count(), 99);
+        // Now the oldest record in the WAL has LSN 100.
         lineage.start_incarnation(100, 101);
         assert_eq!(lineage.predecessors().count(), MIN_RETAINED);
     }

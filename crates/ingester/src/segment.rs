@@ -3,6 +3,9 @@
 //! A segment holds the entries of consecutive WAL records. Lines are never copied: a [`Row`] refers to an
 //! entry in a batch. Each stream's rows are sorted by timestamp on insertion, with ties in arrival order.
 //!
+//! With replication, several ingesters hold the same push. The one that flushes it lists the ID of the push
+//! in the block that it writes, which tells the others that they need not flush their copies.
+//!
 //! # Deduplication
 //! An entry with the same timestamp, line and metadata as an existing one gets no second row. Instead, the
 //! segment records the latest push that contained it. A delete request applies only to entries received
@@ -40,7 +43,7 @@ pub struct BufferedBatch {
     pub lsn: Lsn,
     /// The ID and receive time that the distributor assigned to the push.
     pub stamp: PushStamp,
-    /// `None` if the entries were dropped as duplicates and only the stamp is retained.
+    /// `None` if all entries were dropped as duplicates, and the batch remains only to provide its `stamp`.
     reservation: Option<Reservation>,
     /// For each entry, 1 + the index of the latest batch that contained a duplicate of it, or 0 if there is
     /// none. Allocated on the first duplicate.
@@ -86,8 +89,9 @@ pub struct Segment {
     entries: u64,
     /// Whether to compute stream digests, at the cost of one hash per entry.
     has_digests: bool,
-    /// Pushes that contained only duplicates, with their streams. Tracked only with replication
-    /// (`has_digests`), so that the flushed block can list them for the other replicas.
+    /// Pushes that contained only duplicates, with their streams. They add no rows here, but another replica
+    /// may have missed the originals and hold rows for them, so the flushed block must still list them. They
+    /// are tracked only with replication, which is when `has_digests` is set.
     duplicate_pushes: Vec<(PushId, Vec<StreamId>)>,
 }
 
@@ -283,6 +287,7 @@ impl Segment {
         let index = self.batches.len() as u32;
         Arc::make_mut(&mut self.batches).0.push(buffered.clone());
         let mut inserted = InsertStats::default();
+        // Counts the duplicates that advance the receive time of an existing entry.
         let mut refreshed = 0;
         for pushed in buffered.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
             let (position, is_new) = self.get_or_insert_stream(pushed.id, &pushed.labels);
@@ -316,8 +321,10 @@ impl Segment {
         // All entries were duplicates, so no row refers to the batch.
         let batches = &mut Arc::make_mut(&mut self.batches).0;
         batches.pop();
-        // If the push advanced an entry's receive time, `latest_duplicate` refers to it, so keep its stamp.
-        // Otherwise only its ID is needed.
+        // If the push advanced an entry's receive time, `latest_duplicate` holds the index of this batch, so
+        // a copy without entries takes its place and provides the time. Otherwise the segment keeps at most
+        // the ID of the push. It omits a partial push, of which this ingester rejected some entries, because
+        // another replica may have accepted those entries and must still flush them.
         if refreshed > 0 {
             let buffered = buffered.without_entries();
             self.unreserved_bytes += size_of::<BufferedBatch>() + size_of_val(&*buffered.batch.streams);

@@ -1,4 +1,8 @@
 //! The [`Ingester`] service: startup, shutdown, and the RPC handlers for pushes, queries and flushes.
+//!
+//! An ingester appends each push to its write-ahead log (WAL), and buffers the entries in segments
+//! (memtables) until it flushes them to the tenant's Delta table. A query names the table version that it
+//! reads, and the ingester answers from the entries that are not in that version.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -78,8 +82,8 @@ impl Ingester {
     /// Opens and replays the WAL, and starts the background tasks.
     ///
     /// Queries reserve their memory from `query_memory`. `open_table` and `make_ranker` receive the
-    /// [`Instance`] under which this ingester commits. `make_ranker` returns `None` if streams are not
-    /// replicated.
+    /// [`Instance`] under which this ingester commits. The ranker orders the replicas of each stream, to
+    /// decide which of them flushes it first. `make_ranker` returns `None` if streams are not replicated.
     ///
     /// # Errors
     /// Fails if the WAL cannot be opened or replayed, or if the metrics are already registered.
@@ -141,7 +145,8 @@ impl Ingester {
         Ok(ingester)
     }
 
-    /// Returns the instance ID and WAL lineage that the ingester uses in commits and block names.
+    /// Returns the identity that the ingester uses in commits and block names: its instance ID and its
+    /// *lineage*, the list of process starts that have written to its WAL.
     pub fn instance(&self) -> &Instance {
         &self.instance
     }
@@ -241,8 +246,8 @@ impl Ingester {
     }
 }
 
-/// Opens the WAL and records this process start in its lineage. Also returns a reader of the existing
-/// records, unless the WAL is disabled.
+/// Opens the WAL and adds this process start to the lineage, which lets commits tell this WAL from a restored
+/// or cloned copy of it. Also returns a reader of the existing records, unless the WAL is disabled.
 fn open_wal(
     config: &Config,
     metrics: &Metrics,
@@ -284,9 +289,12 @@ impl skald_rpc::Ingester for Ingester {
             self.core.apply_logged(&tenant_state);
             logged?;
         }
+        // The distributor requests write-through if too few ingesters are available for a quorum. Such a push
+        // is acknowledged only once it is committed to the table.
         if let Some(lsn) = outcome.lsn.filter(|_| write_through) {
             write_through::wait_until_flushed(&self.core, &tenant, lsn).await?;
         }
+        // If limits rejected some entries, the push fails even though the other entries are stored.
         outcome.rejection.map_or(Ok(()), Err)
     }
 
@@ -296,6 +304,7 @@ impl skald_rpc::Ingester for Ingester {
             return Ok(LogResult::default());
         }
         let tenant = task.tenant.clone();
+        // One reservation covers the scan and its result, and the other the compiled query.
         let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
         scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
@@ -419,6 +428,8 @@ impl skald_rpc::Ingester for Ingester {
         let is_requested = |id: &TenantId| tenant.as_ref().is_none_or(|tenant| tenant == id);
         let unreplayed = self.core.unusable_tables.unreplayed_tenants().into_iter().find(is_requested);
         flush::flush_now(&self.core, tenants).await?;
+        // Records that stayed in the WAL at startup because their table was unreadable are not in memory. The
+        // flush above has not written them, so it must not report success.
         unreplayed.map_or(Ok(()), |tenant| self.core.unusable_tables.check_replayed(&tenant))
     }
 }

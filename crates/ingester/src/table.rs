@@ -2,6 +2,10 @@
 //!
 //! [`DeltaTable`](crate::delta::DeltaTable) is the production implementation. With replication, each commit
 //! carries a *push list*: the IDs of the pushes that it contains, per stream.
+//!
+//! The ingester buffers the records of its write-ahead log (WAL) in segments (memtables), and seals a segment
+//! before flushing it. A tenant's *flush watermark* is the log sequence number (LSN) up to which all of its
+//! records are in the table.
 
 use std::sync::Arc;
 
@@ -23,7 +27,9 @@ pub struct TableWatermark {
     pub flushed_lsn: Option<Lsn>,
 }
 
-/// The part of a sealed segment that one commit writes. Without replication, it is the whole segment.
+/// The part of a sealed segment that one commit writes. Without replication, it is the whole segment. With
+/// replication, a segment can take several commits, because each stream becomes due according to this
+/// ingester's rank among the replicas of that stream.
 #[derive(Clone, Debug)]
 pub struct FlushPart {
     /// The entries to write.
@@ -31,7 +37,9 @@ pub struct FlushPart {
     /// Hash of the part's streams and LSNs, used in block names. Stable across retries, and distinct from the
     /// other parts of the segment.
     pub fingerprint: u64,
-    /// How many block names were abandoned because the commit kept failing for `flush_abandon_after`.
+    /// A number in the block's file name. It increases whenever the commit has kept failing for
+    /// `flush_abandon_after`, so that the ingester writes a new file instead of committing an old one that
+    /// vacuum may delete as an orphan.
     pub attempt: u32,
     /// The push list that tells other replicas which pushes the part contains. `None` without replication.
     pub pushes: Option<PushList>,
@@ -91,8 +99,11 @@ pub trait Table: Send + Sync + 'static {
         true
     }
 
-    /// Returns the Unix second of the tenant's newest expired delete request, or 0 if none has expired.
-    /// Entries received up to that second may have been deleted by a request that is no longer on record.
+    /// Returns the Unix second in which the tenant's newest expired delete request was accepted, or 0 if none
+    /// has expired.
+    ///
+    /// A request expires from the tenant's list some time after it is processed. WAL replay therefore cannot
+    /// tell whether entries received up to that second have been deleted.
     async fn delete_horizon(&self, _tenant: &TenantId) -> Result<i64> {
         Ok(0)
     }

@@ -160,6 +160,7 @@ impl Inbox {
         let mut dropped = self.dropped.lock();
         for stream in &buffered.batch.streams {
             let Some(first) = buffered.batch.stream_entries(stream).first() else { continue };
+            // `add` counts the first entry and may keep it as a sample. The others are only counted.
             dropped.add(first.timestamp, &stream.labels);
             dropped.count += stream.entries.len() as u64 - 1;
         }
@@ -320,6 +321,7 @@ impl TailEvaluator {
                 remaining -= 1;
                 continue;
             }
+            // Like Loki, a query reports an invalid pipeline stage only once a stream matches its selector.
             if let Some(error) = &self.query.deferred_error {
                 return Err(error.clone().into());
             }
@@ -369,8 +371,11 @@ impl TailEvaluator {
         Ok(matched.into_iter().map(entry).collect())
     }
 
-    /// Restricts a report of dropped entries to the streams that match the selector; the lines are no longer
-    /// available for filtering. If no sample matches, the unsampled entries are assumed not to match either.
+    /// Restricts a report of dropped entries to the streams that match the selector.
+    ///
+    /// The report holds a total count, and the labels of a few dropped entries as samples. It has no lines,
+    /// so line filters cannot be applied. The count is therefore an estimate: it stays unchanged if any
+    /// sample matches, and becomes 0 otherwise.
     fn filter_dropped(&self, dropped: DroppedEntries) -> DroppedEntries {
         let listed: Vec<DroppedEntry> =
             dropped.samples.into_iter().filter(|d| self.query.selector.matches(d.labels.as_ref())).collect();

@@ -77,6 +77,7 @@ mod tests {
     fn delay_scales_with_rank() {
         let second = Duration::from_secs(1);
         let takeover = TakeoverDelay::new(30 * second, false);
+        // The arguments are the age of the segment, the rank, and whether the flush is urgent.
         assert!(takeover.has_elapsed(Duration::ZERO, 0, false), "the primary never waits");
         assert!(!takeover.has_elapsed(29 * second, 1, false) && takeover.has_elapsed(30 * second, 1, false));
         assert!(!takeover.has_elapsed(59 * second, 2, false) && takeover.has_elapsed(60 * second, 2, false));

@@ -153,8 +153,9 @@ impl TenantState {
         self.active.insert(batch)
     }
 
-    /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if the
-    /// caller must refresh the table state first.
+    /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if it
+    /// is unknown which entries that version contains. The caller must then *refresh*, that is, read the
+    /// flushed LSN from the table, and try again.
     pub(crate) fn visible_at(&mut self, version: i64, now: Timestamp) -> Result<Option<Vec<Arc<Segment>>>> {
         self.last_used_at = now;
         let Some(mut segments) = self.sealed.visible_at(version)? else { return Ok(None) };
@@ -222,13 +223,15 @@ impl TenantState {
         is_due
     }
 
-    /// Makes the next flush due immediately and shortens the wait for other replicas ([`crate::takeover`]).
+    /// Makes the next flush due immediately. Also shortens the time for which this ingester waits for another
+    /// replica to flush a stream first ([`crate::takeover`]).
     pub(crate) fn expedite(&mut self) {
         self.next_flush_at = None;
         self.sealed.expedite();
     }
 
-    /// Makes all sealed segments due immediately, regardless of replica rank. Returns their last LSN.
+    /// Makes all sealed segments due immediately, without waiting for other replicas, because a write-through
+    /// push is waiting for them. Returns their last LSN.
     pub(crate) fn write_through(&mut self) -> Option<Lsn> {
         self.next_flush_at = None;
         self.sealed.write_through();
@@ -265,7 +268,8 @@ impl TenantState {
     /// Releases the entries that `table` reports as flushed.
     pub(crate) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedSegments {
         let released = self.sealed.release_flushed(table);
-        // Only a delayed commit from a previous process can include records of the active segment.
+        // This process never flushes the active segment. However, a commit that the previous process sent can
+        // take effect after this one has replayed the same records from the WAL into that segment.
         if let Some(flushed_lsn) = table.flushed_lsn
             && self.active.lsn_range().is_some_and(|(first, _)| first <= flushed_lsn)
         {

@@ -1,5 +1,9 @@
 //! Ingester tests against an in-memory table. Queries must see each entry exactly once as it moves from the
 //! WAL and memory to the table.
+//!
+//! A push is written as a list of `(app label, entries)`, and an entry as `(timestamp, line, value)`, where
+//! `value` is that of the structured metadata key `k`, or empty for no metadata. Table version -1 means that
+//! the table does not exist yet, and the first commit creates version 0.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -34,14 +38,16 @@ pub(crate) struct MemoryTable {
     faults: Mutex<VecDeque<Fault>>,
     /// While set, commits block until it is notified.
     commit_gate: Mutex<Option<Arc<Notify>>>,
-    /// Unix second of the newest expired delete request.
+    /// Unix second of the newest delete request that has expired from the tenant's list. Replay cannot tell
+    /// whether entries received up to then have been deleted.
     delete_horizon: Mutex<i64>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct TenantTable {
     commits: Vec<Vec<Entry>>,
-    /// The flush watermark of each ingester.
+    /// The flush watermark of each ingester: the log sequence number (LSN) up to which the table contains its
+    /// WAL records.
     flushed_lsns: BTreeMap<String, Lsn>,
     blocks: BTreeMap<String, StoredBlock>,
 }
@@ -49,6 +55,7 @@ struct TenantTable {
 #[derive(Clone, Debug)]
 struct StoredBlock {
     max_received: i64,
+    /// The IDs of the pushes in the block, from which other replicas learn what is flushed.
     pushes: Option<PushList>,
     version: i64,
 }
@@ -155,6 +162,7 @@ impl Table for TableHandle {
                 pushes: part.pushes.clone(),
                 version,
             });
+            // A retry reuses the name of its block, so only a new block creates a commit.
             if block.version == version {
                 stored.commits.push(segment_entries(&part.segment));
             }
@@ -323,6 +331,7 @@ async fn entries_visible_exactly_once_across_flush_and_restart() {
     assert_eq!((node.visible("t").await, table.version(&tenant("t"))), (all.to_vec(), 0));
     let metrics = &node.ingester.core.metrics;
     assert_eq!(metrics.memory_chunks.get(), 0, "flush should empty memory");
+    // The in-memory table reports 100 bytes for every commit.
     assert_eq!(metrics.flushed_bytes.get(), 100);
     assert_eq!(node.ingester.core.memory.used(), 0);
     node.push("t", &[("b", &[(START + 2, "four", "")])]).await.unwrap();
@@ -429,6 +438,7 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
     assert_eq!(table.version(&tenant("t")), 0);
     let push = IngesterPush {
         tenant: tenant("t"),
+        // This receive time is now 700 s behind the ingester's clock, which is more than it tolerates.
         stamp: PushStamp::unnumbered(START / SECOND),
         batch: Arc::new(batch(&tenant("t"), &[("a", &[(START, "late", "")])])),
         write_through: false,
@@ -466,6 +476,7 @@ async fn applies_backpressure_when_memory_is_full_and_recovers() {
     node.ingester.flush(None).await.unwrap();
     node.push("t", &[("a", &[(START + sent, &line, "")])]).await.unwrap();
     assert_eq!(node.visible("t").await.len() as i64, sent + 1);
+    // This push alone exceeds the whole budget.
     let error = node.push("t", &[("a", &[(0, &"y".repeat(64 << 10), "")])]).await.unwrap_err();
     assert_eq!(error.kind, Kind::LimitExceeded);
     node.crash().await;

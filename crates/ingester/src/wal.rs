@@ -4,6 +4,9 @@
 //! (`00000000000000000007.wal`) using group commit: it writes all queued records and syncs once. A segment
 //! file is deleted when all of its records are flushed.
 //!
+//! A record is *flushed* once it is committed to its tenant's Delta table. Until then, it *pins* its segment
+//! file. A tenant's *watermark* is the position up to which all of its records are flushed.
+//!
 //! Each record has a strictly increasing log sequence number (LSN). Every [`Wal::open`] starts a new *term*,
 //! a range of 2^40 LSNs above all earlier ones. An LSN is therefore never reused, even if a power failure
 //! truncated the WAL.
@@ -222,7 +225,9 @@ impl WriteOutcome {
 impl Wal {
     /// Opens the WAL in `config.dir` for appending, and returns a reader of earlier processes' records.
     ///
-    /// Do not append until the replay has finished: only the last file with records may have a torn tail.
+    /// Do not append until the replay has finished. A crash can leave an incomplete write (a *torn tail*) in
+    /// the last file with records, and replay must truncate it before a later file has records. Otherwise the
+    /// next startup would report it as corruption.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or a new segment file or the writer thread cannot be created.
@@ -399,7 +404,8 @@ pub fn has_files(dir: &std::path::Path) -> Result<bool> {
 /// skipped for it.
 fn next_term(headers: &[Option<FileHeader>], flushed_lsn: Lsn) -> Lsn {
     let unreadable = headers.iter().filter(|h| h.is_none()).count() as u64;
-    // A file's records may cross into the next term, but by fewer than 2^32 LSNs.
+    // A header holds only the first LSN of its file, and the later records may lie in the next term. A file
+    // has fewer than 2^32 records, so adding 2^32 gives an upper bound on its LSNs.
     let lsns = headers.iter().flatten().map(|h| h.first_lsn).chain([flushed_lsn]);
     let highest = lsns.map(|lsn| lsn.saturating_add(1 << 32) / LSNS_PER_TERM).max().unwrap_or(0);
     (highest + unreadable + 1) * LSNS_PER_TERM

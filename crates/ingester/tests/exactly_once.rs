@@ -139,6 +139,8 @@ fn batch(entries: &[Entry]) -> Batch {
     out
 }
 
+/// Decodes the entries of a block, which is a Parquet file of the table. The block's metadata starts at
+/// `tail_offset` and extends to the end of the file.
 fn block_entries(file: Bytes, tail_offset: u64) -> Vec<Entry> {
     let meta = BlockMeta::parse(&file.slice(tail_offset as usize..), file.len() as u64).unwrap();
     let mut out = Vec::new();

@@ -1,7 +1,8 @@
 //! Registry of LogQL's range and vector aggregation functions.
 //!
 //! The lexer, grammar, semantic checks, printer and evaluator are all driven by these tables. To add an
-//! aggregation, add a row and, if none of the existing ones fits, a finalizer.
+//! aggregation, add a row. A range aggregation also needs a *finalizer*, the function that turns the
+//! accumulated samples of a window into its result, unless an existing one fits.
 
 use self::SampleSource::{Entries, EntriesOrUnwrapped, LabelHashes, LineLengths, Unwrapped};
 use crate::metric::aggregate::{Accumulator, AccumulatorKind};
@@ -120,7 +121,8 @@ impl SampleSource {
 
 /// The combiner of a decomposable aggregation: e.g. the maximum of partial maxima is the overall maximum.
 ///
-/// If a vector aggregation and its range aggregation share a combiner, the planner pushes the grouping down.
+/// If a vector aggregation and the range aggregation inside it have the same combiner, as in `sum by (a)
+/// (count_over_time(…))`, the planner applies the grouping already in the range aggregation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Combiner {
     Sum,

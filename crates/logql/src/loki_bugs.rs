@@ -57,7 +57,9 @@ fn rewrite_log(log: &mut LogExpr, budget: &mut RegexBudget) -> Result<(), String
     Ok(())
 }
 
-/// Unanchors the regexes that Loki simplifies, and makes `__error_details__` appear empty (rule 39).
+/// Reproduces two bugs of Loki's label filters. Loki turns some regexes into substring searches, so they need
+/// not match the entire value. It also treats `__error_details__` as empty, even if the entry has an error
+/// (rule 39).
 fn rewrite_matchers(filter: &mut LabelFilter, budget: &mut RegexBudget) -> Result<(), String> {
     match filter {
         LabelFilter::And(a, b) | LabelFilter::Or(a, b) => {
@@ -65,6 +67,7 @@ fn rewrite_matchers(filter: &mut LabelFilter, budget: &mut RegexBudget) -> Resul
             rewrite_matchers(b, budget)?;
         }
         LabelFilter::Matcher(m) if &*m.name == ERROR_DETAILS => {
+            // Replace the matcher by one that always gives its result for an empty value.
             let op = if m.matches_empty() { MatchOp::Match } else { MatchOp::NotMatch };
             *m = Matcher::with_budget(ERROR_DETAILS, op, ".*", budget)?;
         }
@@ -89,8 +92,12 @@ fn hoist_line_filters(stages: &mut [Stage]) {
     }
 }
 
-/// Also applies the first filter on each label to the value that the preceding parser extracted, although a
-/// stage in between changes the label (rule 40).
+/// Reproduces Loki's early evaluation of label filters (rule 40).
+///
+/// Loki applies the first filter on each label twice: where it is written, and already inside the parser that
+/// extracts the label. This changes the result if a stage in between changes the label. For example, `| json
+/// | drop level="error" | level=""` returns no entry whose level is `error`. This function inserts a copy of
+/// each such filter directly after the first parser.
 ///
 /// This is an approximation, because a filter cannot tell an extracted label from a stored one.
 fn copy_filters_to_parser(log: &mut LogExpr) -> Result<(), String> {
@@ -112,6 +119,8 @@ fn copy_filters_to_parser(log: &mut LogExpr) -> Result<(), String> {
         }
         seen.push(name);
         if later[..index].iter().any(|stage| may_change_label(stage, name)) {
+            // The copy must pass entries for which the parser did not set the label. Either the label is
+            // missing, or it already existed and the parser wrote to `<name>_extracted` instead.
             let missing = LabelFilter::Matcher(Matcher::new(name, MatchOp::Equal, "")?);
             let suffixed = format!("{name}{DUPLICATE_SUFFIX}");
             let shadowed = LabelFilter::Matcher(Matcher::new(&suffixed, MatchOp::NotEqual, "")?);
@@ -134,6 +143,7 @@ fn hide_errors_from_templates(stages: &mut [Stage]) {
         if !text.contains(".__error") {
             return;
         }
+        // No label has the replacement name, so the template reads an empty value.
         let hidden = text.replace(".__error", ".__hidden_error");
         let rewritten = ["{{if ", IS_NOT_JSON, "}}", &hidden, "{{else}}", text, "{{end}}"].concat();
         // An invalid template must keep its error message.
@@ -190,6 +200,7 @@ mod tests {
             (r#"| logfmt | label_format level="{{lower .level}}" | level="error""#, "level=ERROR"),
             (r#"| json | __error_details__!="""#, "no json"),
         ] {
+            // The entry passes the original query, and the rewritten one drops it.
             assert_eq!(results(stages, line).map(|line| line.is_some()), [true, false], "{stages}");
         }
     }

@@ -95,6 +95,7 @@ struct ParserStage {
     parser: Parser,
     hints: ParserHints,
     probe: Option<Probe>,
+    /// Label filters that search the raw line, and reject it without parsing if it cannot pass.
     prefilters: Vec<Prefilter>,
 }
 
@@ -386,8 +387,9 @@ impl PipelineTask {
                     if prefilters.iter().any(|p| is_unset(p.label) && p.rejects(line)) {
                         return None;
                     }
-                    // A probe is rolled back, which requires that there is no error and that its labels are
-                    // unset.
+                    // If the line passes the probe, `rollback` undoes the probe by unsetting its labels and
+                    // clearing the error. It cannot restore earlier values, so the probe runs only if the
+                    // entry has no error and neither metadata nor an earlier stage has changed those labels.
                     if let Some(probe) = probe
                         && !state.has_error()
                         && state.error_details().is_empty()

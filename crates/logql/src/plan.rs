@@ -103,7 +103,10 @@ impl PushdownFilters {
     }
 }
 
-/// Collects the equalities among the label filters that see only stored labels and whole fields of the line.
+/// Collects the `label="value"` filters whose value storage can look up in an index.
+///
+/// The index knows only stored labels and the complete values of JSON or logfmt keys. The search therefore
+/// ends at the first stage that could produce any other value, such as `regexp` or `label_format`.
 fn required_values(stages: &[Stage]) -> Vec<RequiredValue> {
     let keeps_values = |stage: &&Stage| {
         use Stage::{Drop, Json, Keep, LabelFilter, LineFilter, Logfmt};
@@ -115,7 +118,8 @@ fn required_values(stages: &[Stage]) -> Vec<RequiredValue> {
     });
     let required = conjuncts.filter_map(|conjunct| {
         let LabelFilter::Matcher(m) = conjunct else { return None };
-        // A label with the duplicate suffix is stored under another name.
+        // The error labels are not stored, and a label that ends in `_extracted` may be stored under the name
+        // without that suffix.
         let is_stored = ![ERROR, ERROR_DETAILS].contains(&&*m.name) && !m.name.ends_with(DUPLICATE_SUFFIX);
         let is_usable =
             is_stored && m.op == MatchOp::Equal && m.value.bytes().all(RequiredValue::is_verbatim);

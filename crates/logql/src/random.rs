@@ -83,6 +83,8 @@ pub fn check(seed: u64) -> std::result::Result<(), String> {
             MetricQuery::compile(metric).and_then(|query| run_metric(&query, &entries, &mut rng))
         }
     };
+    // A valid query may fail with these two kinds of errors. `run_log` and `run_metric` report a violated
+    // invariant as an error of another kind.
     match result {
         Err(e) if !matches!(e.kind, Kind::InvalidArgument | Kind::Internal) => {
             Err(format!("{text} failed with {:?}: {e}", e.kind))

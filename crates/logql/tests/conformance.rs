@@ -1,6 +1,6 @@
-//! Runs the query cases of the conformance corpus (`conformance/server`) in memory: parse, plan, execute, and
-//! compare as the corpus runner does. Cases that depend on HTTP parameter handling, headers or other
-//! endpoints are skipped.
+//! Runs the query cases of the conformance corpus (`conformance/server`) in memory, without a server. Each
+//! case is an HTTP request to Loki's API with the expected response. Cases that depend on HTTP parameter
+//! handling, headers or other endpoints are skipped.
 //!
 //! `ONLY=text` runs only the cases whose ID contains `text`, and prints their responses.
 
@@ -161,7 +161,7 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
     if let Err(e) = limits::check(&expr, &Limits { loki_strict: strict, ..Limits::default() }) {
         return error_response(&e);
     }
-    // Queriers receive the canonical text.
+    // In production, the frontend sends the canonical text of a query to the queriers, which parse it again.
     let expr = parse(&canonical(&expr)).unwrap();
     let categorize = case["headers"].as_object().is_some_and(|h| {
         h.iter().any(|(k, v)| {
@@ -502,6 +502,8 @@ fn responses_match_conformance_corpus() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../conformance/server");
     let _ = TenantId::new("fake");
     let dataset = Arc::new(Dataset::load(&path));
+    // Each file with whether its cases run in strict mode, which imitates Loki and rejects Skald's
+    // extensions.
     let mut files: Vec<(PathBuf, bool)> =
         std::fs::read_dir(path.join("cases")).unwrap().map(|f| (f.unwrap().path(), true)).collect();
     files.push((path.join("cases_extensions.jsonl"), false));

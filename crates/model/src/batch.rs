@@ -219,7 +219,8 @@ impl Batch {
         let mut metadata = BytesMut::new();
         let mut refs = Vec::new();
         let mut streams = Vec::new();
-        // Updated in lockstep, so a slot maps a source range to its copy.
+        // Entries that share metadata keep sharing it in the copy. `seen` holds ranges of the source buffer,
+        // and `copied` holds the matching ranges of the new buffer in the same slots.
         let mut seen = RecentMetadata::default();
         let mut copied = RecentMetadata::default();
         for s in self.streams.iter().filter(|s| keep(s)) {
@@ -516,6 +517,7 @@ mod tests {
             e.metadata_start = 0;
         }
         let shared = b.encode().0.len();
+        // The packed metadata takes 7 bytes, and 99 of the 100 entries reuse it.
         assert!(unshared - shared > 99 * 6, "{unshared} {shared}");
         let decoded = Batch::decode(&concat(b.encode()), &no_decompress).unwrap();
         assert!(batches_equal(&b, &decoded) && decoded.entries.metadata.len() < 16);

@@ -1,7 +1,7 @@
 //! The executed plan of a query: the steps that ran, and the cheaper ones that could not be used.
 //!
 //! A *step* here is a part of execution, such as an index lookup. It is unrelated to the `step` of a range
-//! query.
+//! query. A *block* is one Parquet file of the table.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,9 +21,11 @@ pub enum Step {
     Rollup,
     /// Selects the rows of the matching streams.
     StreamIndex,
-    /// Prunes pages by the IDs in the query.
+    /// Skips the pages of lines that cannot contain an identifier, such as a trace ID, that the query
+    /// searches for.
     IdFilter,
-    /// Prunes pages by the words, IP addresses and short IDs in the query.
+    /// Skips the pages of lines that cannot contain a word, IP address or short identifier that the query
+    /// searches for.
     TermIndex,
     /// Evaluates label filters on columns.
     ColumnFilter,
@@ -100,7 +102,7 @@ pub struct Rejection {
     pub step: Step,
     /// The reason, for users.
     pub reason: String,
-    /// Blocks to which, or to a part of which, the reason applied.
+    /// The number of blocks for which the reason applied, whether to the whole block or to a part of it.
     pub blocks: u64,
 }
 

@@ -34,9 +34,13 @@ impl LineFormat {
 pub struct Field {
     /// The label name that the `json` and `logfmt` stages give the field.
     pub name: String,
-    /// The JSON keys that lead to the field, each followed by `"`. Empty if it occurs only in logfmt. `None` if
-    /// a lookup by path could differ from the field: several keys have this name, or it has held an object or
-    /// an array.
+    /// The JSON keys that lead to the field, each followed by `"` as a terminator. For example, the field
+    /// `req_ms` of `{"req":{"ms":5}}` has the path `req"ms"`. The path is empty if the field occurs only in
+    /// logfmt.
+    ///
+    /// This is `None` if a query that extracts the path, such as `| json a="req.ms"`, could get a value other
+    /// than the field's. That happens if several keys map to the same name, or if the key has held an object
+    /// or an array.
     pub json_path: Option<String>,
 }
 

@@ -38,7 +38,8 @@ impl LogMerger {
             let order = a.timestamp.cmp(&b.timestamp).then_with(ties);
             if direction == Direction::Backward { order.reverse() } else { order }
         });
-        // The copy that arrived first is kept, so that backward order is the reverse of forward order.
+        // Duplicates are removed in forward order, whatever the query's direction. Both directions thus keep
+        // the copy that arrived first, and a backward result is the exact reverse of a forward one.
         let toggle_order = |entries: &mut Vec<LogEntry>| {
             if direction == Direction::Backward {
                 entries.reverse()

@@ -55,7 +55,8 @@ impl BlockTask<'_> {
         if earlier.is_empty() {
             return Ok(Vec::new());
         }
-        // The scans below are reported separately in EXPLAIN, and do not count toward its byte limit.
+        // The scans below use their own `BlockTask`, so that EXPLAIN reports them as deduplication and they
+        // do not count toward the query's limit on bytes read.
         let (started, mut task) = (Instant::now(), BlockTask::new(self.querier, self.tenant, u64::MAX));
         let opened = self.querier.blocks.open(self.tenant, block, &mut task.stats).await?;
         let mut duplicates = Vec::new();

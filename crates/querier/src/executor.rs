@@ -24,8 +24,9 @@ use crate::{Optimizations, Querier};
 const FETCH_BYTES: u64 = 4 << 20;
 /// The number of units in the first fetch. It doubles as long as all fetched units are used.
 const INITIAL_FETCH_UNITS: usize = 16;
-/// A scan that fetches at most this much at a time needs no permit from the querier's scan queue. A search
-/// for a rare term thus takes one round trip, whatever the number of candidate blocks.
+/// A scan that fetches at most this much at a time needs no permit from the querier's scan queue, which
+/// limits the number of concurrent scans. A search for a rare term reads a little from each of many blocks,
+/// and those reads then run in parallel instead of waiting for permits.
 const SMALL_FETCH_BYTES: u64 = 1 << 20;
 
 /// Some rows of one row group, and what to do with them.
@@ -133,8 +134,10 @@ impl<'q> BlockTask<'q> {
                 permit = Some(acquired);
                 scan.stats.queue_seconds += waited.as_secs_f64();
             }
-            // Pages must not be held while waiting: other scans may need their budget to make progress. For the same
-            // reason, only a scan with a permit reads ahead.
+            // Fetched pages count against a budget that all scans share, so a scan that waited while holding
+            // pages could block the scans that it waits for. The pages that were read ahead are therefore
+            // dropped unless the memory is available immediately. For the same reason, a scan reads ahead
+            // only once it has a permit.
             let needed_bytes = scan.memory_bytes() + SCAN_HEADROOM_BYTES;
             read_ahead = read_ahead
                 .filter(|(fetched, _)| *fetched == ranges && scan.reservation.grow_to(needed_bytes).is_ok());
@@ -166,7 +169,8 @@ impl<'q> BlockTask<'q> {
             if scan.stats.block_bytes > self.max_bytes {
                 return Err(crate::bytes_limit_error(scan.stats.block_bytes));
             }
-            // If the operator needed other bytes first, the rest of the fetch was wasted.
+            // If the operator stopped early to ask for other bytes, the rest of this fetch was wasted. The
+            // next fetch then shrinks to the number of units that were used.
             is_sequential = processed >= units;
             max_units =
                 if is_sequential { max_units.saturating_mul(2).min(1 << 16) } else { processed.max(1) };

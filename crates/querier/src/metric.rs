@@ -84,7 +84,8 @@ async fn compute(
             rules: rules.clone(),
         };
         let merged = Box::pin(aggregation.run(blocks, others, &mut stats)).await?;
-        // An aggregate is larger than its encoding, so its reservation covers that briefly.
+        // The aggregate's own reservation is held while it is encoded. The encoding is the smaller of the
+        // two, so it is added to the task's reservation only afterwards.
         encoded.push(merged.map_or_else(Vec::new, |(partial, _reservation)| partial.encode()));
         reservation.resize(compiled_bytes + 2 * encoded.iter().map(Vec::len).sum::<usize>()).await?;
     }
@@ -122,12 +123,14 @@ impl Aggregation<'_> {
         stats.blocks_pruned += (blocks.len() - inputs.len()) as u64;
         let concurrency = self.querier.blocks.max_concurrency(blocks).min(self.querier.max_scans());
         let merged = match self.merge_blocks(&inputs, concurrency, stats.block_bytes).await {
-            // A cache fill may have failed outside the query's time range. Retry without such fills.
+            // To fill the cache, a block is sometimes scanned beyond the query's time range. An error in
+            // those extra entries must not fail the query, so retry without scanning them.
             Err(e) if e.kind == Kind::InvalidArgument && self.disable_speculative_fills(&inputs).await => {
                 let inputs = self.resolve_inputs(blocks, others, stats).await;
                 self.merge_blocks(&inputs, concurrency, stats.block_bytes).await
             }
-            // The task's own concurrent blocks may have exhausted the memory.
+            // The task may have exhausted the memory itself by scanning several blocks at once, so retry with
+            // one block at a time.
             Err(e) if e.kind == Kind::LimitExceeded && concurrency.min(inputs.len()) > 1 => {
                 self.merge_blocks(&inputs, 1, stats.block_bytes).await
             }
@@ -262,8 +265,10 @@ impl Aggregation<'_> {
         steps: Steps,
     ) -> Result<Partial> {
         let (started, leaf, bounds) = (Instant::now(), self.leaf.clone(), self.querier.memory.bounds());
-        // The rollup dates each count at the end of its time unit. If no window edge cuts the block, that end
-        // may still lie beyond the next edge, so all counts take the block's first timestamp instead.
+        // The rollup gives each count the timestamp at which its time unit, such as a minute, ends. That can
+        // be later than the block's last entry. If the whole block lies between two window edges, the edges
+        // need not be aligned to the unit, so such a timestamp could fall into the wrong window. In that case
+        // all counts take the block's first timestamp instead.
         let only_timestamp =
             leaf.window_granularity(steps, block.min_ts, block.max_ts).is_none().then_some(block.min_ts);
         let is_short = rollup.is_small();

@@ -48,7 +48,8 @@ fn require(condition: bool, reason: &str) -> Decision {
 }
 
 impl Optimizations {
-    /// Locates the rollup of a block, if it may serve the aggregation. See also [`check_rollup_labels`].
+    /// Locates the rollup of a block, if it may serve `leaf`, one of the query's range aggregations. Once the
+    /// rollup is loaded, the caller must also call [`check_rollup_labels`].
     pub(crate) fn plan_rollup(
         self,
         leaf: &RangeLeaf,
@@ -64,6 +65,8 @@ impl Optimizations {
         require(!block.sections.is_empty(), LEGACY_BLOCK)?;
         let is_affected = rules.may_affect(&entry_source(block), block.min_ts, block.max_ts);
         require(!is_affected, "a delete request or retention applies to the block")?;
+        // A pre-aggregated count cannot be split between two windows, so every window edge within the block
+        // must be a multiple of the rollup's time unit. `granularity` is `None` if there is no such edge.
         let granularity = leaf.window_granularity(steps, block.min_ts, block.max_ts);
         let is_aligned = granularity.is_none_or(|nanos| nanos % Rollup::unit(leaf.needs_line_length()) == 0);
         require(is_aligned, "windows are not aligned to minutes (five minutes for bytes)")?;
@@ -72,7 +75,8 @@ impl Optimizations {
             .ok_or_else(|| "the block has none".to_owned())
     }
 
-    /// Locates a line index of a block.
+    /// Locates a line index of a block. Indexes and the rollup are *sections*, parts that Skald adds to the
+    /// Parquet file, and `block.sections` lists their positions.
     pub(crate) fn plan_index(self, kind: &'static IndexKind, block: &BlockRef) -> Decision<IndexLocation> {
         require(self.line_indexes, DISABLED)?;
         require(!block.sections.is_empty(), LEGACY_BLOCK)?;

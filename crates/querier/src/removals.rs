@@ -49,8 +49,11 @@ struct StreamVerdict {
 }
 
 impl RemainingStreams {
-    /// Applies `rules` to `streams` within `range`. If one narrower time range enforces the time-based rules
-    /// of all streams, it replaces row-level filtering for those rules.
+    /// Applies `rules` to `streams` within `range`.
+    ///
+    /// Rules such as retention often just cut off one end of a stream. If narrowing the scan's time range has
+    /// exactly that effect on every stream, the result has the narrower range, and the rows of those streams
+    /// need no individual check.
     pub(crate) fn new(
         rules: &RemovalRules,
         block: &Block,
@@ -88,7 +91,8 @@ impl RemainingStreams {
     }
 }
 
-/// Returns a single time range that leaves each stream exactly its retained range, if one exists.
+/// Returns a time range that cuts off the removed start or end of every stream and nothing else, or `None` if
+/// the streams need different ranges.
 fn common_range(verdicts: &[StreamVerdict]) -> Option<TimeRange> {
     let retained_range = |v: &StreamVerdict| match &v.verdict {
         Verdict::Check(rules) => rules.range(),

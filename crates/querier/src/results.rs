@@ -43,7 +43,9 @@ pub(crate) enum CachedResult {
     Task(Bytes),
     /// The partial aggregate of one range aggregation over an entire block.
     Block(BlockAggregate),
-    /// The block's aggregate is not cached yet. Partial scans add up to this fraction of its time span.
+    /// A placeholder for a block whose aggregate is not cached yet. Each query that scans only part of the
+    /// block adds the fraction of the block's time span that it covered. Once the sum reaches 1, a query
+    /// scans the whole block and caches the aggregate.
     ScannedFraction(f64),
     /// The blocks that contain no match for a log query; see [`crate::empty_blocks`].
     EmptyBlocks(Arc<FxHashSet<u128>>),

@@ -32,8 +32,9 @@ pub(crate) struct RowFilter {
 /// Strings that an entry must contain.
 struct Search {
     keys: LineIndexKeys,
-    /// Set if the string is the value of a label filter. The search does not apply to streams that have this
-    /// label, because their lines need not contain the value.
+    /// The name of the label, if the string comes from a label filter such as `| json | user="eve"`. The
+    /// search does not apply to streams that have a stream label of this name, because their entries can pass
+    /// the filter without containing the value.
     unless_label: Option<String>,
 }
 
@@ -89,7 +90,9 @@ impl BlockTask<'_> {
                 filter.searches.iter().any(|search| search.keys.uses(kind) && search.unless_label.is_none());
             match self.querier.optimizations.plan_index(kind, block) {
                 Err(reason) => self.stats.explain.reject(kind.step, &reason),
-                // An index that is smaller than the block's tail may save opening the block.
+                // Opening a block reads its tail, the end of the file with the stream index and the Parquet
+                // footer. A line index that is no larger than the tail is consulted first, because it may
+                // rule out the whole block and save that read.
                 Ok(index) if can_prune_block && index.header.length <= tail_bytes(block) => {
                     probes = self.probe(block, index, filter, probes).await?;
                     let mut line_probes =

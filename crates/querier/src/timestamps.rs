@@ -1,5 +1,8 @@
 //! An [`Operator`] that reads only the timestamps of the selected rows of a block. Deduplication and volume
 //! tasks use it.
+//!
+//! The executor fetches the bytes of each `Unit` of work, here the selected rows of one row group, and then
+//! passes the unit to the operator.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
 //! Volume tasks: entries and bytes per stream and time step.
 //!
-//! A block's stream index has the totals of each stream. If a step or the time range ends within a stream,
-//! its timestamps are counted, and its bytes are prorated by those counts.
+//! A block's stream index has the total entries and bytes of each stream. These suffice for a stream that
+//! lies within one step and within the time range. For any other stream, the task reads the timestamps to
+//! count the entries per step, and divides the bytes in proportion to those counts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,8 +42,10 @@ impl BlockTask<'_> {
                 };
                 let is_split = !streams.range.covers(info.min_ts, info.max_ts)
                     || spec.step_index(info.min_ts) != spec.step_index(info.max_ts);
-                // Loki prorates by time. So does Skald when it emulates Loki (`round_to_kib`), or if some of
-                // the entries are deleted or expired.
+                // `add_chunk` does not read timestamps: like Loki, it spreads the totals evenly over the
+                // stream's time span. That is exact for a stream that is not split. It also serves as an
+                // estimate when Skald emulates Loki (`round_to_kib`), or if some of the entries are deleted
+                // or expired.
                 if is_split && !spec.round_to_kib && chunk.entries == info.rows.len() as u64 {
                     opened.check(split_rows.add_stream(&opened.meta, stream, streams.range))?;
                 } else {

@@ -60,6 +60,8 @@ async fn log_queries_match_plain_scan() {
         }
     }
     report.assert_success(&[
+        // Each of these parts of query execution must have been used. The ID filter and the term index are
+        // the two indexes with which a block rules out pages that cannot contain a search string.
         Step::ResultsCache,
         Step::IdFilter,
         Step::TermIndex,
@@ -79,7 +81,8 @@ async fn metric_queries_match_plain_scan() {
     }
     // Every part of query execution must have been used. The first two are outside the querier.
     report.assert_success(&Step::ALL[2..]);
-    // The fallback from each optimization must have been exercised too.
+    // The fallback from each optimization must have been exercised too. A rollup holds a block's
+    // pre-aggregated counts, and the other two optimizations filter and aggregate without reading lines.
     for (step, reason) in [
         (Step::Rollup, "duplicates"),
         (Step::Rollup, "not aligned"),
@@ -104,7 +107,9 @@ async fn plain_scan_counts_the_entries_of_the_log_query() {
         let mut random = Generator::new(seed);
         let table = random.table().await;
         let (mut entries, end) = (table.entries(None), 86_400 * SECOND);
-        // A parser stops once it has all needed labels, so it misses an error or an unterminated object after them.
+        // The parser of a metric query stops once it has the labels that it needs, so it does not notice an
+        // error later in the line, whereas that of a log query does. The test therefore omits unterminated
+        // JSON objects, and queries that filter on `__error__`.
         let count = |entry: &Entry, byte: u8| entry.line.iter().filter(|found| **found == byte).count();
         entries.retain(|entry| count(entry, b'{') == count(entry, b'}'));
         let queries = (0..QUERIES_PER_TABLE).map(|_| (random.log_query(), random.name()));
@@ -307,7 +312,8 @@ impl Fixture {
             let task = MetricTask { removals, ..metric_task(&text, steps) };
             let expected = scan_metric(&self.table.entries(task.removals.as_deref()), &query, steps);
             let blocks = self.candidates(task.removals.as_deref());
-            // Ties between blocks follow the order of the merge, so each task gets consecutive blocks.
+            // Each task gets consecutive blocks, because samples with equal timestamps are ordered by the
+            // order in which results are merged, and that must match the order of the blocks.
             let blocks_per_task = self.random.pick(&[1, 2, usize::MAX]);
             report.add_query(expected.as_ref().is_ok_and(|samples| !samples.is_empty()));
             for (name, querier) in self.queriers(round) {
@@ -347,7 +353,8 @@ impl Report {
 
     fn add_plan(&mut self, explain: &Explain) {
         self.explain.merge(explain);
-        // A merged plan keeps only the first rejections.
+        // A *rejection* records why an optimization was not used. `merge` keeps only the first few, so the
+        // report collects all of them separately.
         self.rejections.extend(explain.rejections.iter().map(|r| (r.step, r.reason.clone())));
     }
 

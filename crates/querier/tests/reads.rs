@@ -1,4 +1,5 @@
-//! Tests that tasks read no more than they need. Statistics and unreadable blocks detect unnecessary reads.
+//! Tests that a querier's tasks (parts of queries) read no more than they need. A test detects an unnecessary
+//! read either in the query statistics, or by making a block unreadable so that opening it fails.
 //! `differential.rs` tests the results.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -33,6 +34,7 @@ async fn plain_blocks(ranges: impl IntoIterator<Item = Range<i64>>) -> (Querier,
     (table.querier(&Config::default()), table.blocks())
 }
 
+/// Returns the steps of a range query that starts at `start_seconds` and advances `count` times.
 fn steps(start_seconds: i64, count: i64, step_seconds: i64) -> Steps {
     Steps::range(
         start_seconds * SECOND,
@@ -51,6 +53,8 @@ async fn run(querier: &Querier, blocks: &[BlockRef], task: MetricTask) -> Result
 #[tokio::test]
 async fn negative_cache_skips_blocks_without_matches() {
     let (querier, blocks) = plain_blocks([1..10, 10..20]).await;
+    // Searches the first `count` blocks from `start_seconds` on, and returns how many of them were read. No
+    // line matches. The querier remembers that for a block once it has searched all of the block.
     let blocks_read = async |count: usize, start_seconds: i64| {
         // No index can prune a negative filter.
         let range = TimeRange::new(start_seconds * SECOND, 100 * SECOND);
@@ -181,6 +185,7 @@ async fn late_entry_keeps_the_rollup_in_use() {
 #[tokio::test]
 async fn reads_only_uncached_blocks() {
     let (querier, blocks) = plain_blocks([1..10, 10..20, 20..30, 29..40]).await;
+    // Runs a task on the first `count` blocks and returns its statistics.
     let stats = async |count: usize, task: MetricTask| run(&querier, &blocks[..count], task).await.unwrap().1;
     let task = |start_seconds| metric_task(COUNT_LINES, steps(start_seconds, 12, 4));
     assert_eq!(stats(2, task(0)).await.blocks, 2);
@@ -198,6 +203,7 @@ async fn reads_only_uncached_blocks() {
     let removals = RemovalSpec { generation: 1, deletes: vec![delete], cutoffs: Vec::new(), cutoff: NEVER };
     let with_delete = MetricTask { removals: Some(Arc::new(removals)), ..task(0) };
     assert_eq!(stats(3, with_delete).await.blocks, 1, "the delete request affects only the first block");
+    // Only the fourth block is read. The third also has the entry at second 29, so 10 of 11 lines remain.
     let overlapping = stats(4, task(0)).await;
     assert_eq!((overlapping.blocks, overlapping.duplicates, overlapping.block_lines), (1, 1, 10));
 }
@@ -236,6 +242,8 @@ async fn byte_limit_counts_only_uncached_blocks() {
         run(&querier, &blocks, task).await.map(|(_, stats)| stats.block_bytes)
     };
     let bytes = limited(0, u64::MAX).await.unwrap();
+    // A shift by one step of 4 seconds hits the cache, so even a limit of 1 byte suffices. Shifts by 1 and 2
+    // seconds miss the cache and read all bytes again.
     assert_eq!(limited(-4, 1).await.unwrap(), 0);
     assert_eq!(limited(1, bytes).await.unwrap(), bytes);
     let error = limited(2, bytes - 1).await.unwrap_err();

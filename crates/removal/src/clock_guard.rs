@@ -3,9 +3,10 @@
 //! The guard tracks a trusted time, stored in `_skald/clock.json` so that it survives restarts. While the
 //! wall clock is too far ahead of it, retention uses the trusted time, which advances only with uptime.
 //!
-//! Downtime is indistinguishable from a jump, so a jump is accepted once it has persisted for as long as its
-//! size exceeds `max_clock_jump`. A weekend of downtime is accepted within days; a clock set to the wrong
-//! year is not.
+//! The guard cannot tell downtime from a jump, so it must accept every jump eventually. It accepts a jump of
+//! up to `max_clock_jump` immediately. For a larger jump, it waits for as much uptime as the excess. With a
+//! limit of one day, for example, three days of downtime are accepted after two days, whereas a clock set to
+//! the wrong year leaves operators about a year to notice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +66,8 @@ impl ClockGuard {
     /// Advances the trusted time after at least `elapsed` of uptime. Returns how far `now` is ahead of the
     /// clamped time, in nanoseconds.
     pub async fn advance(&self, now: Timestamp, elapsed: Duration) -> i64 {
-        // If the trusted time followed a large backward jump, its correction would look like a forward jump.
+        // The trusted time does not follow a large backward jump. If it did, the later correction of the
+        // clock would look like a forward jump.
         let is_far_behind =
             self.max_jump > 0 && self.state.lock().trusted.saturating_sub(now) > self.max_jump;
         let next = if self.clamp(now) == now && !is_far_behind {
@@ -117,6 +119,7 @@ mod tests {
 
     const ONE_DAY: Duration = Duration::from_secs(24 * 3600);
 
+    /// Returns a guard that accepts jumps of one day, was saved at time 0, and is loaded again at `now`.
     async fn restarted_at(now: Timestamp) -> ClockGuard {
         let catalog =
             Catalog::new(&Default::default(), Arc::new(InMemory::new()), "", &Default::default()).unwrap();

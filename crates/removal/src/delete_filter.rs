@@ -1,4 +1,8 @@
 //! Row-level filtering of deleted and expired entries, shared by queries, flushes and rewrites.
+//!
+//! Callers first ask `RemovalRules`, a tenant's retention rules and delete requests, for a *verdict* on a
+//! whole stream. If the stream can be neither kept nor dropped entirely, the verdict contains `RowRules`: the
+//! time ranges to keep, and the delete requests to evaluate on each row.
 
 use skald_logql::PipelineTask;
 use skald_model::{Cancellation, Labels, LabelsRef, Timestamp};
@@ -32,7 +36,7 @@ pub struct DeleteFilter {
 }
 
 impl DeleteFilter {
-    /// Creates a filter for the stream verdicts of `rules`.
+    /// Creates a filter that evaluates the `RowRules` that `rules` returns for individual streams.
     pub fn new(rules: RemovalRules) -> Self {
         Self { rules, pipelines: Vec::new(), cancellation: Cancellation::default() }
     }
@@ -49,7 +53,7 @@ impl DeleteFilter {
         &self.rules
     }
 
-    /// Returns whether `entry` is kept. `rules` must be from the verdict for its stream, which has `labels`.
+    /// Returns whether `entry` is kept. `labels` and `rules` must be those of the entry's stream.
     pub fn keeps(&mut self, rules: &RowRules, labels: &Labels, entry: Entry<'_>) -> bool {
         rules.kept_ranges.iter().any(|r| r.contains(entry.timestamp))
             && !rules.delete_indexes.iter().any(|index| self.matches_delete(*index as usize, labels, entry))

@@ -1,9 +1,11 @@
 //! The delete requests that a flush must respect.
 //!
-//! A flush applies the requests that can no longer be cancelled, by omitting the matching entries. For any
-//! other request, it must not mix entries from before and after the request in one block, because queries
-//! apply a request to the whole block if its first entry was received before the request. So entries that
-//! were received after such a request, and that match its selector and time range, go into a separate block.
+//! A flush applies the requests that can no longer be cancelled, by omitting the matching entries. The other
+//! requests are *pending*, and queries apply them instead.
+//!
+//! A request must delete only entries that were received before it, but queries decide this for a whole
+//! block, by the block's earliest receive time. A flush therefore writes a separate block for the entries
+//! that were received after a pending request and match its selector and time range.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +44,9 @@ impl FlushRules {
         Self { generation: compiled.list.generation, applied, pending: pending.to_vec() }
     }
 
-    /// Returns the pending requests that were accepted in `first..last` (Unix seconds), the receive times of
-    /// a segment.
+    /// Returns the pending requests that were accepted in `first..last` (Unix seconds). The caller passes the
+    /// earliest and the latest receive time of the entries that it flushes, so each returned request has
+    /// entries on both sides of it.
     pub fn pending_between(&self, first: i64, last: i64) -> Vec<&CompiledDelete> {
         let between = |d: &&CompiledDelete| first <= d.rule.accepted && d.rule.accepted < last;
         self.pending.iter().map(|d| &**d).filter(between).collect()

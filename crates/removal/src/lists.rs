@@ -6,8 +6,9 @@
 //! current generation there, so a process reads each list only once.
 //!
 //! A crash between the two steps leaves an unacknowledged list that never takes effect. No other process may
-//! commit it later: flushes and merges have since mixed entries from before and after its request, which
-//! would delete both.
+//! commit it later. Flushes and merges do not know about its new request, so they may put entries from before
+//! and after the request into one block. The request would then also delete the entries that arrived after
+//! it.
 
 use std::sync::Arc;
 

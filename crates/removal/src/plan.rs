@@ -286,7 +286,8 @@ mod tests {
         let limits = Limits { retention_stream: vec![rule], ..Limits::default() };
         let found = plan(&catalog, &tenant, &limits, DAY_START + 29 * HOUR).await.unwrap();
         let [impact] = &found.by_rule[..] else { panic!("{found:?}") };
-        // The estimate for `partly` is one entry and 1/19 of its 20 bytes.
+        // The cutoff is at hour 5. `gone` loses all of its 4 entries and 40 bytes. For `partly`, 1 of 19
+        // hours has expired, so the estimate is 1 entry and 1 of its 20 bytes.
         assert_eq!((impact.streams, impact.entries, impact.bytes), (2, 5, 41), "{found:?}");
         assert_eq!((found.dropped_blocks, found.rewritten_blocks, found.kept_blocks), (1, 1, 1));
 

@@ -8,7 +8,8 @@ use skald_model::removal::DeleteRule;
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result, TimeRange, Timestamp};
 
-/// How long processed requests stay in the list. A replayed WAL may contain deleted entries this old.
+/// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
+/// that were already deleted, and it needs the requests to delete those entries again.
 pub const PROCESSED_RETENTION: Duration = Duration::from_secs(35 * 24 * 3600);
 /// The maximum number of unprocessed requests per tenant. Every query must apply all of them.
 pub const MAX_PENDING: usize = 1000;
@@ -189,7 +190,8 @@ impl DeleteList {
         }
     }
 
-    /// Moves the list, and the requests that it added, to a later generation because its own was taken.
+    /// Gives the list a later generation, for use when another writer has already stored a list under the
+    /// current one. The requests that this list added move to the new generation too.
     pub fn renumbered(mut self, generation: u64) -> Self {
         let added = self.requests.iter_mut().filter(|r| r.generation == self.generation);
         added.for_each(|r| r.generation = generation);

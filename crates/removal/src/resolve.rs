@@ -44,7 +44,8 @@ impl Resolver {
         Self { clock_guard: None, lists, limits, retention_enabled, retention_cache }
     }
 
-    /// Evaluates retention at the time that `guard` trusts.
+    /// Makes the resolver evaluate retention at the time that `guard` trusts. The guard ignores a wall clock
+    /// that jumps far ahead, which would otherwise make entries expire early.
     #[must_use]
     pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
         Self { clock_guard: Some(guard), ..self }
@@ -55,7 +56,7 @@ impl Resolver {
         self.clock_guard.as_ref().map_or(now, |guard| guard.clamp(now))
     }
 
-    /// Returns the delete lists.
+    /// Returns the store of delete lists. Each tenant has one list, which holds its delete requests.
     pub fn lists(&self) -> &Arc<DeleteLists> {
         &self.lists
     }
@@ -97,6 +98,7 @@ impl Resolver {
     /// Fails if the retention rules are invalid.
     pub fn expiry_rules(&self, tenant: &TenantId, now: Timestamp) -> Result<RemovalRules> {
         let retention = self.retention(tenant, &self.limits.for_tenant(tenant))?;
+        // There are no delete requests, so the version of the delete list is 0.
         Ok(RemovalRules::new(0, Arc::default(), &retention, self.retention_time(now)))
     }
 

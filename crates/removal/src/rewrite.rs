@@ -1,7 +1,8 @@
 //! The retention rules and delete requests that block rewrites apply.
 //!
-//! A *rewrite* replaces blocks with new ones, either to merge them or only to remove entries. A block records
-//! the version (*generation*) of the delete list up to which requests have been applied to it.
+//! A *rewrite* replaces blocks (Parquet files) with new ones, either to merge them or only to remove entries.
+//! A tenant's delete requests are kept in its *delete list*. A block records the version (*generation*) of
+//! that list up to which requests have been applied to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,16 +44,20 @@ pub struct RewriteRules {
 pub enum RewriteReason {
     /// The block may contain entries that match a delete request.
     Deletes,
-    /// One of the block's streams may have expired entirely. Only its stream index can confirm this.
+    /// One of the block's streams may have expired entirely. To confirm this, the caller must read the
+    /// block's index of streams.
     Expiry,
 }
 
 impl RewriteRules {
     /// Returns whether to keep, drop or rewrite a block for which no merge is due.
     ///
-    /// A stream's expired entries stay in the block until its cutoff has passed the block's newest entry. So
-    /// a block is rewritten at most once per retention rule. Queries hide the expired entries until then.
+    /// A stream's *cutoff* is the time before which its entries have expired. Expired entries stay in a block
+    /// until the cutoff has passed the block's newest entry, so that the block is rewritten at most once per
+    /// retention rule instead of every time that the cutoff advances. Queries hide the expired entries until
+    /// then.
     pub fn block_verdict(&self, block: &BlockEntry) -> Verdict<RewriteReason> {
+        // `cutoff_bounds` returns the earliest and the latest cutoff among the block's streams.
         if self.applied.block_verdict(block) == Verdict::Drop {
             Verdict::Drop
         } else if self.applied.deletes.iter().any(|d| d.is_due(block)) {
@@ -72,14 +77,20 @@ impl RewriteRules {
 
     /// Returns whether the block may contain expired entries.
     pub fn may_expire(&self, block: &BlockEntry) -> bool {
+        // Compare the latest cutoff among the block's streams with its oldest entry.
         self.applied.cutoff_bounds(&block.summary).1 > block.summary.min_ts
     }
 
     /// Returns the merge key of a block. Only blocks of the same day with equal keys may be merged.
     ///
-    /// For each pending request, the key records whether the block has it applied (0), was received before it
-    /// (1), or after it (2). Queries apply a request to a whole block by `min_received`, so merging blocks
-    /// from before and after a request would hide the later entries too.
+    /// A request only deletes entries that were received before it. A query decides this for a whole block,
+    /// by the block's earliest receive time (`min_received`). If blocks from before and after a request were
+    /// merged, the result would count as received before it, and queries would wrongly hide the later
+    /// entries.
+    ///
+    /// The key therefore has one element for each pending request that overlaps the block's day: 0 if the
+    /// request has already been applied to the block, 1 if the block was received before the request, and 2
+    /// if it was received afterwards.
     pub fn merge_key(&self, block: &BlockEntry) -> Vec<u64> {
         let day = i64::from(block.date).saturating_mul(DAY);
         let overlaps_day =
@@ -124,9 +135,12 @@ impl Removal for RemovalRules {
 }
 
 impl RemovalRules {
-    /// Returns keys for a block's line index, which prunes pages by content, such that every line removed by
-    /// `rules` matches at least one of them. `rules` is the verdict for a stream in `min..=max`. Returns
-    /// `None` if any line might be removed.
+    /// Returns search keys such that every line that `rules` remove matches at least one of them. A rewrite
+    /// looks the keys up in the block's line index, which tells which pages may contain a given text, and
+    /// does not need to check the rows of the other pages.
+    ///
+    /// `rules` must be the row rules of a stream whose timestamps are in `min..=max`. Returns `None` if a
+    /// line might be removed whatever its text.
     pub(crate) fn removal_keys(
         &self,
         rules: &RowRules,
@@ -144,8 +158,9 @@ impl Resolver {
     /// Returns the rules for rewrites of the table at `snapshot`, which must have been taken at `now` or
     /// later.
     ///
-    /// A request is completed no earlier than `flush_drain_time` after its cancel period, so that flushes
-    /// that have not seen it can finish.
+    /// An ingester may have started a flush without seeing a request, and then commits a block that still has
+    /// matching entries. To let such flushes finish, a request is listed in `completed` no earlier than
+    /// `flush_drain_time` after its cancel period has ended.
     ///
     /// # Errors
     /// Fails if the delete list cannot be loaded, or if the retention rules are invalid.
@@ -163,6 +178,7 @@ impl Resolver {
         let mut deletes = Arc::default();
         let mut generation = 0;
         if let Some(compiled) = self.lists().for_snapshot(tenant, snapshot).await? {
+            // A rewrite splits the requests into applied and pending ones in the same way as a flush.
             let flush = FlushRules::new(&compiled, &limits, now, cancel_period);
             deletes = flush.applied.deletes;
             generation = flush.applied.generation;
@@ -203,15 +219,18 @@ mod tests {
             let rule = DeleteRule { generation, accepted, range, query: r#"{app="a"}"#.into() };
             Arc::new(CompiledDelete::compile(rule).unwrap())
         };
+        // The first request has generation 3 and was accepted in second 100. The second request covers only
+        // day 0, so it does not affect the keys of the test's blocks, which are on day 1.
         let pending = vec![delete(3, 100, TimeRange::ALL), delete(4, 200, TimeRange::new(0, DAY))];
         let rules = RewriteRules { pending, ..RewriteRules::default() };
         let merge_key =
             |min_received, delete_generation| rules.merge_key(&block(min_received, delete_generation));
-        // The second request covers a different day.
+        // Two blocks from before the first request have the same key, as do two blocks from after it.
         assert_eq!(merge_key(50, 0), merge_key(100, 2));
         assert_eq!(merge_key(101, 0), merge_key(300, 0));
         assert_ne!(merge_key(100, 0), merge_key(101, 0));
-        // The request was applied to the first block before the tenant switched to `filter-only`.
+        // A block can have a pending request applied if the tenant's `deletion_mode` changed to `filter-only`
+        // after the rewrite. Such a block is not merged with one that has not been rewritten.
         assert_ne!(merge_key(50, 3), merge_key(50, 0));
         assert_eq!(merge_key(0, 0), merge_key(50, 0), "an unknown receive time counts as before the request");
     }

@@ -1,4 +1,8 @@
 //! A tenant's compiled retention rules and delete requests, and their [`Verdict`] for each stream.
+//!
+//! A verdict says whether to keep all of a stream's entries, to drop them all, or to check each row.
+//! Retention is expressed as a *cutoff*, the time before which entries have expired. The cutoff `NEVER`
+//! expires nothing.
 
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
@@ -19,7 +23,7 @@ use crate::source::EntrySource;
 /// clone.
 #[derive(Clone, Debug)]
 pub struct RemovalRules {
-    /// The version of the tenant's delete list that `deletes` is from.
+    /// The version of the tenant's list of delete requests (its *delete list*) that `deletes` is from.
     pub(crate) generation: u64,
     pub(crate) deletes: Arc<[Arc<CompiledDelete>]>,
     /// Per-stream retention: entries before the cutoff have expired. The first matching selector wins.
@@ -80,8 +84,9 @@ impl RemovalRules {
         })
     }
 
-    /// Returns the uncompiled form for sending to another process, without the size limit. Returns `None` if
-    /// there are no delete requests and no cutoffs.
+    /// Returns the uncompiled form for sending to another process. It omits the size limit, and also
+    /// *quarantined* requests, which failed to compile or exceeded a limit and match no entry. Returns `None`
+    /// if there are no delete requests and no cutoffs.
     pub fn to_spec(&self) -> Option<Arc<RemovalSpec>> {
         if self.deletes.is_empty() && self.latest_cutoff() == NEVER {
             return None;
@@ -146,6 +151,8 @@ impl RemovalRules {
             delete.rule.hash(state);
         }
         if self.latest_cutoff() > min {
+            // All cutoffs before the range have the same effect on it, as do all cutoffs after it. Clamping
+            // them keeps the hash stable while time advances.
             let end = max.saturating_add(1);
             for (selector, cutoff) in &*self.cutoffs {
                 (selector, (*cutoff).clamp(min, end)).hash(state);
@@ -186,6 +193,8 @@ impl RemovalRules {
             if !is_relevant {
                 continue;
             }
+            // A request without filters removes its whole time range, so no row needs to be evaluated. The
+            // exception is a source that also holds entries received after the request, which must be kept.
             if delete.is_selector_only() && !delete.needs_receive_time(source) {
                 removed.push(delete.rule.range);
             } else {

@@ -1,7 +1,10 @@
 //! The service that accepts, lists and cancels delete requests.
 //!
-//! A request is *final* once its cancel period has ended. It is *due* on a block that may have matching
-//! entries and has not been rewritten for it yet.
+//! A request is *final* once its cancel period has ended. It is *due* on a block (Parquet file) that may have
+//! matching entries and has not been rewritten for it yet. A request that fails to compile or exceeds a limit
+//! when it is loaded is *quarantined*: it matches no entry and makes no progress.
+//!
+//! A tenant's requests are stored in one list. The version of that list is its *generation*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,15 +46,17 @@ impl Service {
         Ok(Self { lists, clock, cancel_period, metrics: Metrics::new(registry)?, archive: None })
     }
 
-    /// Sets the archive that is checked for [`DeleteStatus::is_in_archive`]. Without it, the flag is set on
-    /// all requests of a table that has ever been archived.
+    /// Sets the archive, the second store that receives expired entries. The service searches it to compute
+    /// [`DeleteStatus::is_in_archive`]. Without it, the flag is set on all requests of a table that has ever
+    /// been archived.
     #[must_use]
     pub fn with_archive(self, archive: Option<Arc<Catalog>>) -> Self {
         Self { archive, ..self }
     }
 
-    /// Sleeps until `second` has passed. A request applies to all entries received in its second, so a client
-    /// that got the response earlier and pushed immediately would lose those entries.
+    /// Sleeps until `second` has passed. A request applies to all entries that are received up to the end of
+    /// the second in which it was accepted. If the service responded within that second, the request would
+    /// also delete entries that the client pushes right after the response.
     async fn sleep_until_next_second(&self, second: i64) {
         let remaining = second.saturating_add(1).saturating_mul(SECOND).saturating_sub(self.clock.now());
         tokio::time::sleep(Duration::from_nanos(remaining.clamp(0, SECOND) as u64)).await;
@@ -72,8 +77,8 @@ impl DeleteRequests for Service {
             return Err(Error::invalid("start time can't be greater than end time"));
         }
         let id = format!("{:016x}", skald_runtime::random());
-        // Fix the timestamp before any I/O. A client may time out and retry, so a request must not cover
-        // entries received after the call began.
+        // Read the clock before any I/O. A client may time out and carry on pushing while this call is still
+        // writing the request, and the request must not cover those entries.
         let created = self.clock.now();
         let request =
             DeleteRequest { id: id.clone(), query, start, end, created, generation: 0, processed: None };
@@ -122,7 +127,8 @@ impl DeleteRequests for Service {
         let now = self.clock.now();
         let mut is_retry = false;
         let change = |compiled: &CompiledList, snapshot: &Snapshot| {
-            // If the request is missing on a retry, the previous attempt succeeded.
+            // `update` calls this closure again after a write conflict. If the request is gone by then, the
+            // cancellation has already been stored, and there is nothing to change.
             if std::mem::replace(&mut is_retry, true) && compiled.list.find(id).is_none() {
                 return Ok((None, ()));
             }
@@ -153,9 +159,10 @@ impl DeleteRequests for Service {
 
 /// Returns the progress of a request, weighted by the file size of the blocks that it may match.
 ///
-/// Clients see a request as processed once it is due on no block. Queries still apply it until it is marked
-/// as processed, because ingesters may hold matching entries. A flush omits those, or a later rewrite does if
-/// the flush had not seen the request.
+/// Clients see a request as processed as soon as it is due on no block. The stored request is only marked as
+/// processed later (see `completed_ids`), and queries keep applying it until then, because ingesters may
+/// still hold matching entries in memory. An ingester omits those entries when it flushes them. If it has not
+/// seen the request by then, a later rewrite removes them.
 pub(crate) fn progress(
     request: &DeleteRequest,
     delete: &CompiledDelete,

@@ -10,7 +10,8 @@ use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
 use crate::tasks::{FieldColumnStats, StreamStats};
 
-/// The prefix of the warning on a partial result that `query_partial_data` allowed.
+/// The prefix of the warning on an incomplete result. A query returns such a result instead of an error if
+/// the `query_partial_data` setting allows it.
 pub const PARTIAL_RESULT_WARNING: &str = "the result may be incomplete";
 
 /// A query over a time range.
@@ -32,9 +33,12 @@ pub struct RangeQuery {
     pub limit: usize,
     /// The sort order of the entries.
     pub direction: Direction,
-    /// Also returns all entries with the same timestamp as the last one, so that the next page can start at a
-    /// different timestamp. The response is then one page of a larger result: the tenant's entry limit does
-    /// not apply, and the caller applies a trailing range, such as the `[5m]` in `{app="a"} [5m]`.
+    /// Whether to also return all entries with the same timestamp as the last one, so that the next page can
+    /// start at a different timestamp.
+    ///
+    /// The response is then one page of a larger result, so the tenant's entry limit does not apply. The
+    /// frontend also ignores a trailing range, such as the `[5m]` in `{app="a"} [5m]`. That range counts back
+    /// from the end of the whole result, which only the caller knows.
     pub with_ties: bool,
     /// Client-supplied query tags, `name=value,…`; see [`allows_partial_results`].
     pub tags: String,
@@ -110,7 +114,8 @@ pub struct QueryResponse {
     pub stats: QueryStats,
     /// Warnings for the client, for example that the result is incomplete.
     pub warnings: Vec<String>,
-    /// The reservation for `data`, held until the response is sent; `None` if it came from another process.
+    /// The share of the query memory budget that `data` occupies, held until the response is sent. It is
+    /// `None` if the response came from another process.
     pub memory: Option<Arc<QueryReservation>>,
 }
 

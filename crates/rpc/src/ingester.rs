@@ -32,11 +32,12 @@ pub struct IngesterPush {
 pub struct MemorySource {
     /// Read only entries that are not in this table version; −1 if there is no table.
     pub version: i64,
-    /// Read only entries up to this WAL position ([`IngesterStreams::read_lsn`]); `None` reads all.
+    /// Read only entries up to this position in the WAL, a log sequence number (LSN) from
+    /// [`IngesterStreams::read_lsn`]. `None` reads all entries.
     pub read_lsn: Option<u64>,
     /// Read only entries in this range.
     pub range: TimeRange,
-    /// Streams to skip, because another source serves them.
+    /// Streams to skip, because the query reads them from another source, such as another replica.
     pub skip: Arc<HashSet<StreamId>>,
     /// Entries to skip, because they are duplicated in another source. Usually empty.
     pub exclude: Arc<HashSet<EntryKey>>,
@@ -97,7 +98,8 @@ pub trait Ingester: Send + Sync + 'static {
     /// Returns the matching streams that have entries in memory.
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams>;
 
-    /// Returns the distinct keys of the entries up to `read_lsn` ([`IngesterStreams::read_lsn`]), sorted.
+    /// Returns the distinct keys of the entries up to `read_lsn` ([`IngesterStreams::read_lsn`]), sorted. A
+    /// key identifies an entry, so the caller can use the keys to find entries that several sources hold.
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>>;
 
     /// Returns the volume of the matching streams, counted entry by entry. Omits the streams in `skip`, which
@@ -122,7 +124,9 @@ pub trait Ingester: Send + Sync + 'static {
     /// `Kind::InvalidArgument` if the tenant has reached its limit of concurrent tails.
     async fn tail(&self, task: TailTask) -> Result<TailStream>;
 
-    /// Returns, for each selected stream, the number of lines counted in patterns.
+    /// Returns, for each selected stream, how many of its lines this ingester has counted toward log
+    /// patterns. The caller compares these counts to choose the replica that it reads each stream's patterns
+    /// from.
     async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>>;
 
     /// Returns the patterns of the selected streams, the most frequent first.

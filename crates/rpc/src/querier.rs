@@ -23,19 +23,23 @@ pub struct BlockRef {
     /// The encoded section directory, which locates the indexes that Skald adds to the Parquet file. Empty
     /// for blocks of format version 1.
     pub sections: Arc<str>,
-    /// The ID of the compaction that wrote the block, or 0 for a flushed block.
+    /// The ID of the compaction that wrote the block, or 0 for a flushed block. A compaction deduplicates its
+    /// output, so queries do not look for duplicates between blocks with the same nonzero ID.
     pub run: u64,
     /// The position of the block in that compaction's output.
     pub part: u32,
-    /// The block's position among the blocks of a log query, by [`Arrival`]. It orders entries with equal
-    /// timestamps. It is 0 in metric tasks, whose cache keys must not depend on the blocks of other tasks.
+    /// The block's position when all blocks of a log query are sorted by [`Arrival`]. The query uses it to
+    /// order entries with equal timestamps.
+    ///
+    /// Metric tasks set it to 0. The position depends on the query's other blocks, so it would give the same
+    /// task a different cache key in each query.
     pub sequence: u32,
     /// When the earliest entry was received, in seconds since the Unix epoch; 0 if unknown.
     pub min_received: i64,
     /// When the latest entry was received, in seconds since the Unix epoch; 0 if unknown.
     pub max_received: i64,
-    /// The generation (version number) of the tenant's list of delete requests up to which all have been
-    /// applied to the block.
+    /// Which delete requests have already been applied to the block: all those in the tenant's list of
+    /// requests up to this version (*generation*) of the list.
     pub delete_generation: u64,
     /// Timestamp of the oldest entry.
     pub min_ts: Timestamp,
@@ -57,7 +61,8 @@ pub struct Arrival<'a> {
     pub min_received: i64,
     /// See [`BlockRef::max_received`].
     pub max_received: i64,
-    /// The block's path. Within one second, the names of an ingester's blocks ascend.
+    /// The block's path, which breaks ties. An ingester gives ascending names to the blocks that it flushes
+    /// within one second.
     pub path: &'a str,
 }
 

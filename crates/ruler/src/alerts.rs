@@ -65,9 +65,9 @@ pub(crate) struct Alert {
     /// The first evaluation that did not return the series. `keep_firing_for` is measured from here.
     #[serde(default, rename = "kept_since", skip_serializing_if = "Option::is_none")]
     pub(crate) keep_firing_since: Option<Timestamp>,
-    /// When the alert was last sent. Not persisted: after a restart or handover the alert is resent
-    /// immediately, because the last notification may have been lost. Alertmanager deduplicates it, since the
-    /// labels and start time are unchanged.
+    /// When the alert was last sent. This is not persisted, so after a restart, or when another ruler takes
+    /// over the rule's group, the alert is resent immediately in case the last notification was lost.
+    /// Alertmanager deduplicates it, since the labels and start time are unchanged.
     #[serde(skip)]
     pub(crate) sent_at: Option<Timestamp>,
 }
@@ -131,8 +131,11 @@ impl Alerts {
         Ok(())
     }
 
-    /// Redacts alerts last seen at or before `deleted_at`, which may quote deleted log lines. Drops resolved
-    /// alerts, and replaces annotations that differ from their entry in `templates`.
+    /// Removes text that may quote log lines which were deleted at `deleted_at`.
+    ///
+    /// This affects the alerts that were last seen at or before that time. Resolved ones are dropped. In the
+    /// others, each annotation is replaced by a placeholder, unless it equals its unexpanded template in
+    /// `templates` and therefore contains only fixed text.
     pub(crate) fn redact(&mut self, templates: &Pairs, deleted_at: Timestamp) {
         self.0.retain(|_, alert| alert.is_active() || alert.last_seen_at > deleted_at);
         let stale = self.0.values_mut().filter(|alert| alert.last_seen_at <= deleted_at);

@@ -330,7 +330,7 @@ impl Ruler {
 
     /// Replaces the tenant's loaded groups with `groups`, starting and stopping evaluation tasks as needed.
     /// A group that starts on this ruler resumes from its persisted state in `states`. Returns the series
-    /// that no rule writes anymore, which need stale markers.
+    /// that no rule writes anymore. The caller ends each of them with a Prometheus stale marker.
     fn reconcile(
         self: &Arc<Self>,
         tenant: &TenantId,
@@ -366,6 +366,7 @@ impl Ruler {
             let stop = is_owned.then(|| self.start_group(group.clone()));
             next.insert(name, LoadedGroup { group, stop });
         }
+        // The groups that remain in `old` are absent from `groups`, so all of their series end.
         for loaded in old.values().filter(|loaded| loaded.stop.is_some()) {
             self.stop_group(loaded, false);
             stale_series.extend(loaded.group.state.lock().stale_series(None));
@@ -425,8 +426,9 @@ impl Ruler {
         (enabled_tenants.is_empty() || contains_tenant(enabled_tenants)) && !contains_tenant(disabled_tenants)
     }
 
-    /// Redacts alerts last seen before the tenant's newest delete request. Redacts all alerts if the delete
-    /// requests cannot be read.
+    /// Redacts the alerts that were last seen before the tenant's newest delete request, because their
+    /// annotations may quote log lines that are now deleted. Redacts all alerts if the delete requests cannot
+    /// be read.
     pub(crate) async fn redact_alerts(
         &self,
         tenant: &TenantId,
@@ -437,7 +439,8 @@ impl Ruler {
         let has_alerts = groups.iter().any(|(_, state)| has_alerts(state));
         let Some(deletes) = self.deletes.as_ref().filter(|_| has_alerts) else { return groups };
         if let Some(created_at) = deletes.latest_created_at(tenant).await.unwrap_or(Some(i64::MAX)) {
-            // A delete request takes effect when it is committed, shortly after its creation timestamp.
+            // A delete request takes effect when it is committed, shortly after its creation timestamp. The
+            // extra second covers alerts that were evaluated in between.
             let deleted_at = created_at.saturating_add(skald_model::time::SECOND);
             for (group, state) in &mut groups {
                 for (rule, state) in group.rules.iter().zip(&mut state.rules) {

@@ -1,5 +1,8 @@
 //! Evaluation schedule and backfill policy of a rule group. Every ruler computes the same timestamps, so a
 //! new owner can resume where the previous one stopped.
+//!
+//! An *outage* is a period in which the group could not be evaluated, for example because no ruler ran it. To
+//! *backfill* is to run the missed evaluations afterward, at their original timestamps.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -67,15 +70,19 @@ impl Schedule {
 /// The time window in which missed evaluations are backfilled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BackfillWindow {
-    /// The end of the last outage.
+    /// The end of the last outage, or of the catching up that followed it.
     pub(crate) until: Timestamp,
     /// Maximum age of a backfilled evaluation, in nanoseconds.
     pub(crate) tolerance: i64,
 }
 
 impl BackfillWindow {
-    /// Extends the window to the end of `evaluation`, if `time` was backfilled in less than one interval.
-    /// Otherwise, evaluations that fall due while catching up after a long outage would be skipped.
+    /// Records that the evaluation scheduled for `time` ran during the wall-clock range `evaluation`.
+    ///
+    /// More evaluations fall due while a ruler catches up after a long outage, and they must not be skipped.
+    /// So if this evaluation was a backfill, the window is extended to the moment it finished. The exception
+    /// is an evaluation that took a whole `interval` or longer, because at that pace the ruler would never
+    /// catch up.
     pub(crate) fn extend(&mut self, time: Timestamp, evaluation: Range<Timestamp>, interval: i64) {
         if time <= self.until && evaluation.end - evaluation.start < interval {
             self.until = evaluation.end;
@@ -103,6 +110,7 @@ mod tests {
         assert_eq!(due(None, 100), (103, 0));
         assert_eq!(due(Some(93), 100), (103, 0));
         assert_eq!(due(Some(63), 100), (73, 0));
+        // The evaluations at seconds 13 to 43 are older than the tolerance of 50 seconds.
         assert_eq!(due(Some(3), 100), (53, 4));
         // The outage is over, but evaluations are slower than the interval.
         assert_eq!(due(Some(63), 63), (93, 2));

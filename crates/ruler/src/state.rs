@@ -30,7 +30,7 @@ pub(crate) struct GroupState {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RuleState {
-    /// See [`CompiledRule::key`].
+    /// Identifies the rule by a hash of its name, query and labels. See [`CompiledRule::key`].
     pub(crate) key: String,
     pub(crate) alerts: Alerts,
     /// Wall-clock time of the last evaluation; `None` before the first.
@@ -40,7 +40,8 @@ pub(crate) struct RuleState {
     pub(crate) duration_seconds: f64,
     /// The last evaluation's error; empty if it succeeded.
     pub(crate) error: String,
-    /// The series written by the last evaluation. Not persisted, so `None` until it is reconstructed.
+    /// The series written by the last evaluation, kept so that those that disappear get a stale marker. They
+    /// are not persisted, so this is `None` in loaded state until the next evaluation reconstructs it.
     #[serde(skip)]
     pub(crate) series: Option<BTreeSet<Labels>>,
 }
@@ -150,6 +151,7 @@ mod tests {
         let rule = &rules(&["r"])[0];
         let mut state = RuleState::default();
         let mut values = |samples: Vec<Sample>| -> Vec<u64> {
+            // Evaluate at time 0, with no limit on the number of series.
             let samples = state.update(rule, RuleOutput::Series(samples), 0, 0).unwrap();
             samples.iter().map(|sample| sample.value.to_bits()).collect()
         };

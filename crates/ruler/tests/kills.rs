@@ -42,11 +42,14 @@ const HOLD_DURATION: i64 = 800 * MS;
 /// The range of the rules' `count_over_time` queries.
 const RANGE: i64 = 500 * MS;
 const LINE_INTERVAL: i64 = 20 * MS;
-/// Also the maximum ingestion delay. Each line has a random delay, so lines arrive out of order.
+/// How far the rules shift their queries into the past. Each line arrives after a random delay below this
+/// value, so lines arrive out of order, but in time for the query.
 const QUERY_OFFSET: i64 = 250 * MS;
-/// A firing alert's `endsAt` is four times this in the future. The value is chosen so that `endsAt` falls
-/// between evaluations, which distinguishes firing from resolved notifications.
+/// The ruler sets the `endsAt` of a firing alert to four times this delay after the evaluation, and that of a
+/// resolved alert to the evaluation itself. Four times this value is not a multiple of `INTERVAL`, so the
+/// test can tell the two apart: only a resolved alert ends on an evaluation timestamp.
 const RESEND_DELAY: i64 = 1_030 * MS;
+/// The number of alerts. Each has its own rule group, and watches the logs of its own simulated application.
 const ALERTS: usize = 6;
 const RULERS: usize = 3;
 const ALERTMANAGERS: usize = 2;
@@ -106,7 +109,8 @@ struct ProtoSample {
 }
 
 impl Simulation {
-    /// Returns a pseudorandom number determined by the seed, `salt` and `index`.
+    /// Returns a pseudorandom number determined by the seed, `salt` and `index`. Each kind of decision passes
+    /// its own arbitrary `salt`, so that the decisions are independent of each other.
     fn random(&self, salt: u64, index: i64) -> u64 {
         // The finalizer of SplitMix64.
         let mut x =
@@ -125,7 +129,8 @@ impl Simulation {
         self.fault_window.get().cloned().unwrap_or(never..never)
     }
 
-    /// Returns `true` for about one in `one_in` 400 ms slots of the fault window.
+    /// Returns `true` if a component should fail now. The fault window is divided into slots of 400 ms, and
+    /// each slot fails with a probability of `1 / one_in`. `salt` distinguishes the components.
     fn should_fail(&self, salt: u64, one_in: u64) -> bool {
         let time = self.elapsed();
         self.fault_window().contains(&time) && self.random(salt, time / (400 * MS)).is_multiple_of(one_in)
@@ -490,7 +495,7 @@ fn run_simulation(seed: u64, fault_duration: i64) {
         for (start, end) in notifications {
             let expected_end = spans.iter().find(|span| span.0 == *start).map(|(_, end)| end);
             assert!(expected_end.is_some(), "seed {seed}, alert {alert}: start {start} not in {spans:?}");
-            // See `RESEND_DELAY`.
+            // Only a resolved alert ends on an evaluation timestamp; see `RESEND_DELAY`.
             let is_resolved = (end - start) % INTERVAL == 0;
             let is_valid = !is_resolved || Some(end) == expected_end;
             assert!(is_valid, "seed {seed}, alert {alert}: end {end} not in {spans:?}");

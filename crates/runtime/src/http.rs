@@ -4,9 +4,11 @@
 //!
 //! A connection holds a permit while its socket is open. When no permit is free, the server evicts the
 //! connection that has been idle longest, or whose client is furthest behind in sending a request or reading
-//! a response (see [`crate::slow_clients`]). If no connection can be evicted, a public port accepts a few
-//! overflow connections beyond the limit. On these, requests for priority paths, such as readiness probes,
-//! are served immediately, and other requests wait for a regular permit.
+//! a response (see [`crate::slow_clients`]).
+//!
+//! A *public port* is one that untrusted clients can reach. If no connection can be evicted, such a port
+//! accepts a few *overflow connections* beyond the limit. On these, the server immediately serves requests
+//! for *priority paths*, such as readiness probes. Other requests wait for a regular permit.
 
 mod exchange;
 mod socket;

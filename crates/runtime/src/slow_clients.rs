@@ -228,6 +228,7 @@ mod tests {
         let (start, transfer) = (Instant::now(), start_transfer(&clients));
         transfer.record_bytes(100 * MIN_BYTES_PER_SECOND);
         assert_eq!(transfer.disconnected(|| 30 * SECOND).await, DisconnectReason::TimedOut);
+        // The client earns only one second of credit (`MAX_CREDIT`), and then lags for 30 seconds.
         assert_eq!(start.elapsed(), 31 * SECOND);
     }
 
@@ -239,6 +240,7 @@ mod tests {
         advance(100 * SECOND).await;
         transfer.resume();
         assert_eq!(transfer.disconnected(|| SECOND).await, DisconnectReason::TimedOut);
+        // The pause lasts 100 seconds, the initial credit one, and the permitted lag another.
         assert_eq!(start.elapsed(), 102 * SECOND);
     }
 

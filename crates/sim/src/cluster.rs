@@ -1,6 +1,8 @@
 //! The simulated cluster: wires the services to the simulated network and object store, and injects faults.
 //!
-//! Each process has its own *view*: its possibly outdated snapshot of the cluster's members.
+//! Each process has its own *view*: its possibly outdated snapshot of the cluster's members. A `Topology`
+//! holds the current view of one process. The *history* records the clients' pushes and delete requests, and
+//! query results are checked against it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +57,7 @@ pub struct ClusterConfig {
     pub memory_budget: u64,
     /// Flush timing and out-of-order window of the ingesters.
     pub ingester: skald_ingester::Config,
-    /// The field columns of flushed blocks, if any.
+    /// Selects the JSON and logfmt fields that flushed blocks also store as columns of their own, if any.
     pub fields: Option<FieldOptions>,
     /// The tenant's limits, except for the retention period.
     pub limits: Limits,
@@ -135,7 +137,8 @@ pub(crate) struct StoreFaults {
 }
 
 impl Cluster {
-    /// Creates a catalog for `process`, with its own object store client and fault injector.
+    /// Creates a catalog, the access point to the tenants' Delta tables, for `process`. It has its own object
+    /// store client and fault injector.
     pub(crate) fn catalog_for(&self, process: &str, registry: &Registry) -> Arc<Catalog> {
         let store = SimStore {
             inner: self.0.store.clone(),

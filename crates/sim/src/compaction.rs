@@ -12,8 +12,9 @@ use skald_runtime::Clock;
 use crate::cluster::{CANCEL_PERIOD, Cluster};
 use crate::trace::trace_event;
 
-/// Returns how long compactors preserve a block's push list: the IDs of its pushes, which lagging replicas
-/// read to avoid flushing them again. Derived from the ingesters' flush timing.
+/// Returns how long compactors preserve the *push list* of a block (a Parquet file). The list holds the IDs
+/// of the pushes in the block, and a lagging ingester replica reads it to avoid flushing those pushes again.
+/// The duration is therefore derived from the ingesters' flush timing.
 pub fn push_list_retention() -> Duration {
     let config = crate::cluster::ingester_flush_config();
     skald_compactor::push_list_retention(
@@ -52,6 +53,7 @@ impl Cluster {
             archive: None,
             push_list_retention,
         };
+        // The thresholds are far below the defaults, so that even a short run with little data merges blocks.
         let config = Config {
             min_blocks: 2,
             memory_budget: 32 << 20,

@@ -1,5 +1,9 @@
 //! The history of pushes and delete requests. It is the model that determines which entries a query must, may
 //! and must not return.
+//!
+//! A delete request applies only to the entries that the cluster received before it. A distributor assigns
+//! that *receive time* to each push, from its own clock. A deleted entry that is pushed again is therefore
+//! visible again, and if a push races with a delete request, the model allows either outcome.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -90,7 +94,8 @@ struct DeleteState {
     uncertain_until: Timestamp,
 }
 
-/// An in-flight push. Tracks the possibly deleted entries that become live again when it is acknowledged.
+/// An in-flight push. It remembers which of its entries an earlier delete request may have removed. These
+/// become live again once the push is acknowledged, unless another delete request has started since.
 #[derive(Clone, Debug, Default)]
 pub struct PendingPush {
     /// Entry IDs, each with its stream's [`DeleteState::started`] at the start of the push.
@@ -187,8 +192,9 @@ impl History {
     pub fn end_delete(&mut self, app: usize, deleted: &[u64], now: Timestamp) {
         let deletes = &mut self.deletes[app];
         deletes.in_flight -= 1;
-        // Without clock skew, entries pushed after the response get a later receive time, in seconds, than
-        // the request.
+        // The cluster delays its response to a delete request until the next second. Without clock skew, an
+        // entry pushed after the response thus has a later receive time than the request, and is safe from
+        // it. A distributor whose clock is behind can still assign an earlier one for a while.
         let uncertain_until = now + if self.clock_skew { 2 * MAX_CLOCK_SKEW } else { 0 };
         deletes.uncertain_until = deletes.uncertain_until.max(uncertain_until);
         for id in deleted {

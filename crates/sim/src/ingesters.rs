@@ -102,7 +102,7 @@ impl Cluster {
         Some(self.0.members.lock().get(name)?.running.as_ref()?.ingester.clone())
     }
 
-    /// Seals and flushes all of an ingester's data. Fails if the ingester is not running, is already
+    /// Flushes all of an ingester's in-memory data. Fails if the ingester is not running, is already
     /// flushing, or crashes during the flush.
     pub async fn flush(&self, name: &str) -> Result<()> {
         let claimed = self.update_member(name, |m| {
@@ -178,8 +178,11 @@ impl Cluster {
         self.update_member(clone, |m| (m.dir, m.is_on_ring) = (dir, true));
     }
 
-    /// Registers a new incarnation. If it does not descend from the previous one, the lost WAL is registered
-    /// as an absent ingester, and every process sees that before the new incarnation serves queries.
+    /// Registers a new incarnation. If its lineage does not include the previously registered incarnation,
+    /// the volume was replaced and acknowledged pushes may be missing from it. In that case, this registers a
+    /// placeholder ingester `<name>.lost` that never runs, so that queries count the lost WAL as an
+    /// unavailable replica. It then waits until every process sees the placeholder, before the new
+    /// incarnation can serve queries.
     async fn register_incarnation(&self, name: &str, lineage: &Lineage) {
         let current = lineage.current().to_owned();
         let previous = self.update_member(name, |m| m.registered_incarnation.replace(current)).flatten();
@@ -201,6 +204,7 @@ impl Cluster {
         for other in others.collect::<Vec<_>>() {
             let Some(ingester) = self.ingester(&other) else { return false };
             let Ok(progress) = ingester.flush_progress().await else { return false };
+            // `oldest_stamp` is the receive time of the oldest unflushed push, or `None` if there is none.
             if progress.oldest_stamp.is_some_and(|oldest| oldest <= second) {
                 return false;
             }

@@ -20,9 +20,10 @@ use crate::{NO_LIMIT, QueryCounts, TraceDigest, Volume, rng, simulate};
 const SECOND: i64 = 1_000_000_000;
 /// One minute before midnight UTC, so that a run crosses a day boundary.
 const NEARLY_MIDNIGHT: i64 = (1_768_608_000 - 60) * SECOND;
-/// Random actions from this value up to [`FIRST_DELETE_ACTION`] start a compaction.
+/// Each step of the workload draws a random number that selects an action. Numbers from this value up to
+/// [`FIRST_DELETE_ACTION`] start a compaction.
 const FIRST_COMPACTION_ACTION: u64 = 112;
-/// Random actions from this value upward submit a delete request.
+/// Numbers from this value upward submit a delete request.
 const FIRST_DELETE_ACTION: u64 = 119;
 /// Simulated time after which a run is considered hung.
 const RUN_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
@@ -92,7 +93,8 @@ struct RunProfile {
     start: i64,
     memory_budget: u64,
     steps: u64,
-    /// Also the initial number of ingesters. If only one ingester remains, pushes use write-through.
+    /// The number of replicas per stream, and also the initial number of ingesters. If only one ingester
+    /// remains, it commits each push to the table before acknowledging it (write-through).
     replication_factor: usize,
     /// Whether fault injection is off. The table must then hold exactly one copy of each entry.
     is_fault_free: bool,
@@ -135,6 +137,9 @@ impl Driver {
             let cluster = self.cluster.clone();
             // The width of each range below is the action's weight. A fault-free run draws only pushes and
             // queries (below 66), and compactions in place of forced flushes.
+            //
+            // A run removes at most one ingester or volume, whether by a graceful leave, a lost disk or a
+            // replaced volume. The last two set `has_left` as well, which rules out a later leave.
             let action = if self.profile.is_fault_free { rng::below(70) } else { rng::below(122) };
             let action =
                 if self.profile.is_fault_free && action >= 66 { FIRST_COMPACTION_ACTION } else { action };
@@ -271,8 +276,10 @@ impl Driver {
         for app in rng::shuffled((0..APPS.len()).collect()).into_iter().take(1 + rng::index(4)) {
             entries.extend(self.cluster.new_entries(app, 1 + rng::index(3)));
             if !self.profile.is_fault_free && rng::chance(0.1) {
-                // Ingesters that hold newer entries may reject this one as too far out of order. A partially
-                // accepted push is not listed as flushed in any block, so every replica flushes its own copy.
+                // Add a late entry, which ingesters that hold newer entries may reject as too far out of
+                // order. Normally one replica flushes a push and records its ID in the block, so that the
+                // others skip it. The ID of a partially accepted push is not recorded, so every replica
+                // flushes its own copy.
                 let lateness = rng::below(200) as i64 * SECOND;
                 entries.push(self.cluster.new_entry_at(app, self.cluster.now() - lateness));
             }
@@ -363,6 +370,7 @@ impl Driver {
             let mut has_unflushed = false;
             for name in &names {
                 let Some(ingester) = self.cluster.ingester(name) else { continue };
+                // `oldest_stamp` is the receive time of the oldest unflushed push, if there is one.
                 has_unflushed |= ingester.flush_progress().await.is_ok_and(|p| p.oldest_stamp.is_some());
             }
             if flushed.iter().all(Result::is_ok) && !has_unflushed {

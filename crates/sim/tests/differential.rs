@@ -1,6 +1,10 @@
 //! Differential test of the query frontend: random queries must return what a plain scan returns, whether the
 //! entries are in memory, partly flushed, re-sent or partly deleted.
 //!
+//! A *plain scan* is the reference implementation in `model`, which evaluates a query over a list of entries.
+//! A *layout* is the way the entries are spread over ingester memory and blocks (Parquet files). It is
+//! described by the operations that led to it.
+//!
 //! `SKALD_SEEDS=N` runs N clusters per test. A failure shows its seed, query, layout and both results.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -40,9 +44,9 @@ struct Fixture<'a> {
     missed_push_percent: u32,
     /// Every entry that was pushed, including deleted ones and duplicates.
     pushed: Vec<Entry>,
-    /// The entries that are not deleted in arrival order, each only once.
+    /// The entries that queries must return, in arrival order and without duplicates.
     retained: Vec<Entry>,
-    /// The operations so far.
+    /// Descriptions of the operations so far, for failure messages.
     layout: Vec<String>,
     log_queries: Vec<LogTask>,
     metric_queries: Vec<(String, Steps)>,
@@ -131,7 +135,8 @@ impl<'a> Fixture<'a> {
         self.check_queries().await;
 
         self.flush().await;
-        // Without late entries, memory and blocks do not overlap, which takes another path.
+        // In half of the runs this batch has no late entries. Memory and blocks then do not overlap in time,
+        // and queries take a different code path.
         self.push_batch(2, 50).await;
         self.check_queries().await;
 
@@ -150,6 +155,8 @@ impl<'a> Fixture<'a> {
         self.check_queries().await;
     }
 
+    /// Pushes entries for the time range `index`, out of `BATCHES` consecutive ranges. With a probability of
+    /// `late_percent` percent, the batch also has late entries that overlap earlier batches.
     async fn push_batch(&mut self, index: i64, late_percent: u32) {
         let entries = self.random.batch(index, BATCHES, &self.pushed, late_percent);
         self.push("push", entries).await;
@@ -183,7 +190,8 @@ impl<'a> Fixture<'a> {
         self.pushed.extend(entries);
     }
 
-    /// Flushes all ingesters, or only the first, so that the other replicas still hold the flushed entries.
+    /// Flushes either all ingesters or only the first, at random. In the second case, the other replicas
+    /// still hold the flushed entries in memory.
     async fn flush(&mut self) {
         let mut names = self.cluster.running();
         names.truncate(self.random.pick(&[1, usize::MAX]));
@@ -210,7 +218,8 @@ impl<'a> Fixture<'a> {
     }
 
     async fn check_queries(&mut self) {
-        // The first query of each kind runs on every layout, so that it finds results cached for earlier ones.
+        // Keep the first query of each kind and run it on every layout, to check that the frontend does not
+        // serve outdated results that it cached for an earlier layout.
         self.log_queries.truncate(1);
         self.metric_queries.truncate(1);
         while self.log_queries.len() < QUERIES_PER_LAYOUT {
@@ -299,6 +308,7 @@ impl Report {
     fn add_query(&mut self, response: &Result<QueryResponse>, has_results: bool) {
         self.queries += 1;
         self.queries_with_results += usize::from(has_results);
+        // `head_lines` counts the lines that the query read from ingester memory.
         if let Ok(QueryResponse { stats: QueryStats { head_lines: 1.., blocks, .. }, .. }) = response {
             self.queries_on_memory_only += usize::from(*blocks == 0);
             self.queries_on_memory_and_blocks += usize::from(*blocks > 0);
@@ -310,6 +320,7 @@ impl Report {
 /// order is defined only within a stream.
 fn without_ties_between_streams(query: String) -> String {
     if ["first_over_time", "last_over_time", "rate_counter"].iter().any(|name| query.contains(name)) {
+        // These matchers fix the value of every label that the generator varies between streams.
         query.replace("({", r#"({app="json", pod="1", status="", user="", req_ms="", "#)
     } else {
         query

@@ -10,6 +10,13 @@
 //! *writer* (the primary), flushes first, and the others take over after a delay. Each block has a *push
 //! list* with the stamps that it contains, so that the other replicas can skip those pushes. See
 //! `docs/internals/replication.md`.
+//!
+//! A *block* is a Parquet file of the tenant's Delta table, and a *segment* is a set of entries that an
+//! ingester holds in memory until they are flushed. The cluster keeps a *history* of pushes and delete
+//! requests, and records a violation when a query result contradicts it.
+//!
+//! The first argument of `scenario` is an arbitrary random seed. That of `push` is the index of a
+//! distributor, and that of `new_entries` and `delete_app` is the index of a stream.
 
 use std::time::Duration;
 
@@ -156,6 +163,9 @@ fn queries_fail_without_read_quorum() {
     });
 }
 
+/// A query tells each ingester which table version it reads. An ingester that has since flushed entries and
+/// freed their memory must reject the query, which would otherwise find those entries in neither place.
+///
 /// Mutation: serve queries at any table version (`version < released` in `visible_at`,
 /// `ingester/src/tenant/sealed.rs`).
 #[test]
@@ -174,6 +184,7 @@ fn rejects_stale_snapshot_version() {
             removals: None,
         };
         for name in cluster.running() {
+            // Version -1 precedes the table's first commit, and thus the flush.
             let result =
                 cluster.ingester(&name).expect("ingester is not running").query_logs(task.clone(), -1).await;
             assert_eq!(result.expect_err("flushed segments should be released").kind, Kind::SnapshotTooOld);
@@ -278,7 +289,8 @@ fn entries_pushed_again_after_delete_survive() {
                 flush_all(&cluster).await;
             }
             cluster.delete_app(1).await.expect("delete request failed");
-            // One ingester misses the second push.
+            // One ingester misses the second push. Queries must then return 8 entries: the 3 that were pushed
+            // again, and one from each of the 5 streams that were not deleted.
             cluster.partition("distributor-1", "c");
             cluster.push(1, &entries).await.expect("push to two of three replicas failed");
             cluster.heal();
@@ -326,7 +338,8 @@ fn compaction_removes_deleted_entries() {
     });
 }
 
-/// A delete rewrites blocks whose push lists a lagging replica still needs, and the replica still finds them.
+/// When a compactor rewrites a block to apply a delete request, it keeps the block's push list, because a
+/// lagging replica still needs the list to skip the pushes that are already flushed.
 ///
 /// Mutation: drop the push list in the rewrite (`is_in_place` in `storage/src/rewrite.rs` returns `false`).
 /// The replica then flushes duplicates.
@@ -382,6 +395,8 @@ fn cache_key_covers_flushes_deletes_and_retention() {
         let cluster = start_with(config).await;
         // Both blocks cover the same time range, so that the range does not distinguish the cache keys.
         let (old, new) = (cluster.now() - 200 * SECOND, cluster.now());
+        // Each round lists the streams that get an old entry, those that get a new one, and the `app` labels
+        // that a series request must then return. Streams 0 to 5 have the labels `a` to `f`.
         let rounds: [(&[usize], &[usize], &[&str]); 2] = [
             (&[0, 2], &[3, 4, 5], &["a", "c", "d", "e", "f"]),
             (&[1], &[5], &["a", "b", "c", "d", "e", "f"]),
@@ -456,7 +471,8 @@ fn replicas_take_over_from_crashed_writer() {
     });
 }
 
-/// A replica releases only the entries that a block's push list proves to be flushed.
+/// A replica drops entries from memory without flushing them only if a block's push list proves that another
+/// replica has flushed them.
 ///
 /// Mutation: treat a stream as fully flushed if a block contains any of its entries (`mark_flushed` in
 /// `ingester/src/tenant/pending.rs`).
@@ -477,8 +493,8 @@ fn replica_retains_entries_missing_from_push_list() {
 
 /// An ingester that has flushed only some streams of a segment replays the others from its WAL after a crash.
 ///
-/// Mutation: advance the watermark to the last written entry after a partial flush (`PartWatermark::Partial`
-/// in `next_part`, `ingester/src/tenant/sealed.rs`).
+/// Mutation: after a partial flush, advance the watermark, the WAL position from which replay starts, to the
+/// last written entry (`PartWatermark::Partial` in `next_part`, `ingester/src/tenant/sealed.rs`).
 #[test]
 fn replays_unflushed_entries_after_partial_flush() {
     scenario(10, || async {
@@ -509,7 +525,8 @@ fn writes_through_with_one_of_two_replicas_down() {
         cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
         cluster.crash("b").await;
         for round in 0..20 {
-            // Each round runs four concurrent pushes, then queries.
+            // Each round runs four concurrent pushes, which add 24 entries to the initial 6, and then
+            // queries.
             let pushes = (0..4).map(|n| {
                 let (cluster, entries) = (cluster.clone(), cluster.entry_per_app());
                 async move { cluster.push(n % 2, &entries).await }
@@ -608,6 +625,8 @@ fn rewrite_keeps_files_after_ambiguous_commit() {
         let lose_commit = async {
             // The compactor's object store client was created last.
             let faults = cluster.fault_handles().pop().expect("no fault handles");
+            // Lose the response to the commit, and then fail all reads of the Delta log, so that the
+            // compactor cannot learn the outcome. Each armed fault fires once; 1000 outlast all retries.
             (0..1000).for_each(|_| faults.arm(Request::Put, "_delta_log/", Fault::Lost));
             while faults.counts().lost == 0 {
                 sleep(0.005).await;
@@ -660,8 +679,9 @@ async fn push_and_flush(cluster: &Cluster, pushes: usize) {
     query_and_check(cluster).await;
 }
 
-/// A volume restored from a snapshot reuses LSNs that are already flushed. Each process start (*incarnation*)
-/// has a random ID, so that new pushes are not mistaken for flushed ones.
+/// An ingester whose volume is restored from a snapshot reuses WAL sequence numbers that the table already
+/// records as flushed. Each process start (*incarnation*) has a random ID that distinguishes its numbers from
+/// earlier ones, so that new pushes are not mistaken for flushed ones.
 ///
 /// Mutation: give all incarnations the same ID (`Lineage::start_incarnation` in `ingester/src/lineage.rs`).
 #[test]
@@ -678,6 +698,9 @@ fn restored_volume_keeps_later_pushes() {
     });
 }
 
+/// Two ingesters that start from copies of one volume use the same WAL sequence numbers. Neither may mistake
+/// its own pushes for those that the other has flushed.
+///
 /// Mutation: give all incarnations the same ID (`Lineage::start_incarnation` in `ingester/src/lineage.rs`).
 #[test]
 fn cloned_volume_loses_no_pushes() {
@@ -694,6 +717,9 @@ fn cloned_volume_loses_no_pushes() {
     });
 }
 
+/// Ingester `b` restarts without the WAL that held its pushes, so queries must fail while `a` is down. Once
+/// `a` has returned and flushed those pushes, `b` alone can serve queries again.
+///
 /// Mutation: `Lineage::descends_from` in `ingester/src/lineage.rs` always returns `true`.
 #[test]
 fn replica_with_lost_wal_does_not_count_toward_read_quorum() {

@@ -1,4 +1,7 @@
-//! Runs a fixed range of seeds, and checks that the simulation is deterministic.
+//! Runs the cluster simulation for a fixed range of seeds, and checks that it is deterministic.
+//!
+//! A seed determines the workload and the injected faults of one run, which records its events in a trace.
+//! The second argument of `run` selects whether that trace is printed.
 
 use skald_sim::run::run;
 

@@ -58,6 +58,7 @@ impl Manifest {
 
     async fn read(catalog: &Catalog) -> Result<Option<Self>> {
         let file = read_if_exists(catalog.store(), &Path::from(MANIFEST_PATH)).await?;
+        // The checksum also covers a file's version number, which is 0 because the manifest is not versioned.
         let manifest = file.map(|file| checksum::from_json(&file, 0)).transpose();
         manifest.map_err(|e| {
             anyhow!("{MANIFEST_PATH} is corrupt: {e}; delete it to restore or serve the existing tables")
@@ -98,6 +99,7 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
         Some(store) => Some(read_rules(&store, &args.tenants).await?),
         None => None,
     };
+    // An empty `args.tenants` selects all tenants.
     let tenants = select_tenants(tenants.collect(), &args.tenants)?;
     ensure!(
         !tenants.is_empty() || rules.iter().flatten().next().is_some(),
@@ -189,6 +191,7 @@ pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[S
         let copy = TableCopy { source: &source, target: &target, mode: MirrorMode::Restore };
         is_finished &= copy.run(tenant, &mut failures).await.is_some();
     }
+    // Skip the rule groups that do not match their checksum in the backup's manifest.
     for (path, crc) in manifest.rules.iter().filter(|(path, _)| is_selected_rule(path, selected)) {
         let path = Path::parse(path)?;
         if rules.get(&path).is_none_or(|group| crc32fast::hash(group) != *crc) {
@@ -198,6 +201,7 @@ pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[S
         }
     }
     if let Some(store) = open_rule_store(config, &target, Access::Write).await? {
+        // A valid group that the target already has is never overwritten, so remove it from `rules`.
         for (path, group) in read_rules(&store, selected).await? {
             if decode_group(&group).is_ok() && rules.remove(&path).is_some_and(|old| old != group) {
                 println!("note: keeping rule group {path}, which differs from the backup");
@@ -238,6 +242,7 @@ async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &
     ensure!(manifest.state == ManifestState::Restoring, "cannot restore into {location}: it is a backup");
     for name in tenants {
         let tenant = TenantId::new(name)?;
+        // The manifest of a restore lists the tenants that it may have written to. Their versions are unused.
         let is_resumed = manifest.tables.insert(name.clone(), 0).is_some();
         ensure!(
             is_resumed

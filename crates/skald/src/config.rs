@@ -197,8 +197,9 @@ impl Config {
         }
         layers.push(Layer::from_environment(&sources.environment, &defaults)?);
         layers.push(Layer::from_flags(&sources.flags, &defaults)?);
-        // A Loki configuration file points at Loki's own store. The tables are kept apart from Loki's data,
-        // unless a flag or variable says where they go.
+        // A Loki configuration file points at the store that holds Loki's own data. In that case,
+        // `separate_tables` below moves Skald's tables to a location of their own, unless the user has chosen
+        // a storage prefix. If Loki's store is a local directory, `--data` provides that location.
         let is_overridden = |pointer| layers.iter().any(|(layer, _)| layer.overrides(pointer));
         let shares_loki_store =
             layers.iter().any(|(layer, _)| layer.shares_loki_store) && !is_overridden(layer::PREFIX_POINTER);
@@ -344,6 +345,8 @@ impl Config {
                  ({abandon_after:?}), because a flush may take that long to commit a file"
             )));
         }
+        // The last attempt to commit a block may start just before `abandon_after` and is then retried for up
+        // to `commit_timeout`, so the delay must also leave a margin for those retries.
         let commit_timeout = self.table.commit_timeout;
         if (abandon_after + commit_timeout * 2) * 2 > delay {
             return Err(Error(format!(

@@ -53,6 +53,7 @@ fn build_client(config: &Config) -> Result<PushClient> {
         address => address,
     };
     let url = format!("http://{host}:{}{}{PUSH_PATH}", server.http_listen_port, server.http_path_prefix);
+    // The closure looks up environment variables. The demo ignores them.
     let tls = skald_client::TlsFlags::default().config(|_| None)?;
     let timeout = Duration::from_secs(60);
     let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout };

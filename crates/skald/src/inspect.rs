@@ -33,6 +33,8 @@ fn describe(path: &Path) -> Result<String> {
     let name = path.display();
     let mut reader = File::open(path).with_context(|| format!("failed to open {name}"))?;
     let size = reader.metadata().with_context(|| format!("failed to read {name}"))?.len();
+    // The size of the metadata is not known in advance, so start with a guess. If that is too little,
+    // `NeedTail` reports the offset from which to read.
     let mut start = size.saturating_sub(block::TAIL_SIZE_HINT);
     loop {
         reader.seek(SeekFrom::Start(start)).with_context(|| format!("failed to read {name}"))?;

@@ -53,6 +53,7 @@ impl Location {
 impl LastStart {
     /// Returns `None` if the record is missing or corrupt.
     pub(crate) fn read(config: &Config) -> Option<Self> {
+        // The checksum also covers a file's version number, which is 0 because this file is not versioned.
         checksum::from_json(&std::fs::read(config.ingester.wal.dir.join(FILE_NAME)).ok()?, 0).ok()
     }
 
@@ -82,6 +83,7 @@ pub(crate) fn previous_directory(config: &Config) -> Option<Storage> {
 /// the store was emptied.
 pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<()> {
     let common = &config.common;
+    // The WAL records, for each tenant, the last table version that this ingester flushed.
     let flushed = || {
         let versions = flushed_versions(&config.ingester.wal.dir).into_iter();
         versions.map(|(tenant, version)| TableVersion { tenant, id: None, version }).collect()
@@ -91,15 +93,16 @@ pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<
         Some(location) if location == Location::from_config(config) => {
             ensure_not_emptied(config, catalog).await
         }
-        // The old bucket's credentials are no longer available, but the WAL records which versions were
-        // flushed to it.
+        // The old bucket cannot be listed, because its credentials are no longer configured. Compare the new
+        // store with the versions in the WAL instead.
         Some(Location::Bucket(bucket)) => ensure_tables_present(config, catalog, &bucket, flushed()).await,
         Some(Location::Directory(directory)) => {
             let previous = Storage::from_directory(common.path_prefix.join(directory));
             ensure_tables_copied(config, catalog, &previous).await?;
             ensure_rules_copied(config, catalog, &previous).await
         }
-        // There is no record, so search the likely locations.
+        // There is no record of the last start, so look for tables in the likely locations: the default
+        // directory, and then the store that a Loki configuration file names.
         None => {
             let default = Storage::from_directory(common.path_prefix.join("tables"));
             ensure_tables_copied(config, catalog, &default).await?;
@@ -135,6 +138,7 @@ async fn ensure_not_emptied(config: &Config, catalog: &Catalog) -> Result<()> {
     Ok(())
 }
 
+/// Fails if `previous` has a rule group that `catalog` lacks, unless rules are stored apart from the tables.
 async fn ensure_rules_copied(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
     let has_own_store =
         config.ruler_storage.local_directory().is_some() || config.ruler_storage.bucket().is_some();
@@ -147,6 +151,8 @@ async fn ensure_rules_copied(config: &Config, catalog: &Catalog, previous: &Stor
     Ok(())
 }
 
+/// Fails if `previous` has a table that is missing or older in `catalog`. An unreadable `previous` counts as
+/// empty.
 async fn ensure_tables_copied(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
     if stores::canonical_location(previous) == stores::canonical_location(&config.common.storage) {
         return Ok(());

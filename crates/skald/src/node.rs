@@ -263,6 +263,7 @@ impl Node {
         let gate = Router::new().fallback(dispatch).with_state(gate);
         let slow_readers = SlowClients::default();
         let limits = ConnectionLimits {
+            // HTTP connections may use up to half of the file descriptors.
             max_connections: max_connections(server.http_listen_conn_limit, 2),
             first_byte_timeout: server.http_server_read_timeout,
             idle_timeout: server.http_server_idle_timeout,
@@ -328,6 +329,7 @@ impl Node {
         let context =
             NodeContext::new(&config, &self.process, network, limits, memory, registry, tasks).await?;
         let roles = Roles::start(&config, &context).await?;
+        // Let the roles of this process call each other.
         context.publish(roles.handles.services.clone());
 
         let (cluster, ingester) = (context.cluster.clone(), roles.handles.ingester.clone());
@@ -335,6 +337,8 @@ impl Node {
             LastStart::record(&config, self.address)?;
         }
         safeguards::start(&config, &context, ingester.as_ref())?;
+        // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
+        // queries could otherwise miss its entries. `cluster.activate` below lifts that restriction.
         if let Some(ingester) = ingester.as_ref().filter(|_| cluster.is_some()) {
             ingester.begin_joining();
         }
@@ -389,6 +393,7 @@ impl Node {
         name: &str,
     ) -> ServerTask {
         let limits = ConnectionLimits {
+            // gRPC connections may use up to a quarter of the file descriptors.
             max_connections: max_connections(config.grpc_listen_conn_limit, 4),
             max_concurrent_streams: config.grpc_server_max_concurrent_streams,
             ..ConnectionLimits::default()

@@ -54,12 +54,14 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
     Ok(Catalog::new(&config.table, store, "", &registry)?)
 }
 
-/// Returns the rule store to use if `ruler_storage` is unset. Its prefix is not a valid tenant ID.
+/// Returns the rule store to use if `ruler_storage` is unset: the directory `_skald` beside the tables. That
+/// name is not a valid tenant ID, so it cannot collide with a table.
 pub(crate) fn default_rule_store(catalog: &Catalog) -> Arc<dyn ObjectStore> {
     Arc::new(PrefixStore::new(catalog.store().clone(), "_skald"))
 }
 
-/// Lists Skald's tables in a store, skipping foreign ones.
+/// Lists Skald's tables in a store. Skips *foreign* tables, which another Delta writer or a later version of
+/// Skald created.
 pub(crate) async fn list_tables(catalog: &Catalog) -> Result<Vec<TableVersion>> {
     let mut tables = Vec::new();
     for tenant in catalog.tenants().await? {

@@ -97,6 +97,7 @@ async fn list_fields(args: &TableArgs) -> Result<()> {
         let meta = table.catalog.open_block(&table.tenant, block).await?;
         let meta = meta.with_context(|| format!("failed to read {}", block.path))?;
         total_bytes += block.size();
+        // Blocks are flushed at level 0, and compaction writes higher levels.
         compacted += usize::from(block.origin.level > 0);
         for (name, bytes) in meta.field_columns().with_context(|| format!("failed to read {}", block.path))? {
             let field = fields.entry(name.to_owned()).or_default();
@@ -122,6 +123,7 @@ async fn list_fields(args: &TableArgs) -> Result<()> {
 
 async fn restore(args: &TableArgs, version: i64) -> Result<()> {
     let TableContext { config, catalog, tenant } = TableContext::open(args, Access::Write).await?;
+    // Vacuum deletes a removed file after this many seconds, which limits how far back a restore can go.
     let delay =
         i64::try_from(config.compactor.compaction.retention_delete_delay.as_secs()).unwrap_or(i64::MAX / 4);
     let now = SystemClock.now().div_euclid(SECOND);
@@ -147,7 +149,8 @@ async fn export(
         .context("runtime_config.file")?;
     let snapshot = catalog.snapshot(&tenant).await?;
     let catalog = Arc::new(catalog);
-    // Retention is not applied, because exporting is how operators archive expired entries manually.
+    // Resolve the rules that remove entries from the export. The `false` turns retention off and leaves only
+    // the delete requests, because operators use exports to archive expired entries manually.
     let rules = Resolver::new(catalog.clone(), limits, false)
         .query_rules(&tenant, &snapshot, SystemClock.now())
         .await?;

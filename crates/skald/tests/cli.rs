@@ -96,6 +96,7 @@ fn explains_queries() {
     for query in [&[r#"{app="demo"}"#][..], &["--instant", count]] {
         let output = run_client(&server, &[&["query", "--explain", "--quiet"], query].concat(), "");
         let plan = stderr(&output).split_whitespace().collect::<Vec<_>>().join(" ");
+        // The first step reads 3 rows with 11 bytes of lines from the ingester, and no blocks or pages.
         assert!(plan.starts_with("STEP BLOCKS PAGES ROWS BYTES TIME ingester - - 3 11"), "{query:?}: {plan}");
     }
 }
@@ -215,8 +216,8 @@ fn interrupted_push_sends_buffered_lines() {
             .spawn()
             .unwrap();
     let mut pipe = child.stdin.take().unwrap();
-    // The long line overflows the batch of short lines. Once those reach the server, the client has read the
-    // long one.
+    // The long line does not fit in the batch, so the client sends the three short lines and buffers the long
+    // one. Once the short lines reach the server, the test knows that the long line is buffered.
     writeln!(pipe, "x\nx\nx\n{}", "y".repeat(100_000)).unwrap();
     while client_stdout(&server, &["query", r#"{app="demo"} |= "x""#, "-o", "raw"], "").is_empty() {
         std::thread::yield_now();

@@ -30,7 +30,7 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
-    /// Starts a process without waiting until it is ready.
+    /// Starts a process without waiting until it is ready. A `gossip_port` of 0 selects any free port.
     fn start(&self, name: &str, target: &str, gossip_port: u16) -> Server {
         Server::spawn(&mut self.command(name, target, gossip_port))
     }
@@ -166,8 +166,9 @@ fn ring_forget_requires_unhealthy_ingester() {
     // The response redirects to the ring page.
     assert_eq!(a.post("/ring", form, "forget=b").0, 200);
     assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json"]);
-    // Gossip still lists `b`, but without a registration. A concurrent listing of the registry may restore
-    // the cached registration until the next listing.
+    // Gossip still lists `b`, but the ring page shows the Unix epoch as its registration time, which means
+    // unregistered. Poll for that, because a listing of the registry that started before the request may put
+    // the registration back into the cache of `a` until the next listing.
     let row = || get_json(&a, "/ring")["shards"][1].clone();
     poll_until(|| row()["registered_timestamp"] == "1970-01-01T00:00:00Z", || row().to_string());
 }
@@ -226,6 +227,7 @@ fn ingester_with_wiped_disk_does_not_count_as_replica() {
     let b = cluster.start("b", "ingester", 0);
     b.wait_for_status("/ready", 200);
     let (status, body) = gateway.get("/loki/api/v1/labels");
+    // `b` has registered its lost WAL as a missing replica named `b.lost-<ID>`.
     assert!(status == 503 && body.contains("b.lost-"), "{status} {body}");
     let _a = cluster.start("a", "ingester", 0);
     gateway.wait_for_status("/loki/api/v1/labels", 200);

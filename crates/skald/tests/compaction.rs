@@ -117,6 +117,7 @@ fn serves_series_for_closed_day_from_day_index() {
     for (path, size) in list_files(&tables).iter().filter(|(path, _)| path.ends_with(".parquet")) {
         std::fs::write(path, vec![0; *size as usize]).unwrap();
     }
+    // Restart with a compaction interval of one hour, so that the compactor stays idle.
     let idle_config = config.replace("100ms, min_blocks", "1h, min_blocks");
     let server = start_with(dir.path(), &idle_config, limits);
     let range = format!("start={}&end={}", day, day + 24 * HOUR);
@@ -148,9 +149,10 @@ fn merges_small_blocks_and_removes_deleted_rows() {
         lines.push(line);
         assert_eq!(server.lines(), lines);
     }
+    // `blocks_flushed` counts the blocks that are not compacted yet. A merge needs at least two.
     let table = wait_for_table(&server, |t| t["blocks_flushed"].as_u64() < Some(2));
-    // The duplicates may be in different compacted blocks, which are merged only after their two-hour
-    // compaction window has ended.
+    // There are six distinct entries, and the duplicate may survive as a seventh row: its two copies may be
+    // in different compacted blocks, which are merged only after their two-hour compaction window has ended.
     assert!(table["blocks"].as_u64() <= Some(4) && table["rows"].as_u64() <= Some(7), "{table}");
     assert_eq!(server.lines(), lines);
 
@@ -181,7 +183,7 @@ fn merges_small_blocks_and_removes_deleted_rows() {
     server.kill();
     let server = self::start(dir.path(), "");
     assert_eq!(server.lines(), remaining);
-    // A delete request covers all entries that are received in the same second.
+    // A delete request also covers entries that arrive later in the same second, so wait for the next one.
     while now() / SECOND <= start + HOUR / SECOND {
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -229,8 +231,8 @@ limits_config:
     };
     assert_eq!(count(&server, ".+"), "3");
 
-    // Another process reads the expired entries from the archive. It must not find data files without a Delta
-    // log, which it would take for corruption.
+    // A second server reads the expired entries from the archive. Wait for the archive's first commit before
+    // starting it, because it would treat data files without a Delta log as corruption.
     poll_until(|| archive.join("fake/_delta_log/00000000000000000000.json").exists(), || server.log());
     let storage =
         format!("common: {{storage: {{filesystem: {{chunks_directory: {}}}}}}}\n", archive.display());
@@ -240,6 +242,7 @@ limits_config:
         let reader = start_with(reader_dir.path(), &storage, "");
         [".+", "long"].map(|app| count(&reader, app))
     };
+    // The archive receives two entries, one of which is from the stream `long`.
     poll_until(|| archived() == ["2", "1"], || format!("{:?} {}", archived(), server.log()));
 
     // The source table is committed before the archive, so retention has been applied to it.
@@ -254,8 +257,8 @@ fn creates_columns_for_queried_fields() {
     let dir = tempfile::tempdir().unwrap();
     // Delay compaction until field usage has been recorded.
     let server = start_with(dir.path(), &FAST_CONFIG.replace("100ms, min", "10h, min"), "");
-    // Hashed values compress badly. `took` has the most distinct values, so its column does not fit in the
-    // size budget for fields that were never queried.
+    // A flush gives columns to fields that were never queried only while they fit in a size budget.
+    // Pseudo-random values compress badly, and `took` has the most distinct ones, so it does not fit.
     let random = |seed: u64| {
         let mixed = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 40
@@ -284,6 +287,7 @@ fn creates_columns_for_queried_fields() {
     let output = String::from_utf8(output.stdout).unwrap();
     let took: Vec<&str> =
         output.lines().find(|line| line.starts_with("took")).unwrap().split_whitespace().collect();
-    // The columns are the field, its usage count, and the number of blocks that have its column.
+    // Cells 0, 1 and 4 of the row are the field's name, its query count, and the number of blocks that have a
+    // column for it.
     assert_eq!((took[0], took[1], took[4]), ("took", "1", "1"), "{output}");
 }

@@ -82,6 +82,8 @@ fn hides_deleted_entries_but_not_later_pushes() {
     delete(&server, r#"{app="test"} |= "secret""#);
     delete(&server, r#"{app="gone"}"#);
     let remaining = ["one", "three"];
+    // Asserts the visible lines, their number according to `count_over_time`, and that `test` is the only
+    // app.
     let check = |server: &Server, lines: &[&str], counted: &str| {
         assert_eq!(server.lines(), lines);
         assert_eq!(counts(server).0, counted);
@@ -91,6 +93,7 @@ fn hides_deleted_entries_but_not_later_pushes() {
     let listed = list_delete_requests(&server);
     assert_eq!(listed.len(), 2);
     assert_eq!((&listed[0]["status"], &listed[1]["query"]), (&json!("received"), &json!(r#"{app="gone"}"#)));
+    // Each of the two requests has incremented the cache generation number.
     assert_eq!(server.get("/loki/api/v1/cache/generation_numbers").1, "\"2\"\n");
 
     // They stay hidden after a crash and WAL replay.

@@ -120,7 +120,8 @@ fn push_test_data(server: &Server, start: i64) -> usize {
 fn contents(server: &Server, start: i64) -> BTreeMap<String, Vec<Value>> {
     let mut streams: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for pod in ["a", "b", "c", "cron"] {
-        // Query pod by pod in 500-second windows, so that no response reaches the limit.
+        // Query pod by pod in 500-second windows, so that no response reaches the limit. The regex matches
+        // the end of a pod's name, so that `c` selects the pod whose name contains special characters.
         let selector = match pod {
             "cron" => r#"{job="cron"}"#.to_owned(),
             pod => format!(r#"{{pod=~"(?s).*{pod}.?"}}"#),

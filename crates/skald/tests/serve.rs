@@ -227,7 +227,8 @@ fn not_ready_while_object_store_is_unreachable() {
 fn rejects_second_process_on_same_data_directory() {
     let (dir, server) = Server::start_temp(&[]);
     server.push(&[(now(), "one")]);
-    // The running server writes its WAL watermarks and its patterns in the background.
+    // The comparison ignores the files that the running server writes in the background: its detected
+    // patterns, and `covered`, which records how much of the WAL is flushed.
     let wal_files = || {
         let all = list_files(&dir.path().join("wal")).into_iter();
         all.filter(|(path, _)| !path.contains("patterns") && !path.contains("covered")).collect::<Vec<_>>()

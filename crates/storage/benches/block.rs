@@ -1,6 +1,10 @@
 //! Throughput of building, scanning and rewriting blocks, in raw line bytes, against zstd and memmem.
 //!
 //! The generated lines are deterministic and rich in IDs. `SKALD_BENCH_LINES` names a file to use instead.
+//!
+//! A *block* is a Parquet file of log entries. Its *line indexes* tell which pages cannot contain a search
+//! string. A `Merge` rewrites a block by re-encoding every row, whereas a `Purge` copies the row groups that
+//! lose no rows.
 #![expect(clippy::disallowed_methods, reason = "benchmarks may spawn threads and read the system clock")]
 
 use std::hint::black_box;
@@ -344,6 +348,8 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let options = MergeOptions { block, ..MergeOptions::default() };
     let run_purge = |keep: StreamFilter| {
         let (fetched, size) = (FetchedBytes::from_file(file.clone()), file.len() as u64);
+        // `u64::MAX` loads the line indexes whatever their size, and `true` lets the purge skip writing if it
+        // removes no rows.
         let meta = BlockMeta::parse_for_copy(&fetched, size, u64::MAX).expect("valid block");
         let mut purge = Purge::new(meta, keep, true, &options).expect("line indexes are loaded");
         run_rewrite(&mut *purge, &file)
@@ -353,6 +359,7 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     group.bench_function("full rewrite", |b| {
         b.iter(|| {
             let keep: StreamFilter = Box::new(|_, _, _| Verdict::Keep);
+            // The merge has one sorted run, which consists of input 0.
             run_rewrite(&mut Merge::new(vec![vec![0]], vec![keep], options.clone()), &file)
         });
     });

@@ -44,6 +44,7 @@ impl DayIndexName {
             date = block.date;
             count += 1;
             hash.update(block.path.as_bytes());
+            // The delete generation tells which delete requests have been applied to the block.
             hash.update(&block.origin.delete_generation.to_le_bytes());
         }
         (count >= MIN_BLOCKS).then(|| Self(format!("{}-{:032x}", format_date(date), hash.digest128())))
@@ -92,6 +93,7 @@ impl<'a> DayIndexes<'a> {
     pub async fn write(&self, name: &DayIndexName, blocks: &[Arc<BlockEntry>]) -> Result<()> {
         let mut streams: BTreeMap<(Labels, StreamId), BuiltStream> = BTreeMap::new();
         for block in blocks.iter().filter(|block| is_indexed(block)) {
+            // The block's stream index and footer lie between this offset and the end of the file.
             let from = block.summary.tail_offset;
             let footer = self.catalog.read_block_meta(self.tenant, &block.path, block.size(), from);
             let unreadable = |e: block::Error| {
@@ -108,6 +110,7 @@ impl<'a> DayIndexes<'a> {
             }
         }
         let mut index = StreamIndexBuilder::default();
+        // The argument of `finish` is the total size of the structured metadata, which a day index omits.
         let built =
             streams.into_values().try_for_each(|stream| index.add(stream)).and_then(|()| index.finish(0));
         let Some((section, _)) = built.ok().filter(|(_, totals)| totals.rows <= MAX_ROWS) else {

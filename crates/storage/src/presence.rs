@@ -32,9 +32,11 @@ pub struct Presence {
 }
 
 impl Presence {
-    /// Creates the heartbeat of `incarnation`. Its `predecessors` ran on the same volume and are presumed
-    /// dead. If the volume is a clone and the original still runs, the original restores its heartbeat and is
-    /// then detected.
+    /// Creates the heartbeat of `incarnation`.
+    ///
+    /// `predecessors` are the incarnations that ran earlier on the same data volume. They are presumed dead,
+    /// so the first poll deletes their heartbeats. If the volume is a clone and the original process still
+    /// runs, that process writes its heartbeat again, and a later poll reports it.
     pub fn new(
         store: Arc<dyn ObjectStore>,
         identity: &str,

@@ -46,7 +46,11 @@ pub struct Registration {
 const LOST_SEPARATOR: &str = ".lost-";
 
 impl Registration {
-    /// Returns a placeholder registration for this ingester's lost WAL. Queries see it as a missing replica.
+    /// Returns a placeholder that stands for the entries of this incarnation after its WAL was lost.
+    ///
+    /// The restarted ingester answers queries without those entries. It therefore registers this placeholder,
+    /// which has no address, so that queries count one replica as missing until the other replicas have
+    /// flushed.
     #[must_use]
     pub fn for_lost_wal(&self) -> Self {
         Self {

@@ -7,6 +7,9 @@
 //!
 //! The inputs are *runs*: sequences of blocks in stream order. The output is split into *slices*, the fixed
 //! time windows of a day; see [`slices()`].
+//!
+//! A block's *delete generation* is the version of the tenant's list of delete requests up to which all
+//! requests have been applied to the block.
 
 mod export;
 mod removal;
@@ -59,7 +62,9 @@ pub struct RewriteOptions {
 pub fn block_name(origin: &BlockOrigin, rewrite_id: u64, index: usize) -> String {
     let BlockOrigin { min_received, level, writer, delete_generation, .. } = origin;
     let name = format!("{min_received}-{writer}-c{level}-{rewrite_id:016x}-{index:04}");
-    // A table rebuilt from its files must not apply a delete request to entries that arrived after it.
+    // The name includes the delete generation, so that a repair can recover it if the Delta log is lost.
+    // Otherwise old delete requests would be applied to the block again, and would remove entries that
+    // arrived after those requests.
     if *delete_generation == 0 { name } else { format!("{name}-d{delete_generation}") }
 }
 
@@ -156,7 +161,7 @@ pub async fn rewrite_into(
 ) -> Result<RewriteResult> {
     let inputs = || runs.iter().flatten();
     let Some(date) = inputs().next().map(|b| b.date) else { return Ok(RewriteResult::default()) };
-    // Run ID 0 marks a flushed block.
+    // This ID may become the run ID of the output, so it must not be 0, which marks a flushed block.
     let id = skald_runtime::random().max(1);
     let inherited = inputs().map(|b| b.origin.delete_generation).min().unwrap_or_default();
     let origin = BlockOrigin {
@@ -274,6 +279,7 @@ impl Rewrite<'_> {
             && is_covered
             && self.options.run_position.is_some()
         {
+            // `Purge` copies the row groups that lose no rows, and decodes only the others.
             let meta = self.read_meta(block, true).await?;
             if let Some(purge) = Purge::new(meta, self.stream_filter(block), self.is_in_place(), &options) {
                 return Ok(purge);
@@ -285,9 +291,10 @@ impl Rewrite<'_> {
         Ok(Box::new(Merge::new(run_indexes, filters, options)))
     }
 
-    /// Returns `true` if the output replaces the input in the same table. The output then inherits the push
-    /// list, which replicas read to avoid flushing the same pushes again, and an input that loses no rows
-    /// need not be rewritten.
+    /// Returns `true` if the output replaces the input in the same table.
+    ///
+    /// In that case an input that loses no rows need not be rewritten. The output also inherits the input's
+    /// *push list*, which names the pushes in the block so that other replicas do not flush them again.
     fn is_in_place(&self) -> bool {
         self.options.run_position.is_some() && std::ptr::eq(self.catalog, self.target)
     }
@@ -317,7 +324,8 @@ impl Rewrite<'_> {
     async fn read_meta(&mut self, block: &BlockEntry, for_copy: bool) -> Result<BlockMeta> {
         let parse = |fetched: &FetchedBytes, size| {
             if for_copy {
-                // The output holds the line index again, in up to two copies while it is assembled.
+                // Limit the line index to a fifth of the budget, because the writer holds up to two more
+                // copies of it while it assembles the output.
                 BlockMeta::parse_for_copy(fetched, size, self.options.memory_bytes / 5)
             } else {
                 BlockMeta::parse_minimal(fetched, size)

@@ -80,7 +80,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     println!("all four alerts have fired");
     server.kill()?;
     let server = setup.start()?;
-    // Alert state is persisted only when it changes, so the next process has to backfill this period.
+    // The ruler saves its state only when an alert changes, which does not happen during this sleep. After
+    // the kill, the next process therefore has to run the evaluations of this period at their original
+    // timestamps, to fill the gap in the recorded series.
     sleep(Duration::from_secs(10));
     server.kill()?;
     let server = setup.start()?;

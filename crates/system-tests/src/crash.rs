@@ -205,7 +205,8 @@ impl Run<'_> {
         }
     }
 
-    /// Reads back and verifies entries while pushes continue. Returns the number of entries read.
+    /// Reads back and verifies entries while pushes continue. `since` holds, for each stream, the number of
+    /// the first entry to check. Returns the number of entries read.
     fn check(&self, since: &[usize], random: &mut Random) -> Result<usize> {
         self.shared.checking.store(true, Ordering::Relaxed);
         let result = check::read_back(self.shared, since, random);
@@ -268,6 +269,8 @@ impl Run<'_> {
             rows.iter().for_each(|row| found.add(&row.labels, &row.entry));
             println!("{}: {} rows, {} entries", reader.name(), rows.len(), found.len());
             let states = self.shared.ledger.snapshot();
+            // The pushers have stopped, so one record of the sent entries serves as the state both before and
+            // after the read. The final `false` allows duplicates.
             ensure_no_violations(&found.violations(&states, &states, &self.first_entries, false))
                 .with_context(|| reader.name())?;
         }

@@ -35,7 +35,8 @@ const THREADS: u64 = 8;
 /// in each round.
 const MAX_GROWTH_BYTES: u64 = 24 << 20;
 
-/// Maximum peak RSS. [`CONFIG`] leaves large budgets only to components that these requests never reach.
+/// Maximum peak RSS. The server's memory budgets add up to more than this, but the large ones belong to
+/// components that a rejected request never reaches.
 const MAX_PEAK_BYTES: u64 = 250 << 20;
 
 /// Maximum number of findings to print. The rest are only counted.
@@ -133,6 +134,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 #[derive(Default)]
 struct Findings {
     messages: Mutex<Vec<String>>,
+    /// The number of responses, by the request's family (the category of its defect) and the HTTP status.
     statuses: Mutex<BTreeMap<(&'static str, u16), u64>>,
 }
 

@@ -25,8 +25,8 @@ const SERVICES: [&str; 12] = [
     "cart", "checkout", "catalog", "search", "payment", "shipping", "mail", "users", "gateway", "prices",
     "stock", "ads",
 ];
-/// Each query runs cold once after each of `RESTARTS` restarts. It runs `REPEATS` times with all caches
-/// filled (warm), and as often without the results cache (uncached).
+/// Each query is measured in three ways. *Cold* is the first run after each of `RESTARTS` restarts. *Warm* is
+/// `REPEATS` runs with all caches filled. *Uncached* is `REPEATS` runs with the results cache disabled.
 const RESTARTS: u32 = 5;
 const REPEATS: u32 = 50;
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -93,7 +93,9 @@ pub(super) fn run(options: &Options) -> Result<bool> {
     Ok(true)
 }
 
-/// Waits until all blocks are compacted, which gives the queried fields their columns.
+/// Waits until all blocks are compacted. Compaction copies JSON fields into Parquet columns of their own, so
+/// that a query can read a field without parsing the lines. `skald table fields` reports how many blocks have
+/// reached that state.
 fn wait_for_compaction(setup: &Setup) -> Result<()> {
     let started = Instant::now();
     loop {

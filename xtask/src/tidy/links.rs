@@ -82,6 +82,8 @@ mod tests {
         let text =
             "[a](README.md) [b](https://example.com/x) [c](nowhere.md) [d](#here) [e](#there)\n\n## Here\n";
         assert_eq!(check("README.md", "[a](ARCHITECTURE.md)\n```\n[b](nowhere.md)\n```\n"), [""; 0]);
+        // Links `c`, `d` and `e` are broken. `d` counts because headings are looked up in the real README.md
+        // on disk, not in `text`.
         assert_eq!(check("README.md", text).len(), 3);
         assert_eq!(check("README.md", "`crates/skald` `crates/*/src` `crates/nowhere`").len(), 1);
         assert_eq!(anchor("Per-tenant limits: `runtime_config`"), "per-tenant-limits-runtime_config");

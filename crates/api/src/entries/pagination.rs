@@ -66,6 +66,7 @@ pub(super) struct Paginator {
 impl Paginator {
     /// Starts at the beginning of the query's time range, or at its end for backward queries.
     pub(super) fn new(query: RangeQuery) -> Self {
+        // `with_ties` makes the query frontend exceed the limit to return all ties of the last entry.
         Self { query: RangeQuery { with_ties: true, ..query }, split_at: None, is_done: false }
     }
 
@@ -78,7 +79,8 @@ impl Paginator {
             Direction::Backward => *end = cursor.timestamp.saturating_add(1).min(*end),
         }
         self.split_at = Some(cursor).filter(|cursor| cursor.key.is_some());
-        // Stop here, because the frontend widens an empty range to one nanosecond.
+        // An empty range must not be queried: the query frontend would widen it to one nanosecond, and could
+        // return entries from outside the range.
         self.is_done = start >= end;
     }
 
@@ -124,7 +126,8 @@ impl Paginator {
         }
         // Too many entries share the last timestamp, so split them.
         self.order_ties(&mut entries[first_tie..]);
-        // A cursor names the entry before it in forward order. Going backward, that is the next page's first.
+        // A cursor holds the key of the entry that precedes it in forward order. In a forward query, that is
+        // the last entry of this page. In a backward query, it is the first entry of the next page.
         let key = entry_key(&entries[if is_forward { limit - 1 } else { limit }]);
         entries.truncate(limit);
         self.seek(Cursor { timestamp: last_timestamp, key: Some(key) });
@@ -145,8 +148,10 @@ impl Paginator {
     }
 
     /// Makes the backward order of `ties` the exact reverse of their forward order, so that a cursor between
-    /// them is valid in both directions. The frontend reverses the entries of each stream, but not the
-    /// streams.
+    /// them is valid in both directions.
+    ///
+    /// The query frontend orders ties by stream. For a backward query, it reverses the entries within each
+    /// stream but keeps the streams in ascending order, so this method reverses the order of the streams.
     fn order_ties(&self, ties: &mut [LogEntry]) {
         if self.query.direction == Direction::Backward {
             ties.sort_by(|a, b| b.labels.stream.cmp(&a.labels.stream).then_with(|| b.stream.cmp(&a.stream)));

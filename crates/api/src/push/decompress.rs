@@ -20,7 +20,10 @@ const STEP_BYTES: usize = 4 << 20;
 /// Minimum size of the output buffer, in bytes.
 const MIN_CAPACITY: usize = 4 << 10;
 
-/// Decompresses `body` to at most `limit` bytes. `reservation` covers `body` before, and the output after.
+/// Decompresses `body` to at most `limit` bytes.
+///
+/// The caller passes a `reservation` that accounts for the memory of `body`. When this function succeeds, the
+/// reservation accounts for the output instead.
 ///
 /// # Errors
 /// `TooLarge` if the output exceeds `limit`, `InvalidArgument` if the body is corrupt, and the errors of
@@ -282,13 +285,16 @@ mod tests {
 
     #[tokio::test]
     async fn zstd_window_counts_against_budget() {
-        // A frame with a 64 MiB window: first on its own, then after a frame with a small window.
+        // This empty frame declares a 64 MiB window. One request may reserve only 48 MiB of the 64 MiB budget
+        // in `run`, so the frame is too large even though it has no output.
         let large = [0x28, 0xb5, 0x2f, 0xfd, 0, 16 << 3, 1, 0, 0];
         assert_eq!(
             ZstdFrameHeader::parse(&large),
             ZstdFrameHeader { window_size: 64 << 20, content_size: None }
         );
         assert_eq!(run(large.to_vec(), Compression::Zstd, 99).await.unwrap_err().kind, Kind::TooLarge);
+        // Memory is reserved only for the window of the first frame, so the decoder must reject a later frame
+        // that needs a larger one.
         let hidden = [&zstd(b"x")[..], &large].concat();
         assert_eq!(run(hidden, Compression::Zstd, 99).await.unwrap_err().kind, Kind::InvalidArgument);
     }
@@ -303,6 +309,7 @@ mod tests {
         let complete = gzip(&[b'x'; 9999]);
         let truncated = complete[..complete.len() - 9].to_vec();
         assert_eq!(run(truncated, Compression::Gzip, 1 << 20).await.unwrap_err().kind, Kind::InvalidArgument);
+        // `Deflate` means raw DEFLATE, so a body with a zlib header is corrupt.
         let mut e = ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
         e.write_all(b"{}").unwrap();
         assert_eq!(message(e.finish().unwrap(), Compression::Deflate).await, "EOF");

@@ -261,7 +261,8 @@ impl PushBuilder<'_> {
             (timestamp, _) => timestamp as Timestamp,
         };
         let (start, old_capacity) = (self.lines.len(), self.lines.capacity());
-        // Half of the remaining budget, because growth is charged twice below.
+        // The line may take only half of the remaining budget, because the code below deducts two bytes from
+        // the budget for each byte by which the buffer grows.
         let max_len = start.saturating_add(self.budget.remaining_bytes / 2);
         value::write_value(&mut self.lines, record.body.as_ref(), max_len)?;
         // During reallocation, the old and the new buffer coexist.

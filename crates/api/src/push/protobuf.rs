@@ -35,8 +35,9 @@ pub fn decode_snappy(block: &Bytes, limit: usize, mut budget: DecodeBudget) -> R
 
 /// Decodes an uncompressed `PushRequest`.
 ///
-/// `compressed` is the raw Snappy block that `body` came from, if any. The push retains it unless invalid
-/// UTF-8 in a line had to be repaired.
+/// `compressed` is the raw Snappy block that `body` came from, if any. The push retains the block so that the
+/// write-ahead log can store it without compressing the body again. If a line contains invalid UTF-8, a
+/// repaired copy is appended to the body. The block then no longer matches the body and is dropped.
 ///
 /// # Errors
 /// `InvalidArgument` with the message of Go's decoder if `body` is malformed, `TooLarge` above 4 GiB, and

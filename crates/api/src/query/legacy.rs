@@ -38,7 +38,8 @@ pub(super) fn values_response(values: &[String]) -> Response {
     response::json_response(out)
 }
 
-/// Writes one stream per row, in the legacy format.
+/// Writes the elements of the `streams` array in the legacy format. Each call to `write_next` appends one
+/// stream with all of its entries.
 pub(crate) struct LegacyStreamWriter {
     entries: Vec<LogEntry>,
     groups: std::vec::IntoIter<StreamGroup>,
@@ -47,6 +48,8 @@ pub(crate) struct LegacyStreamWriter {
 
 impl LegacyStreamWriter {
     pub(crate) fn new(entries: Vec<LogEntry>) -> Self {
+        // The legacy format has no label categories, so `false` groups entries by all of their labels,
+        // including structured metadata and parsed labels.
         let groups = group_by_labels(&entries, false).into_iter();
         Self { entries, groups, is_first: true }
     }

@@ -58,6 +58,8 @@ impl RequestLimits {
             max_entries_limit_per_query: header.max_entries_limit_per_query,
             required_labels: header.required_labels,
             minimum_labels_number: header.minimum_labels_number,
+            // The header cannot set this limit, so 0 disables it. The query frontend still applies the
+            // tenant's.
             max_streams_matchers_per_query: 0,
             ..Limits::default()
         }))))
@@ -93,6 +95,9 @@ impl RequestLimits {
     }
 
     /// Validates the query expression. Syntax errors are ignored here, because the frontend reports them.
+    ///
+    /// This runs on an async worker, so it allows only a small budget for compiling regexes. A query that
+    /// exceeds the budget cannot be checked against the limits and is rejected.
     ///
     /// # Errors
     /// 400 with Loki's message if a limit is exceeded.
@@ -132,6 +137,8 @@ mod tests {
     use skald_model::time::SECOND;
     use skald_model::{Direction, TenantId};
 
+    /// Applies the limits in `header` to a query for 100 entries that covers the last `hours` hours. The
+    /// current time is hour 100. `enabled` is the value of `per_request_limits_enabled`.
     fn apply_limits(header: &str, enabled: bool, hours: i64) -> Result<RangeQuery, String> {
         let config = Config { per_request_limits_enabled: enabled, ..Config::default() };
         let mut headers = HeaderMap::new();

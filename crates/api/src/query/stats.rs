@@ -67,7 +67,8 @@ pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats, explain: bool) {
     out.push(b'}');
 }
 
-/// Appends `"cache":{…}`. Each of Skald's caches has the name of the closest cache in Loki.
+/// Appends `"cache":{…}`. Each of Skald's caches is reported under the name of the closest cache in Loki. The
+/// page cache holds Parquet pages, and the section cache holds the footers and indexes of blocks.
 fn write_caches(out: &mut Vec<u8>, stats: &QueryStats) {
     let used = [("chunk", stats.page_cache), ("index", stats.section_cache), ("result", stats.results_cache)];
     let unused =
@@ -86,8 +87,11 @@ fn write_caches(out: &mut Vec<u8>, stats: &QueryStats) {
     out.push(b'}');
 }
 
-/// Appends `,"explain":{"steps":[…],"rejections":[…]}`: the stages of execution that ran, and why
-/// cheaper ones were not used.
+/// Appends `,"explain":{"steps":[…],"rejections":[…]}`.
+///
+/// A step is one part of query execution, such as an index lookup or a scan of lines. `steps` lists the work
+/// done by each step that ran. A rejection names a cheaper step that could not be used, with the reason and
+/// the number of blocks affected.
 fn write_explain(out: &mut Vec<u8>, explain: &Explain) {
     out.extend_from_slice(b",\"explain\":{\"steps\":[");
     for (i, (step, stats)) in explain.steps.iter().enumerate() {
@@ -207,6 +211,8 @@ mod tests {
         let mut stats = QueryStats::default();
         *stats.explain.step(Step::Lines) = StepStats { blocks: 1, pages: 2, rows: 3, bytes: 4, seconds: 0.5 };
         stats.explain.step(Step::DeltaLog).seconds = f64::NAN;
+        // Each call rejects a step for one block. `Columns` would read Parquet columns instead of lines, and
+        // `Rollup` would use precomputed counts.
         stats.explain.reject(Step::Columns, "field \"a\" has no column");
         stats.explain.reject(Step::Rollup, "disabled");
         let expected = json!({

@@ -1,4 +1,5 @@
-//! Groups the entries of a log query into streams by their final labels.
+//! Groups the entries of a log query into streams, by the labels that they have after the LogQL pipeline has
+//! run, and encodes the streams as JSON.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -94,7 +95,8 @@ pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
     Labels::from_packed(&packed).unwrap_or_else(Labels::empty)
 }
 
-/// Writes streams in the v1 format, one entry per row.
+/// Writes streams in the format of `/loki/api/v1`. Each call to `write_next` appends one entry, so that a
+/// large stream can be sent in several chunks.
 pub(crate) struct StreamWriter {
     entries: Vec<LogEntry>,
     groups: Vec<StreamGroup>,

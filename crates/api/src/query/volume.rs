@@ -20,8 +20,8 @@ pub(crate) async fn stats(State(state): State<QueryState>, request: Request) -> 
     Ok(response::json_response(stats_json(&stats).to_string().into_bytes()))
 }
 
-/// `/loki/api/v1/index/shards`: always returns one shard. Skald parallelizes queries by block, so client-side
-/// sharding would not help.
+/// `/loki/api/v1/index/shards`: always returns one shard. Skald already parallelizes a query over its Parquet
+/// files, so client-side sharding would not help.
 pub(crate) async fn shards(State(state): State<QueryState>, request: Request) -> HandlerResult {
     let (tenant, _, params) = state.parse_request(request).await?;
     let request = stats_request(&params, tenant, state.clock.now())?;
@@ -68,6 +68,8 @@ fn checked_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timesta
     Ok((start, end))
 }
 
+/// Parses the parameters of a volume query. `step` is in nanoseconds, and 0 requests one total for the whole
+/// range. A missing `limit` becomes 0, which selects the tenant's limit.
 fn volume_query(params: &Params, tenant: TenantId, now: Timestamp, step: i64) -> Result<VolumeQuery> {
     let (start, end) = checked_bounds(params, now)?;
     let limit = match params.first("limit") {

@@ -8,6 +8,8 @@ use skald_rpc::tail::{DroppedEntries, TailBatch};
 use super::frame::FrameEncoder;
 use super::*;
 
+/// Returns a batch of `entries` entries, with timestamps counting up from 0. `dropped` lists the timestamps
+/// of further entries that the batch reports as dropped because the client read too slowly.
 fn batch(entries: i64, dropped: &[i64]) -> TailBatch {
     let labels = Arc::new(EntryLabels {
         stream: Labels::from_pairs([("app", "a")]),
@@ -29,6 +31,8 @@ fn batch(entries: i64, dropped: &[i64]) -> TailBatch {
     TailBatch { entries: (0..entries).map(entry).collect(), dropped: dropped_entries }
 }
 
+/// Asserts that `batch` is encoded as the single frame `expected`. `header` is the value of
+/// `X-Loki-Response-Encoding-Flags`, and `legacy` selects the format of `/api/prom/tail`.
 #[track_caller]
 fn check(header: Option<&str>, legacy: bool, batch: TailBatch, expected: &str) {
     let mut headers = http::HeaderMap::new();
@@ -55,6 +59,7 @@ fn frames_match_loki_format() {
 #[test]
 fn splits_large_batch_and_reports_dropped_entries_once() {
     let frames = FrameEncoder { flags: EncodingFlags::default(), legacy: false }.encode(batch(250, &[1]));
+    // Count the entries in each frame. As in Loki, a frame holds at most 100.
     let counts: Vec<_> = frames.iter().map(|f| f.matches("a \\\"line\\\"").count()).collect();
     assert_eq!(counts, [100, 100, 50]);
     assert_eq!(frames.iter().filter(|f| f.contains("dropped_entries")).count(), 1);

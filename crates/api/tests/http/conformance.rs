@@ -1,5 +1,8 @@
 //! Conformance tests against responses recorded from Loki (`conformance/server`), for requests that need no
 //! storage.
+//!
+//! Each case is a JSON object that holds a request and, under `expect`, Loki's response. A push case may also
+//! hold a `followup`: a query that reads the pushed entries back, with Loki's response to it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -90,7 +93,8 @@ fn to_query_streams(push: &Push) -> Result<Vec<Value>, String> {
     Ok(streams.collect())
 }
 
-/// Cases whose outcome depends on the distributor's limits or on previously stored data.
+/// Cases that the push test skips, because their outcome depends on the distributor's limits or on previously
+/// stored data, and the mock has neither.
 const DISTRIBUTOR_CASES: [&str; 3] = ["ingest-labels-015", "ingest-protobuf-031", "ingest-otlp-025"];
 
 #[tokio::test]
@@ -106,6 +110,8 @@ async fn push_handling_matches_loki() {
         let response_text = String::from_utf8_lossy(&response.body);
         let stored =
             services.pushes.lock().unwrap().pop().map(|(_, push)| to_query_streams(&push)).transpose();
+        // The mock accepts any push, so `to_query_streams` stands in for the real distributor, which rejects
+        // invalid labels with status 400.
         let (status, text) = match &stored {
             Err(e) => (400, e.as_str()),
             Ok(_) => (response.status.as_u16(), response_text.trim_end()),
@@ -182,7 +188,8 @@ async fn parameter_parsing_matches_loki() {
     }
 }
 
-/// Packs the labels directly, because query results can contain empty label values.
+/// Builds `Labels` from their binary (packed) form. The usual constructor drops labels with empty values, but
+/// Loki's query results can contain them.
 fn parse_labels(object: &Value) -> Labels {
     let mut packed = Vec::new();
     for (name, value) in object.as_object().into_iter().flatten() {

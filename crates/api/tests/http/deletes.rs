@@ -1,4 +1,8 @@
 //! Tests of the deletion API: service calls and error messages.
+//!
+//! The clock is fixed at `NOW`, which is 2026-01-15T06:00:00Z or 1768456800 in Unix seconds. The mock service
+//! gives every new request the ID `0123`, always lists the requests `a`, `b` and `c`, and reports the cache
+//! generation number 7. Times in Unix seconds are padded with zeros, because the API requires ten characters.
 
 use std::sync::Arc;
 

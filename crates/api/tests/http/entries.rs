@@ -7,7 +7,9 @@ use skald_rpc::frontend::QueryData;
 
 use crate::services::{MockServices, TestResponse, get, test_router};
 
-/// Sends a request to a frontend that returns `count` entries, 1 ns apart. Returns the response and calls.
+/// Requests the time range from 1 s to 2 s from a mock frontend that returns `count` entries. The first entry
+/// is at 1 s, and the others follow 1 ns apart. Returns the response and the calls that the frontend
+/// received.
 async fn fetch_entries(count: i64, parameters: &str) -> (TestResponse, Vec<String>) {
     let services = Arc::new(MockServices::default());
     let labels = Arc::new(EntryLabels {
@@ -37,6 +39,7 @@ async fn page_includes_next_cursor() {
         page.text().lines().next(),
         Some(r#"{"timestamp":"1970-01-01T00:00:01Z","labels":{"app":"a"},"line":"line 0"}"#)
     );
+    // The cursor is the timestamp at which the next page starts, here 1 ns after the last entry.
     assert_eq!(page.header("x-next-cursor"), "1000000003");
     assert_eq!(calls.len(), 1, "one page should take one query");
     let (_, calls) = fetch_entries(3, "limit=3&cursor=1000000003").await;
@@ -45,6 +48,7 @@ async fn page_includes_next_cursor() {
     assert_eq!((last.text().lines().count(), last.header("x-next-cursor")), (2, ""));
 }
 
+/// A log query may end in a range, as in `{a="b"}[500ms]`. It then reads only the last 500 ms before `end`.
 #[tokio::test]
 async fn trailing_range_is_relative_to_end() {
     let (_, calls) = fetch_entries(0, "limit=3&query=%7Ba%3D%22b%22%7D%5B500ms%5D").await;

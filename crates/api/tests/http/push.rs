@@ -92,6 +92,8 @@ async fn rejects_invalid_pushes() {
     let oversized = format!(r#"{{"streams":[{{"values":[["1","{}"]]}}]}}"#, "x".repeat(8192));
     let no_streams = "error at least one valid stream is required for ingestion";
     let br = ("content-encoding", "br");
+    // This body is below the 4096-byte limit when compressed, but far above the 8192-byte limit when
+    // decompressed.
     let bomb = gzip(&vec![b' '; 256 << 10]);
     let truncated = protobuf_message()[..8].to_vec();
     let cases: Vec<InvalidCase<'_>> = vec![
@@ -104,7 +106,9 @@ async fn rejects_invalid_pushes() {
         (vec![proto], vec![], 400, "snappy: corrupt input"),
         (vec![proto], protobuf_message(), 400, "snappy: corrupt input"),
         (vec![proto], snappy(&truncated), 400, "unexpected EOF"),
+        // The low three bits of a protobuf tag are the wire type, and type 7 does not exist.
         (vec![proto], snappy(&[0xff, 0x07]), 400, "proto: illegal wireType 7"),
+        // A single zero byte is the Snappy encoding of an empty message.
         (vec![proto], vec![0], 422, no_streams),
         (vec![json], vec![], 400, "EOF"),
         (vec![json], b"not json".to_vec(), 400, "malformed JSON at byte 0: expected a value"),

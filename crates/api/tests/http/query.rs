@@ -1,4 +1,8 @@
 //! Tests of the query endpoints: parameter parsing, frontend calls and response formats.
+//!
+//! The mock frontend records each call as one line of text, with times and durations in nanoseconds, and
+//! returns canned results that are defined in `services.rs`. The clock is fixed at 1768456800 in Unix
+//! seconds.
 
 use std::sync::Arc;
 
@@ -22,6 +26,8 @@ async fn check(uri: &str, expected: &str) {
     assert_eq!(actual, expected, "{uri}");
 }
 
+/// By default, a query covers the last hour. The default step is 1/250 of the range, rounded down to whole
+/// seconds and at least one second, which gives 14 s for an hour.
 #[tokio::test]
 async fn applies_range_query_defaults() {
     check(
@@ -58,6 +64,7 @@ async fn returns_plan_only_on_request() {
     }
 }
 
+/// Where a request has two invalid parameters, the error must be about the one that Loki checks first.
 #[tokio::test]
 async fn validates_parameters_in_loki_order() {
     const RANGE_URI: &str = "/loki/api/v1/query_range?query=x&start=1768438800&end=1768442400";

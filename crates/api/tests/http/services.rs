@@ -45,7 +45,9 @@ pub struct MockServices {
     /// If set, recorded calls fail with this error.
     pub error: Mutex<Option<Error>>,
     pub calls: Mutex<Vec<String>>,
+    /// The result of range, instant and volume queries. `None` yields a result without streams.
     pub data: Mutex<Option<QueryData>>,
+    /// The result of every call that lists the names or values of labels or fields.
     pub names: Mutex<Vec<String>>,
     pub series: Mutex<Vec<StreamStats>>,
     pub not_ready_reason: Mutex<Option<String>>,

@@ -32,8 +32,11 @@ async fn serves_build_info_services_config_and_limits() {
     for key in ["version", "revision", "branch", "buildUser", "buildDate", "goVersion"] {
         assert!(build[key].is_string(), "{key}");
     }
+    // Skald reports a Loki version here, because Grafana enables features based on it.
     assert_eq!(build["version"], "3.5.0");
     assert_eq!(get(&router, "/services").await.text(), "ingester => Running");
+    // Instead of real settings, the mock echoes the argument that the handler passes to it: the requested
+    // view, the tenant (`of`), or whether to show only the tenants' own overrides (`own`).
     assert_eq!(get(&router, "/config").await.text(), "view: Effective");
     assert_eq!(get(&router, "/config?mode=diff").await.text(), "view: Diff");
     assert_eq!(get(&router, "/config?mode=defaults").await.text(), "view: Defaults");

@@ -78,6 +78,7 @@ impl Copier {
             let streams = self.list_streams(range, self.selector.as_ref()).await?;
             let mut timestamps = Vec::new();
             for (selector, _) in self.group_streams(&streams) {
+                // The page size and the overall limit are both 1, because only the first entry matters.
                 let mut pager = Pager::new(direction, range.start, range.end, 1, 1);
                 let entries = self.fetch_page(&mut pager, &selector).await?.unwrap_or_default();
                 timestamps.extend(entries.first().map(|entry| entry.timestamp));
@@ -182,6 +183,10 @@ impl Copier {
     }
 
     /// Copies the entries with one timestamp, querying each stream separately.
+    ///
+    /// Pagination advances by timestamp, so it cannot get past a timestamp that has more entries than fit in
+    /// one response. A single stream has fewer entries. If they still fill a response in both directions,
+    /// this method adds a warning to `report`.
     async fn copy_timestamp(
         &self,
         timestamp: Timestamp,
@@ -261,6 +266,7 @@ impl Copier {
     }
 
     fn new_pager(&self, direction: Direction, range: TimeRange) -> Pager {
+        // The last argument is the overall entry limit, and 0 means unlimited.
         let mut pager = Pager::new(direction, range.start, range.end, INITIAL_PAGE_LINES, 0);
         pager.lower_server_limit(self.max_lines.load(Ordering::Relaxed));
         pager

@@ -155,6 +155,7 @@ mod tests {
             .chain([stream(&[("pod", "p|1")])])
             .collect();
         let (matchers, all) = partition(&streams).remove(0);
+        // Each stream weighs 10 and a group may weigh 70, so a group holds at most seven streams.
         let groups = split_by_weight(all, matchers, &|_| 10, 70);
         assert_disjoint(&groups, &streams);
         assert!(groups.iter().all(|(_, streams)| streams.len() <= 7));

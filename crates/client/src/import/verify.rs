@@ -13,7 +13,8 @@ use crate::response::{LabelMap, QueryResponse, QueryResult};
 
 /// Stays below the default `max_query_series` of 500.
 const MAX_STREAMS_PER_QUERY: u64 = 400;
-/// The server adds this label to streams that don't have it.
+/// The target adds this label to streams that don't have it, so a count query must not require it to be
+/// absent.
 const ADDED_LABEL: &str = "service_name";
 
 /// A `count_over_time` query over streams that have the same label names.
@@ -67,11 +68,13 @@ fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
     }
     let mut queries = Vec::new();
     for (names, streams) in by_names {
-        // Structured metadata can share a name with a label, so exclude streams without that label.
+        // The query groups by `names`, so it would count a stream with additional labels as if it were one of
+        // `streams`. The selector excludes such streams by requiring the other label names to be absent.
         let absent = all_names.iter().filter(|name| !names.contains(name) && **name != ADDED_LABEL);
         let present = names.iter().map(|name| matcher(name, MatchOp::NotEqual, ""));
         let matchers: Vec<Matcher> =
             present.chain(absent.map(|name| matcher(name, MatchOp::Equal, ""))).collect();
+        // Every stream has a weight of 1, so the weight limit caps the number of streams in a query.
         let groups = split_by_weight(streams, matchers, &|_| 1, MAX_STREAMS_PER_QUERY);
         queries.extend(groups.into_iter().map(|(matchers, streams)| CountQuery {
             selector: Selector { matchers },

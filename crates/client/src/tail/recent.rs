@@ -26,8 +26,8 @@ pub(super) struct RecentEntries {
 }
 
 impl RecentEntries {
-    /// Returns the timestamp to resume from, or `None` before the first entry. It never precedes an evicted
-    /// entry, so the overlap can be fully deduplicated.
+    /// Returns the timestamp to resume from, or `None` before the first entry. The timestamp is later than
+    /// every evicted entry, because an evicted entry would not be recognized if the server sent it again.
     pub(super) fn resume_from(&self) -> Option<Timestamp> {
         self.newest.map(|newest| newest.saturating_sub(RESUME_OVERLAP_NANOS).max(self.complete_since))
     }
@@ -36,7 +36,8 @@ impl RecentEntries {
     /// not duplicates of each other.
     pub(super) fn deduplicate(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
         if self.newest.is_none() {
-            // `--limit` excluded older entries from the first response. A reconnect must not fetch them.
+            // The first response holds only the newest `--limit` entries. Older entries were left out on
+            // purpose, so a reconnect must not resume before the oldest entry of this response.
             self.complete_since = entries.iter().map(|entry| entry.timestamp).min().unwrap_or_default();
         }
         let mut duplicates: HashMap<(Timestamp, u128), u32> = HashMap::new();

@@ -109,8 +109,11 @@ impl Admission {
     }
 }
 
-/// Returns the packet's length plus the decompressed size of its one or two block streams. Returns `None` if
-/// the packet is malformed or does not declare the size.
+/// Returns the packet's length plus the decompressed size of its body. Returns `None` if the packet is
+/// malformed or does not declare the size.
+///
+/// chitchat encodes each part of the body as a *block stream*, a sequence of blocks that may each be
+/// compressed with zstd. A SYN and an ACK have one such part, and a SYN-ACK has two.
 fn decompressed_size(packet: &[u8]) -> Option<u64> {
     let rest = packet.strip_prefix(&MAGIC)?.strip_prefix(&[VERSION])?;
     let (kind, mut rest) = rest.split_first()?;

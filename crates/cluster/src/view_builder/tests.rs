@@ -6,7 +6,8 @@ use skald_model::StreamId;
 
 use super::*;
 
-/// Builds a member whose gRPC port derives from the length of its name, hence names such as `bb` and `ccc`.
+/// Builds a member. If `has_grpc` is set, it advertises a gRPC port that derives from the length of its name,
+/// so tests use names such as `bb` and `ccc` to get distinct addresses.
 fn member(name: &str, state: State, roles: &[Role], has_grpc: bool) -> MemberInfo {
     MemberInfo {
         name: name.into(),
@@ -27,6 +28,8 @@ fn any_state() -> impl Strategy<Value = State> {
 }
 
 proptest! {
+    /// An ingester is *registered* if the object store lists it as possibly holding unflushed entries. The
+    /// plan must list each such ingester either as reachable or as absent, so that no read silently omits it.
     #[test]
     fn registered_ingesters_are_reachable_or_absent(
         states in prop::collection::vec((any_state(), any::<bool>(), any::<bool>()), 0..8),
@@ -69,6 +72,8 @@ async fn joining_and_leaving_ingesters_are_read_only() {
     let view = builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default());
     assert_eq!(view.ingesters().len(), 4);
     for stream in 0..50u64 {
+        // The shift moves the number into the high bits of the ID, so that the streams are far apart on the
+        // ring.
         let replicas = view.replicas(StreamId(stream << 56), None);
         let names: Vec<_> = replicas.iter().map(|i| view.ingesters()[*i].name.as_str()).collect();
         assert!(names.iter().all(|n| ["a", "ccc"].contains(n)), "{names:?}");
@@ -96,6 +101,8 @@ async fn lists_active_frontends_and_uses_local_service() {
     ];
     let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 1);
     let plan = ViewPlan::new(&members, &[]);
+    // The test needs some frontend to act as the in-process service of `bb`, so it borrows the gRPC client
+    // for `a`.
     let remote = builder.build(&plan, &LocalServices::default()).frontends()[0].service.clone();
     let services = Services { frontend: Some(remote.clone()), ..Services::default() };
     let local = LocalServices { name: "bb".into(), services };

@@ -109,7 +109,8 @@ impl ScrapeConfig {
     }
 
     /// Returns `true` if the job has a push-based receiver (push API, syslog or GELF) and no pull-based one.
-    /// Pushed lines cannot be read again, so such a job needs a spool.
+    /// Pushed lines cannot be read again from their source, so such a job needs a spool: a buffer on disk
+    /// that holds the lines until they are sent.
     pub(crate) fn has_only_push_sources(&self) -> bool {
         let has_pull_source =
             !self.docker_sd_configs.is_empty() || self.kubernetes_events.is_some() || self.journal.is_some();

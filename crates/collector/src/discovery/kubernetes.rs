@@ -1,4 +1,7 @@
 //! Kubernetes service discovery (`kubernetes_sd_configs`), with the same roles and meta labels as Prometheus.
+//!
+//! A *role* is the kind of object that targets are discovered from, such as pods or services. An *informer*
+//! watches the API server and keeps a local copy of the objects of one kind.
 
 mod endpoints;
 mod pod;

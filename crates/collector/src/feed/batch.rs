@@ -52,8 +52,9 @@ pub(super) struct Batch {
     names: NameInterner,
     metrics: ClientMetrics,
     streams: Vec<Stream>,
-    /// Stream indexes by the key from [`Entry::write_label_key`]; `None` if the stream limit rejected the
-    /// stream. Several keys may map to the same labels.
+    /// Stream indexes by label key, a cheap byte encoding of an entry's labels that
+    /// [`Entry::write_label_key`] produces. The value is `None` if the stream limit rejected the stream.
+    /// Equal labels can have different keys, so a miss here falls back to `by_labels`.
     by_key: FxHashMap<Box<[u8]>, Option<usize>>,
     by_labels: HashMap<Vec<(String, String)>, usize>,
     /// Fast path: the stream of the previous entry, which the next entry usually shares.
@@ -101,7 +102,10 @@ impl Batch {
         }
     }
 
-    /// Starts the `max_wait` timer unless it is running. Dropped lines start it too, to get acknowledged.
+    /// Starts the `max_wait` timer unless it is running.
+    ///
+    /// The caller also does this for lines that the pipeline drops. The saved read position only moves past
+    /// a line after a batch has been sealed, so even an empty batch needs a deadline.
     pub(super) fn start_timer(&mut self, now: Timestamp) {
         self.opened_at.get_or_insert(now);
     }
@@ -225,7 +229,7 @@ impl Batch {
             (stream.entry_count, stream.bytes) = (0, 0);
         }
         if self.by_key.len() > max_cached {
-            // A large map with few active streams would be slow.
+            // This batch used few of the cached streams. Start over, so that the map stays small and fast.
             (self.by_key, self.last_stream) = (FxHashMap::default(), None);
             // `max_streams` counts every stream ever seen, so streams can be evicted only if it is disabled.
             if self.config.max_streams == 0 {

@@ -1,4 +1,7 @@
 //! Reader for jobs with `decompression` enabled. Each file is read once, and its position is a line count.
+//!
+//! The lines go to the job's feed, which batches them and advances the file's position once the server has
+//! acknowledged them. After a restart, the reader decompresses the file again and skips that many lines.
 
 use std::fs::File;
 use std::io;

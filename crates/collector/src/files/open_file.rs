@@ -50,7 +50,8 @@ pub(super) struct OpenFile {
     pub(super) partial_line_len: Option<usize>,
     /// Whether the last read failed.
     pub(super) has_failed: bool,
-    /// Whether it is certain that no unread `copytruncate` copy holds earlier content of this file.
+    /// Whether the tailer can stop looking for copies that logrotate's `copytruncate` made of this file. It
+    /// must look until it has read some bytes, because only from then on can it detect a truncation.
     pub(super) all_copies_found: bool,
     pub(super) last_line_at: Timestamp,
     /// Byte ranges that the previous run read, with their read times.
@@ -62,8 +63,8 @@ pub(super) struct OpenFile {
     pub(super) size: u64,
     /// The mtime at the last poll, as seconds and nanoseconds.
     mtime: (i64, i64),
-    /// Sizes beyond the checkpoint and when they were first observed. Used to compute the age of
-    /// unacknowledged lines.
+    /// Recent sizes of the file, each with the time at which a poll first saw it. The first size that exceeds
+    /// the checkpoint shows how long the oldest unacknowledged line has been waiting.
     size_samples: SmallVec<[(u64, Timestamp); MAX_SIZE_SAMPLES]>,
     /// The bytes just before `position`. If they change on disk, the file was truncated and rewritten.
     last_bytes: LastBytes,
@@ -113,7 +114,8 @@ impl OpenFile {
         now: Timestamp,
     ) -> Self {
         let StartState { position, restored_read_times, fingerprint, predecessor } = start;
-        // Fingerprint now: `copytruncate` copies are identified by it, and truncation would destroy it.
+        // Compute the fingerprint right away. If logrotate copies and truncates the file, the first bytes are
+        // gone from it, and the tailer needs their fingerprint to recognize the copy.
         let (first_bytes, last_bytes) = read_first_and_last_bytes(&content, position).unwrap_or_default();
         let has_entire_prefix = first_bytes.len() as u64 == position;
         let is_saved_longer = fingerprint.bytes > first_bytes.len();
@@ -298,7 +300,8 @@ impl OpenFile {
         loop {
             let read = self.content.read(self.position, ctx.buffer)?;
             if read > 0 && !self.is_content_unchanged() {
-                // If the file is still at its path, the next poll finds its copy.
+                // These bytes belong to new content. If the file is still at its path, the tailer's next poll
+                // notices the truncation and continues in the copy that `copytruncate` made.
                 return Err(io::Error::other("file was truncated and rewritten"));
             }
             let newline = ctx.encoding.map_or_else(
@@ -397,7 +400,8 @@ impl OpenFile {
         (self.last_line_at, self.partial_line_len) = (now, None);
         let consumed = (self.position - first) as usize;
         self.record_consumed(&ctx.buffer[..consumed]);
-        // The feed may have stopped early. Trim the range, because the remaining lines get a later read time.
+        // Backpressure may have stopped the loop before the end of the chunk. The remaining lines get a new
+        // read time when they are read again, so the recorded range must not cover them.
         self.tracked.update(|details| {
             if let Some(last) = details.read_times.last_mut().filter(|last| last.start == range.start) {
                 last.end = last.end.min(self.position);

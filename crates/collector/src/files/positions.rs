@@ -8,7 +8,8 @@
 //!   timestamps.
 //!
 //! A *run* is one lifetime of the collector process. A *cursor* is the position of a source other than a
-//! file, stored as a string in the positions file.
+//! file, stored as a string in the positions file. A *target* is a glob pattern with labels, and is
+//! identified by its hash. Several targets may tail the same path, and each has its own records.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -85,7 +86,8 @@ struct State {
     written_at: Option<Instant>,
     /// Whether a position may have changed since `written_at`.
     is_dirty: bool,
-    /// Whether a cursor changed since `written_at`. Cursors are not in the sidecar, so they skip throttling.
+    /// Whether a cursor changed since `written_at`. Only the positions file stores cursors, so the next save
+    /// must write that file even if saves are throttled.
     has_new_cursor: bool,
     sidecar: Sidecar,
 }
@@ -121,9 +123,12 @@ struct PositionsFile {
 /// A sidecar line that commits the records before it. Records after the last marker are ignored.
 #[derive(Default, Serialize, Deserialize)]
 struct CommitMarker {
-    /// Hashes of the positions file before and after this save, in case of a crash between the two writes.
+    /// Hashes of the positions file before and after this save. The next run uses them to detect edits by
+    /// other programs. It accepts both, because a crash after the sidecar write leaves the old file in place.
     positions: [u64; 2],
-    /// [`Positions::unread_since`], stored during [`STARTUP_PERIOD`] only. Later the sidecar's mtime is used.
+    /// The [`Positions::unread_since`] for the next run. During [`STARTUP_PERIOD`], this run may not have
+    /// opened all files yet, so it passes on its own value. After that it stores `None`, and the next run
+    /// uses the sidecar's mtime.
     #[serde(rename = "since")]
     unread_since: Option<SystemTime>,
     /// Tombstones for earlier records.
@@ -228,9 +233,10 @@ impl Positions {
         if !others.is_empty() {
             state.records.insert(path.into(), others);
         }
-        // If the positions file was modified externally, it overrides the records: a removed entry requests a
-        // reread, and a higher position means that Promtail has run. A lower one is expected, because it is
-        // the minimum over all targets of the path.
+        // If another program changed the positions file, its entry overrides the records. A missing entry
+        // means that a user wants the file read again, and a position beyond the record's means that Promtail
+        // has read further. A lower position proves nothing, because the collector itself stores the minimum
+        // over all targets of the path. Records from this run are newer than any such change and are kept.
         let last = records.iter().rfind(|record| !record.is_rotated);
         let is_ahead = last.is_some_and(|last| position.is_some_and(|position| last.position >= position));
         if !is_ahead && !self.is_own_file && (owner.is_none() || owner != previous_target) {
@@ -438,6 +444,7 @@ impl State {
                     text.extend(entry.refresh());
                 }
             }
+            // A tombstone would also delete a retained record with the same key. A rewrite preserves it.
             let mut stored = self.records.get(path).into_iter().flatten();
             self.sidecar.needs_rewrite |=
                 stored.any(|record| removed[before..].iter().any(|key| record.has_key(key)));
@@ -587,6 +594,7 @@ mod tests {
     use super::super::record::{Fingerprint, ReadTime};
     use super::*;
 
+    /// Tracks `path` at `position` for the target with hash 1, with read times for bytes `0..4` and `4..9`.
     fn track(positions: &Positions, path: &Path, position: u64) -> Arc<TrackedFile> {
         let file = File::open(path).unwrap();
         let id = FileId::from_metadata(&file.metadata().unwrap());

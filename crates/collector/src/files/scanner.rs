@@ -100,6 +100,7 @@ impl Scanner {
                 WatchStatus::Added if self.dir_cache.is_unchanged(dir) => continue,
                 // A file may have been created between listing the directory and adding the watch.
                 WatchStatus::Added => self.needs_scan = true,
+                // No events arrive for this directory, so every scan has to list it again.
                 WatchStatus::Unsupported => {}
             }
             self.dirty_paths.insert(dir.to_owned());

@@ -7,6 +7,11 @@
 //! A tailer pushes its lines into the job's feed, which batches them. A file's *fingerprint* is a hash of its
 //! first bytes. Its *predecessor* is the newest file that had already been rotated when reading of it began,
 //! so all rotated files after the predecessor are unread. Durations are in nanoseconds.
+//!
+//! A file is *drained* once it has been read to the end and acknowledged. When a tailer's target (the glob
+//! pattern and labels that matched the path) is removed, the tailer drains its files and stops. If another
+//! target, the *successor*, is waiting for the same path, the tailer stops reading at once and leaves the
+//! remaining lines to the successor.
 
 use std::fs::{self, File};
 use std::io;
@@ -177,8 +182,9 @@ impl Tailer {
             tracing::info!(path = &*self.name, "file was truncated, reading from the start");
             return self.follow_copies(true, ctx, now);
         }
-        // Truncation is undetectable before the first line is read, so the file may have been copied and
-        // truncated unnoticed, repeatedly in an outage. Check for copies up to the first poll after a read.
+        // The check above relies on bytes that were already read, so it cannot fire while the position is 0.
+        // Until then, logrotate may copy and truncate the file unnoticed, even several times if an outage
+        // blocks reading. Look for such copies on every poll, up to and including the first one after a read.
         if !last.all_copies_found && metadata.len() > 0 {
             return self.follow_copies(false, ctx, now);
         }
@@ -425,7 +431,8 @@ impl Tailer {
             }
         }
         if lines > 0 {
-            // Existing lines in a newly opened file do not show that it is still written, so use its mtime.
+            // The first read may return lines that were written long ago. Use the file's mtime for that read,
+            // so that an old file counts as idle right away.
             let is_first = self.last_line_at == 0;
             let mtime = self.files.last().filter(|_| is_first).map(OpenFile::mtime);
             // At least 1, because 0 means that no line has been read.
@@ -446,7 +453,8 @@ impl Tailer {
         }
     }
 
-    /// Returns `true` if there is nothing to do until the file changes.
+    /// Returns `true` if there is nothing to do until the file changes, so that the caller can *park* the
+    /// tailer: stop polling it and wait for an inotify event.
     pub(crate) fn can_park(&self) -> bool {
         self.files.len() == 1
             && self.missing_since.is_none()

@@ -17,7 +17,8 @@ use crate::sources::PushRequest;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Tails `*.log` in a directory. The test pops and acknowledges the deliveries (sealed batches) itself.
+/// Tails `*.log` in a directory. The source pushes lines into the feed, which seals them into batches called
+/// deliveries. The test pops and acknowledges the deliveries itself, in place of a client.
 struct Collector {
     source: FileSource,
     feed: Feed,
@@ -26,6 +27,8 @@ struct Collector {
 }
 
 impl Collector {
+    /// Starts a collector whose clock reads `now`. It resumes from any positions saved in `dir`, so a second
+    /// call simulates a restart.
     fn start(dir: &Path, now: Timestamp) -> Self {
         let mut config = Config::default();
         config.positions.filename = dir.join("positions.yaml").display().to_string();
@@ -177,6 +180,7 @@ fn reads_truncated_and_recreated_files_from_start() {
     fs::remove_file(&log).unwrap();
     assert!(collector.lines_within(3 * SECOND).is_empty());
     append(&log, "again\n");
+    // Allow for the periodic scan, which runs every 10 seconds, to find the recreated file.
     assert_eq!(collector.lines_within(11 * SECOND), ["again"]);
 }
 
@@ -231,7 +235,7 @@ fn write_backlog(path: &Path) {
     append(path, &format!("{}\n", "x".repeat(600)).repeat(10));
 }
 
-/// Performs only the copy step of logrotate's `copytruncate`.
+/// Performs only the copy step of logrotate's `copytruncate`. `number` becomes the suffix of the copy's name.
 fn copy(log: &Path, number: u32) {
     fs::copy(log, log.with_file_name(format!("a.log-{number:010}"))).unwrap();
 }
@@ -290,6 +294,7 @@ fn preserves_timestamps_across_copytruncate() {
     append(&log, "3\n");
     collector.run_with_backpressure(SECOND);
     let mut entries = entries(&collector.read(2 * SECOND));
+    // Ignore the long lines of the backlog.
     entries.retain(|(_, line)| line.len() == 1);
     assert_eq!(entries[..2], first);
     assert_eq!(entries[2].1, "3");
@@ -369,6 +374,7 @@ fn keeps_rotated_files_open_during_outage() {
     append(&log, "3\n");
     collector.run_with_backpressure(60 * SECOND);
     let mut lines = collector.lines_within(2 * SECOND);
+    // Ignore the long lines of the backlog.
     lines.retain(|line| line.len() == 1);
     assert_eq!(lines, ["2", "3"]);
 }
@@ -442,6 +448,7 @@ fn short_run_does_not_hide_earlier_rotations() {
     set_mtime(&rotated, 1);
     append(&log, "2\n");
     let short_run = Collector::start(dir.path(), 10 * SECOND);
+    // Change an unrelated entry, so that the save has something to write.
     short_run.positions.set_cursor("cursor-x", "1");
     assert!(short_run.positions.save());
     set_mtime(&dir.path().join("positions.yaml.files"), 2);

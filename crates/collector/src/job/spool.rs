@@ -243,6 +243,7 @@ mod tests {
         fs::write(dir.path().join("spool/0000000003.new"), "half of a deliv").unwrap();
         drop(spool);
 
+        // Client `b` has moved to index 0, and its spooled pushes follow it. A new push goes to `c`.
         let mut spool = open(dir.path(), 1000, &["b", "c"]);
         assert_eq!(pop(&mut spool).await, Some((0, "one".into())));
         assert!(spool.push(&delivery("three")).await);
@@ -251,6 +252,8 @@ mod tests {
         assert!(spool.is_empty());
     }
 
+    /// The push is spooled for `b` at index 1. After the restart, an unknown URL at that index counts as the
+    /// new address of `b` and receives the push. If `a` has moved there instead, the push is dropped.
     #[tokio::test]
     async fn follows_url_change_but_not_other_client() {
         for (clients, expected) in [(["a", "moved"], Some((1, "one".into()))), (["new", "a"], None)] {

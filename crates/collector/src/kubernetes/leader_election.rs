@@ -146,10 +146,12 @@ mod tests {
     fn lease_expires_without_renewal() {
         let mut lease = Lease::default();
         assert!(can_acquire(&lease, "b", Duration::ZERO));
+        // `a` takes the lease and stores the watermark 5.
         set_holder(&mut lease, "a", Some(5));
         assert!(can_acquire(&lease, "a", Duration::ZERO));
         assert!(!can_acquire(&lease, "b", LEASE_DURATION));
         assert!(can_acquire(&lease, "b", LEASE_DURATION + Duration::from_secs(1)));
+        // `b` takes over without a watermark of its own, so the stored one remains.
         set_holder(&mut lease, "b", None);
         assert_eq!(lease.spec.as_ref().unwrap().lease_transitions, Some(1));
         assert_eq!(lease.annotations()[WATERMARK_ANNOTATION], "5");

@@ -30,8 +30,11 @@ struct CriConfig {
 /// Parses CRI log lines and joins partial lines.
 pub(super) struct CriStage {
     stream: NameId,
-    /// The extracted keys that some stage reads, each with the index of its CRI field.
+    /// The fields to store in the entry's extracted map, from which later stages read their inputs. Each is a
+    /// key in that map and the index of the field in the CRI line.
     extracted: Vec<(NameId, usize)>,
+    /// The last timestamp of each label set. A line without a valid timestamp is *fudged*, as Promtail calls
+    /// it: it gets that timestamp plus 1 ns.
     last_timestamps: LastTimestamps,
     /// Buffered partial lines, by label set.
     partial_lines: FxHashMap<Box<[u8]>, PartialLine>,

@@ -151,7 +151,8 @@ pub(crate) struct Entry<'s> {
     source: &'s [u8],
     /// The initial labels of every line in `source`.
     target: Arc<LabelSet>,
-    /// The initial labels of the current entry. Differs from `target` for a restored entry of another target.
+    /// The initial labels of the current entry. These equal `target`, unless `restore` has loaded an
+    /// entry that a stage buffered while it was processing the lines of a different target.
     base: Arc<LabelSet>,
     line: Span,
     buffers: Buffers,
@@ -455,6 +456,7 @@ pub(crate) fn format_number(number: f64) -> String {
 mod tests {
     use super::*;
 
+    /// Returns an entry for the buffer `one two`, set to the line `one` (bytes `0..3`) with timestamp 5.
     fn sample_entry(names: &NameInterner) -> Entry<'static> {
         let base = LabelSet::new(1, names, [("job", "app"), ("zone", "z")]);
         let mut entry = Entry::new(b"one two", Arc::new(base), Buffers::default());

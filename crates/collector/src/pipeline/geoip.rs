@@ -176,7 +176,9 @@ pub(super) mod tests {
             ("node_count", vec![0xc1, 1]),
             ("record_size", number(24)),
         ]);
-        // The search tree has one node. Bit 0 points to the record after the 16-byte separator; 1 is empty.
+        // The search tree has one node, which holds two 24-bit pointers. Addresses whose first bit is 0
+        // follow 17 (the node count plus the 16-byte separator) to the record. The others follow 1, the node
+        // count, which means that there is no data.
         let tree = [0, 0, 17, 0, 0, 1];
         [&tree[..], &[0; 16], &record, b"\xab\xcd\xefMaxMind.com", &metadata].concat()
     }

@@ -33,7 +33,8 @@ pub(super) struct MultilineStage {
 
 /// The current block of one label set.
 struct Block {
-    /// The last line that matched `firstline`. Blocks until the next match inherit its timestamp and labels.
+    /// The last line that matched `firstline`. If a limit or a timeout flushes the block early, the lines
+    /// that follow form a new entry, which takes its timestamp and labels from this line too.
     first: BufferedEntry,
     /// The merged lines that have not been flushed yet.
     pending: Option<BufferedEntry>,

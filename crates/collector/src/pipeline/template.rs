@@ -21,6 +21,8 @@ use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// Template functions that are specific to Promtail.
+///
+/// Each entry gives the name, the minimum and maximum argument count, the argument types, and the body.
 const PROMTAIL_FUNCTIONS: &[Function] = &[
     Function::new("Hash", 2, 2, &[Text], |_, args| Ok(salted_hash(&digest::SHA3_256, args))),
     Function::new("Sha2Hash", 2, 2, &[Text], |_, args| Ok(salted_hash(&digest::SHA256, args))),

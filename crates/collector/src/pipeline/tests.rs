@@ -90,6 +90,8 @@ fn match_skips_nested_stages_on_mismatch() {
     assert_eq!(run(stages, &lines), expected);
 }
 
+/// Promtail's `fudge` action gives a line without a valid timestamp the previous timestamp plus 1 ns. The
+/// first line has no previous timestamp, so it keeps its own.
 #[test]
 fn timestamp_fudges_on_failure() {
     let stages = "
@@ -161,6 +163,7 @@ fn cri_joins_split_utf8_sequence() {
     assert_eq!(run_bytes("[cri: {}]", &fragments), ["caf\u{e9} au lait {stream=stdout} @2000000000"]);
 }
 
+/// The test database has a single record, which covers the addresses below 128.0.0.0.
 #[test]
 fn geoip_adds_location_labels() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,7 @@
 //! The `timestamp` stage: parses timestamps, with Promtail's `fudge` fallback for lines without a valid one.
+//!
+//! To *fudge* a timestamp is to give the line the timestamp of the previous line with the same labels, plus
+//! 1 ns, which keeps the lines in order.
 
 use chrono_tz::Tz;
 use rustc_hash::FxHashMap;

@@ -100,8 +100,10 @@ async fn wait_until(condition: impl Fn() -> bool) -> bool {
     tokio::time::timeout(TIMEOUT, waiting).await.is_ok()
 }
 
-/// Waits for a list request followed by a watch, ignoring the first `skip` requests. A pod that is deleted
-/// before the list cannot be discovered.
+/// Waits until the collector has listed the pods and started a watch, ignoring the first `skip` requests.
+///
+/// Tests wait for this before they create pods, because the collector never learns of a pod that is created
+/// and deleted before the list request.
 async fn wait_for_list_and_watch(api: &TestServer, skip: usize) {
     let is_watch = |request: &String| request.contains("watch=true");
     let is_watching = || api.requests().into_iter().skip(skip).skip_while(is_watch).any(|r| is_watch(&r));
@@ -149,7 +151,8 @@ async fn delivers_all_lines_of_short_lived_pods() {
         api.delete("/api/v1", "pods", "n", &format!("p{index}"));
         match index % 50 {
             20 => api.disconnect(),
-            // Catch up first: pods whose watch history expires before it is read cannot be discovered.
+            // Compaction discards the watch history, including any pods that the collector has not seen yet.
+            // Wait for both lines of every pod so far before compacting.
             40 => {
                 wait_for(&received, 2 * (index + 1)).await;
                 let requests = api.requests().len();
@@ -166,6 +169,7 @@ async fn delivers_all_lines_of_short_lived_pods() {
         let pod = labels.split("pod=\"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
         *counts.entry(format!("{pod} {line}")).or_default() += 1;
     }
+    // Both lines of every pod have arrived, and none more than once.
     assert_eq!((counts.len(), counts.values().max()), (2 * PODS, Some(&1)));
 }
 
@@ -193,6 +197,8 @@ async fn spools_file_deleted_during_outage() {
     assert_eq!(received.lock().as_slice(), [(format!("{{filename=\"{}\"}}", log.display()), "one".into())]);
 }
 
+/// The server rejects the line `one` and then recovers. The line still arrives if the collector retries the
+/// error. A 401 or 404 may be temporary, but `no org id` means that the batch itself lacks a tenant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drops_batch_only_on_permanent_error() {
     for (status, body, expected) in [

@@ -1,4 +1,7 @@
 //! Docker source (`docker_sd_configs`): discovers containers and streams their logs from the Engine API.
+//!
+//! Each container has a *cursor* in the positions file: the time up to which its lines have been delivered.
+//! When the collector reopens the container's log stream, it asks Docker for the lines since that time.
 
 mod containers;
 mod decoder;
@@ -148,8 +151,9 @@ impl DockerSource {
         source_id: u32,
     ) -> Result<(), Error> {
         let details: containers::Details = self.get(&format!("/containers/{id}/json"), &[]).await?;
-        // Same key and format as Promtail: whole seconds. Lines from the last second are sent again with the
-        // same timestamps, so Skald deduplicates them.
+        // The cursor has the same key and format as in Promtail, which stores whole seconds. Resuming
+        // therefore repeats the lines of the last second. They keep their timestamps, so Skald deduplicates
+        // them.
         let key = format!("cursor-{id}");
         let since = self.positions.cursor(&key).unwrap_or_else(|| "0".into());
         let parameters = [

@@ -186,11 +186,13 @@ mod tests {
         assert!(decode(b"[1]").is_err());
         assert!(decode(b"\x1f\x8bxx").is_err());
         let (mut reassembler, now) = (Reassembler::default(), Instant::now());
+        // Send only the first of two chunks (index 0, count 2) for each of 1,000 messages.
         for id in 0..1000u16 {
             let id = [id.to_le_bytes(), [0; 2], [0; 2], [0; 2]].concat();
             assert_eq!(reassembler.push(&[&CHUNK_MAGIC[..], &id, &[0, 2], b"x"].concat(), now), None);
         }
         assert_eq!(reassembler.0.len(), MAX_PARTIAL_MESSAGES);
+        // A chunk of another message arrives after the timeout, by which time all the others have expired.
         let chunk = [&CHUNK_MAGIC[..], &[9; 8], &[0, 2]].concat();
         assert_eq!(reassembler.push(&chunk, now + REASSEMBLY_TIMEOUT), None);
         assert_eq!(reassembler.0.len(), 1);

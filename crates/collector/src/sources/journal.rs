@@ -4,6 +4,10 @@
 //! collector runs and be at least as new as the journald that wrote the files. Entries from all files are
 //! merged in write order, so a single cursor records the delivery progress. The cursor is stored in
 //! Promtail's format.
+//!
+//! The field names are systemd's. `seqnum` is an entry's sequence number, and `seqnum_id` identifies the
+//! series that it belongs to, which can span several files. `realtime` is the wall-clock time in
+//! microseconds, and the *tail* of a file is its last entry.
 
 mod file;
 
@@ -157,9 +161,9 @@ impl JournalSource {
     fn poll(&mut self) -> Vec<LineBatch> {
         self.refresh_files();
         let headers: Vec<_> = self.files.iter().map(|file| file.header().ok()).collect();
-        // Sequence numbers span files, and journald may append while the headers are being read. To preserve
-        // order, take the highest sequence number from a first pass, reread the headers, and accept only
-        // entries up to that number.
+        // journald may append while the headers are being read, so one pass could see an entry in one file
+        // but miss an earlier entry in another. To preserve order, take the highest sequence number from a
+        // first pass, reread the headers, and accept only entries up to that number.
         let mut max_seqnums: HashMap<Id128, u64> = HashMap::new();
         for (file, header) in self.files.iter().zip(&headers) {
             let tail_seqnum = header.map_or(0, |header| header.tail_seqnum);

@@ -4,6 +4,10 @@
 //! once all its lines are acknowledged. Servers can therefore accept pushes and syslog messages during an
 //! outage, and a restart does not lose them. Lines without a timestamp get their arrival time. When the spool
 //! reaches its size limit, senders wait.
+//!
+//! Each *job* (one scrape config) has its own spool. The job reads the spooled lines into its `Feed`, which
+//! runs the pipeline stages and batches the lines for sending. A line is *acknowledged* once the collector
+//! has finished sending it, or has dropped it.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -203,6 +207,7 @@ impl SpoolReader {
         let active_segment_id = self.spool.state.lock().segment_id;
         while let Some(segment) = self.segments.front() {
             let is_acknowledged = segment.checkpoint.position() >= segment.offset;
+            // The last open segment stays even if it is acknowledged, because it may have unread batches.
             if !is_acknowledged || self.segments.len() == 1 || segment.segment_id == active_segment_id {
                 let cursor = format!("{}:{}", segment.segment_id, segment.checkpoint.position());
                 self.positions.set_cursor(&self.cursor_key, &cursor);
@@ -218,7 +223,8 @@ impl SpoolReader {
     /// Pushes the next batch into `feed`, or moves to the next segment. Returns `false` if nothing is left.
     fn read_next(&mut self, feed: &mut Feed, now: Timestamp) -> io::Result<bool> {
         let Some(segment) = self.segments.back_mut() else { return self.open_next(feed) };
-        // Checked first, because the writer may append to the segment until it rotates.
+        // Check this before reading. Otherwise the writer could append a batch and start a new segment
+        // between the read and the check, and the reader would skip that batch.
         let is_active = self.spool.state.lock().segment_id == segment.segment_id;
         let (start, end, batch) = match segment.next_batch()? {
             Some(record) => record,
@@ -230,7 +236,8 @@ impl SpoolReader {
         let batch = batch.into_batch();
         let Some(labels) = self.label_sets.get_or_insert(batch.labels, feed) else { return Ok(true) };
         for (index, IncomingLine { timestamp, text, metadata }) in batch.lines.iter().enumerate() {
-            // Only the last line advances the position past the batch.
+            // A restart can resume only at the start of a batch, so the checkpoint moves past this batch only
+            // when its last line is acknowledged.
             let next_position = if index + 1 == batch.lines.len() { end } else { start };
             let mut writer = feed.line_writer(text, &labels, now);
             writer.push_with_metadata(*timestamp, metadata, origin, next_position);
@@ -326,6 +333,8 @@ mod tests {
         LineBatch { labels: vec![("a".into(), "b".into())], lines: vec![line], ack: None }
     }
 
+    /// Reads all spooled lines. Returns each as `"<timestamp> <text>"`, along with the deliveries (groups of
+    /// push requests) that contain them, which are not acknowledged yet.
     fn read_all(reader: &mut SpoolReader, feed: &mut Feed) -> (Vec<String>, Vec<Delivery>) {
         while reader.poll(feed, 0) == PollResult::More {}
         feed.finish(0);

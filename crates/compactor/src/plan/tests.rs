@@ -2,6 +2,10 @@
 //!
 //! All entries are on one day, which has six slices (compaction time windows) of four hours. Times are in
 //! seconds unless they are multiplied by `SECOND`.
+//!
+//! A flushed block has level 0, and a slice *closes* when its blocks are merged into *final* blocks. A *run*
+//! is the output of one merge for one slice. A *push list* tells other ingesters which pushes a flushed block
+//! contains. Merging discards it, so a block that has one must wait for `push_list_retention`.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +58,7 @@ impl SimulatedTable {
         }
     }
 
+    /// Adds a block. `times` holds its first and last timestamp, in nanoseconds.
     fn add(&mut self, contents: BlockContents, origin: BlockOrigin, times: (i64, i64)) {
         self.last_block_id += 1;
         let path = format!("date={DATE}/{:08}", self.last_block_id);
@@ -65,7 +70,8 @@ impl SimulatedTable {
         self.blocks.sort_by(|a, b| a.path.cmp(&b.path));
     }
 
-    /// Flushes a block at second `now` of the day. Each entry is `(second of the day, bytes)`.
+    /// Flushes a block at second `now` of the day. Each entry is `(second of the day, bytes)`. If the last
+    /// argument is `true`, the block has a push list.
     fn flush(&mut self, now: i64, entries: &[(i64, u64)], has_push_list: bool) {
         let mut contents = BlockContents::new();
         for (second, bytes) in entries {
@@ -156,7 +162,8 @@ fn converges_to_one_run_per_slice_in_two_rewrites() {
 
 #[test]
 fn coalesces_small_slices() {
-    // The day has 14 MB.
+    // Each case is a minimum slice size and the expected number of blocks. The day has 14 MB, and its slices
+    // can last 4, 8 or 24 hours, which gives 6, 3 or 1 blocks.
     for (min_slice_bytes, blocks) in [(20 << 20, 1), (6 << 20, 1), (4 << 20, 3), (2 << 20, 6)] {
         let mut table = SimulatedTable::new(PlanSettings { min_slice_bytes, ..settings() });
         for now in (300..=24 * HOUR).step_by(300) {
@@ -176,7 +183,8 @@ fn coalesces_small_slices() {
 
 #[test]
 fn raises_target_size_for_large_slices() {
-    // The target is a quarter of the seven blocks, clamped to 128 to 512 MiB.
+    // Each case is the size of one of seven flushed blocks and the expected target size, both in MiB. The
+    // target is a quarter of their total size, clamped to between 128 and 512 MiB.
     for (megabytes, target) in [(1, 128), (100, 175), (1000, 512)] {
         let mut table = SimulatedTable::new(PlanSettings { max_runs: 4, ..settings() });
         (0..7).for_each(|n| table.flush(600 + n, &[(n, megabytes << 20)], false));

@@ -126,7 +126,9 @@ fn json_scalar(rest: &[u8]) -> &[u8] {
 
 /// Returns the object nesting depth at the end of a JSON prefix, or `None` if that is inside an array.
 fn json_depth(prefix: &[u8]) -> Option<usize> {
-    // Fast path: braces inside strings are usually balanced. Otherwise, the slow path skips over each string.
+    // The fast path counts all braces and brackets, including those inside strings, where they are usually
+    // balanced. Its result is trusted only in the common case: a depth of 1 or 2, outside any array. In all
+    // other cases, `exact_depth` counts again and skips the strings.
     let (objects, arrays) = bracket_balance(prefix);
     if arrays == 0 && (1..=2).contains(&objects) { Some(objects as usize) } else { exact_depth(prefix) }
 }

@@ -24,6 +24,8 @@ fn detects_json_field() {
 
 #[test]
 fn respects_json_max_depth() {
+    // The default maximum depth is 2. A level field that is nested deeper, or inside an array, is ignored. If
+    // no other field qualifies, the first level keyword anywhere in the line decides.
     assert_level(r#"{"a":{"level":"warn"}}"#, "warn");
     assert_level(r#"{"a":{"b":{"level":"x"}},"level":"debug"}"#, "debug");
     assert_level(r#"{"a":{"b":{"level":"x","c":"fatal"}},"d":[{"level":"y"}]}"#, "fatal");

@@ -49,7 +49,8 @@ enum DeliveryState {
     Pending,
     /// No response at the first hedge timeout. Other ingesters are tried as well, if there are any.
     Slow,
-    /// No response at the second hedge timeout. The delivery no longer holds off write-through.
+    /// No response at the second hedge timeout. A slow delivery still counts toward the quorum when deciding
+    /// whether write-through is needed, but an unresponsive one does not.
     Unresponsive,
     Stored,
     /// The ingester rejected some entries and stored the rest.
@@ -100,7 +101,8 @@ impl Quorum {
         let replica_sets = std::mem::take(&mut self.replicas);
         let (write_through_enabled, quorum) = (self.write_through_enabled, self.view.write_quorum());
         let destinations = replica_sets.into_iter().map(|replicas| {
-            // With fewer replicas than a quorum there are no others to try, so write through immediately.
+            // If a stream has fewer replicas than a quorum needs, there is no other ingester to try. Its
+            // first replica therefore receives a write-through request right away.
             let below_quorum = write_through_enabled && replicas.len() < quorum;
             let destination =
                 move |(n, ingester)| Destination { ingester, write_through: below_quorum && n == 0 };
@@ -160,6 +162,8 @@ impl Quorum {
         if all_have_quorum(&[DeliveryState::Stored]) {
             return Some(Ok(()));
         }
+        // Report a rejection only once the pending deliveries can no longer complete a quorum of ingesters
+        // that stored all entries.
         if all_have_quorum(&[DeliveryState::Stored, DeliveryState::Rejected])
             && !all_have_quorum(&[DeliveryState::Stored, DeliveryState::Pending])
         {
@@ -198,6 +202,8 @@ impl Quorum {
             // Slow replicas still count here: write-through would add load to a cluster that is already busy.
             covered_domains.extend(self.failure_domains(ids, &[DeliveryState::Slow]));
             if self.write_through_enabled && covered_domains.len() < self.view.write_quorum() {
+                // Prefer an ingester that has already stored the stream, because it is known to be healthy.
+                // If there is none, turn the first of the new requests into a write-through request.
                 match (self.write_through_candidate(stream), chosen.first_mut()) {
                     (Some(ingester), _) => chosen.push(Destination { ingester, write_through: true }),
                     (None, Some(first)) => first.write_through = true,

@@ -2,6 +2,10 @@
 //!
 //! *Write-through* is the fallback without a quorum: one ingester commits the push to the table before it
 //! responds.
+//!
+//! The replication factor is 3 unless a test builds its own view of the cluster, so a quorum is 2. The number
+//! passed to `Cluster::new` is the number of zones, and the number passed to `push` is the number of streams,
+//! each of which has one line.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -221,7 +225,8 @@ async fn requires_quorum_and_names_failed_ingester() {
     assert!(counts[1..].iter().all(|n| (3..=6).contains(n)), "expected retries, got {counts:?}");
 }
 
-/// Query frontends may not have discovered a joining ingester yet, so they would miss its entries.
+/// An ingester has no ring tokens while it is joining, and must not receive pushes yet. Query frontends may
+/// not have discovered it, so they would miss its entries.
 #[tokio::test]
 async fn skips_sole_ingester_while_joining() {
     let mut cluster = Cluster::new(&[Behavior::Stores], 0);
@@ -334,7 +339,8 @@ async fn writes_through_without_quorum() {
     assert_eq!(cluster.push(4).await.unwrap_err().kind, Kind::Unavailable);
 }
 
-/// The other replicas have already been removed from the cluster view.
+/// The cluster has only one ingester left, which is too few for a quorum. The first request is therefore
+/// already a write-through request, and a second one is sent only if the first fails.
 #[tokio::test(start_paused = true)]
 async fn resends_to_sole_ingester_only_after_failure() {
     for (behavior, expected_pushes) in [(Behavior::Stores, 1), (Behavior::FailsTimes(1), 2)] {

@@ -26,7 +26,8 @@ const DAY_CONCURRENCY: usize = 8;
 
 /// The matching streams of a set of blocks from one day.
 pub(crate) struct DayStreams {
-    /// The path of each block, with the version of the list of delete requests that is already applied to it.
+    /// The blocks that `streams` was computed from. Each is identified by its path and by the version of the
+    /// tenant's list of delete requests that the compactor last applied to it.
     blocks: BTreeSet<(String, u64)>,
     /// Sorted by labels.
     streams: Vec<StreamStats>,
@@ -50,6 +51,8 @@ impl<'a> CoveredDays<'a> {
         if remaining.removals.is_some() {
             return Self(BTreeMap::new());
         }
+        // `pruned_days` are the days in which a delete request or retention hides an entire block. A day
+        // index would still list that block's streams, so it cannot serve those days.
         let dates: BTreeSet<i32> = remaining.blocks.iter().map(|b| b.date).collect();
         let days =
             dates.difference(&remaining.pruned_days).map(|date| (*date, snapshot.blocks_for_date(*date)));
@@ -118,6 +121,7 @@ async fn streams_for_day(
         let selectors = task.selectors.clone();
         let select = move |_: &_| select_streams(&index, &selectors);
         (base, _) = frontend.pool.run_for(&task.tenant, select).await?;
+        // The index covers only the compacted blocks, so the queriers must still read the others.
         blocks.retain(|block| !is_indexed(block));
     }
     let task = StreamsTask { range: TimeRange::ALL, ..task.clone() };

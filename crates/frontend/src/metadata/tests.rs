@@ -1,4 +1,6 @@
 //! Tests that metadata queries read few blocks, and that caching does not change their results.
+//!
+//! In `cluster(ingesters, blocks, 1)`, the last argument is the replication factor.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +17,7 @@ fn request(start: i64, end: i64, selector: &str) -> MetadataRequest {
     MetadataRequest { tenant: tenant(), range: TimeRange::new(start, end), selectors }
 }
 
+/// Returns one entry per timestamp, in the stream whose `app` label is the number `stream`.
 fn entries(stream: u8, timestamps: std::ops::Range<i64>) -> Vec<FakeEntry> {
     timestamps.map(|timestamp| FakeEntry { stream, timestamp, number: 0 }).collect()
 }
@@ -31,6 +34,7 @@ async fn serves_labels_from_delta_log() {
     assert_eq!(frontend.label_names(request(0, 30, "")).await.unwrap(), ["app"]);
     assert_eq!(frontend.label_values(request(0, 30, ""), "app").await.unwrap(), ["1", "2"]);
     assert_eq!(frontend.label_values(request(0, 30, r#"{app=~"1|2"}"#), "app").await.unwrap(), ["1", "2"]);
+    // The querier has received no task: `[0; 0]` is an empty array.
     assert_eq!(take_block_counts(&querier), [0; 0]);
     assert_eq!(frontend.label_values(request(0, 30, r#"{app="1"}"#), "app").await.unwrap(), ["1"]);
     assert_eq!(take_block_counts(&querier), [1], "only the block with a non-matching stream is queried");
@@ -60,8 +64,8 @@ proptest! {
         blocks in prop::collection::vec(prop::collection::btree_set((0u8..4, 0i64..40), 1..8), 1..6),
         requests in prop::collection::vec((0i64..20, 10i64..41, 0usize..3), 1..8),
     ) {
-        // Give each block distinct entries: a duplicate would count once within one task, but twice across
-        // two.
+        // Give each block distinct entries. A querier counts a duplicate once if both blocks are in the same
+        // task, but twice if they are in different tasks, so the counts would depend on what is cached.
         let entries = |(number, block): (u8, &BTreeSet<(u8, i64)>)| {
             block.iter().map(|(stream, timestamp)| FakeEntry { stream: *stream, timestamp: *timestamp, number }).collect()
         };
@@ -96,6 +100,8 @@ async fn samples_blocks_for_field_columns() {
         let FieldColumnStats { entries, fields } = frontend.field_columns(request).await.unwrap();
         (entries, fields.into_iter().collect::<Vec<_>>())
     };
+    // Each result has the number of sampled blocks, and how many of them store the field `status` in a
+    // column. The fake querier reports such a column only for the first block.
     assert_eq!(columns(TimeRange::new(0, 2)).await, (2, vec![("status".to_owned(), 1)]));
     assert_eq!(columns(TimeRange::new(1, 2)).await, (1, vec![("status".to_owned(), 0)]));
     // A stride of 4 samples 25 of the 100 blocks, and the fake querier reports one entry per block.

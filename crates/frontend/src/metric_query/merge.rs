@@ -17,7 +17,7 @@ pub(super) struct Merged<'a> {
     /// One partial aggregate per range aggregation.
     pub(super) partials: Vec<PartialAggregate>,
     pub(super) stats: QueryStats,
-    /// Covers `partials`.
+    /// The memory reserved for `partials`.
     pub(super) reservation: QueryReservation,
 }
 
@@ -53,7 +53,8 @@ impl<'a> Merged<'a> {
         // The partial aggregates and their encoding are in memory at the same time.
         self.reservation.resize(2 * self.memory_bytes()).await?;
         let Self { attempt, partials, mut stats, reservation: _reservation } = self;
-        // `add` counts the returned result as a task again.
+        // The caller passes the returned result to `add`, which counts it as one more task. Subtract one
+        // here, so that the total remains the number of tasks that actually ran.
         stats.subqueries = stats.subqueries.saturating_sub(1);
         let encode = move |_: &Cancellation| {
             let encoded: Vec<_> = partials.into_iter().map(|partial| partial.encode()).collect();

@@ -1,4 +1,14 @@
 //! Tests that metric queries count each entry exactly once, however many replicas and blocks contain it.
+//!
+//! The frontend first asks each ingester for its streams and their checksums, or *digests* (the `streams`
+//! call). If replicas differ, or overlap the table in time, it fetches the keys of their entries
+//! (`entry_keys`) and looks them up in the table (`find_entries`). It does so in time *windows* of at most
+//! `MAX_WINDOW_KEYS` keys. Finally, the ingesters aggregate their entries without the duplicates (`metric`).
+//!
+//! A lone ingester also aggregates *speculatively*, before the duplicates are known.
+//!
+//! In `cluster(ingesters, blocks, n)` and `view(ingesters, queriers, n, absent)`, `n` is the replication
+//! factor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,6 +61,7 @@ fn entries(stream: u8, timestamps: std::ops::Range<i64>) -> Vec<FakeEntry> {
     timestamps.map(|t| entry(stream, t, 0)).collect()
 }
 
+/// Returns how many times `method` was called on each ingester.
 fn call_counts(ingesters: &[Arc<FakeIngester>], method: &str) -> Vec<usize> {
     ingesters.iter().map(|n| n.calls.lock().iter().filter(|call| **call == method).count()).collect()
 }
@@ -242,6 +253,8 @@ async fn evaluates_matching_replicas_on_one_ingester() {
     assert!(!querier.calls.lock().contains(&"find_entries"));
 }
 
+/// Only one of three replicas has the last entry. While all three respond, the frontend knows that the entry
+/// has not reached a write quorum, so it may ignore the entry without comparing keys.
 #[tokio::test]
 async fn skips_comparison_for_in_flight_push() {
     let all = entries(0, 0..50);
@@ -267,7 +280,8 @@ async fn reuses_speculative_result_unless_table_overlaps() {
     assert_eq!(ingesters[0].calls.lock()[2..], ["streams", "metric", "entry_keys", "metric"]);
 }
 
-/// Counts all entries, with enough query memory for the keys of one and a half windows.
+/// Counts all entries, with enough query memory for one and a half windows. The frontend reserves each key
+/// twice, so that is three times the size of a window's keys.
 async fn count_with_little_memory(mut frontend: Frontend) -> (usize, QueryStats) {
     let max_query_bytes = (3 * MAX_WINDOW_KEYS * size_of::<skald_rpc::tasks::EntryKey>()) as u64;
     frontend.memory =
@@ -280,14 +294,17 @@ async fn count_with_little_memory(mut frontend: Frontend) -> (usize, QueryStats)
 
 #[tokio::test(start_paused = true)]
 async fn deduplicates_more_entries_than_fit_in_memory() {
-    // The ties at timestamp 150 alone exceed each replica's fraction of a window.
+    // Each of the 200 streams has 240 entries at timestamp 150. Together they exceed the third of a window
+    // that each replica may fill, and no split by time can separate them.
     let stream = |s| entries(s, 0..300).into_iter().chain((1..240).map(move |number| entry(s, 150, number)));
     let all: Vec<_> = (0..200).flat_map(stream).collect();
+    // Each replica lacks a different sixteenth of the entries, so their digests differ.
     let replica = |n| FakeIngester::new(all.iter().zip(0..).filter(|(_, i)| i % 16 != n).map(|(e, _)| *e));
     let ingesters = [0, 1, 2].map(replica);
     let flushed = vec![entry(0, 5, 0), entry(0, 150, 7), entry(0, 295, 0), entry(0, 295, 1)];
     let (frontend, _) = cluster(&ingesters, &[flushed], 3).await;
     let (count, stats) = count_with_little_memory(frontend).await;
+    // Of the flushed entries, only the last one is not also in `all`.
     assert_eq!(count, all.len() + 1);
     assert_eq!(stats.ingesters, 3);
     assert!((200..=600).contains(&stats.streams), "{stats:?}");

@@ -3,6 +3,10 @@
 //! Entries are compared by key in *time windows*, oldest first, so that memory does not grow with their
 //! number. Duplicates have equal timestamps and thus share a window. The first window is all time. A window
 //! with too many keys is split in two.
+//!
+//! The input is one *listing* per ingester, which has its matching streams and a checksum of each. The
+//! replicas of a stream *diverge* if their checksums differ. Only streams that diverge, or that overlap the
+//! table in time, need their entries compared. An entry's *key* consists of its stream, timestamp and hash.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -29,14 +33,15 @@ const MAX_DIVERGENCE_RETRIES: usize = 2;
 const MAX_DIVERGENT_ENTRIES: u64 = 50_000;
 /// The number of keys in a window, which is divided among the ingesters whose entries are compared.
 pub(super) const MAX_WINDOW_KEYS: usize = 128 << 10;
-/// The smallest fraction of a window's keys for one ingester. It bounds the round trips in a large cluster.
+/// The minimum number of keys that one ingester may return per window. Without it, a large cluster would need
+/// very many small windows, each of which costs a round trip.
 const MIN_INGESTER_KEYS: usize = 16 << 10;
 /// Fewer keys than this are sorted inline instead of on the work pool.
 const MAX_INLINE_KEYS: usize = 4 << 10;
 /// The number of entries that one task looks up in blocks. It bounds the task's size and memory.
 const MAX_LOOKUP_ENTRIES: usize = 64 << 10;
 
-/// See [`Plan::compared`].
+/// For each source (an ingester or the table), the streams and time ranges whose entries must be compared.
 type ComparedRanges = BTreeMap<Source, Vec<(StreamId, TimeRange)>>;
 /// The entries that each ingester must exclude, by its index in the listings.
 type Exclusions = BTreeMap<usize, HashSet<EntryKey>>;
@@ -52,15 +57,19 @@ enum WindowKeys {
 struct Evaluator {
     /// Its index in the listings.
     index: usize,
+    /// The streams that the ingester holds but must not aggregate, because another source serves them.
     skip: Arc<HashSet<StreamId>>,
+    /// Whether the query statistics already count this ingester.
     is_counted: bool,
+    /// The number of this ingester's streams that the query statistics already count.
     streams: u64,
     bytes_read: u64,
 }
 
 impl Evaluator {
-    /// Records the statistics of a window, and removes from them what earlier windows have counted. Windows
-    /// mostly have the same streams, so the stream count is that of the window with the most.
+    /// Adjusts the `stats` of one window, so that the sum over all windows counts this ingester and its
+    /// streams only once. Windows mostly contain the same streams, so the total stream count is taken to be
+    /// the largest count of any window.
     fn record(&mut self, stats: &mut QueryStats) {
         if std::mem::replace(&mut self.is_counted, true) {
             stats.ingesters = 0;
@@ -74,8 +83,9 @@ impl Evaluator {
 impl Attempt<'_> {
     /// Aggregates the ingesters' entries, counting each once and none that the table has.
     ///
-    /// `speculative` is the result of [`Self::aggregate_speculatively`]. It is reused if no entry has to be
-    /// excluded. Returns `None` if an ingester became unreachable during the attempt.
+    /// `speculative` is the result of [`Self::aggregate_speculatively`], which assumes that there are no
+    /// duplicates. It is reused if that turns out to be true. Returns `None` if an ingester became
+    /// unreachable during the attempt.
     pub(super) async fn aggregate_ingesters(
         &self,
         mut listings: StreamsByIngester,
@@ -144,7 +154,8 @@ impl Attempt<'_> {
             if !exclude.is_empty() {
                 speculative = None;
             } else if !windows.is_empty() || speculative.is_some() {
-                // A window without exclusions needs no tasks of its own: those of the next one cover it.
+                // This window has no duplicates, so it needs no tasks of its own. Either the tasks of a later
+                // window cover it, because they begin at `start`, or the speculative result does.
                 continue;
             }
             let range = TimeRange::new(start, window.end);

@@ -53,6 +53,8 @@ impl Fixture {
 
     async fn cancel(&self, id: &str) {
         let change = |loaded: &skald_removal::CompiledList, _: &_| {
+            // The arguments after `id` force the cancellation, set the current time to 0, and report that
+            // processing of the request has not started.
             Ok((Some(loaded.list.without_request(id, true, 0, |_| false)?), ()))
         };
         self.frontend.resolver.lists().update(&tenant(), change).await.unwrap();
@@ -97,6 +99,7 @@ impl Fixture {
         std::mem::take(&mut *self.querier.tasks.lock()).iter().map(TaskRecord::summary).collect()
     }
 
+    /// Returns the delete request generations of each ingester task since the last call.
     fn take_ingester_tasks(&self) -> Vec<Vec<u64>> {
         std::mem::take(&mut *self.ingester.tasks.lock()).iter().map(|t| t.summary().1).collect()
     }
@@ -106,6 +109,7 @@ impl Fixture {
 async fn tasks_carry_only_relevant_delete_requests() {
     let fixture = setup(Limits::default()).await;
     fixture.query_logs(0, 300).await;
+    // There are two querier tasks, each with one block and no delete requests.
     assert_eq!(fixture.take_querier_tasks(), [(1, vec![]), (1, vec![])]);
     assert_eq!(fixture.take_ingester_tasks(), [[] as [u64; 0]]);
 
@@ -120,7 +124,7 @@ async fn tasks_carry_only_relevant_delete_requests() {
         "the delete request is outside the query range"
     );
 
-    // An entirely deleted block is pruned.
+    // Request "b" (generation 2) deletes the entire second block, so only the first block gets a task.
     fixture.delete("b", "{}", 100, 109).await;
     fixture.query_logs(0, 300).await;
     assert_eq!(

@@ -8,11 +8,12 @@
 //!
 //! 1. All ingesters that hold the stream have equal digests, and therefore the same entries. One of them
 //!    evaluates it.
-//! 2. A write quorum has equal digests, and the read quorum holds without the others. One member of the write
-//!    quorum evaluates the stream. Every acknowledged entry is on a write quorum, and hence on these
-//!    ingesters. Entries that only the others have were not yet acknowledged at the time of the listing. This
-//!    case arises while a push to a busy stream is in flight, and after an ingester outage. (The read quorum
-//!    alone would be sufficient. Requiring a matching write quorum is an additional safeguard.)
+//! 2. A write quorum of ingesters has equal digests, and a read quorum remains if the stream's other holders
+//!    are ignored. One of the matching ingesters evaluates the stream. Ignoring the others is safe because a
+//!    read quorum has every acknowledged entry, so an entry that only the others have was not yet
+//!    acknowledged at the time of the listing. This case arises while a push to a busy stream is in flight,
+//!    and after an ingester outage. (The read quorum alone would be sufficient. Requiring a matching write
+//!    quorum is an additional safeguard.)
 //! 3. Otherwise, each divergent replica evaluates the stream, and entries are deduplicated by their hash.
 //!
 //! Where the table has the stream over an overlapping time range, the evaluators' entries are also
@@ -47,9 +48,9 @@ type Holder<'a> = (usize, &'a StreamStats);
 
 /// Assigns streams to ingesters, given the stream listing of each ingester.
 ///
-/// `table_bounds` returns a stream's first and last timestamp in the table. `has_quorum_without` reports
-/// whether the read quorum holds without the given ingesters. If several ingesters can evaluate a stream, the
-/// first one in `preference` does.
+/// `table_bounds` returns a stream's first and last timestamp in the table. `quorum` is the size of a write
+/// quorum. `has_quorum_without` reports whether the read quorum holds without the given ingesters. If several
+/// ingesters can evaluate a stream, the first one in `preference` does.
 pub(crate) fn plan(
     listings: &[&[StreamStats]],
     table_bounds: impl Fn(&StreamStats) -> Option<(Timestamp, Timestamp)>,

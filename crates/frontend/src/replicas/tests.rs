@@ -26,13 +26,18 @@ fn stream(id: u64, bounds: (i64, i64), digest: u64) -> StreamStats {
     }
 }
 
-/// Plans with replication factor 3, no missing ingesters and an empty table.
+/// Plans a metric query with replication factor 3, no missing ingesters and an empty table. The write quorum
+/// is 2, and a read can do without one ingester.
+///
+/// `listings[i]` has the streams that ingester `i` holds. `preference` orders the ingesters, most preferred
+/// first.
 fn plan_rf3(listings: &[Vec<StreamStats>], preference: &[usize]) -> Plan {
     let listings: Vec<&[StreamStats]> = listings.iter().map(|h| &h[..]).collect();
     plan(&listings, |_| None, 2, |excluded| excluded.len() < 2, preference)
 }
 
-/// Returns each ingester that evaluates streams, with the IDs of the streams that it must skip.
+/// Returns each ingester that evaluates streams, with the IDs of the streams that it must skip. For example,
+/// `[(2, vec![])]` means that only ingester 2 takes part, and that it evaluates all of its streams.
 fn skipped_streams(plan: &Plan) -> Vec<(usize, Vec<u64>)> {
     let sorted = |skip: &HashSet<StreamId>| {
         let mut ids: Vec<_> = skip.iter().map(|s| s.0).collect();
@@ -62,7 +67,9 @@ fn matching_quorum_skips_divergent_replica() {
     let listings = [vec![stream(1, (0, 9), 7)], vec![stream(1, (0, 8), 6)], vec![stream(1, (0, 9), 7)]];
     assert_eq!(skipped_streams(&plan_rf3(&listings, &[1, 2, 0])), [(2, vec![])]);
     let slices: Vec<&[StreamStats]> = listings.iter().map(|h| &h[..]).collect();
-    // With another ingester already missing, the divergent replica is compared with one of the matching ones.
+    // Here the read quorum holds only if no ingester is left out (`is_empty`), as when another ingester is
+    // already missing. The divergent replica 1 must then be read as well, and its entries are compared with
+    // those of replica 2. The other arguments are as in `plan_rf3`.
     let plan = plan(&slices, |_| None, 2, <[usize]>::is_empty, &[1, 2, 0]);
     assert_eq!(skipped_streams(&plan), [(1, vec![]), (2, vec![])]);
     let range = TimeRange::new(0, 9);
@@ -71,6 +78,7 @@ fn matching_quorum_skips_divergent_replica() {
         (Source::Ingester(2), vec![(StreamId(1), range)]),
     ];
     assert_eq!(plan.compared, BTreeMap::from(both));
+    // Each of the two compared replicas has ten entries.
     assert_eq!(plan.divergent_entries, 20);
 }
 
@@ -95,6 +103,8 @@ fn compares_replicas_without_digests() {
 fn compares_only_overlap_with_table() {
     let listings = [vec![stream(1, (5, 20), 7), stream(2, (5, 20), 8)]];
     let slices: Vec<&[StreamStats]> = listings.iter().map(|h| &h[..]).collect();
+    // The table has only stream 1, at timestamps 0 to 6. The single ingester is the write quorum, and a read
+    // cannot do without it.
     let plan = plan(&slices, |s| (s.id.0 == 1).then_some((0, 6)), 1, |_| false, &[0]);
     let overlap = vec![(StreamId(1), TimeRange::new(5, 7))];
     let both = [(Source::Table, overlap.clone()), (Source::Ingester(0), overlap)];
@@ -108,6 +118,8 @@ fn deduplicates_replicated_streams() {
     assert_eq!(all.len(), 2);
     assert_eq!((all[0].entries, all[0].min_ts, all[0].max_ts), (11, 0, 9));
     let s = StreamId;
+    // Each ingester reports a count per stream. The ingester with the highest count keeps the stream, or the
+    // first one in a tie, and the others skip it.
     let counts = [vec![(s(1), 5), (s(2), 7)], vec![(s(1), 6), (s(2), 7), (s(3), 1)], vec![(s(3), 1)]];
     let skipped = streams_to_skip(&counts);
     assert_eq!(skipped, [HashSet::from([s(1)]), HashSet::from([s(2)]), HashSet::from([s(3)])]);
@@ -128,6 +140,7 @@ proptest! {
             for id in ids {
                 let own = streams[id.0 as usize].1;
                 prop_assert!(hull.start <= own.start && own.end <= hull.end);
+                // A request spans at most 32 times the range of any of its streams.
                 prop_assert!(hull.end - hull.start <= 32 * (own.end - own.start));
             }
         }
@@ -201,6 +214,8 @@ async fn straggler_grace_period_equals_quorum_latency() {
         let results = gather_responses(requests, timeout, has_quorum_without, false).await;
         (results.iter().filter(|(_, a)| a.is_ok()).count(), started.elapsed().as_secs())
     };
+    // Two responses form a quorum. The third ingester then gets as long again as the quorum took, but no more
+    // than the timeout of 10 s in total.
     assert_eq!(gather([0, 1, 2]).await, (3, 2));
     assert_eq!(gather([2, 3, 9]).await, (2, 6));
     assert_eq!(gather([7, 8, 99]).await, (2, 10));
@@ -212,6 +227,7 @@ async fn straggler_grace_period_equals_quorum_latency() {
 async fn waits_for_busy_ingester_while_probes_succeed() {
     let ingesters = [(); 3].map(|()| FakeIngester::new([]));
     let replicas = new_replicas(&ingesters, 3);
+    // Ingester 1 takes 60 s, far longer than the timeout, but it responds to liveness probes meanwhile.
     assert_eq!(replicas.query_assigned([(1, respond_after(60))]).await.unwrap().unwrap(), [(1, 60)]);
     assert!(!ingesters[1].calls.lock().is_empty());
     *ingesters[1].hangs.lock() = true;

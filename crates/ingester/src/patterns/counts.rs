@@ -141,12 +141,14 @@ mod tests {
                 expected += u64::from(*count);
             }
             prop_assert_eq!(series.total(), expected);
+            // A retention of 10,000 ticks expires nothing, so downsampling only moves counts between layers.
             series.downsample(now, 10_000, 20);
             prop_assert_eq!(series.total(), expected);
             let mut visited = 0;
             series.for_each_tick(0, 2000, |_, n| visited += n);
             prop_assert_eq!(visited, expected);
             prop_assert_eq!(Series::from_layers(series.layers().clone()), series.clone());
+            // 2000 ticks later, a retention of 100 ticks expires all buckets.
             prop_assert!(!series.downsample(now + 2000, 100, 180));
         }
     }
@@ -154,6 +156,7 @@ mod tests {
     #[test]
     fn recent_counts_are_exact_and_old_counts_are_downsampled() {
         let mut series = Series::default();
+        // At tick 1000, count 5 lines for that tick and 7 lines for the tick before.
         series.add(1000, 5, 1000);
         series.add(999, 7, 1000);
         let collect = |series: &Series| {
@@ -163,6 +166,9 @@ mod tests {
             all
         };
         assert_eq!(collect(&series), [(999, 7), (1000, 5)]);
+        // At tick 1200, both counts are older than the 180 ticks of the finest layer, but within the
+        // retention of 1000 ticks. They merge into a one-minute bucket, whose 12 lines are spread over its 6
+        // ticks.
         series.downsample(1200, 1000, 180);
         assert_eq!(collect(&series).iter().map(|p| p.1).sum::<u64>(), 12);
         assert_eq!(collect(&series).len(), 6, "{:?}", collect(&series));

@@ -1,4 +1,9 @@
-//! On-disk format of the miner's state, stored in the WAL directory so that patterns survive a restart.
+//! On-disk format of the pattern miner's state, stored in the WAL directory so that patterns survive a
+//! restart.
+//!
+//! A *template* is a log line with placeholders for its variable tokens. A *series* has the line counts over
+//! time for one stream, template and log level. It keeps them in three *layers* of decreasing resolution, and
+//! measures time in *ticks* of 10 s. The LSN is that of the last WAL record that was mined.
 //!
 //! ```text
 //! file      "SKPT" · u8 version (2) · u64 body length · body · u32 CRC-32 of the body

@@ -1,4 +1,4 @@
-//! Systematic sampling that limits the rate of mined lines.
+//! Systematic sampling that limits how many lines per second the log pattern miner has to process.
 
 /// Selects all lines up to a maximum rate. Above it, selects every n-th line and gives it the weight n.
 #[derive(Clone, Debug, Default)]
@@ -13,7 +13,9 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    /// Records the arrival of `lines` lines in `second` and returns the current sampling weight.
+    /// Records the arrival of `lines` lines in `second`, and returns the weight: the number of lines that
+    /// each sampled line stands for. The previous second counts too, so that the weight does not fall back to
+    /// 1 whenever a second begins.
     pub(super) fn weight(&mut self, lines: u64, second: i64, max_lines_per_second: u64) -> u64 {
         if second != self.second {
             self.previous_lines = if second == self.second + 1 { self.current_lines } else { 0 };
@@ -39,11 +41,13 @@ mod tests {
     #[test]
     fn samples_above_rate_limit_and_preserves_totals() {
         let mut sampler = Sampler::default();
+        // The limit is 100 lines per second. Second 7 receives 100 lines, and then 900 more.
         assert_eq!(sampler.weight(100, 7, 100), 1);
         assert_eq!(sampler.sample(3, 1).collect::<Vec<_>>(), [0, 1, 2]);
         assert_eq!(sampler.weight(900, 7, 100), 10);
         // The next second starts at the previous second's rate.
         assert_eq!(sampler.weight(1, 8, 100), 10);
+        // Second 9 has no lines, so second 10 starts without sampling.
         assert_eq!(sampler.weight(1, 10, 100), 1);
         // For any batch size, the weighted sample count is within one weight of the true count.
         for size in [1u64, 3, 10, 25] {

@@ -1,4 +1,10 @@
 //! Tests of pattern mining: example lines, property tests, memory limits and persistence.
+//!
+//! The miner groups similar lines into templates with the Drain algorithm. A pattern is the text of a
+//! template, with `<_>` for the parts that vary.
+//!
+//! A push is written as a list of `(app label, entries)`, and an entry as `(timestamp, line, value)`, where
+//! `value` is that of the structured metadata key `k`, or empty for no metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +22,7 @@ use super::*;
 use crate::test_util::{batch, tenant};
 use crate::tests::{Node, START, config};
 
-/// Mines `lines` and returns the distinct patterns.
+/// Mines `lines` into a tree with room for 300 templates, and returns the distinct patterns.
 fn mine_patterns(lines: &[&str]) -> Vec<String> {
     let (mut tree, mut tokenizer) = (DrainTree::default(), Tokenizer::default());
     let mut ids: Vec<_> = lines
@@ -103,9 +109,11 @@ fn truncates_long_lines_with_placeholder() {
 #[test]
 fn evicts_least_recently_used_template() {
     let (mut tree, mut tokenizer) = (DrainTree::default(), Tokenizer::default());
+    // Spells a number in letters, because the tokenizer would turn a word with digits into `<_>`.
     let word = |i: usize| (0..4).map(|d| (b'a' + (i >> (4 * d) & 15) as u8) as char).collect::<String>();
     let mut insert = |tree: &mut DrainTree, line: &str| {
         let line = line.as_bytes();
+        // The tree holds at most 10 templates.
         tree.insert(line, tokenizer.tokenize(line), 10).unwrap()
     };
     let first = insert(&mut tree, "kept on being seen");
@@ -133,6 +141,7 @@ proptest! {
     #[test]
     fn every_line_matches_its_pattern(lines in proptest::collection::vec(any_line(), 1..40)) {
         let (mut tree, mut tokenizer) = (DrainTree::default(), Tokenizer::default());
+        // A limit of 12 templates is low enough to cause evictions.
         let ids: Vec<_> = lines.iter().map(|l| tree.insert(l.as_bytes(), tokenizer.tokenize(l.as_bytes()), 12).unwrap()).collect();
         for (line, id) in lines.iter().zip(ids) {
             // Skip evicted templates.
@@ -159,6 +168,7 @@ fn selector(text: &str) -> Selector {
     skald_model::label_text::parse_selector(text).unwrap()
 }
 
+/// Mines every stream of `batch` as if it arrived at `now`, with each line counting once.
 fn mine(miner: &mut Miner, batch: &Batch, now: i64) -> MiningStats {
     let mut total = MiningStats::default();
     for stream in &batch.streams {
@@ -184,6 +194,7 @@ fn counts_by_stream_level_and_step() {
     let both = query(r#"{app=~"a|b"}"#, 10 * SECOND, &[]);
     assert_eq!((both[0].pattern.as_str(), both[0].level.as_str()), ("took <_> s", "unknown"));
     let second = START / SECOND;
+    // A sample is the Unix second at which a step starts, and the number of lines in that step.
     assert_eq!(both[0].samples, [(second, 2), (second + 10, 2)]);
     assert_eq!((both[1].pattern.as_str(), &both[1].samples[..]), ("other", &[(second, 1)][..]));
     let one = query(r#"{app="a"}"#, 60 * SECOND, &[]);
@@ -191,6 +202,7 @@ fn counts_by_stream_level_and_step() {
     assert_eq!(query(r#"{app=~"a|b"}"#, SECOND, &[b.streams[1].id]).len(), 1);
     assert!(miner.patterns(&tenant("other"), &selector("{}"), ALL, SECOND, &[]).is_empty());
     let mut streams = miner.streams(&tenant("t"), &selector("{}"), ALL);
+    // Each stream is returned with its number of lines.
     streams.sort_by_key(|s| s.1);
     assert_eq!(streams, [(b.streams[0].id, 2), (b.streams[1].id, 3)]);
     let range = TimeRange::new(START + 10 * SECOND, START + 20 * SECOND);
@@ -200,6 +212,7 @@ fn counts_by_stream_level_and_step() {
 #[test]
 fn ignores_and_expires_counts_past_retention() {
     let mut miner = Miner::new(Config::default());
+    // The miner retains counts for three hours by default.
     let old = START - 4 * 3600 * SECOND;
     let b = batch(&tenant("t"), &[("a", &[(START, "new", ""), (old, "old", "")])]);
     assert_eq!(mine(&mut miner, &b, START).lines, 1);
@@ -221,6 +234,7 @@ fn sampling_preserves_approximate_total() {
     }
     assert!(mined < 5000, "mined {mined} lines");
     let total = miner.streams(&tenant("t"), &selector("{}"), ALL)[0].1;
+    // The 20 batches of 5,000 lines add up to 100,000.
     assert!(total.abs_diff(100_000) < 10_000, "counted {total} lines");
 }
 
@@ -252,6 +266,7 @@ fn populated_miner() -> Miner {
         mine(&mut miner, &b, now);
         miner.compact(now);
     }
+    // An arbitrary position in the write-ahead log (WAL), which the file must preserve.
     miner.lsn = 77;
     miner
 }
@@ -372,6 +387,8 @@ async fn weights_next_batch_when_queue_overflows() {
     while let Ok(queued) = queue.try_recv() {
         patterns.mine_batch(&queued, START).await;
     }
+    // The miner weights the next batch that it mines to make up for the two skipped ones, so it counts all 4
+    // batches of 100 lines.
     assert_eq!(patterns.streams(&tenant("t"), &selector("{}"), ALL)[0].1, 400);
     patterns.enqueue(&tenant("t"), &make_batch(5));
     assert_eq!(metrics.skipped_batches.get(), 2, "the drained queue accepts batches again");

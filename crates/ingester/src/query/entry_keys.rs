@@ -37,8 +37,9 @@ pub(crate) fn entry_keys(
                     timestamp: row.timestamp,
                     hash: batches.identity(row),
                 });
-                // Only distinct keys count toward the limit, because a shorter response must be complete.
-                // Collecting twice the limit amortizes the sort.
+                // The caller takes a response with fewer than `limit` keys to be complete, so duplicates must
+                // not count toward the limit. Removing them needs a sort, which runs only once twice the
+                // limit has accumulated.
                 if found.len() / 2 >= task.limit {
                     reservation.grow_to(size_of_val(&found[..]))?;
                     found.sort_unstable();

@@ -1,4 +1,7 @@
 //! Log queries over in-memory segments.
+//!
+//! A segment is a memtable of one tenant's unflushed entries. The scan merges its *sources* by timestamp,
+//! where a source is the rows of one stream in one segment.
 
 use std::sync::Arc;
 
@@ -36,6 +39,7 @@ pub(crate) fn query_logs(
     let started = Instant::now();
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
     let sources = Sources::select(segments, &query.selector, task.range, delete_filter.rules(), |_| true);
+    // Like Loki, a query reports an invalid pipeline stage only if a stream matches its selector.
     if let Some(error) = &query.deferred_error
         && sources.stream_count > 0
     {
@@ -63,6 +67,7 @@ pub(crate) fn query_logs(
             continue;
         }
         let stream = source.stream;
+        // Skip the entries that a delete request or retention removes.
         if let Some(rules) = &source.rules
             && !removals::is_retained(&mut delete_filter, rules, segment, stream, row, Lsn::MAX)
         {
@@ -98,8 +103,10 @@ pub(crate) fn query_logs(
     Ok(LogResult { entries, stats })
 }
 
-/// Finds the entries that an older segment also has. Skipping those returns each entry at the position of its
-/// first arrival, so a backward result is the exact reverse of a forward one.
+/// Detects duplicates: finds the entries of a segment that an older segment also contains.
+///
+/// The scan always returns the oldest copy, rather than the first one that it meets. Entries with equal
+/// timestamps thus keep their arrival order, and a backward result is the exact reverse of a forward one.
 #[derive(Default)]
 struct OlderCopies {
     /// The source index and the timestamp that `hashes` was collected for.
@@ -121,6 +128,7 @@ impl OlderCopies {
             self.position = Some((index, timestamp));
             self.hashes.clear();
             let range = TimeRange::inclusive(timestamp, timestamp);
+            // The sources of one stream are adjacent, oldest first, and share an `ordinal`.
             for older in sources[..index].iter().rev().take_while(|s| s.ordinal == sources[index].ordinal) {
                 let segment = &segments[older.segment];
                 if !older.stream.row_range(&range).is_empty() {

@@ -1,4 +1,7 @@
 //! Checks in-memory queries with delete and retention rules against a brute-force model.
+//!
+//! The queries read segments, which are the memtables of an ingester. A delete request removes a matching
+//! entry only if the entry was received no later than the second in which the request was accepted.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -111,6 +114,7 @@ proptest! {
         let mut expected = BTreeSet::new();
         for (second, entries) in &pushes {
             let is_retained = |e: &&(usize, i64, usize)| {
+                // Stream 0, which is `a`, has no retention cutoff.
                 (e.0 == 0 || e.1 >= cutoff) && !rules.iter().any(|r| deletes(r, *second, **e))
             };
             expected.extend(entries.iter().filter(is_retained).copied());
@@ -135,6 +139,7 @@ proptest! {
             let line = std::str::from_utf8(&e.line).unwrap();
             (position(&APPS, e.labels.stream.get("app").unwrap()), e.timestamp, position(&LINES, line))
         };
+        // The log query returns every retained entry exactly once.
         let rows: Vec<_> = found.iter().map(row).collect();
         prop_assert_eq!(rows.iter().copied().collect::<BTreeSet<_>>(), expected.clone());
         prop_assert_eq!(rows.len(), expected.len());
@@ -149,6 +154,8 @@ proptest! {
             max_bytes: u64::MAX,
             removals: removals.clone(),
         };
+        // The metric query counts the same entries. It reads at table version -1, which means that nothing
+        // has been flushed yet.
         let (query, _) = parse_metric(logql, QueryBounds::default()).unwrap();
         let result = query_metric(&segments, &query, &task, &MemorySource::at_version(-1), &mut reservation, &cancellation).unwrap();
         let partials = MetricResult::unpack(&result.partials).unwrap();
@@ -190,6 +197,7 @@ proptest! {
 /// The request deletes the first copy. The copy in the second segment arrived later and stays visible.
 #[test]
 fn retains_duplicate_received_after_delete_request() {
+    // One entry of stream `a` is received in seconds 1 and 7, and each push gets its own segment.
     let entry = BTreeSet::from([(0, 5, 1)]);
     let segments = segments(&[(1, entry.clone()), (7, entry)], 1);
     let rules = [Rule { app: 0, line: None, range: (0, 9), accepted: 3 }];
@@ -199,5 +207,6 @@ fn retains_duplicate_received_after_delete_request() {
         let stream = s.streams().iter().find(|s| s.labels.get("app") == Some("a")).unwrap();
         removals::retained_rows(&mut delete_filter, s, stream, &TimeRange::ALL, Lsn::MAX).len()
     });
+    // The number of retained rows in each segment.
     assert_eq!(retained.collect::<Vec<_>>(), [0, 1]);
 }

@@ -34,8 +34,11 @@ pub(crate) fn stream_verdict(
     rules.stream_verdict(&source, stream.labels.as_ref(), min, max)
 }
 
-/// Returns `true` if `row` survives `rules`, which come from [`stream_verdict`]. Duplicates logged after
-/// the WAL position `read_lsn` do not affect the row's receive time.
+/// Returns `true` if `row` survives `rules`, which come from [`stream_verdict`].
+///
+/// An entry that was pushed several times has one row, whose receive time is that of the latest push. If that
+/// push lies after `read_lsn`, the position up to which the caller reads the write-ahead log, the time of the
+/// first push applies instead.
 pub(crate) fn is_retained(
     filter: &mut DeleteFilter,
     rules: &RowRules,
@@ -67,6 +70,7 @@ pub(crate) fn retained_rows<'a>(
         Verdict::Drop => return Cow::Borrowed(&[]),
         Verdict::Check(rules) => rules,
     };
+    // If the rules amount to keeping a single time range, no row needs to be checked individually.
     if let Some(retained_range) = rules.range() {
         return Cow::Borrowed(&stream.rows[stream.row_range(&range.intersect(&retained_range))]);
     }

@@ -1,4 +1,7 @@
 //! Row selection for in-memory queries: stream matching, batch pruning and deduplication.
+//!
+//! Queries read segments, which are the memtables of an ingester. A segment stores each push as a *batch*,
+//! whose *body* is one buffer with all of its lines. A row points to one entry of a batch.
 
 use std::sync::Arc;
 
@@ -62,6 +65,8 @@ impl<'a> Sources<'a> {
                     Verdict::Drop => continue,
                     Verdict::Check(rules) => Some(rules),
                 };
+                // If the rules amount to keeping a single time range, narrowing the rows replaces the per-row
+                // checks.
                 if let Some(retained_range) = rules.as_ref().and_then(RowRules::range) {
                     (rows, rules) = (stream.row_range(&range.intersect(&retained_range)), None);
                 }

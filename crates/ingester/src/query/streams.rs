@@ -15,8 +15,9 @@ use super::removals;
 use crate::segment::{Row, Segment, StreamRows};
 use crate::wal::Lsn;
 
-/// Returns the distinct streams that match the task, sorted by labels, and the last LSN in `segments`. Later
-/// requests of the query read only up to that LSN, so that they see the same entries.
+/// Returns the distinct streams that match the task, sorted by labels, and the last log sequence number (LSN)
+/// in `segments`, the ingester's memtables. Later requests of the same query read only up to that LSN, so
+/// that they see the same entries.
 pub(crate) fn streams(
     segments: &[Arc<Segment>],
     task: &StreamsTask,
@@ -57,10 +58,15 @@ fn stream_stats(
     })
 }
 
-/// Returns the stream's digest minus the rows that are in `all` but not in `retained`. Replicas may disagree
-/// on these rows: one that missed a later duplicate of a deleted entry still considers the entry deleted.
+/// Returns the stream's digest without the rows that are deleted or expired, which are those in `all` but not
+/// in `retained`.
+///
+/// The digest must describe what a query sees, because replicas that store the same entry can disagree on
+/// whether it is deleted. An entry that is pushed again after a delete request becomes visible again, but
+/// only on the replicas that receive the second push.
 fn retained_digest(segment: &Segment, stream: &StreamRows, all: &[Row], retained: &[Row]) -> Digest {
     let mut digest = stream.digest;
+    // The digest is empty if the segment does not compute digests.
     if all.len() == retained.len() || digest == Digest::default() {
         return digest;
     }

@@ -1,4 +1,8 @@
 //! Tests of log, metric, stream and volume queries over in-memory segments.
+//!
+//! A segment is a memtable of an ingester. A push is written as a list of `(app label, entries)`, and an
+//! entry as `(timestamp, line, value)`, where `value` is that of the structured metadata key `k`, or empty
+//! for no metadata. Metric queries read at table version -1, which means that nothing has been flushed yet.
 
 use std::sync::Arc;
 
@@ -15,7 +19,7 @@ use crate::test_util::{TestEntry, batch, tenant};
 use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::Cancellation;
 
-/// Builds a segment from a single push.
+/// Builds a segment from a single push, whose position in the write-ahead log is `lsn`.
 fn segment(lsn: u64, streams: &[(&str, &[TestEntry<'_>])]) -> Arc<Segment> {
     let reservation = MemoryBudget::new(1 << 20).try_reserve(64).unwrap();
     let mut segment = Segment::default();
@@ -54,6 +58,7 @@ fn format_entry(e: &LogEntry) -> String {
     format!("{}{}", e.timestamp, String::from_utf8_lossy(&e.line))
 }
 
+/// Asserts that `query` returns `expected`, written as by `format_entry`, when limited to `limit` entries.
 #[track_caller]
 fn check(segments: &[Arc<Segment>], query: &str, direction: Direction, limit: usize, expected: &[&str]) {
     let got: Vec<_> =
@@ -85,6 +90,7 @@ fn deduplicates_across_segments_with_stable_ties() {
     ];
     let result = run(&segments, &task(r#"{app="a"}"#, Forward, 9)).unwrap();
     assert_eq!(result.entries.iter().map(format_entry).collect::<Vec<_>>(), ["1p", "1q", "1q", "2r"]);
+    // `head_lines` counts the lines scanned in memory, including the duplicates.
     assert_eq!((result.stats.duplicates, result.stats.streams, result.stats.head_lines), (2, 1, 6));
     let backward: Vec<_> = run(&segments, &task(r#"{app="a"}"#, Backward, 9)).unwrap().entries;
     let metadata = |e: &LogEntry| e.labels.structured_metadata.get("k").unwrap_or("").to_owned();
@@ -112,6 +118,7 @@ fn explains_log_scan() {
     let segments = [segment(1, &[("a", &[(1, "xx", ""), (2, "yyy", "")])])];
     let stats = run(&segments, &task(r#"{app="a"} != "y""#, Forward, 9)).unwrap().stats;
     let step = stats.explain.get(Step::Ingester).unwrap();
+    // The plan reports one matching row, out of 2 + 3 scanned bytes.
     assert_eq!((step.rows, step.bytes), (1, 5));
 }
 
@@ -121,6 +128,7 @@ fn runs_pipeline_and_separates_label_categories() {
     let result =
         run(&segments, &task(r#"{app="a"} | logfmt | level="info" | line_format "{{.n}}""#, Backward, 9));
     let entries = result.unwrap().entries;
+    // The timestamp 1, followed by the formatted line `1`.
     assert_eq!(entries.iter().map(format_entry).collect::<Vec<_>>(), ["11"]);
     let labels = &entries[0].labels;
     assert_eq!(labels.stream.get("app"), Some("a"));
@@ -147,6 +155,7 @@ fn rejects_invalid_queries_and_defers_stage_errors() {
     let segments = [segment(1, &[("a", &[(1, "x", "")])])];
     let run = |selector: &str| {
         let mut query = log_query(selector).unwrap();
+        // Any error can stand in for an invalid stage. The query reports it only if a stream matches.
         query.deferred_error = skald_logql::parse("{").err();
         let mut reservation = QueryMemory::default().new_reservation();
         query_logs(&segments, &query, &task(selector, Forward, 9), &mut reservation, &Cancellation::default())
@@ -230,6 +239,8 @@ fn range_aggregations_deduplicate_entries() {
     ];
     let logql = r#"sum(count_over_time({app=~"a|b"} |= "x" [10s])) + sum(count_over_time({app="a"}[10s]))"#;
     let (query, _) = parse_metric(logql, QueryBounds::default()).unwrap();
+    // Runs the query without the streams in `skip` and the entries in `exclude`. The query frontend uses
+    // these to omit what it counts from a block or another ingester.
     let run = |skip: &[StreamId], exclude: &[EntryKey]| {
         let task = MetricTask {
             tenant: tenant("t"),
@@ -249,6 +260,7 @@ fn range_aggregations_deduplicate_entries() {
     let unfiltered = run(&[], &[]);
     assert_eq!((unfiltered.stats.duplicates, unfiltered.stats.post_filter_lines), (1, 6));
     let step = unfiltered.stats.explain.get(Step::Ingester).unwrap();
+    // Every line has one byte. The first aggregation scans five lines, and the second four.
     assert_eq!((step.rows, step.bytes), (6, 9));
     let partials = MetricResult::unpack(&unfiltered.partials).unwrap();
     let partials: Vec<_> = partials.into_iter().map(|s| PartialAggregate::decode(s).unwrap()).collect();
@@ -272,6 +284,7 @@ fn counts_only_distinct_keys_toward_limit() {
         let mut reservation = QueryMemory::default().new_reservation();
         entry_keys(&segments, &task, u64::MAX, &mut reservation, &Cancellation::default()).unwrap().len()
     };
+    // The six stored entries have only three distinct keys (stream, timestamp and hash).
     assert_eq!([1, 2, 3, 4].map(count_keys), [1, 2, 3, 3]);
 }
 
@@ -296,6 +309,7 @@ fn reads_only_range_of_memory_source() {
             query_metric(&segments, &query, &task, &source, &mut reservation, &Cancellation::default());
         result.unwrap().stats.post_filter_lines
     };
+    // The query window ends at 3. Reading from 2 finds the entries at 2 and 3, and reading from 5 finds none.
     assert_eq!([2, 5].map(count_lines), [2, 0]);
 }
 
@@ -336,10 +350,12 @@ fn computes_exact_volumes() {
     );
     assert!(metadata > 4);
     let all = count(0, r#"{app=~".+"}"#, TimeRange::ALL);
+    // A step length of 0 puts everything into one step. A stream counts as one chunk per segment.
     let a = StepVolume { step: 0, chunks: 2, entries: 4, bytes: 7 + metadata };
     let b = StepVolume { step: 0, chunks: 1, entries: 1, bytes: 1 };
     assert_eq!(all.iter().map(|g| g.steps.clone()).collect::<Vec<_>>(), [[a], [b]]);
     let stepped = count(10, r#"{app="a"}"#, TimeRange::new(2, 26));
+    // `step` is an index: with a length of 10, step 1 covers the timestamps from 10 to 19.
     let steps = [
         StepVolume { step: 1, chunks: 2, entries: 2, bytes: 4 + metadata },
         StepVolume { step: 2, chunks: 1, entries: 1, bytes: 1 },

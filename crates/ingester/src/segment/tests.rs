@@ -1,4 +1,10 @@
 //! Tests of insertion, deduplication and partitioning in a [`Segment`].
+//!
+//! A segment is a memtable of an ingester. Each push into it has a log sequence number (LSN), which is its
+//! position in the write-ahead log.
+//!
+//! A push is written as a list of `(app label, entries)`, and an entry as `(timestamp, line, value)`, where
+//! `value` is that of the structured metadata key `k`, or empty for no metadata.
 
 use proptest::prelude::*;
 use skald_model::time::DAY;
@@ -13,6 +19,7 @@ fn buffered(batch: Batch, lsn: Lsn, second: i64) -> BufferedBatch {
     BufferedBatch::new(batch, lsn, PushStamp::unnumbered(second), reservation)
 }
 
+/// Inserts a push with a fixed receive time, Unix second 7.
 fn push(segment: &mut Segment, lsn: Lsn, streams: &[(&str, &[TestEntry<'_>])]) -> InsertStats {
     push_at(segment, lsn, 7, streams)
 }
@@ -70,6 +77,7 @@ fn drops_duplicate_batch_but_advances_lsn() {
 /// A delete request accepted between two copies of an entry must apply only to the first.
 #[test]
 fn duplicate_advances_receive_time() {
+    // Returns the receive time of each row, as seen by a query that reads up to `read_lsn`.
     let seconds = |s: &Segment, read_lsn| -> Vec<i64> {
         s.streams()[0].rows.iter().map(|r| s.batches().received_second(r, read_lsn)).collect()
     };
@@ -114,6 +122,7 @@ fn partitions_by_day_in_label_order() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("b", &[(-1, "x", ""), (0, "y", ""), (DAY, "z", "")]), ("a", &[(DAY - 1, "w", "")])]);
     let days: Vec<_> = s.rows_by_day().into_iter().collect();
+    // Streams are numbered in order of arrival, so `b` is 0 and `a` is 1. Within a day, `a` comes first.
     let rows = |stream, rows| DayRows { stream, rows };
     let expected =
         [(-1, vec![rows(0, 0..1)]), (0, vec![rows(1, 0..1), rows(0, 1..2)]), (1, vec![rows(0, 2..3)])];
@@ -139,6 +148,8 @@ fn after_lsn_drops_flushed_entries() {
     push(&mut s, 1, &[("a", &[(1, "x", "")]), ("b", &[(1, "x", "")])]);
     push(&mut s, 2, &[("a", &[(1, "x", ""), (2, "y", "")])]);
     push(&mut s, 3, &[("c", &[(3, "z", "")])]);
+    // `2y` and `3z` remain. The second `1x` arrived in the same second as the first, so the entry still
+    // belongs to LSN 1.
     let rest = s.after_lsn(1);
     assert_eq!((rest.entries(), rest.lsn_range(), rest.streams().len()), (2, Some((2, 3)), 2));
     assert_eq!(lines(&rest), ["2y"]);

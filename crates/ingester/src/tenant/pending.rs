@@ -4,6 +4,9 @@
 //! unless it rejected some and marked the push as [partial](skald_model::PushStamp::partial). With
 //! replication, each block carries a push list that names the pairs it contains. A replica can thus detect
 //! that its copy is flushed without comparing entries.
+//!
+//! A sealed segment is an immutable memtable that awaits a flush. It stores each push as a *batch*, and this
+//! module refers to batches and streams by their indexes in the segment.
 
 use rustc_hash::FxHashMap;
 use skald_model::{PushId, StreamId};
@@ -27,7 +30,7 @@ pub(crate) struct PendingPushes {
 struct PendingStream {
     /// Sorted indexes of the unflushed batches that hold the latest copy of an entry of this stream.
     batches: Vec<u32>,
-    /// Whether all batches of the stream are still pending.
+    /// Whether `batches` is still the full list, because none of the stream's batches has been flushed.
     is_complete: bool,
 }
 
@@ -47,7 +50,9 @@ impl PendingPushes {
             .map(|stream| {
                 let mut batches: Vec<u32> = Vec::new();
                 for row in stream.rows.iter() {
-                    // Wait for the latest duplicate: a delete request may remove the earlier copies.
+                    // An entry that was pushed several times counts as flushed only once its latest push is.
+                    // A delete request accepted between the pushes removes the earlier copies, but not the
+                    // latest.
                     let batch = segment.batches().latest_batch(row, Lsn::MAX);
                     if batches.last() != Some(&batch) {
                         batches.push(batch);
@@ -142,6 +147,7 @@ pub(super) fn push_list(segment: &Segment, selection: &[StreamSelection]) -> Pus
         let is_selected = |b: &&u32| selected.is_complete || selected.batches.binary_search(b).is_ok();
         let batches = by_stream.get(&id).into_iter().flatten().filter(is_selected);
         let stamps = batches.map(|b| segment.batches().get(*b).stamp);
+        // Partial pushes are not listed, because another replica may hold entries that this one rejected.
         let mut pushes: Vec<PushId> = stamps.filter(|s| !s.partial).filter_map(|s| s.push_id()).collect();
         if selected.is_complete {
             let duplicates = segment.duplicate_pushes().iter().filter(|(_, streams)| streams.contains(&id));

@@ -211,6 +211,9 @@ mod tests {
     const NEWEST: i64 = 1_768_608_000 * SECOND;
     const HOUR: i64 = 3600 * SECOND;
 
+    /// Checks a push of `(app label, entries)` pairs, where an entry is `(timestamp, line, metadata value)`.
+    /// Returns the timestamps of the accepted entries, and the error for the others. The out-of-order window
+    /// is one hour, and an error lists at most two entries.
     fn check(
         active: &mut ActiveStreams,
         limits: &Limits,
@@ -277,6 +280,7 @@ mod tests {
         let prefix = "maximum active stream limit exceeded when trying to create stream {app=\"y\"},";
         assert!(error.message.starts_with(prefix));
         assert!(error.message.ends_with("user: 'fake'"));
+        // All pushes happen at time 0, so this evicts every stream.
         active.evict_idle(1);
         assert!(check(&mut active, &limits, &[("y", &[(2, "", "")])]).1.is_none(), "eviction frees capacity");
     }

@@ -1,5 +1,10 @@
 //! Flush queue: a tenant's sealed segments and their visibility to queries.
 //!
+//! A sealed segment is an immutable memtable. It covers a range of log sequence numbers (LSNs) in the
+//! write-ahead log (WAL). With replication, the replicas of each stream are ranked. Rank 0 flushes the stream
+//! at once, and the others wait a *takeover delay* per rank before they flush whatever is still missing. One
+//! commit thus writes only a *part* of a segment: the streams that are due.
+//!
 //! Flushing takes the same steps with and without replication:
 //!
 //! 1. A table refresh determines what is already flushed ([`SealedSegments::release_flushed`]): the records
@@ -31,7 +36,7 @@ use crate::wal::Lsn;
 /// Why a segment was sealed. Used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SealReason {
-    /// Its epoch, one `flush_interval`, ended.
+    /// The `flush_interval` during which it collects pushes (its *epoch*) ended.
     Epoch,
     /// It reached the size limit.
     Full,
@@ -246,6 +251,8 @@ impl SealedSegments {
                 continue;
             }
             let is_last_part = selection.len() == sealed.pending.stream_count();
+            // The flushed LSN covers all earlier records, so only the last part of the oldest segment can
+            // advance it.
             let watermark = if position == 0 && is_last_part {
                 PartWatermark::Complete(sealed.lsn_range.1)
             } else {
@@ -295,7 +302,9 @@ impl SealedSegments {
             segments.extend(self.queue.pop_front());
         }
         let mut has_shrunk = !segments.is_empty();
-        // Only a delayed commit from a previous process can end in the middle of a segment.
+        // This process advances the flushed LSN only to the end of a segment. However, a commit that the
+        // previous process sent can take effect after this one has replayed the same records, and grouped
+        // them into different segments.
         if let (Some(front), Some(flushed_lsn)) = (self.queue.front_mut(), self.flushed_lsn)
             && front.lsn_range.0 <= flushed_lsn
         {
@@ -363,7 +372,9 @@ impl SealedSegment {
         self.segment = Arc::new(unflushed);
     }
 
-    /// Returns the attempt number for the block's file name, which thus changes every `abandon_after`.
+    /// Returns the attempt number, which is part of the block's file name. It increases every
+    /// `abandon_after`, so that a flush that keeps failing writes a new file instead of committing an old one
+    /// that vacuum may delete as an orphan.
     fn attempt(&mut self, now: Timestamp, abandon_after: Duration) -> u32 {
         let first_attempt_at = *self.first_attempt_at.get_or_insert(now);
         let elapsed = now.saturating_sub(first_attempt_at).max(0) as u128;

@@ -1,5 +1,8 @@
 //! Replication tests: several ingesters share one in-memory table. No entry may be lost or released before it
 //! is flushed, and without failures the table stores each entry exactly once.
+//!
+//! The replicas of each stream are ranked. The *primary* (rank 0) flushes the stream at once. The others wait
+//! a delay per rank, and then *take over*: they flush the pushes that no block contains yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -99,6 +102,8 @@ impl Cluster {
         self.sequence += 1;
         let id = tenant("t");
         let second = self.clock.now() / SECOND;
+        // All replicas receive the same push ID: an arbitrary distributor ID (`origin`) and a sequence
+        // number.
         let stamp = PushStamp { origin: 9, sequence: self.sequence, second, partial: false, imported: false };
         let batch = Arc::new(batch(&id, streams));
         self.pushed.extend(entries(&batch));
@@ -252,7 +257,8 @@ async fn replica_retains_entries_until_flushed() {
     cluster.stop().await;
 }
 
-/// Write-through ignores replica rank. Pushes that arrive during a flush are batched into the next block.
+/// A write-through push is acknowledged only once it is in the table, so the ingester flushes it without
+/// waiting for the primary. Pushes that arrive during that flush are batched into the next block.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_through_commits_before_acknowledging() {
     let cluster = Cluster::start(3, FAST_CLOCK).await;
@@ -288,6 +294,7 @@ async fn write_through_commits_before_acknowledging() {
         pushed.await.unwrap().unwrap();
     }
     assert_eq!(cluster.stored().len(), 9 * STREAMS.len());
+    // Versions start at 0, so version 1 is the second commit.
     assert_eq!(cluster.table.version(&tenant("t")), 1, "two blocks for nine pushes");
     cluster.stop().await;
 }

@@ -35,7 +35,8 @@ pub(crate) struct SegmentFiles {
 #[derive(Debug, Default)]
 struct State {
     files: BTreeMap<u64, FileState>,
-    /// Watermarks from an earlier process. They must be validated against the tables before use.
+    /// Watermarks from an earlier process. Replay must check each against its table before using it, because
+    /// the table may have been rolled back since.
     recovered: Watermarks,
     watermarks: Watermarks,
     /// Whether a flush watermark has advanced since the last persist.
@@ -220,8 +221,8 @@ impl SegmentFiles {
 }
 
 impl State {
-    /// Evicts the watermarks that precede all remaining files. Retains the highest one, which prevents LSN
-    /// reuse if the files are lost.
+    /// Evicts the watermarks that precede all remaining files. The highest one always stays, so that the next
+    /// process can continue above that LSN even if all segment files are lost.
     fn evict_obsolete_watermarks(&mut self) {
         let first = self.files.values().map(|f| f.first_lsn).min().unwrap_or(0);
         let flushed = &mut self.watermarks.flushed;
@@ -277,6 +278,8 @@ mod tests {
         WalWatermark { lsn, version: 1 }
     }
 
+    /// Creates one file per sequence number. Each is registered as 10 bytes long, and their first LSNs are 1,
+    /// 4, 7 and so on.
     fn files(dir: &Path, sequences: std::ops::Range<u64>) -> SegmentFiles {
         let files = SegmentFiles::new(dir);
         for s in sequences {
@@ -291,6 +294,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = files(dir.path(), 1..4);
         let metrics = test_metrics();
+        // The arguments are the file, the tenant and the LSN of its record.
         files.pin(1, &tenant("a"), 5);
         files.pin(1, &tenant("b"), 6);
         files.pin(2, &tenant("a"), 9);

@@ -1,4 +1,8 @@
 //! Tests of the WAL: replay, torn tails, corruption, rotation and I/O failures.
+//!
+//! Each record of the write-ahead log (WAL) has a log sequence number (LSN). A *torn tail* is an incomplete,
+//! unsynced write that a crash leaves at the end of the WAL. A tenant's *watermark* is the LSN up to which
+//! its records are flushed to its table. An unflushed record *pins* its file, which prevents its deletion.
 
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
@@ -30,6 +34,7 @@ fn run<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
+/// Appends a push that was received at Unix time `second`, and waits until it is written.
 async fn append(wal: &Wal, tenant_name: &str, second: i64, batch: &Batch) -> skald_model::Result<Lsn> {
     let record = EncodedRecord::new(&tenant(tenant_name), &PushStamp::unnumbered(second), batch)?;
     let reservation = wal.reserve(&record).await;
@@ -63,6 +68,7 @@ fn read(config: &WalConfig) -> Result<Vec<String>> {
     Ok(lines)
 }
 
+/// Returns a watermark at `lsn`, with an arbitrary table version.
 fn watermark(lsn: Lsn) -> WalWatermark {
     WalWatermark { lsn, version: 7 }
 }
@@ -158,6 +164,7 @@ fn detects_truncation_below_synced_length() {
     let path = first_file(dir.path());
     let bytes = std::fs::read(&path).unwrap();
     let offsets = record_offsets(&bytes);
+    // Each case is the length to truncate the file to, and the number of records that survive.
     for (len, surviving) in [(0, 0), (10, 0), (offsets[1], 1), (offsets[1] + 5, 1), (offsets[2] - 1, 1)] {
         std::fs::write(&path, &bytes[..len]).unwrap();
         let error = read(&config(dir.path())).unwrap_err();
@@ -172,10 +179,11 @@ fn detects_truncation_below_synced_length() {
 #[test]
 fn treats_unsynced_corruption_as_torn_tail() {
     let dir = tempfile::tempdir().unwrap();
-    // Without fsync, every record's `synced` offset is 0.
+    // Each record's header states how much of the file was synced when it was written. Without fsync that is
+    // 0, so no record shows that the damaged bytes were ever durable.
     let config = WalConfig { fsync: false, ..config(dir.path()) };
     write(&config, &["one", "two", "three"]);
-    // Simulate a crash, which does not persist the WAL's end position.
+    // A clean close records the synced length in the file `covered`. Remove it to simulate a crash.
     std::fs::remove_file(dir.path().join("covered")).unwrap();
     let path = first_file(dir.path());
     let mut bytes = std::fs::read(&path).unwrap();

@@ -171,7 +171,8 @@ const BUCKET_BYTES: usize = size_of::<(i64, Accumulator)>() * 3 / 2;
 /// Estimated memory per series, excluding label bytes: its hash table slot and its `Buckets`.
 pub(crate) const SERIES_OVERHEAD_BYTES: usize = 100;
 
-/// The non-empty buckets of one series, sorted by bucket index. The only one of an instant query is inline.
+/// The non-empty buckets of one series, sorted by bucket index. An instant query has only one bucket, which
+/// is stored inline.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Buckets(pub(crate) SmallVec<[(i64, Accumulator); 1]>);
 
@@ -270,8 +271,9 @@ impl PartialAggregate {
         series
     }
 
-    /// Merges a block's partial aggregate, remapping its bucket indexes and discarding buckets outside the
-    /// query's range.
+    /// Merges a block's partial aggregate, whose buckets are numbered relative to the block so that queries
+    /// can share it through the cache. Converts the indexes to this query's, and discards the buckets outside
+    /// its range.
     pub fn merge_aligned(&mut self, mut block: PartialAggregate, alignment: &StepAlignment) {
         for buckets in &mut block.buckets {
             buckets.0.retain(|(index, _)| alignment.remap_bucket(index));
@@ -292,6 +294,7 @@ impl PartialAggregate {
             return;
         }
         for (buckets, id) in other.buckets.into_iter().zip(0..) {
+            // Load the hash table slots of the next series into the CPU cache before they are looked up.
             if (id as usize).is_multiple_of(PREFETCH_BATCH) {
                 self.labels.prefetch((id..other.labels.len() as u32).map(|id| other.labels.get(id)));
             }

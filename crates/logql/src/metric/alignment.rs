@@ -42,8 +42,9 @@ impl RangeLeaf {
         let covers_block = time_range.contains(min) && time_range.contains(max);
         let span = windows.span(min);
         if span.contains(max) {
-            // The block fits in one bucket, so its aggregate is independent of the steps. That bucket has
-            // index 1 in an instant query.
+            // The block fits in one bucket, so its aggregate does not depend on the query's steps. It is
+            // computed as an instant query whose window ends at the block's last entry. An instant query puts
+            // all entries into bucket 1, so the offset maps 1 to the bucket's index in the real query.
             let bucket_offset = span.bucket.map_or(0, |index| index - 1);
             // A block outside all windows gets an empty range.
             let query_buckets = span.bucket.map_or((1, 0), |index| (index, index));
@@ -63,7 +64,7 @@ impl RangeLeaf {
         Some(StepAlignment {
             steps: Steps::range(step_time(first), step_time(last), steps.step()),
             covers_block,
-            // Each step has two buckets.
+            // Each step has two buckets, because the start of a window can split the time between two steps.
             bucket_offset: 2 * first,
             query_buckets: (windows.bucket_range(0).0, windows.bucket_range(windows.count() - 1).1),
         })

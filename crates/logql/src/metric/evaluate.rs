@@ -320,7 +320,8 @@ fn group_by(rows: &[DenseSeries], pack_key: impl Fn(&Labels, &mut Vec<u8>)) -> V
         pack_key(labels, &mut key);
         let group = index.intern(&key) as usize;
         if group == groups.len() {
-            // Grouping pushdown usually leaves nothing to remove, which saves an allocation.
+            // If the key has all labels of the series, sharing them saves an allocation. This is common,
+            // because the planner makes a range aggregation group by the outer labels where it can.
             let labels = if key == labels.packed() {
                 labels.clone()
             } else {
@@ -347,7 +348,8 @@ fn aggregate(
             let groups = group_by(&rows, |labels, key| pack_group_key(labels, grouping, key));
             let reduce_group = |(labels, members): (Labels, Members)| {
                 let values = match members[..] {
-                    // Fast path: grouping pushdown usually leaves one series per group.
+                    // Fast path: the range aggregation has usually grouped by the same labels already, which
+                    // leaves one series per group.
                     [only] => {
                         let mut values = std::mem::take(&mut rows[only].values);
                         for value in &mut values {

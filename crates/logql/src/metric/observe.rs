@@ -47,9 +47,10 @@ pub struct RangeObserver {
     /// The `by` labels with their interned IDs. `None` groups by all labels except those in `without`.
     by: Option<Vec<(String, NameId)>>,
     without: Vec<NameId>,
-    /// Without `by`, the recent label sets in the order of extraction, which saves sorting them again.
+    /// Without `by`, finding an entry's series requires sorting all its labels. To avoid that, the observer
+    /// remembers the unsorted label sets of recent entries here, each encoded as a *key*.
     keys: StringInterner,
-    /// The series of each key.
+    /// The series index of each key, indexed by the key's ID in `keys`.
     key_series: Vec<u32>,
     /// The buffer for the key of the current entry.
     key: Vec<u8>,
@@ -195,6 +196,7 @@ impl RangeObserver {
             Some(Sample::Value(series, _)) => Sample::Value(series, self.line_value(line.len())),
             Some(cached) => cached,
             None => {
+                // `run` returns whether a stage rewrote the line, or `None` if the entry did not pass.
                 let sample = match self.task.run(timestamp, line, stream, projected) {
                     Some(true) => self.take_sample(self.task.line().len())?,
                     Some(false) => self.take_sample(line.len())?,
@@ -208,7 +210,8 @@ impl RangeObserver {
         };
         self.metadata = buffer;
         if matches!(sample, Sample::Failed) && self.partial.error.is_none() {
-            // The message lists all labels of the entry.
+            // The error message lists all labels of the entry, but the run above saw only the projected
+            // metadata. Run the entry again with all of its metadata.
             self.task.run(timestamp, line, stream, metadata);
             self.task.take_failure()?;
             self.take_sample(0)?;

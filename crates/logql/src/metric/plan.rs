@@ -128,8 +128,11 @@ impl RangeLeaf {
         self.column_plan.as_ref().map(|plan| &plan.projection).map_err(|reason| *reason)
     }
 
-    /// Returns a duration that divides all window boundaries within `min..=max`, in nanoseconds. Returns `None` if
-    /// there is no such boundary, so that all those timestamps are equivalent for a sum.
+    /// Returns a duration, in nanoseconds, of which every window boundary is a multiple. Counts that were
+    /// pre-aggregated over such durations never straddle a boundary.
+    ///
+    /// Returns `None` if no boundary separates `min` from `max`. All timestamps between them then fall into
+    /// the same windows.
     pub fn window_granularity(&self, steps: Steps, min: Timestamp, max: Timestamp) -> Option<i64> {
         let windows = Windows::new(steps, self.interval, self.offset);
         (!windows.span(min).contains(max)).then(|| windows.edge_granularity())
@@ -198,7 +201,9 @@ fn plan_node(
 /// Plans a range aggregation. `outer` is the vector aggregation directly above it, if any.
 fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping)>) -> RangeLeaf {
     let function = range.function;
-    // Grouping pushdown: if both aggregations have the same combiner, the leaf can group by the outer labels.
+    // A combiner (sum, min or max) is the operation that merges the results of several series. If both
+    // aggregations have the same one, as in `sum by (a) (count_over_time(…))`, the leaf can group by the
+    // outer labels itself. The result is the same, and the leaf produces far fewer series.
     let outer = outer.filter(|(outer, _)| function.combiner.is_some() && outer.combiner == function.combiner);
     let single_group = Grouping { without: false, labels: vec![] };
     let grouping = match (&range.grouping, outer) {

@@ -15,6 +15,9 @@ fn compile(query: &str) -> MetricQuery {
 /// Timestamp in seconds, pod, and the value of `v` in the line.
 type Entry = (i64, u8, i64);
 
+/// Aggregates `entries` as one task would, and returns one partial aggregate per range aggregation. Each
+/// entry has the line `v=<v> g=<v % 3>` and the stream `{app="a", pod="<pod>"}`. The query's selector is
+/// ignored.
 fn partials(query: &MetricQuery, steps: Steps, entries: &[Entry]) -> Vec<PartialAggregate> {
     let aggregate_leaf = |leaf: &std::sync::Arc<RangeLeaf>| {
         let mut observer = leaf.observer(steps).unwrap();
@@ -32,6 +35,7 @@ fn partials(query: &MetricQuery, steps: Steps, entries: &[Entry]) -> Vec<Partial
 
 const LIMITS: QueryLimits = QueryLimits { max_series: 500 };
 
+/// Formats each series as its labels followed by its value or, for a range query, by `second:value` points.
 fn format_value(value: &QueryValue) -> String {
     match value {
         QueryValue::Scalar(_, v) => v.to_string(),
@@ -170,6 +174,7 @@ fn large_quantile_input_uses_sketch() {
     let QueryValue::Vector(v) = query.evaluate(&merged, steps, LIMITS).unwrap() else {
         panic!("expected a vector")
     };
+    // The exact 0.9 quantile of 1 to 40,000 is about 36,000, and the sketch may be off by 0.5%.
     assert!((v[0].value / 36_000.0 - 1.0).abs() < 0.006, "{}", v[0].value);
     assert!(merged[0].memory_bytes() < 64 << 10);
 }

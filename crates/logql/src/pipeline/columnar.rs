@@ -105,7 +105,8 @@ pub(crate) struct RowClasses<'a> {
 
 /// Returns why a stage cannot be evaluated on columns, if it cannot.
 pub(crate) fn unsupported_stage(stage: &Stage) -> Option<Unsupported> {
-    // Functions and fields can be named only literally.
+    // A template has to spell out the name of a function or label that it uses, so a substring search finds
+    // every use.
     let is_row_dependent =
         |text: &str| ["__line__", "__timestamp__", "now", "__error"].iter().any(|n| text.contains(n));
     match stage {
@@ -141,7 +142,9 @@ impl ColumnPlan {
         if pipeline.names.len() > MAX_INPUT_LABELS {
             return Err("the query uses too many labels");
         }
-        // With `keep`, even a result that has all labels reads only those that the pipeline names.
+        // The query observes the exact value of every output label. If `outputs` is `None`, a `keep` stage
+        // may still limit the result to labels that the pipeline names, so all of those count as outputs. The
+        // exception is the sample label, which `unwrap` removes from the series.
         let is_output = |label: &&String| outputs.is_some() || Some(label.as_str()) != sample;
         for label in outputs.unwrap_or(&pipeline.names).iter().filter(is_output) {
             plan.observe(label, |usage| usage.is_exact = true);
@@ -194,7 +197,10 @@ impl ColumnPlan {
             }
         }
         if let Some(sample) = sample {
-            // A row's sample is read from its column only if the origin of the label identifies that column.
+            // The consumer finds the column with a row's sample from the label's origin: stream label,
+            // metadata or field. That fails if `label_format` assigns the label, or if several names or
+            // fields can yield it. Each value then gets its own class, so that the pipeline computes the
+            // sample.
             let is_ambiguous = is_sample_assigned
                 || source_names(sample).count() > 1
                 || plan.fields.iter().filter(|field| field.label == sample).count() > 1;
@@ -319,10 +325,12 @@ impl<'a> RowClasses<'a> {
         rows: &[u32],
         to_sample: &dyn Fn(&str) -> Option<f64>,
     ) {
-        // NaN marks the codes whose class has a single value, from which the pipeline computes the sample.
+        // The sample value of each code. It stays NaN if the code gets a class of its own, in which case the
+        // pipeline computes the sample.
         let mut samples = vec![f64::NAN; if usage.is_sample { column.code_count() } else { 0 }];
         let (mut class_by_code, mut class_by_key) = (vec![UNSET; column.code_count()], FxHashMap::default());
-        // Only the codes that may occur in `rows` get a class.
+        // Mark the codes that may occur in `rows` with 0. The loop below assigns a class only to those. Code
+        // 0 stands for null.
         if rows.len() >= MIN_ROWS_PER_CODE * column.code_count() {
             class_by_code[1..].fill(0);
             class_by_code[0] = if column.codes.contains(&0) { 0 } else { UNSET };
@@ -430,7 +438,8 @@ impl ColumnFilter {
             _ => Vec::new(),
         });
         let compile = |(index, whole, conjunct): (usize, &LabelFilter, &LabelFilter)| {
-            // Other filters affect this one only through the errors that they set.
+            // Other filters affect this conjunct only through the errors that they set, so they are left out
+            // unless it reads an error label.
             let reads_error = conjunct.label_names().iter().any(|name| [ERROR, ERROR_DETAILS].contains(name));
             let earlier =
                 supported[..index].iter().filter(|s| reads_error || !matches!(s, Stage::LabelFilter(_)));

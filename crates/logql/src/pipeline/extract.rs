@@ -53,7 +53,9 @@ pub(super) struct Extractor<'a> {
 
 impl<'a> Extractor<'a> {
     pub(super) fn new(state: &'a mut EntryState, hints: &'a ParserHints) -> Self {
-        // A parser renames a colliding key, and may thereby overwrite a label that has the suffix already.
+        // If the key `a` collides with a stream label or metadata, the parser stores it as `a_extracted`,
+        // which overwrites any stream label or metadata of that name. A required label with this suffix
+        // therefore counts as missing until a parser has set it.
         let is_missing = |id: &&NameId| match state.category(**id) {
             None => true,
             Some(Category::Parsed) => false,

@@ -1,6 +1,9 @@
 //! Extracts fields with the `json` and `logfmt` parsers, so that storage can write them to columns.
 //!
-//! A line whose fields could make a query behave differently than the line itself is reported as unparsed.
+//! A *field* is a name and value that one of these parsers extracts from a line. Queries read the stored
+//! fields instead of parsing the line, so both must give the same result. If they might not, the reader
+//! returns no fields and reports the line as *unparsed* (`LineFormat::Unknown` or
+//! `LineFormat::UnparsedText`), which makes queries parse the line itself.
 
 use rustc_hash::FxHashMap;
 use skald_model::line_fields::Field;
@@ -138,7 +141,9 @@ impl LabelSink for FieldSink<'_> {
             parent.map_or("", |key| &key.path),
             String::from_utf8_lossy(raw)
         );
-        // With these names, the result would depend on the order of the fields in the line.
+        // A query can also produce these names itself, by renaming a colliding key or by reporting an error.
+        // Which value wins may depend on the order of the keys in the line, and columns do not record that
+        // order.
         let can_collide = name.ends_with(DUPLICATE_SUFFIX) || name == ERROR || name == ERROR_DETAILS;
         let max_keys = if self.is_json { MAX_JSON_KEYS } else { MAX_LOGFMT_KEYS };
         if can_collide
@@ -155,8 +160,8 @@ impl LabelSink for FieldSink<'_> {
             fields.len() as u32 - 1
         });
         if self.is_json {
-            // A field has a JSON path only while a single key yields it. The empty path means that none has
-            // yet.
+            // A field has a JSON path only as long as a single JSON key yields it. The path starts out empty,
+            // the first key sets it, and a second key replaces it with `None`.
             let json_path = &mut fields[field as usize].json_path;
             *json_path = json_path.take().filter(String::is_empty).map(|_| path.clone());
         }
@@ -171,7 +176,9 @@ impl LabelSink for FieldSink<'_> {
 
     #[inline]
     fn inspect_json_value(&mut self, key: Option<NameId>, kind: Kind, text: &[u8]) {
-        // A query skips the objects that it does not need by counting braces, which must find the same end.
+        // A query skips an object that it does not need by counting braces, whereas this reader parses every
+        // object. A stray quote or brace in a malformed number or array would make the two disagree about
+        // where the object ends, so such a line is reported as unparsed.
         self.is_regular &= match kind {
             Kind::Number => !text.iter().any(|byte| matches!(byte, b'"' | b'{')),
             Kind::Array if text.iter().any(|byte| matches!(byte, b'{' | b'}')) => {
@@ -181,7 +188,9 @@ impl LabelSink for FieldSink<'_> {
         };
         let Some(key) = key else { return };
         let Some(entry) = self.keys.keys.get_mut(key as usize) else { return self.is_regular = false };
-        // A lookup by path takes the first of repeated keys, whatever its value, and ignores the others.
+        // `json label="path"` takes the first occurrence of a key, even if that is null, an object or an
+        // array, whereas a field holds the first string, number or boolean. Where the two may differ, the
+        // field loses its path, so that such queries read the line.
         let is_repeated = std::mem::replace(&mut entry.last_line, self.table.line) == self.table.line;
         if is_repeated || matches!(kind, Kind::Object | Kind::Array) {
             self.table.fields[entry.field as usize].json_path = None;

@@ -10,7 +10,7 @@ use crate::units;
 /// The value of `__error__` when a label value fails to parse.
 const LABEL_FILTER_ERROR: &str = "LabelFilterErr";
 
-/// A compiled label filter. The `bool` field negates the condition.
+/// A compiled label filter. The `bool` field of `Ip` negates the condition.
 ///
 /// Whether a single-label filter passes depends only on the label's value, so filters can be pushed down and
 /// evaluated in any order.
@@ -117,7 +117,8 @@ impl Filter {
                 a.collect_labels(out);
                 b.collect_labels(out);
             }
-            // No parser extracts this label, so requiring it makes parsers scan the whole line for errors.
+            // A parser stops as soon as it has found all required labels. It never finds an error label as a
+            // key, so requiring one makes it scan the whole line and detect any syntax error.
             Filter::Error(id, _) | Filter::ErrorDetails(id, _) => out.push(*id),
             other => out.extend(other.single_label()),
         }

@@ -325,6 +325,8 @@ mod tests {
         lower_regex(Regex::new(text, Mode::Search).unwrap(), false)
     }
 
+    /// Lowers a regex and renders the result. `=text` is a substring search. `~` is a regex search, followed
+    /// by its required clauses, with spaces between clauses and `|` between the literals of one clause.
     fn lowered(text: &str) -> String {
         fn render(f: &LineFilter) -> String {
             let needles = |n: &[Vec<Needle>]| {

@@ -139,7 +139,9 @@ impl Parser {
                 for (name, path) in paths {
                     let Some(value) = fields.at_path(state.names.name(*name), path) else { continue };
                     let (value, label) = (value?, state.parsed_name(*name));
-                    // A null and a missing key are both stored as null, but differ if the name is taken.
+                    // The column holds null both for a JSON null and for a missing key. Either normally sets
+                    // the label to the empty string. If the entry already has a label of this name, however,
+                    // only a JSON null sets anything, and only the line can tell the two apart.
                     if value.is_none() && (label != *name || state.get(label).is_some()) {
                         return Err(NeedsLine);
                     }
@@ -364,7 +366,8 @@ fn find_path<'d>(data: &'d [u8], steps: &[Step]) -> Result<Option<(&'d [u8], Kin
                 Ok(Visit::Continue)
             });
             match result {
-                // The malformed value may be the requested one.
+                // The scanner fails on a malformed value before it reports the key, so that key may be the
+                // requested one.
                 Err(e @ "Unknown value type") if found.is_none() => return Err(e),
                 _ => found,
             }

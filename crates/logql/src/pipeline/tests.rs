@@ -4,7 +4,8 @@ use super::*;
 use crate::ast::Expr;
 use crate::plan::LogQuery;
 
-/// Runs a line through a query and formats the resulting line and labels. `None` means it was dropped.
+/// Runs a line of the stream `{app="a", pod="p"}` through a query, ignoring the query's selector. Returns
+/// `<line> <stream labels> <parsed labels>`, or `None` if the line is dropped.
 fn run(query: &str, line: &str, metadata: &[(&str, &str)]) -> Option<String> {
     let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("expected a log query") };
     let query = LogQuery::compile(&log);
@@ -233,6 +234,7 @@ fn line_filters_see_decolorized_line() {
     assert_eq!(run(r#"{a="b"} | decolorize |= "31m""#, red, &[]), None);
 }
 
+/// Asserts that `line` passes `stages` if `expected` is `true`, and that it is dropped otherwise.
 #[track_caller]
 fn assert_passes(stages: &str, line: &str, expected: bool) {
     assert_eq!(run(&format!(r#"{{a="b"}} {stages}"#), line, &[]).is_some(), expected, "{stages} over {line}");

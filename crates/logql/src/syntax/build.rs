@@ -361,6 +361,8 @@ impl<'a> AstBuilder<'a> {
                 0.0
             })
         });
+        // Only `approx_count_distinct` takes a label argument. The AST represents it as an `unwrap` that
+        // hashes the label's values.
         let unwrap =
             label.map(|label| Unwrap { label, conversion: Conversion::Hash, filters: vec![] }).or(unwrap);
         let range = RangeAggregation { function, parameter, log, unwrap, interval, offset, grouping };

@@ -40,6 +40,7 @@ fn operator_precedence_matches_promql() {
 
 #[test]
 fn errors_report_position() {
+    // The messages are Loki's. It reports line 0 for some tokens, such as ranges.
     assert_parse_error("", "parse error : syntax error: unexpected $end");
     assert_parse_error(
         "{app='a'}",
@@ -73,6 +74,7 @@ fn parse_selector_accepts_only_matchers() {
     assert_eq!(parse_selector(r#"{a="b"}"#, strict, false).unwrap().matchers.len(), 1);
     let e = parse_selector(r#"{a="b"} |= "x""#, strict, false).unwrap_err();
     assert_eq!(e.to_string(), "only label matchers are supported");
+    // The last argument is `allow_empty`, which permits `{}` in strict mode.
     assert!(parse_selector("{}", strict, false).is_err());
     assert!(parse_selector("{}", strict, true).is_ok());
 }

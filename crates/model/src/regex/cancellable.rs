@@ -62,8 +62,11 @@ impl CancellableSearch {
         self.search(haystack, |_| None, true)
     }
 
-    /// Runs the DFA until `decide` returns a result for a tagged state. At the end of the haystack, returns
-    /// whether the final state matches. If `bounded`, returns instead whether the end was reached within
+    /// Runs the DFA over `haystack`, and stops early if `decide` returns a result. `decide` sees only the
+    /// special states, such as match states, which `regex-automata` calls *tagged*.
+    ///
+    /// Otherwise, the result depends on `bounded`. If it is `false`, the result is whether the final state
+    /// matches. If it is `true`, the result is whether the search reached the end of the haystack within
     /// [`MAX_CACHE_CLEARS`] cache clears.
     fn search(&self, haystack: &[u8], decide: impl Fn(LazyStateID) -> Option<bool>, bounded: bool) -> bool {
         let cancellation = Cancellation::current();

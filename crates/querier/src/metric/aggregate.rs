@@ -20,6 +20,7 @@ use crate::planner::check_fields;
 use crate::removals::BlockDeleteFilter;
 use crate::select::{RowFilter, SelectedRows};
 
+/// Computes one range aggregation (`leaf`) of a query. `observer` accumulates the rows into its result.
 struct Aggregate {
     leaf: Arc<RangeLeaf>,
     filter: Arc<RowFilter>,
@@ -90,7 +91,8 @@ impl Aggregate {
         if let Err(reason) = &coverage {
             stats.explain.reject(Step::Columns, reason);
         }
-        // After a column filter, only the pages of the remaining rows are fetched.
+        // If there are column filters, lines are not fetched yet. The unit is queued again once the filters
+        // have run, and then fetches only the pages of the rows that passed.
         let has_lines = filters.is_empty() && (coverage.is_err() || self.filters_lines(&rows));
         let mut unit =
             self.unit(block, group, rows, Stage { filters, uses_columns: projection.is_ok(), has_lines })?;
@@ -116,8 +118,9 @@ impl Aggregate {
         Ok(Unit { group, rows, ranges, stage })
     }
 
-    /// Queues a unit that needs its lines. At the back of the queue it is fetched together with others, but
-    /// runs out of row order, so an order-sensitive aggregation puts it at the front.
+    /// Queues a unit again so that its lines are fetched. It normally goes to the back, where it shares a
+    /// fetch with other units. That changes the order in which rows are aggregated, so for an order-sensitive
+    /// function it goes to the front instead.
     fn requeue(&self, queue: &mut Queue<Stage>, unit: Unit<Stage>) {
         if self.leaf.needs_timestamps() { queue.push_front(unit) } else { queue.push_back(unit) }
     }
@@ -269,6 +272,8 @@ impl Operator for Aggregate {
             block.check(scan.decoder.read_line_lengths(&rows, base, &mut batch.line_lengths))?;
         }
         let indexes = if stage.uses_columns { rows.to_indexes(base) } else { Vec::new() };
+        // Despite its type name, `groups` is unrelated to Parquet row groups. It groups the rows that have
+        // equal column values, so that they are aggregated together.
         let mut groups = stage.uses_columns.then(|| leaf.group_rows(&batch, &indexes)).flatten();
         if let Some(mut groups) = groups.take_if(|_| !reads_lines_first) {
             rows = self.observe_columns(&mut groups, base, &rows, &indexes, scan)?;

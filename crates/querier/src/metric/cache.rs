@@ -22,6 +22,9 @@ pub(super) struct BlockInput<'a> {
 }
 
 /// How the results cache serves one block's partial aggregate.
+///
+/// A cached aggregate covers the whole block, so that queries over other time ranges can reuse it. The
+/// `StepAlignment` maps its steps to those of the current query.
 pub(super) enum CacheUse {
     /// Use the cached aggregate.
     Hit(BlockAggregate, StepAlignment),
@@ -95,7 +98,8 @@ impl Aggregation<'_> {
     /// Decides how one block uses the cache, and records the cost if it is scanned only in part.
     async fn lookup_cache(&self, block: &BlockRef, key: CacheKey, alignment: StepAlignment) -> CacheUse {
         let scanned = match self.querier.results.get(&key).await {
-            // The failing entry may be outside the query's time range.
+            // An entry of the block has a pipeline error, which must fail the query only if the entry is in
+            // the query's time range. The cached aggregate cannot tell, so that range is scanned.
             Some(CachedResult::Block(aggregate)) if aggregate.has_error && !alignment.covers_block => {
                 return CacheUse::Bypass;
             }
@@ -112,9 +116,11 @@ impl Aggregation<'_> {
         CacheUse::Bypass
     }
 
-    /// After a failure, marks blocks so that they are no longer scanned beyond the query's time range to fill
-    /// the cache. Returns `false` if `inputs` has no such block. The mark is a scanned fraction of negative
-    /// infinity, which never adds up to 1.
+    /// Stops queries from scanning `inputs` beyond their own time range just to fill the cache. The caller
+    /// uses this after a failure, which an entry outside that range may have caused. Returns `false` if none
+    /// of `inputs` was to be scanned in this way.
+    ///
+    /// Each such block gets a scanned fraction of negative infinity, so partial scans never bring it up to 1.
     pub(super) async fn disable_speculative_fills(&self, inputs: &[BlockInput<'_>]) -> bool {
         let mut any = false;
         for input in inputs {

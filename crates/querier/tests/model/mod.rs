@@ -40,7 +40,7 @@ pub(crate) struct Entry {
 /// The output of one flush or compaction.
 #[derive(Clone)]
 pub(crate) struct Run {
-    /// In storage order.
+    /// Sorted by stream and timestamp, as in a block.
     pub(crate) entries: Vec<Entry>,
     pub(crate) blocks: Vec<Arc<BlockEntry>>,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Table {
     catalog: Arc<Catalog>,
     /// In arrival order.
     pub(crate) runs: Vec<Run>,
-    /// The number of flushes. It also serves as the time at which the next one was received.
+    /// The number of flushes. It also serves as a clock: the block of the nth flush is received at second n.
     flushes: i64,
 }
 
@@ -95,6 +95,9 @@ impl Table {
     }
 
     /// Writes a block. Entries of a stream with equal timestamps keep their order.
+    ///
+    /// `fields` selects the `json` and `logfmt` fields that are stored as columns. Delete requests are
+    /// numbered by *generation*, and those up to `delete_generation` count as already applied to the block.
     pub(crate) async fn flush_with(
         &mut self,
         entries: impl IntoIterator<Item = Entry>,
@@ -318,7 +321,8 @@ pub(crate) fn compile_metric(query: &str) -> MetricQuery {
     MetricQuery::compile(&expr).unwrap()
 }
 
-/// Evaluates a metric query on the lines of `entries`.
+/// Evaluates a metric query on the lines of `entries`. Each *leaf* is one of the query's range aggregations,
+/// and its *observer* accumulates the entries.
 pub(crate) fn scan_metric(entries: &[&Entry], query: &MetricQuery, steps: Steps) -> Result<Samples> {
     let mut partials = Vec::new();
     for leaf in query.leaves() {

@@ -77,9 +77,11 @@ const ODD_PAIRS: &[&str] = &[
 
 pub(crate) struct Generator {
     pub(crate) rng: Rng,
-    /// The percentage of lines and values that are irregular. Clean data takes other paths, so it is often 0.
+    /// The percentage of lines and values that are irregular. It is often 0, because the querier has fast
+    /// paths that only regular data exercises.
     odd_percent: u32,
-    /// Whether most entries have a name of their own, which exceeds the limits on the number of names.
+    /// Whether entries get metadata and field names that no other entry has. A block then has more distinct
+    /// names than its writer keeps track of.
     has_unique_names: bool,
     /// Lines and trace IDs that were generated, for filters to search.
     lines: Vec<String>,
@@ -115,6 +117,7 @@ impl Generator {
         for flush in 0..flushes {
             let entries = self.batch(flush, flushes, &written, late_percent);
             written.extend_from_slice(&entries);
+            // With `generation` 1, the block is marked as having the first delete request already applied.
             let (options, fields, generation) = (self.block_options(), self.fields(), self.pick(&[0, 0, 1]));
             table.flush_with(entries, &options, fields, generation).await;
             if self.chance(35) {
@@ -145,7 +148,8 @@ impl Generator {
         let count = self.pick(&[3, 60, 250, 600]);
         let mut entries = self.entries(count, range);
         if !written.is_empty() && self.chance(late_percent) {
-            // A replica has a stretch of the same entries. Late entries collide with earlier timestamps.
+            // Repeat some entries that were already written, as the flush of another replica would. Then add
+            // late entries, which have the stream and timestamp of an earlier entry but a new line.
             let (first, copies) = (self.rng.usize(..written.len()), self.pick(&[0, 1, 30, 100]));
             entries.extend(written[first..].iter().take(copies).cloned());
             for _ in 0..self.pick(&[1, 2, 20]) {
@@ -165,6 +169,8 @@ impl Generator {
         }
     }
 
+    /// Returns random settings for which `json` and `logfmt` fields a block stores as columns, or `None` for
+    /// a block without such columns.
     pub(crate) fn fields(&mut self) -> Option<FieldOptions> {
         let mut names =
             |percent| NAMES.iter().filter(|_| self.chance(percent)).map(|n| n.to_string()).collect();
@@ -477,7 +483,7 @@ impl Generator {
         let (grouping, outer) =
             (self.grouping(), self.pick(&["sum", "sum", "sum", "sum", "max", "min", "count"]));
         if self.chance(15) {
-            // A rollup can serve these queries.
+            // These queries can be answered from a block's rollup, its pre-aggregated counts.
             let (name, function) = (self.pick(&["app", "pod", "level"]), self.pick(&["rate", "bytes_rate"]));
             return format!(r#"sum by ({name}) ({function}({{app=~".+"}} {range}))"#);
         }

@@ -36,6 +36,8 @@ fn origin_at(min_received: i64, delete_generation: u64) -> BlockOrigin {
     BlockOrigin { min_received, max_received: min_received + 5, delete_generation, ..BlockOrigin::default() }
 }
 
+/// Builds a delete request that version `generation` of the delete list added. It deletes the entries in
+/// `range` that match `query` and were received up to the Unix second `accepted`.
 fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> CompiledDelete {
     let range = TimeRange::new(range.0, range.1);
     CompiledDelete::compile(DeleteRule { generation, accepted, range, query: query.into() }).unwrap()
@@ -63,6 +65,7 @@ fn drops_block_only_if_delete_covers_it() {
     assert_eq!(verdict("{}", (21, 30)), Verdict::Keep);
 }
 
+/// A request is *due* on a block if it may match the block's entries and has not been applied to it yet.
 #[test]
 fn delete_is_not_due_on_processed_or_later_blocks() {
     let removals = rules_with(vec![delete(3, 100, (0, 30), "{}"), delete(5, 40, (0, 30), "{}")]);
@@ -118,7 +121,9 @@ fn size_limit_drops_oldest_blocks() {
         blocks.iter().filter(|b| removals.block_verdict(b) == Verdict::Drop).count()
     };
     // A block that is partly within the limit is kept, however small the limit.
+    // The five blocks have 100 bytes each, and a limit of 0 means no limit.
     assert_eq!([0, 500, 401, 400, 300, 250, 1].map(dropped_count), [0, 0, 0, 1, 2, 2, 4]);
+    // Blocks that end at the same time are kept or dropped together, so none of these is dropped.
     let tied: Vec<_> = (0..3).map(|i| block(&["a"], (i, 9), origin_at(1, 0), 100)).collect();
     assert!(RemovalRules::default().with_size_limit(tied.iter(), 1).is_empty());
     // Applying the limit again drops nothing.
@@ -145,7 +150,13 @@ fn model_block() -> impl Strategy<Value = ModelBlock> {
 }
 
 proptest! {
-    /// Merging blocks with the same merge key does not change which rows queries see.
+    /// Merging blocks with the same merge key does not change which rows queries see. For each pending delete
+    /// request, the *merge key* records whether the request has been applied to the block, and if not,
+    /// whether the block was received before or after it.
+    ///
+    /// Each of `rules` is a delete request: the app that it selects (`None` for all), the start and length of
+    /// its time range, and the second at which it was accepted. The merge applies the requests up to
+    /// `applied_generation`, and the others remain pending.
     #[test]
     fn merge_preserves_visible_rows(
         models in prop::collection::vec(model_block(), 2..4),
@@ -167,6 +178,8 @@ proptest! {
         let inherited = blocks.iter().map(|b| b.origin.delete_generation).min().unwrap();
         let generation = applied_generation.max(inherited);
         let min = models.iter().map(|m| m.2).min().unwrap();
+        // Returns whether request number `generation` deletes the entry of `app` at `time` from a block that
+        // was first received at `min` and already has the requests up to `deletes` applied.
         let is_deleted_by = |generation: u64, min: i64, deletes: u64, app: usize, time: i64| {
             let (rule_app, (start, length), accepted) = &rules[generation as usize - 1];
             generation > deletes && min <= *accepted && rule_app.is_none_or(|o| o == app)

@@ -1,4 +1,7 @@
 //! Tests of delete lists under concurrent updates and crashes.
+//!
+//! A delete list holds a tenant's delete requests. A writer stores each version (*generation*) as a new file,
+//! and then commits the generation to the Delta log.
 
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -69,7 +72,9 @@ async fn concurrent_updates_lose_no_requests() {
     assert_eq!(found, (0..12).map(|i| format!("{i:02}")).collect::<Vec<_>>());
 }
 
-/// The client got no response, and entries from before and after the request may already share blocks.
+/// A list whose writer crashed before the commit must never take effect. Its request was not acknowledged,
+/// and blocks written since then may mix entries from before and after the request, so applying it late would
+/// delete both.
 #[tokio::test]
 async fn ignores_uncommitted_list() {
     let store = Arc::new(InMemory::new());
@@ -86,11 +91,13 @@ async fn ignores_uncommitted_list() {
     assert_eq!(ids(&lists).await, ["a"]);
     add(&lists, "b").await.unwrap();
     assert_eq!(ids(&lists).await, ["a", "b"]);
-    // A writer that was only slow gets a conflict.
+    // If one of those writers had only been slow, its late commit would fail, because the list that it was
+    // based on is no longer current.
     let stale = lists.catalog().commit_deletes(&tenant(), next.generation, uncommitted.generation).await;
     assert!(matches!(stale, Err(table::Error::Conflict { .. })), "{stale:?}");
     let snapshot = lists.catalog().snapshot(&tenant()).await.unwrap();
     let loaded = lists.for_snapshot(&tenant(), &snapshot).await.unwrap().unwrap();
+    // `b` has generation 4, because the uncommitted files occupy 2 and 3.
     assert_eq!(loaded.list.requests.iter().map(|r| r.generation).collect::<Vec<_>>(), [1, 4]);
 }
 
@@ -112,8 +119,11 @@ async fn vacuums_superseded_lists() {
     for i in 0..4 {
         add(&lists, &i.to_string()).await.unwrap();
     }
+    // Generation 4 is current. Vacuum deletes only the lists that were superseded before the Unix second in
+    // the last argument.
     lists.catalog().vacuum_delete_lists(&tenant(), 4, 0).await.unwrap();
     assert!(store.get(&location(1)).await.is_ok(), "a recently superseded list must be kept");
+    // Each list is stored twice, and vacuum restores a lost copy of the current one.
     store.delete(&location(4)).await.unwrap();
     lists.catalog().vacuum_delete_lists(&tenant(), 4, i64::MAX).await.unwrap();
     assert!(store.get(&location(3)).await.is_err());
@@ -124,6 +134,7 @@ async fn vacuums_superseded_lists() {
 async fn reports_missing_or_corrupt_list() {
     let store = Arc::new(InMemory::new());
     let lists = open_lists(&store);
+    // Advance from generation 0 to 3 without storing a list.
     lists.catalog().commit_deletes(&tenant(), 0, 3).await.unwrap();
     let snapshot = lists.catalog().snapshot(&tenant()).await.unwrap();
     let error = lists.for_snapshot(&tenant(), &snapshot).await.unwrap_err();

@@ -1,4 +1,8 @@
-//! Tests of the transitions between generations (versions) of a delete list.
+//! Tests of changes to a delete list, which holds a tenant's delete requests.
+//!
+//! Each change produces a new list with the next version number, its *generation*. A request records the
+//! generation that added it, and becomes *final* once it can no longer be cancelled. The last argument of
+//! `with_request` and `with_processed` is the current time.
 
 use super::*;
 
@@ -10,6 +14,7 @@ fn request(id: &str, created: Timestamp) -> DeleteRequest {
     DeleteRequest { id: id.into(), query, start: 0, end: 9, created, generation: 0, processed: None }
 }
 
+/// Builds a list by adding requests in order, each given as its ID and the time at which it is created.
 fn list(requests: &[(&str, Timestamp)]) -> DeleteList {
     let add = |list: DeleteList, (id, at): &(&str, Timestamp)| {
         list.with_request(request(id, *at), *at).unwrap().unwrap()
@@ -23,6 +28,7 @@ fn each_change_increments_generation() {
     assert_eq!(list.generation, 2);
     assert_eq!(list.requests.iter().map(|r| r.generation).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(list.with_request(request("a", 3), 3).unwrap(), None, "duplicate ID");
+    // Cancel `a` without `force` at time 3. The closure reports that its processing has not started.
     let cancelled = list.without_request("a", false, 3, |_| false).unwrap();
     assert_eq!((cancelled.generation, cancelled.requests.len()), (3, 1));
     let bytes = serde_json::to_vec(&cancelled).unwrap();
@@ -32,12 +38,14 @@ fn each_change_increments_generation() {
 #[test]
 fn allows_cancellation_until_processed() {
     let list = list(&[("a", 1), ("b", 2)]);
+    // Tries to cancel a request. `has_started` says whether the request is already partly processed.
     let error_message = |list: &DeleteList, id: &str, force, has_started: bool| {
         list.without_request(id, force, 5, |_| has_started).unwrap_err().message
     };
     assert_eq!(error_message(&list, "c", true, false), "could not find delete request with given id");
     let message = error_message(&list, "a", false, true);
     assert!(message.starts_with("Unable to cancel partially completed delete request."));
+    // With `force`, even a partly processed request can be cancelled.
     assert!(list.without_request("a", true, 5, |_| true).is_ok());
     let processed = list.with_processed(&["a".into()], 7).unwrap();
     let message = error_message(&processed, "a", true, false);
@@ -48,6 +56,8 @@ fn allows_cancellation_until_processed() {
 #[test]
 fn final_prefix_stops_at_cancellable_request() {
     let list = list(&[("a", 0), ("b", DAY), ("c", DAY / 2)]);
+    // Returns the number of leading requests that are final, and the highest generation up to which all
+    // requests are final.
     let final_prefix = |now| {
         let (requests, generation) = list.final_prefix(now, CANCEL_PERIOD);
         (requests.len(), generation)
@@ -56,7 +66,10 @@ fn final_prefix_stops_at_cancellable_request() {
     assert_eq!(final_prefix(DAY), (1, 1));
     assert_eq!(final_prefix(DAY * 3 / 2), (1, 1), "c is final, but the earlier b is not");
     assert_eq!(final_prefix(2 * DAY), (3, 3));
+    // Without a cancel period, `a` (generation 1) is final as soon as it is created.
     assert_eq!(list.final_prefix(0, Duration::ZERO).1, 1);
+    // Marking `a` as processed creates generation 4, which adds no request. Once all requests are final,
+    // `final_prefix` reports this generation rather than that of the last request.
     let processed = list.with_processed(&["a".into()], DAY).unwrap();
     assert_eq!(processed.final_prefix(DAY, CANCEL_PERIOD).1, 1);
     let (_, generation) = processed.final_prefix(2 * DAY, CANCEL_PERIOD);
@@ -66,12 +79,14 @@ fn final_prefix_stops_at_cancellable_request() {
 #[test]
 fn purges_processed_requests_after_retention() {
     let list = list(&[("a", SECOND), ("b", 2 * SECOND)]).with_processed(&["a".into()], 3 * SECOND).unwrap();
+    // A processed request stays in the list for 35 days. The first change after that purges it.
     let later = 3 * SECOND + 35 * DAY;
     let kept = list.with_request(request("c", later), later).unwrap().unwrap();
     assert!(kept.find("a").is_some());
     assert_eq!(kept.forgotten, 0);
     let purged = list.with_request(request("c", later + 1), later + 1).unwrap().unwrap();
     assert_eq!(purged.requests.iter().map(|r| r.id.as_str()).collect::<Vec<_>>(), ["b", "c"]);
+    // `forgotten` is the Unix second at which the newest purged request, here `a`, was created.
     assert_eq!(purged.forgotten, 1);
 }
 

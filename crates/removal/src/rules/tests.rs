@@ -1,4 +1,9 @@
 //! Tests of stream and row verdicts, by example and against a naive per-row model.
+//!
+//! A verdict says whether to keep all entries of a stream, to drop them all, or to check each row. The last
+//! two arguments of `stream_verdict` are the stream's oldest and newest timestamps. A delete request only
+//! applies to entries that were received no later than the second in which it was accepted. A *cutoff* is the
+//! time before which entries have expired under retention.
 
 use proptest::prelude::*;
 use skald_model::limits::StreamRetention;
@@ -15,8 +20,8 @@ use crate::delete_filter::{DeleteFilter, Entry};
 use crate::rows::estimate_remaining;
 use crate::source::EntrySource;
 
-/// Compiles a request that was added in version `generation` of the delete list, in the Unix second
-/// `accepted`.
+/// Compiles a request that deletes the timestamps in `range.0..range.1`. It was added in version `generation`
+/// of the tenant's list of delete requests, and accepted in the Unix second `accepted`.
 fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> CompiledDelete {
     let range = TimeRange::new(range.0, range.1);
     CompiledDelete::compile(DeleteRule { generation, accepted, range, query: query.into() }).unwrap()
@@ -40,11 +45,14 @@ fn labels(app: &str) -> Labels {
     Labels::from_pairs([("app", app)])
 }
 
+/// A block that was received in second 5, and to which no delete request has been applied yet.
 const BLOCK: EntrySource = EntrySource::Block { delete_generation: 0, min_received: 5 };
 
 #[test]
 fn delete_applies_only_to_earlier_entries() {
     let removals = rules_with(vec![delete(3, 10, (0, 100), r#"{app="a"}"#)]);
+    // The request has generation 3 and was accepted in second 10. It covers the stream's timestamps, 20 to
+    // 30, so only the source of the entries decides the verdict.
     let verdict = |source| removals.stream_verdict(&source, labels("a").as_ref(), 20, 30);
     let block =
         |delete_generation, min_received| verdict(EntrySource::Block { delete_generation, min_received });
@@ -63,6 +71,7 @@ fn delete_applies_only_to_earlier_entries() {
 
 #[test]
 fn hash_ignores_irrelevant_rules() {
+    // The hash is for a block with the timestamps 100 to 200.
     let hash = |rules: &RemovalRules| {
         let mut state = std::hash::DefaultHasher::new();
         rules.hash_relevant(&BLOCK, 100, 200, &mut state);
@@ -154,6 +163,11 @@ fn filters_on_line_labels_and_metadata() {
 
 #[test]
 fn removal_keys_require_indexable_line_filters() {
+    // Removal keys are search keys for a block's line index. Every removed line must match one of them, so
+    // there are none if a line can be removed without containing a known text.
+    //
+    // The closure counts the keys for a stream with the timestamps 20 to 30. There is one request for each of
+    // `queries`, and another that removes every line in `removed_range`.
     let key_count = |queries: &[&str], removed_range: (i64, i64)| {
         let mut deletes: Vec<_> = queries.iter().map(|q| delete(3, 10, (0, 100), q)).collect();
         deletes.push(delete(3, 10, removed_range, r#"{app="a"}"#));
@@ -187,6 +201,8 @@ fn rejects_non_log_queries() {
 
 #[test]
 fn spec_contains_only_rules_in_query_range() {
+    // The spec is the form in which rules are sent to other processes. The shortest retention period that a
+    // stream may have is one day.
     let day = MIN_STREAM_PERIOD;
     let limits = Limits {
         retention_period: 3 * day,
@@ -223,9 +239,12 @@ fn estimate_is_proportional_to_time() {
 
 #[derive(Clone, Debug)]
 struct ModelRow {
+    /// An index into `APPS`.
     app: usize,
     time: i64,
+    /// The Unix second in which the row was received.
     received: i64,
+    /// An index into `LINES`.
     line: usize,
 }
 
@@ -234,7 +253,9 @@ const LINES: [&str; 3] = ["plain", "with secret", r#"{"user":"eve"}"#];
 
 #[derive(Clone, Debug)]
 struct ModelDelete {
+    /// The index into `APPS` that the selector matches, or `None` to match every stream.
     app: Option<usize>,
+    /// The index into `LINES` that the filter matches, or `None` for no filter.
     line: Option<usize>,
     range: (i64, i64),
     accepted: i64,
@@ -277,7 +298,8 @@ fn rules() -> impl Strategy<Value = Vec<ModelDelete>> {
     prop::collection::vec(rule, 0..4)
 }
 
-/// Returns `true` if the line indexes of a block with only this line do not prune it.
+/// Writes a block that contains only `line`, and returns `true` if its line indexes report that the line may
+/// match `keys`.
 fn may_match(line: &[u8], keys: &LineIndexKeys) -> bool {
     let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
     writer.begin_stream(&labels("a"), StreamId(1)).unwrap();
@@ -346,5 +368,6 @@ fn rules_with_cutoff_are_not_empty() {
     assert!(RemovalRules::default().to_spec().is_none());
     let retention =
         Retention::from_limits(&Limits { retention_period: SECOND, ..Limits::default() }).unwrap();
+    // The rules have no delete requests (generation 0), and retention is evaluated at time 0.
     assert!(!RemovalRules::new(0, Arc::default(), &retention, 0).is_empty());
 }

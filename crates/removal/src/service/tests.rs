@@ -1,4 +1,7 @@
 //! Tests of the delete request service on an in-memory object store.
+//!
+//! The *generation* is the version of a tenant's list of delete requests, and increases with every change. A
+//! block's `delete_generation` is the generation up to which requests have been applied to it.
 
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
@@ -13,6 +16,7 @@ use skald_storage::table::{
 use super::*;
 
 const CANCEL_PERIOD: Duration = Duration::from_secs(3600);
+/// How long after its cancel period a request waits for flushes that started without seeing it.
 const FLUSH_DRAIN_TIME: Duration = Duration::from_secs(60);
 const CREATED: i64 = 1000 * SECOND;
 
@@ -47,6 +51,7 @@ impl Fixture {
         statuses.into_iter().find(|s| s.id == id).unwrap().progress
     }
 
+    /// Returns the IDs of the requests that are fully applied, but not yet marked as processed.
     async fn completed(&self) -> Vec<String> {
         let now = self.clock.now();
         let snapshot = self.catalog.snapshot(&tenant()).await.unwrap();
@@ -55,6 +60,7 @@ impl Fixture {
     }
 }
 
+/// Describes a block of `size` bytes with entries of `{app="a"}`, received before any request.
 fn block(name: &str, size: u64, delete_generation: u64) -> NewBlock {
     let summary = BlockSummary {
         rows: 10,
@@ -80,6 +86,7 @@ async fn request_progresses_from_received_to_processed() {
     let id = fixture.add(r#"{app="a"}"#, 0, 10 * SECOND).await.unwrap();
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Received);
     assert_eq!(fixture.service.generation(&tenant()).await.unwrap(), 1);
+    // The cancel period ends.
     fixture.clock.set(CREATED + 3600 * SECOND);
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Received, "no block is rewritten yet");
 
@@ -93,13 +100,14 @@ async fn request_progresses_from_received_to_processed() {
     let base = fixture.catalog.snapshot(&tenant()).await.unwrap();
     let commit = rewrite(base, "one", block("one-d", 300, 1));
     let base = fixture.catalog.commit_rewrite(&tenant(), &commit).await.unwrap();
+    // Progress is weighted by size, and the rewritten block has 300 of the 400 bytes.
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Percent(75));
     let error = fixture.service.cancel(&tenant(), &id, false).await.unwrap_err();
     assert!(error.message.starts_with("Unable to cancel partially completed"), "{error}");
     let rewrite = rewrite(base.snapshot, "two", block("two-d", 100, 1));
     fixture.catalog.commit_rewrite(&tenant(), &rewrite).await.unwrap();
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Processed, "all blocks are rewritten");
-    // A flush may still be in flight.
+    // A flush may still be in flight, so the request only completes once the drain time has passed too.
     assert_eq!(fixture.completed().await, [] as [String; 0]);
     fixture.clock.set(CREATED + 3660 * SECOND);
     let ids = fixture.completed().await;
@@ -107,6 +115,7 @@ async fn request_progresses_from_received_to_processed() {
     fixture.lists.mark_processed(&tenant(), &ids, fixture.clock.now()).await.unwrap();
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Processed);
     assert_eq!(fixture.completed().await, [] as [String; 0]);
+    // Even with `force` set, a processed request cannot be cancelled.
     let error = fixture.service.cancel(&tenant(), &id, true).await.unwrap_err();
     assert!(error.message.contains("already processed is not allowed"), "{error}");
 }
@@ -115,6 +124,7 @@ async fn request_progresses_from_received_to_processed() {
 async fn request_without_matches_completes_after_drain_time() {
     let fixture = fixture();
     let id = fixture.add(r#"{app="nobody"}"#, 0, 10).await.unwrap();
+    // The cancel period and the drain time add up to 3660 seconds.
     fixture.clock.set(CREATED + 3659 * SECOND);
     assert_eq!(fixture.completed().await, [] as [String; 0]);
     fixture.clock.set(CREATED + 3660 * SECOND);
@@ -133,8 +143,8 @@ async fn cancel_removes_request() {
     assert_eq!(&*error.message, "could not find delete request with given id");
 }
 
-/// A request applies to all entries received in its second, so pushes after the response must fall into a
-/// later one.
+/// A request deletes entries that are received up to the end of the second in which it was accepted. The
+/// service delays its response until the next second, so that later pushes are not affected.
 #[tokio::test(start_paused = true)]
 async fn add_responds_in_next_second() {
     let fixture = fixture();

@@ -205,6 +205,7 @@ pub(super) async fn receive_strings(stream: Streaming<proto::StringChunk>) -> Gr
 
 pub(super) fn chunk_query_response(response: QueryResponse) -> Box<dyn Iterator<Item = QueryChunk> + Send> {
     let QueryResponse { data, stats, warnings, memory } = response;
+    // The statistics and warnings are only sent with the last chunk.
     let trailer = QueryChunk { stats: Some(convert::stats_to_proto(&stats)), warnings, ..Default::default() };
     let chunks: Box<dyn Iterator<Item = QueryChunk> + Send> = match data {
         QueryData::Streams(entries) => {
@@ -224,12 +225,15 @@ pub(super) fn chunk_query_response(response: QueryResponse) -> Box<dyn Iterator<
             chunk_series(ResultKind::Scalar, vec![Series { labels, samples: vec![(time, value)] }], trailer)
         }
     };
+    // Move the response's memory reservation into the iterator, so that the memory stays accounted for until
+    // the response has been sent.
     Box::new(chunks.inspect(move |_| {
         let _held_until_sent = &memory;
     }))
 }
 
-/// Never splits a series, which has at most a few tens of thousands of steps.
+/// Splits `series` into chunks, followed by `trailer`. A single series is never split, because it has at most
+/// a few tens of thousands of samples.
 fn chunk_series(
     kind: ResultKind,
     series: Vec<Series>,

@@ -76,8 +76,9 @@ pub(super) fn ids_from_proto<C: FromIterator<StreamId>>(ids: &[u64]) -> C {
     ids.iter().copied().map(StreamId).collect()
 }
 
-/// Encodes the entry count (8 bytes) and the sum of the entry hashes (16), little-endian. The digest of an
-/// empty set takes no bytes.
+/// Encodes a digest, which summarizes a set of entries so that two sources can be compared. The encoding is
+/// the entry count (8 bytes) and the sum of the entry hashes (16), little-endian. The digest of an empty set
+/// takes no bytes.
 fn encode_digest(digest: &Digest) -> bytes::Bytes {
     match digest.count {
         0 => bytes::Bytes::new(),
@@ -259,7 +260,8 @@ pub(super) fn stats_from_proto(s: &proto::QueryStats) -> QueryStats {
     let cache = |c: Option<proto::CacheStats>| {
         c.map(|c| CacheStats { requested: c.requested, found: c.found }).unwrap_or_default()
     };
-    // A step is a stage of query execution in EXPLAIN. Those that only a newer peer knows are skipped.
+    // A step is a stage of query execution, as shown by EXPLAIN, and a rejection says why a query could not
+    // use a step. A newer peer may report steps that this version does not know, and those are skipped.
     let parse_step = |name: &str| Step::ALL.into_iter().find(|step| step.name() == name);
     let step = |&proto::StepStats { ref step, blocks, pages, rows, bytes, seconds }: &_| {
         Some((parse_step(step)?, StepStats { blocks, pages, rows, bytes, seconds }))

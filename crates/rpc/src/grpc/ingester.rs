@@ -48,7 +48,8 @@ impl Ingester for IngesterClient {
     async fn push(&self, push: IngesterPush) -> Result<()> {
         let deadline = self.connection.config.remote_timeout;
         let IngesterPush { tenant, stamp, batch, write_through } = push;
-        // The stamp is the push's ID and receive time. `partial` is not sent, because the ingester sets it.
+        // The stamp is the push's ID and receive time. Its `partial` flag says that the ingester rejected
+        // some of the entries, so only the ingester sets it, and it is not sent.
         let PushStamp { origin, sequence, second, partial: _, imported } = stamp;
         let message = proto::IngesterPushRequest {
             tenant: tenant.as_str().to_owned(),
@@ -59,7 +60,8 @@ impl Ingester for IngesterClient {
         let mut client = self.client.clone();
         let req = request_with_deadline(message, deadline);
         let response = self.connection.call("push", deadline, client.push(req)).await?;
-        // An older ingester ignores the request to commit to the table first, and leaves `written` unset.
+        // `write_through` asks the ingester to commit the entries to the table before it responds. An older
+        // ingester ignores the flag, which the client detects because `written` is unset.
         if write_through && !response.into_inner().written {
             return Err(Error::unavailable("ingester version does not support write-through"));
         }

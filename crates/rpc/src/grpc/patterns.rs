@@ -45,6 +45,7 @@ pub(super) fn chunk_patterns(series: Vec<PatternSeries>) -> impl Iterator<Item =
         let (seconds, counts) = s.samples.into_iter().unzip();
         proto::PatternSeries { pattern: s.pattern, level: s.level, seconds, counts }
     };
+    // The constants roughly estimate the encoded bytes per sample and per series.
     split_by_size(series, |s: &PatternSeries| s.pattern.len() + s.samples.len() * 12 + 16)
         .map(move |part| proto::PatternChunk { series: part.into_iter().map(series_to_proto).collect() })
 }
@@ -59,6 +60,8 @@ pub(super) async fn receive_patterns(
     receive_list(stream, |chunk| Ok(chunk.series.into_iter().map(decode).collect())).await
 }
 
+/// Splits a list of streams, each with the number of its lines that an ingester has counted toward patterns,
+/// into response messages. A stream takes about 12 bytes.
 pub(super) fn chunk_stream_counts(
     counts: Vec<(StreamId, u64)>,
 ) -> impl Iterator<Item = proto::PatternStreams> + Send {

@@ -52,7 +52,7 @@ pub(crate) struct GroupContext {
     /// How far back missed evaluations are backfilled.
     pub(crate) outage_tolerance: i64,
     pub(crate) resend_delay: i64,
-    /// Minimum `for` duration at which a new rule looks back.
+    /// A new rule only looks back if its `for` duration is at least this long.
     pub(crate) grace_period: i64,
 }
 
@@ -83,6 +83,9 @@ impl Group {
             if hit_outage {
                 backfill.until = end;
             } else {
+                // More evaluations fall due while the group catches up after an outage. If this one was a
+                // backfill that took less than an interval, extend the window so that those are backfilled
+                // too.
                 backfill.extend(time, start..end, self.interval);
             }
         }
@@ -141,6 +144,8 @@ impl Group {
         let restore_hit_outage = self.restore_series(index, rule, evaluator, context, time).await;
         let (output, hit_outage) = self.query_with_retries(index, rule, evaluator, context, query_time).await;
         let is_new = self.state.lock().rules[index].evaluated_at.is_none();
+        // `hold_duration` is the rule's `for`. The argument of `alert_options` is the alert limit, which does
+        // not affect it.
         let should_look_back = is_new && rule.alert_options(0).hold_duration >= context.grace_period;
         let backdated = match &output {
             Ok(RuleOutput::Alerts(alerts)) if should_look_back && !alerts.is_empty() => {
@@ -193,8 +198,8 @@ impl Group {
         }
         if !notifications.is_empty() {
             // Alertmanager resolves an alert at `ends_at` unless the ruler resends it before then. As in
-            // Prometheus, that is four resend periods ahead. A backfilled evaluation counts from now, so
-            // that its alerts do not arrive expired.
+            // Prometheus, `ends_at` is four resend periods after the evaluation. For a backfilled evaluation,
+            // that may already be in the past, so the periods are counted from the current time instead.
             let now = context.clock.now();
             let sent_at = if now - time >= self.interval { now } else { time };
             let ends_at = sent_at + 4 * self.interval.max(context.resend_delay);
@@ -211,8 +216,12 @@ impl Group {
         RuleEvaluation { state_changed, hit_outage: restore_hit_outage || hit_outage, samples: count }
     }
 
-    /// Reconstructs the set of series that a previous process wrote in the rule's last evaluation, so that
-    /// series that disappear get a stale marker. Returns `true` if the query had to wait out an outage.
+    /// Reconstructs the set of series that a previous process wrote in the rule's last evaluation. The set is
+    /// not persisted, but the ruler needs it to write a stale marker for each series that disappears.
+    ///
+    /// The series of an alerting rule follow from its persisted alerts. For a recording rule, this repeats
+    /// the last evaluation's query, unless that was so long ago that Prometheus already treats the series as
+    /// stale. Returns `true` if the query had to wait out an outage.
     async fn restore_series(
         &self,
         index: usize,

@@ -187,9 +187,10 @@ impl WriteClient {
 
     /// Sends one batch.
     ///
-    /// After a crash, up to a minute of evaluations is repeated. Prometheus rejects the entire request if any
-    /// sample is out of order. In that case, the batch is split by timestamp so that the new samples are
-    /// still accepted.
+    /// A ruler that restarts after a crash repeats up to a minute of evaluations, so a batch can mix new
+    /// samples with old ones that the endpoint already has. Prometheus rejects the entire request if any
+    /// sample is out of order. In that case, the client sends each timestamp in a request of its own, so that
+    /// the new samples are still accepted.
     async fn send_batch(&self, series: &[TimeSeries]) {
         let Err(error) = self.send_with_retries(series).await else { return };
         let timestamp = |series: &TimeSeries| series.samples.first().map(|sample| sample.timestamp);
@@ -204,6 +205,8 @@ impl WriteClient {
         }
     }
 
+    /// Counts and logs rejected samples. The `sent` counter includes them, because it counts all samples that
+    /// the client has finished sending.
     fn record_rejected(&self, samples: usize, error: &Error) {
         self.counters.sent.inc_by(samples as u64);
         self.counters.failed.inc_by(samples as u64);

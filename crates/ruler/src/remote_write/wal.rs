@@ -102,7 +102,8 @@ impl Wal {
         Ok((records, position))
     }
 
-    /// Deletes the segments before `min_position`, then evicts the oldest segments that exceed `max_age` or
+    /// Deletes the segments before `min_position`, the position up to which every reader has sent its
+    /// records. Then evicts the oldest segments while they are older than `max_age` or the WAL is larger than
     /// `max_size`. Never deletes the active segment. Returns the remaining size in bytes and the unsent
     /// records that were dropped.
     pub(crate) fn truncate(
@@ -234,9 +235,12 @@ mod tests {
         }
         let wal = Wal::open(directory.path()).unwrap();
         let now = SystemTime::now();
+        // The readers have passed segment 1, so deleting it leaves 24 bytes and drops no unsent record.
         assert_eq!(wal.truncate(ends[1], now, HOUR, 1000).unwrap(), (24, vec![]));
+        // A size limit of 20 bytes evicts segment 2, although its record is unsent.
         let (size, dropped) = wal.truncate(Position { segment: 2, offset: 0 }, now, HOUR, 20).unwrap();
         assert_eq!((size, dropped), (13, vec![b"two".to_vec()]));
+        // Two hours later, segment 3 exceeds the maximum age of one hour.
         let (_, dropped) = wal.truncate(ends[1], now + 2 * HOUR, HOUR, 1000).unwrap();
         assert_eq!(dropped, [b"three"]);
     }

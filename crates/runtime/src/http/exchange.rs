@@ -238,6 +238,8 @@ impl ResponseBudget {
     async fn reserve_bytes(&self, size: usize) -> Result<Reservation, BudgetExhausted> {
         let mut reservation = self.sending.empty_reservation();
         if !reservation.try_grow_to(size) {
+            // The response already occupies memory while it waits, so `queued` accounts for it in the
+            // meantime.
             let _queued = self.queued.try_reserve(size).ok_or(BudgetExhausted)?;
             if !self.slow_readers.grow_with_eviction(&mut reservation, size, RESERVE_TIMEOUT).await {
                 return Err(BudgetExhausted);
@@ -265,6 +267,7 @@ impl HttpBody for RequestBody {
         if let Poll::Ready(Some(Ok(frame))) = &polled {
             self.exchange.peer.transfer.record_bytes(frame.data_ref().map_or(0, Bytes::len));
         }
+        // If no data is ready, the client has yet to send it. Otherwise it is the handler's turn.
         self.exchange.set_waiting_on_server(polled.is_ready());
         polled
     }
@@ -310,6 +313,7 @@ impl HttpBody for ResponseBody {
             return Poll::Ready(Some(Ok(self.next_chunk())));
         }
         let polled = Pin::new(&mut self.body).poll_frame(context);
+        // If no data is ready, the server has yet to produce it. Otherwise it is the client's turn to read.
         self.exchange.set_waiting_on_server(polled.is_pending());
         match polled {
             Poll::Ready(Some(Ok(frame))) => Poll::Ready(Some(Ok(match frame.into_data() {

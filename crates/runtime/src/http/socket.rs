@@ -23,8 +23,8 @@ impl ConnectionPermit {
         Self { _permit: permit, is_overflow, open_connections }
     }
 
-    /// Returns `true` for an overflow permit, which is granted beyond the connection limit so that priority
-    /// paths stay reachable.
+    /// Returns `true` for an overflow permit. The server grants a few of these beyond its connection limit,
+    /// so that it can still answer essential requests such as readiness probes.
     pub(super) fn is_overflow(&self) -> bool {
         self.is_overflow
     }

@@ -45,7 +45,10 @@ fn parse(table: &'static str) -> Vec<FlagMapping> {
 }
 
 /// Returns the key that `flag` sets, or `None` for a Loki flag that Skald ignores. The returned key may be
-/// unknown.
+/// unknown. `defaults` is the default configuration as a JSON tree, which defines Skald's keys.
+///
+/// An exact entry in `loki_flags.txt` takes precedence, then a known key that is spelled like the flag, and
+/// then the longest matching prefix entry.
 pub(super) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
     if let Some(key) = &flag.key {
         return Some(super::renamed::resolve_key(key));

@@ -1,4 +1,8 @@
-//! Key validation. The default configuration defines Skald's keys; `loki_keys.txt` lists Loki's others.
+//! Validates configuration keys.
+//!
+//! Skald's keys are those of the default configuration, which the functions here receive as the JSON tree
+//! `defaults`. `loki_keys.txt` lists the keys that only Loki has. Skald either ignores such a key or, if
+//! ignoring it would be harmful, rejects a configuration that turns it on.
 
 use std::sync::LazyLock;
 

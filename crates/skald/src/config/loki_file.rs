@@ -8,9 +8,10 @@ use super::rule_storage;
 use super::sections::{Common, Storage};
 use super::storage::{self, MovedSection};
 
-/// Pairs of a current or legacy Loki key and its Skald key. The Skald key wins, then the first alias.
+/// Pairs of a current or legacy Loki key and the Skald key that it maps to. If a file sets several keys for
+/// one setting, the Skald key takes precedence, followed by the Loki keys in the order of this list.
 const KEY_ALIASES: [(&str, &str); 13] = [
-    // Only the zone of ingesters matters.
+    // Loki applies this zone to every ring, but Skald only uses zones for ingesters.
     ("common.ring.instance_availability_zone", "ingester.lifecycler.availability_zone"),
     ("ingester.lifecycler.ring.replication_factor", "common.replication_factor"),
     ("common.ring.replication_factor", "common.replication_factor"),
@@ -58,9 +59,10 @@ pub(super) fn is_loki_config(tree: &Value) -> bool {
     tree.get("schema_config").is_some_and(|schema| !is_off(schema))
 }
 
-/// Keeps the tables apart from Loki's data, which also uses one directory per tenant. Appends `skald` to the
-/// storage prefix. If `uses_data_flag` is set and Loki's store is a local directory, uses the data directory
-/// instead.
+/// Moves Skald's tables out of the way of Loki's data, because both use one directory per tenant.
+///
+/// This normally appends `skald` to the storage prefix. If the user passed `--data` (`uses_data_flag`) and
+/// Loki's store is a local directory, the tables go into that data directory instead.
 pub(super) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
     let storage = &mut common.storage;
     if !storage.is_configured() {
@@ -88,7 +90,9 @@ fn apply_loki_defaults(tree: &mut Value) {
     }
 }
 
-/// Converts the attribute list to an `index_label` rule in the default limits.
+/// Converts `attributes`, the value of the `OTLP_LABELS` key, to an `index_label` rule in the default limits.
+/// The rule replaces the built-in attribute list, which `ignore_defaults` turns off. If the file has already
+/// set `ignore_defaults`, it does not want default labels, and no rule is added.
 fn convert_otlp_labels(tree: &mut Value, attributes: &Value) {
     let otlp = ensure_object(ensure_object(tree, "limits_config"), "otlp_config");
     let resource = ensure_object(otlp, "resource_attributes");

@@ -1,5 +1,5 @@
-//! Resolves the object store of a Loki configuration file. Overlooking a bucket would make Skald store logs
-//! on the local disk.
+//! Finds the object store that a Loki configuration file selects, and moves its settings to `common.storage`.
+//! Every layout must be recognized, because Skald stores logs on the local disk if it finds no bucket.
 //!
 //! Loki supports three layouts: `common.storage`; `storage_config`, whose keys override those of
 //! `common.storage`; and the Thanos-style `object_store`, which uses different key names and is enabled by

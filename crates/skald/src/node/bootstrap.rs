@@ -32,6 +32,8 @@ pub(super) async fn run(config: &Config, catalog: &Catalog, process: &ProcessSta
     Ok(())
 }
 
+/// Runs on the bootstrap member: copies its previous table directory, if any, and writes the marker. A store
+/// that is already initialized only receives a copy if it lacks data from that directory.
 async fn initialize(config: &Config, catalog: &Catalog, process: &ProcessStatus) -> Result<()> {
     if let Some(previous) = last_start::previous_directory(config)
         && (!is_initialized(catalog).await?
@@ -69,7 +71,8 @@ async fn wait_for(member: &str, catalog: &Catalog, process: &ProcessStatus) -> R
 }
 
 async fn is_initialized(catalog: &Catalog) -> Result<bool> {
-    // The order matters: a copy marks the store as restoring before it writes the first table.
+    // A copy marks the store as restoring before it writes the first table. Checking for tables first
+    // therefore ensures that, if they come from an unfinished copy, the second check sees that mark.
     Ok((has_marker(catalog).await? || !stores::list_tables(catalog).await?.is_empty())
         && !backup::is_restoring(catalog).await?)
 }

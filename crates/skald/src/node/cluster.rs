@@ -128,7 +128,8 @@ impl Cluster {
         let registry_watcher = cluster.registry_watcher.clone();
         tasks.spawn("registry-watcher", move |token| registry_watcher.run(token));
         if cluster.roles.contains(&Role::Ingester) {
-            // Allows for clock skew, and for pushes that were in flight when an ingester died.
+            // A dead ingester is deregistered once its peers have flushed all pushes received up to `margin`
+            // after its death. The margin allows for clock skew, and for pushes that were still in flight.
             let margin = config.ingester.flush_interval * 2 + config.ingester_client.rpc.remote_timeout * 3;
             let this = cluster.clone();
             tasks.spawn("cluster-forget", move |token| this.run_dead_ingester_cleanup(margin, token));
@@ -175,9 +176,10 @@ impl Cluster {
 
     /// Registers the ingester and returns once every query frontend either queries it or counts it as absent.
     ///
-    /// Proof: a frontend serves no queries before it has read the registry (see [`View::is_complete`]). If it
-    /// reads the registry after the registration, it finds the ingester. If it read it before, it was already
-    /// a member, so this process learns of it within `join_after` and waits for its acknowledgment.
+    /// A frontend serves no queries before it has read the registry (see [`View::is_complete`]). A frontend
+    /// that reads the registry after the registration finds the ingester there. A frontend that read it
+    /// earlier is already a member, so this process discovers it through gossip within the `join_after`
+    /// delay. This process then waits until that frontend announces that it has discovered the ingester.
     async fn register_ingester(&self, grpc_port: u16, lineage: &Lineage) {
         let name = self.membership.name();
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
@@ -203,8 +205,9 @@ impl Cluster {
         self.membership.wait_until_discovered().await;
         let view = self.topology.view();
         if previous.is_some() && view.write_quorum() > 1 {
-            // A volume snapshot from the previous run is indistinguishable from an intact volume. Flushing
-            // the other replicas commits the entries that it is missing. Their flushes continue after the
+            // The disk may have been restored from a snapshot taken during the previous run. The lineage
+            // check above cannot detect that, although the WAL then lacks the newest entries. Ask the other
+            // replicas to flush, so that those entries reach the tables. Their flushes continue after the
             // timeout.
             let others = view.ingesters().iter().filter(|member| member.name != name);
             let flushes = join_all(others.map(|member| member.service.flush(None)));
@@ -221,7 +224,7 @@ impl Cluster {
         if self.topology.view().write_quorum() > 1 {
             let lost = previous.for_lost_wal();
             retry_forever(|| self.registry_watcher.store.register(&lost)).await;
-            // Frontends poll the registry at this interval after a membership change.
+            // Wait for two polls of the registry, so that every frontend has seen the lost WAL.
             tokio::time::sleep(registry_watcher::FAST_POLL_INTERVAL * 2).await;
         }
     }
@@ -250,7 +253,8 @@ impl Cluster {
             let view = view_builder.build(&plan, &services);
             self.topology.publish(if is_complete { view } else { view.into_incomplete() });
             *self.plan.lock() = plan;
-            // Acknowledge joining ingesters only after publishing, when every new query includes them.
+            // A joining ingester accepts pushes once the frontends announce that they have discovered it.
+            // Announce that only after publishing the view, so that every new query includes the ingester.
             self.membership.set_known_ingesters(&joining).await;
             let changed = tokio::select! {
                 changed = members.changed() => changed,
@@ -264,7 +268,8 @@ impl Cluster {
         }
     }
 
-    /// Returns why this process is not ready, if so. Once it has been, other members' failures are ignored.
+    /// Returns why this process is not ready, or `None` if it is ready. Once it has been ready, failures of
+    /// other members no longer make it unready.
     pub(super) fn not_ready_reason(&self) -> Option<String> {
         match *self.state.borrow() {
             State::Joining => return Some("joining the cluster".into()),
@@ -283,6 +288,7 @@ impl Cluster {
 
     fn missing_dependency(&self) -> Option<String> {
         let plan = self.plan.lock();
+        // Only active ingesters have ring tokens.
         let writable = plan.ingesters.iter().filter(|(member, _)| !member.tokens.is_empty()).count();
         let needed = self.min_writable;
         if self.roles.contains(&Role::Distributor) && writable < needed {

@@ -75,8 +75,11 @@ impl NodeContext {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let caches = CacheMetrics::new(&registry)?;
         let catalog = open_catalog(config, process, targets.has(Role::Querier), &caches, &registry).await?;
+        // Wait until the store has received the tables of a formerly standalone member, if there is one.
         Box::pin(bootstrap::run(config, &catalog, process)).await?;
+        // Refuse to start if a changed storage setting would hide existing data.
         Box::pin(last_start::check_storage(config, &catalog)).await?;
+        // If the store is a backup, turn it into a live store.
         backup::take_over(&catalog, &config.common.storage.location()).await?;
         if targets.has(Role::Ingester) {
             Box::pin(last_start::report_lost_commits(config, &catalog)).await;
@@ -185,6 +188,8 @@ async fn open_catalog(
         let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
         catalog = catalog.with_reader(BlockReader::for_bucket(store, reads, caches).await);
     }
+    // A standalone process is the only writer, so its catalog may serve cached snapshots and repair a corrupt
+    // Delta log. The codec lets such a repair read the stored delete requests.
     Ok(Arc::new(if config.is_clustered() { catalog } else { catalog.into_standalone(DELETE_LIST_CODEC) }))
 }
 

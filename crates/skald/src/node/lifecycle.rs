@@ -1,4 +1,7 @@
 //! Graceful shutdown: leaving the cluster either permanently, after flushing all entries, or for a restart.
+//!
+//! The *registry* in the object store lists every ingester that may hold unflushed entries, so that queries
+//! notice when one is missing. An ingester therefore deregisters only after it has flushed everything.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -128,6 +131,7 @@ async fn deregister(cluster: &Cluster, ingester: &Ingester) -> anyhow::Result<()
 }
 
 async fn is_fully_flushed(ingester: &Ingester) -> bool {
+    // `oldest_stamp` is the receive time of the oldest unflushed push.
     ingester.flush_progress().await.is_ok_and(|progress| progress.oldest_stamp.is_none())
 }
 

@@ -44,11 +44,14 @@ pub(super) fn http_router(
             max_decompressed_size: config.distributor.max_decompressed_size,
             max_inflight_bytes: config.distributor.max_inflight_bytes,
             inflight_wait: config.distributor.inflight_wait,
+            // Checking the `Host` header protects an unauthenticated local server from DNS rebinding.
             check_hosts: address.ip().is_loopback() && auth.is_none(),
             allowed_hosts: config.server.http_allowed_hosts.clone(),
             allowed_origins: config.server.http_allowed_origins.clone(),
             max_inflight_form_bytes: config.server.max_inflight_form_bytes,
             max_body_lag: config.server.http_server_read_timeout,
+            // An import (a push from `skald import`) bypasses most tenant limits. It is denied by default
+            // when tenants are identified by a header alone, because any client could then evade its limits.
             imports_allowed: auth.is_some() || !config.auth_enabled || config.auth.imports_open,
             multi_tenant_queries_enabled: config.querier.multi_tenant_queries_enabled,
             per_request_limits_enabled: config.querier.per_request_limits_enabled,

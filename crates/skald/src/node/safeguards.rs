@@ -57,8 +57,11 @@ pub(super) fn watch_disk(storage: &Storage, context: &NodeContext, compactor: Ar
     });
 }
 
-/// Advances the trusted time, at which retention is evaluated, and reports how far the clock is ahead of it.
-/// A compactor also saves it, so that a jump is detected across restarts.
+/// Keeps a clock that jumps ahead from expiring entries early.
+///
+/// Retention is evaluated at the *trusted time*, which follows the wall clock but, after a large jump,
+/// advances only with uptime. This task advances the trusted time and reports how far the clock is ahead. A
+/// compactor also saves the trusted time in the store, so that a jump is detected across restarts.
 fn watch_clock(context: &NodeContext) -> Result<()> {
     let help = "Seconds by which the clock is ahead of the last trusted time used for retention; normally 0.";
     let gauge = MetricFactory(&context.registry).gauge("skald_retention_clock_jump_seconds", help)?;
@@ -88,8 +91,8 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
 }
 
 /// Detects a second standalone process on this store, or a second ingester with this name, through heartbeat
-/// objects in the store. Queries cannot see the unflushed entries of both, so this process flushes
-/// continuously while the duplicate exists.
+/// objects in the store. A query reaches only one of the two processes and misses the unflushed entries of
+/// the other, so this process flushes continuously while the duplicate exists.
 fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<()> {
     let help = "Other standalone processes on this store, or other ingesters with this name.";
     let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
@@ -119,6 +122,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
                     Ok(others) => gauge.set(others.len() as i64),
                     Err(error) => tracing::debug!(%error, "failed to check for duplicate processes"),
                 }
+                // The duplicate also commits to the tables, so queries must not rely on cached snapshots.
                 catalog.set_shared(gauge.get() > 0);
                 if gauge.get() > 0 {
                     if throttle.record().is_some() {

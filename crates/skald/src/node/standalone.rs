@@ -25,6 +25,7 @@ pub(super) fn view(services: &Services, ingester_name: Option<&str>, roles: &[Ro
     let ingester = services.ingester.clone().map(|service| (ring_member, service));
     let querier = services.querier.clone().map(|service| Member { name: MEMBER_NAME.into(), service });
     let frontend = services.frontend.clone().map(|service| Member { name: MEMBER_NAME.into(), service });
+    // The last argument is the replication factor.
     let view = View::new(ingester.into_iter().collect(), querier.into_iter().collect(), 1);
     let view = view.with_frontends(frontend.into_iter().collect());
     roles.iter().fold(view, |view, role| view.with_active(*role, vec![MEMBER_NAME.to_owned()]))

@@ -73,6 +73,7 @@ async fn fetch_groups(client: &Client) -> Result<Groups> {
     Ok(groups.into_iter().flat_map(with_keys).collect())
 }
 
+/// Returns the changes that turn `current` into `desired`, in the namespaces for which `is_managed` is true.
 fn diff_groups<'g>(
     current: &'g Groups,
     desired: &'g Groups,
@@ -130,6 +131,7 @@ impl Change<'_> {
 mod tests {
     use super::*;
 
+    /// Builds groups in the namespace `ns` from pairs of a name and a `limit`.
     fn groups(names: &[(&str, i64)]) -> Groups {
         let group = |(name, limit): &(&str, i64)| {
             let group = RuleGroup { name: (*name).into(), limit: *limit, ..RuleGroup::default() };

@@ -86,6 +86,7 @@ async fn run_test(
     let mut errors = vec![];
     let mut expected: Vec<&AlertTest> = test.alert_rule_test.iter().collect();
     expected.sort_by_key(|expected| expected.eval_time.0);
+    // Advance the simulated ruler to the time of each check, and then compare its alerts.
     let mut time = START_TIME;
     for check in expected {
         while time - START_TIME <= check.eval_time.0 {
@@ -161,6 +162,7 @@ fn check_alerts(check: &AlertTest, alerts: &[ActiveAlert]) -> Option<String> {
 /// Runs a query and compares its result with the expected samples. Returns a failure message if they differ.
 async fn check_query(check: &QueryTest, tenant: &TenantId, queries: &HttpQueries) -> Option<String> {
     let failure = |message: String| Some(format!("{} at {}: {message}", check.expr, check.eval_time));
+    // The last argument holds query tags, which a test does not need.
     let samples = match queries.samples(tenant, &check.expr, START_TIME + check.eval_time.0, "").await {
         Ok(samples) => samples,
         Err(error) => return failure(error.message),

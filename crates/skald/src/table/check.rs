@@ -1,4 +1,7 @@
 //! `skald table check` and `skald table repair`: find, report and fix corruption.
+//!
+//! A check covers a table's Delta log, its blocks (Parquet data files), and its list of delete requests. Each
+//! version of that list is called a *generation* and is stored in two copies.
 
 use anyhow::{Result, ensure};
 use skald_model::rfc3339;
@@ -40,6 +43,7 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     for tenant in &tenants {
         match Box::pin(process_table(&config, &catalog, tenant, depth, mode)).await {
             Ok(None) => continue,
+            // Skip a table that another application created, unless the user asked for it by name.
             Err(table::Error::Foreign { .. }) if args.tenant.is_none() => continue,
             Ok(Some(count)) => problems += count,
             Err(error) => {
@@ -127,6 +131,8 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
             Remedy::Rewrite(_) => "rewrite the block from its rows, which are intact".to_owned(),
             Remedy::Replace => "remove the block; the added blocks contain all its entries".to_owned(),
             Remedy::Discard(streams) => {
+                // The loss is only an upper bound if an overlapping block may hold some of the same entries,
+                // or if the Delta log is too damaged to tell.
                 let mut blocks = report.recoverable.iter().chain(&*report.snapshot().blocks);
                 let may_be_elsewhere = !report.log_errors().is_empty()
                     || blocks.any(|b| b.path != corrupt.block.path && b.overlaps(&corrupt.block));

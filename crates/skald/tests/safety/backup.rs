@@ -1,4 +1,9 @@
 //! Backup, restore, and migration to another store.
+//!
+//! The helpers come from the crate root. `push_lines(app, days_ago, lines)` pushes to the stream of `app`,
+//! with timestamps that many days in the past. `assert_succeeds` and `assert_fails` run a `skald` command on
+//! a data directory, and the latter also expects a fragment of the error message. `fake` is the default
+//! tenant, and a block is a Parquet data file.
 
 use crate::*;
 
@@ -66,9 +71,12 @@ fn backup_survives_and_repairs_source_data_loss() {
     fs::remove_dir_all(&partition).unwrap();
 
     assert_fails(&data, &backup_args, "the file is missing");
+    // The repair drops the missing block from the source. A backup must still refuse to mirror that loss.
     assert!(assert_succeeds(&data, &["table", "repair"]).contains("LOST"));
     assert_fails(&data, &backup_args, "keep this backup");
     assert_fails(&restored, &["restore", "--from", path_str(&backup)], "the file is missing");
+    // Copy the two original blocks from the backup into the source. The restore above has already copied them
+    // to `restored`, so a repair recovers the entries in both places.
     copy_dir(&backup.join("fake").join(partition.file_name().unwrap()), &partition);
     for data in [&restored, &data] {
         assert_succeeds(data, &["table", "repair"]);

@@ -1,11 +1,16 @@
 //! Fault injection: removes, truncates, bit-flips or rolls back a random object of each kind. The store also
-//! contains foreign files, and the vacuum delay has elapsed. `SKALD_SEEDS` sets the number of rounds.
+//! contains files of other applications, which must survive. `SKALD_SEEDS` sets the number of rounds.
+//!
+//! `push_lines(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
+//! default tenant, `fake`. `backdate` makes the table files look old enough for the vacuum and the Delta log
+//! cleanup to delete them. A *block* is a Parquet file of the table.
 
 use crate::*;
 
 /// A path substring and a suffix that identify each kind of object. In block names, `-c1-` means compaction
-/// level 1, and `-d1` that the first delete request was applied. In the WAL directory, `incarnations` has an
-/// ID for each process start, and `covered` the flushed position of each tenant.
+/// level 1, and `-d1` means that the first delete request was applied. In the WAL directory, the file
+/// `incarnations` has an ID for each process start, and the file `covered` has the WAL position up to which
+/// each tenant is flushed.
 const OBJECT_KINDS: [(&str, &str); 14] = [
     ("/date=", ".parquet"),
     ("-c1-", ".parquet"),
@@ -213,8 +218,9 @@ fn lost_delete_requests_fail_queries_until_repair() {
     wait_until("queries to succeed", || server.all_lines() == Ok(vec!["hidden".into()]));
 }
 
-/// A repair drops a missing block from the table, and then its file returns. The vacuum must quarantine the
-/// file rather than delete it, so that a second repair can add it back.
+/// A repair drops a missing block from the table, and then the block's file returns. The vacuum must
+/// quarantine the file (keep it for the operator) rather than delete it, so that a second repair can add it
+/// back.
 #[test]
 fn recovers_discarded_block_that_reappears() {
     let dir = tempfile::tempdir().unwrap();

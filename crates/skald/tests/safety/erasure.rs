@@ -1,4 +1,8 @@
 //! Erasure: deleted text disappears from every API immediately, and from every file eventually.
+//!
+//! `push_lines(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
+//! default tenant, `fake`. `backdate` makes the table files look old enough for the vacuum and the Delta log
+//! cleanup to delete them.
 
 use crate::*;
 
@@ -70,6 +74,8 @@ fn delete_preserves_field_columns() {
     server.wait_for_body(&columns, "status");
     server.request_delete(r#"{app="a"} |= "n=299""#);
     server.wait_for_body("/loki/api/v1/delete", "processed");
+    // The compactor has rewritten the Parquet file to apply the delete. The endpoint reports the fraction of
+    // entries whose file stores the parsed field `status` in a column of its own, which must be all of them.
     assert_eq!(serde_json::from_str::<Value>(&server.get(&columns).1).unwrap()["fields"]["status"], 1.0);
 }
 

@@ -1,4 +1,7 @@
 //! Operational hazards: shared stores, duplicate processes and clock jumps.
+//!
+//! `push_lines(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
+//! default tenant, `fake`. `live_blocks` lists the Parquet files (*blocks*) of that tenant's table.
 
 use crate::*;
 
@@ -18,8 +21,9 @@ fn standalone_processes_on_one_store_detect_each_other() {
     wait_until("the conflict to clear", || a.metric("skald_duplicate_processes") == 0.0);
 }
 
-/// The stored time is a year behind the clock, as after a clock jump. Retention must not delete anything
-/// until the operator confirms the clock with `max_clock_jump=0s`.
+/// The store records the last time that Skald trusted. Here that time is a year behind the system clock, as
+/// if the clock had jumped forward. Retention must not delete anything until the operator confirms the clock
+/// with `max_clock_jump=0s`.
 #[test]
 fn retention_ignores_unconfirmed_clock_jump() {
     let dir = tempfile::tempdir().unwrap();

@@ -69,7 +69,8 @@ pub struct RowGroupColumns {
 pub(crate) struct ColumnEntry {
     pub(crate) source: ColumnSource,
     pub(crate) name: String,
-    /// See [`skald_model::line_fields::Field::json_path`].
+    /// The JSON keys that lead to the field. Empty if the field occurs only in logfmt lines, and `None` if
+    /// the column cannot answer a lookup by path. See [`skald_model::line_fields::Field::json_path`].
     json_path: Option<String>,
     /// Byte range of the column chunk in the file. Empty if the name has no column.
     pub(crate) range: Range<u64>,
@@ -150,7 +151,9 @@ impl RowGroupColumns {
         rest.is_empty().then_some(Self { is_legacy: false, lists_all_metadata, entries })
     }
 
-    /// Returns a description of projected structured metadata that may occur but has no column, if there is any.
+    /// Returns a structured metadata name that `projection` reads and that may occur in the row group, but
+    /// has no column. Returns `"*"` if the projection reads all names and the directory does not list them
+    /// all.
     pub fn unavailable_metadata<'a>(&'a self, projection: &'a ColumnProjection) -> Option<&'a str> {
         let metadata = || self.entries.iter().filter(|entry| entry.source == ColumnSource::Metadata);
         if let Some(entry) = metadata().find(|e| e.range.is_empty() && projection.labels.includes(&e.name)) {
@@ -182,6 +185,9 @@ impl RowGroupColumns {
     ) -> impl Iterator<Item = &'p FieldRef> {
         projection.fields.iter().flatten().filter(|field| {
             self.entry(ColumnSource::Field, &field.name).is_some_and(|entry| {
+                // A query such as `json x="a.b"` requires the values to come from one JSON path, but
+                // different paths can yield the same field name. An empty path means that no JSON line has
+                // the field, so it cannot conflict with the query.
                 let has_same_path = field.json_path.is_none()
                     || entry.json_path == field.json_path
                     || entry.json_path.as_deref() == Some("");

@@ -1,4 +1,8 @@
 //! Column page decoders. Each caches its current page, so reading rows in order decodes a page only once.
+//!
+//! A timestamp is stored in two columns: `timestamp` has the microseconds, and the dictionary-encoded `nanos`
+//! has the remaining 0 to 999 nanoseconds. Structured metadata is a Parquet map. It is decoded into the
+//! *packed* encoding of labels, in which each name and value is prefixed with its length as a varint.
 
 use std::ops::Range;
 
@@ -37,7 +41,8 @@ pub(crate) struct LineLengths {
 }
 
 impl LineLengths {
-    /// Returns the byte range of the page prefix with all lengths, which are compressed apart from the lines.
+    /// Returns the byte range of the part of a line page that holds the line lengths. They precede the lines
+    /// and are compressed in their own zstd block, so they can be decoded without the rest of the page.
     pub(crate) fn byte_range(meta: &BlockMeta, page: usize) -> Range<u64> {
         let (bytes, rows) = (meta.pages.line.byte_range(page), meta.pages.line.rows(page).len() as u64);
         bytes.start

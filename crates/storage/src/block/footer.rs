@@ -1,6 +1,10 @@
 //! Writes the Parquet page index and footer.
 //!
 //! Numeric field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
+//!
+//! Every block has the same *fixed columns*. They are followed by *field columns*, which hold values parsed
+//! from the lines. The footer also locates the *sections*, which are the indexes that Skald adds to the file.
+//! One of them, the *column directory*, is Skald's own list of the field columns.
 
 use super::format::{
     Column, Encoding, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, PageIndexCrc, PhysicalType, READ_COLUMNS,
@@ -210,6 +214,8 @@ fn write_file_metadata(
     });
 }
 
+/// Computes a checksum of the page locations and timestamp bounds that queries rely on, because Parquet has
+/// no checksum for its page index. The reader computes it from the same values in the same order.
 fn page_index_crc(groups: &[RowGroupMeta]) -> u32 {
     let mut crc = PageIndexCrc::default();
     let chunks = |column: Column| groups.iter().map(move |g| &g.chunks[column as usize]);

@@ -3,6 +3,10 @@
 //! An index implements [`IndexBuilder`] and [`PageIndex`], and is listed in [`LINE_INDEXES`]. The writer, the
 //! compactor and the querier use only that list. An index has a *header*, which readers load and cache, and
 //! optionally *data*, of which a lookup reads only parts. A *line page* is a data page of the `line` column.
+//!
+//! There are two indexes: the *ID filter* finds long IDs such as trace IDs, and the *term index* finds words,
+//! IP addresses and short IDs. The header and the data are each stored as a *section*, a checksummed byte
+//! range that Skald adds to the Parquet file.
 
 mod ids;
 mod keys;
@@ -40,7 +44,7 @@ pub struct IndexKind {
     pub data: Option<SectionKind>,
     /// The step under which EXPLAIN shows lookups.
     pub step: Step,
-    /// Why the index cannot prune for a query, for EXPLAIN.
+    /// The message that EXPLAIN shows if a query has no search string that this index can look up.
     pub requirement: &'static str,
     can_prune: fn(&Literal) -> bool,
     new_builder: fn() -> Box<dyn IndexBuilder>,
@@ -129,7 +133,8 @@ impl IndexLocation {
         self.data.map_or(header.start, |data| data.offset.min(header.start))..header.end
     }
 
-    /// Returns the byte range to load and cache. It includes small data, which saves a request per lookup.
+    /// Returns the byte range to load and cache. It includes the data if that is small, which saves a request
+    /// per lookup. The limit is higher for a remote store, where requests are slower.
     pub fn initial_range(&self, is_remote: bool) -> Range<u64> {
         let max_data_bytes = if is_remote { 1 << 20 } else { 64 << 10 };
         if self.data.is_some_and(|data| data.length > max_data_bytes) {

@@ -107,7 +107,7 @@ pub struct MergedBlock {
     pub summary: super::BlockSummary,
     /// The minimum and maximum stream ID, compared as signed integers like the `stream_id` column.
     pub stream_ids: (i64, i64),
-    /// The location of the push list, if the block has one.
+    /// The location of the block's list of the push requests that it contains, if it has one.
     pub pushes: Option<super::PushListLocation>,
 }
 
@@ -155,7 +155,9 @@ struct RunReader {
 
 /// A sans-I/O block rewrite, which the caller drives with [`Rewriter::step`].
 pub trait Rewriter: Send {
-    /// Sets the push list of the first output block.
+    /// Sets the push list, which tells ingester replicas which push requests a block contains, so that they
+    /// do not flush them again. The compactor carries the list over when it rewrites a single block in place.
+    /// If the output has several blocks, only the first stores the list.
     fn set_pushes(&mut self, pushes: super::PushList);
 
     /// Supplies an input's metadata in response to [`MergeStep::Open`].

@@ -2,6 +2,11 @@
 //!
 //! The *tail* starts at the stream index and includes the Parquet footer. *Sections* are the parts that Skald
 //! adds to a Parquet file. See [`super::format`] for the layout.
+//!
+//! The *stream index* maps labels to streams and their rows. The *line indexes* tell which pages cannot
+//! contain a search string. The *column directory* locates the *value columns*, which are copies of single
+//! structured metadata names and of fields parsed from the lines. The `timestamp` column has microseconds,
+//! and the `nanos` column has the remaining nanoseconds.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

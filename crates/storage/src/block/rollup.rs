@@ -2,8 +2,9 @@
 //! low-cardinality labels.
 //!
 //! Most counting queries group by such labels: application, namespace, level. Rows with the same values for
-//! them form a *class*. A thousand streams may have only a hundred classes, and a query that sums classes
-//! needs no other part of the block. The Delta log records its position, so the rollup costs one small read.
+//! them form a *class*. All other label and metadata names are *excluded*, that is, ignored. A thousand
+//! streams may have only a hundred classes, and a query that sums classes needs no other part of the block.
+//! The Delta log records where the rollup is in the file, so a query fetches it with one small read.
 //!
 //! ```text
 //! classes · rows · bytes; each as u32 raw length · u32 compressed length · zstd
@@ -32,7 +33,8 @@ use skald_model::varint::take_varint;
 const SUM_INTERVAL_MINUTES: i64 = 5;
 /// Maximum number of classes in a block.
 const MAX_CLASSES: usize = 256;
-/// Maximum minutes in a block. Minutes include their end, so a day's first nanosecond has one to itself.
+/// Maximum minutes in a block, which covers one day. A minute excludes its start, so an entry at exactly
+/// 00:00 falls into the last minute of the previous day, which adds one.
 const MINUTES_PER_BLOCK: usize = 24 * 60 + 1;
 /// Counters of up to this size can be summed in under a millisecond.
 const SMALL_INDEX_BYTES: usize = 64 << 10;
@@ -154,7 +156,8 @@ impl Rollup {
         size_of::<Self>() + names + classes + counters_size(&self.rows) + counters_size(&self.bytes)
     }
 
-    /// Returns the resolution of [`Rollup::sums`] in nanoseconds. It must divide window boundaries.
+    /// Returns the resolution of [`Rollup::sums`] in nanoseconds. A query can use the rollup only if the
+    /// boundaries of its range windows are multiples of this.
     pub fn unit(line_bytes: bool) -> i64 {
         if line_bytes { SUM_INTERVAL_MINUTES * MINUTE } else { MINUTE }
     }

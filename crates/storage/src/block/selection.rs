@@ -156,8 +156,9 @@ impl RowSelection {
         direction: Direction,
         limit: usize,
     ) -> Result<TimeRange> {
-        // For rows that are certainly in range: how far a scan must go to see all of them, and their number.
-        // Backward, `!min` reverses the order like a negation, but cannot overflow.
+        // Each span describes the rows of one stream in one page, if all of them are in range. It holds the
+        // timestamp that a scan must reach to see them all, and their number. A backward scan stores `!min`,
+        // which reverses the sort order like `-min` but cannot overflow.
         let mut spans: Vec<(Timestamp, usize)> = Vec::new();
         for run in &self.runs {
             let (stream_min, stream_max) = meta.streams().time_bounds(run.stream)?;

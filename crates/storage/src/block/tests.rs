@@ -1,4 +1,8 @@
 //! Round-trip, scan and corruption tests on complete blocks.
+//!
+//! A *block* is a Parquet file of log entries to which Skald adds *sections*, such as the stream index, the
+//! *line indexes* (which prune pages by search string) and the *rollup* (pre-aggregated row counts). The
+//! *tail* is the end of the file from the stream index onward, which suffices to open the block.
 
 pub(crate) mod fixtures;
 pub(super) mod golden;
@@ -458,9 +462,11 @@ fn records_metadata_size_per_stream() {
         (0..3).map(|i| meta.streams().get(i).unwrap().metadata_bytes).collect()
     };
     let OpenedBlock { meta, file, .. } = open(&block, &BlockOptions::default());
+    // The names and values of one row take 10 bytes. The streams have two, zero and one such rows.
     assert_eq!(sizes(&meta), [20, 0, 10]);
 
-    // Early blocks have no metadata sizes. Readers ignore the section once it has an unknown name.
+    // Early blocks have no metadata sizes section. Renaming the section simulates that, because readers
+    // ignore unknown names. They then divide the block's total among the streams by row count, here 2:1:1.
     let mut legacy = file.to_vec();
     let offset = memchr::memmem::find(&legacy, b"metadata:1:").unwrap();
     legacy[offset] = b'x';
@@ -489,6 +495,8 @@ fn line_index_prunes_by_metadata_id() {
 
 #[test]
 fn directory_ignores_unknown_and_malformed_sections() {
+    // Each entry is `name:version:offset:length:crc`. Only the last is usable: the others have an unknown
+    // name, an unknown version or too few parts.
     let directory =
         SectionDirectory::from("new:1:1:2:3,rollup:99:4:5:6,columns:1:7,,streams:1:8:9:10".to_owned());
     assert_eq!([format::ROLLUP, format::COLUMNS].map(|kind| directory.get(kind)), [None, None]);

@@ -2,6 +2,9 @@
 //!
 //! Each row goes to the Parquet columns and to the builders of the *sections*, the indexes that Skald adds to
 //! the file. See [`super::format`] for the layout and the purpose of each section.
+//!
+//! The *fixed* columns are those that every block has. In addition, a row group may store a structured
+//! metadata name or a *field* (a value parsed from the lines) in a column of its own.
 
 mod copy;
 mod fixed;
@@ -63,7 +66,7 @@ pub struct FinishedBlock<W> {
     pub output: W,
     /// The summary for the Delta log.
     pub summary: BlockSummary,
-    /// Location of the push list, if the block has one.
+    /// The location of the push list (see `BlockWriter::set_pushes`), if the block has one.
     pub pushes: Option<PushListLocation>,
 }
 
@@ -77,10 +80,12 @@ pub struct BlockWriter<W: Write> {
     compressor: Compressor,
     lines: LineColumn,
     fixed: FixedColumns,
+    /// The character classes of the bytes in a line page, computed once for all line indexes.
     masks: PageMasks,
-    /// Indexed like [`LINE_INDEXES`].
+    /// The builders of the indexes that tell a search which pages may contain a string, in the order of
+    /// [`LINE_INDEXES`].
     line_indexes: Vec<Box<dyn IndexBuilder>>,
-    /// See [`PageText::metadata`].
+    /// The structured metadata values of the current page, which the line indexes cover along with the lines.
     page_metadata: Vec<u8>,
     /// The packed structured metadata of the previous row in the page.
     previous_metadata: Vec<u8>,
@@ -90,7 +95,9 @@ pub struct BlockWriter<W: Write> {
     stream: Option<CurrentStream>,
     metadata_bytes: u64,
     metadata_sizes: MetadataSizes,
+    /// Precomputes row counts and line bytes by time and low-cardinality labels.
     rollup: RollupBuilder,
+    /// Builds the columns of individual fields and structured metadata names.
     columns: ColumnsBuilder,
     rows: u64,
     rows_in_group: usize,
@@ -177,7 +184,8 @@ impl<W: Write> BlockWriter<W> {
         })
     }
 
-    /// Sets the block's push list.
+    /// Sets the block's *push list*, which names the push requests that its rows came from. Other replicas
+    /// read the list so that they do not flush the same pushes again.
     pub fn set_pushes(&mut self, pushes: PushList) {
         self.pushes = pushes;
     }
@@ -319,6 +327,7 @@ impl<W: Write> BlockWriter<W> {
             output.write_section(ROLLUP, &rollup)?;
         }
 
+        // The *tail* is the rest of the file. A reader fetches it in one request when it opens the block.
         let tail_offset = output.position;
         let (streams, totals) = self.stream_index.finish(self.metadata_bytes)?;
         output.write_section(STREAMS, &streams)?;

@@ -42,7 +42,8 @@ impl Fixture {
         Self { store, metrics, faults, directory: tempfile::tempdir().unwrap(), file, location }
     }
 
-    /// Creates a reader, as a newly started process would.
+    /// Creates a reader, as a newly started process would, with a memory cache and a disk cache of the given
+    /// capacities. A capacity of 0 disables that cache.
     async fn reader(&self, memory_bytes: u64, disk_bytes: u64) -> BlockReader {
         let config = BucketReadConfig {
             max_requests: 3,
@@ -163,6 +164,8 @@ async fn refetches_after_cache_corruption() {
     let truncate =
         |file: &FsPath, length: u64| File::options().write(true).open(file).unwrap().set_len(length).unwrap();
     type Corruption<'a> = &'a dyn Fn(&FsPath, &FsPath);
+    // Each case has a name, a function that damages the cache's pages file or index file, and the number of
+    // requests that the next read is expected to send to the store.
     let cases: [(&str, Corruption<'_>, u64); 7] = [
         ("corrupt page", &|pages, _| overwrite(pages, 1500, b"?"), 1),
         ("corrupt record", &|_, index| overwrite(index, 50, b"????"), 1),
@@ -200,7 +203,8 @@ async fn disables_disk_cache_if_directory_unusable() {
 #[tokio::test]
 async fn disk_cache_evicts_cold_pages() {
     let fixture = Fixture::new(1000).await;
-    // Each file holds four pages, which are charged 8 KiB each.
+    // The cache consists of 32 files, here of 32 KiB each. It charges at least 8 KiB per page, so each file
+    // holds four pages.
     let max_bytes = 32 * (32 << 10);
     let reader = fixture.reader(0, max_bytes).await;
     for page in 0..300 {

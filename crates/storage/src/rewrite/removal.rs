@@ -17,8 +17,11 @@ pub trait Removal: Send + Sync {
         max_ts: Timestamp,
     ) -> Verdict<RowFilter>;
 
-    /// Returns the generation (version number) of the tenant's list of delete requests up to which this
-    /// filter applies all requests. Output blocks record it.
+    /// Returns the *generation* that this filter has caught up with.
+    ///
+    /// Every change to a tenant's list of delete requests increments the list's generation. The filter
+    /// applies all requests up to the returned one. The output blocks record it, so that those requests are
+    /// not applied to them again.
     fn generation(&self) -> u64;
 }
 

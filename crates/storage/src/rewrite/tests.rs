@@ -1,4 +1,8 @@
 //! Tests of rewrites against an in-memory store, with and without fault injection.
+//!
+//! A rewrite merges *runs* (sorted sequences of blocks) and splits its output into *slices* (time windows of
+//! a day). A block's *delete generation* is the version of the tenant's list of delete requests that has been
+//! applied to it. A *digest* is the count and hash sum of a block's rows.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +42,8 @@ fn fixture() -> Fixture {
 }
 
 impl Fixture {
-    /// Flushes a block with one row per `(app, offset within the day)`.
+    /// Flushes a block with one row per `(app, offset within the day)`. `sequence` also serves as the block's
+    /// delete generation, and its entries are received between `sequence` and `sequence + 1`.
     async fn flush(&self, sequence: i64, rows: &[(&str, Timestamp)]) {
         let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
         let streams: BTreeSet<&str> = rows.iter().map(|r| r.0).collect();
@@ -181,12 +186,15 @@ async fn drops_removed_rows() {
     let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));
     let written = fixture.rewrite(&fixture.runs().await, &removal, &options()).await;
     assert_eq!(fixture.rows(&written.blocks[0].path).await, [("b".to_owned(), 2)]);
+    // 7 is the generation of `DropApp`. The two removed rows are those that the row filter rejects; the rows
+    // of `a` are not counted, because their stream is dropped as a whole.
     assert_eq!((written.blocks[0].origin.delete_generation, written.stats.removed), (7, 2));
     assert_eq!(written.blocks[0].summary.digest.count, 1);
 }
 
-/// A field of IDs gets a column only if it is preferred or queried. A single-block rewrite must therefore
-/// treat the block's existing field columns as queried.
+/// A field (a value parsed from the lines) whose values are unique IDs gets a column only if the options list
+/// it as `preferred` or `queried`. To keep such a column, a single-block rewrite must treat the block's
+/// existing field columns as `queried`.
 #[tokio::test]
 async fn delete_keeps_field_columns() {
     let fixture = fixture();
@@ -238,8 +246,8 @@ async fn failed_rewrite_deletes_its_output() {
         fixture.flush(n, &rows).await;
     }
     let (inputs, before) = (fixture.runs().await, fixture.file_count());
-    // The output has six blocks, one per four hours. The first upload loses two responses and then succeeds;
-    // the third fails permanently.
+    // The output has six blocks, one per four hours. All their names contain `-c1-`, and that of the third
+    // contains `-0002-`. The first upload loses two responses and then succeeds; the third fails permanently.
     for path in ["-c1-", "-c1-"] {
         fixture.faults.arm(Request::Put, path, Fault::Lost);
     }

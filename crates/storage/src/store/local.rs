@@ -1,8 +1,11 @@
 //! Object store backed by a local directory.
 //!
 //! Wraps [`LocalFileSystem`] with fsync enabled, which writes to a staging file `NAME#N`, syncs it, publishes
-//! it atomically and syncs the directory. This wrapper adds a reserve file for a full disk (see `space`),
-//! cleanup of abandoned staging files, sorted listings, and pooled buffers for range reads.
+//! it atomically and syncs the directory. This wrapper adds cleanup of abandoned staging files, sorted
+//! listings, and pooled buffers for range reads.
+//!
+//! It also maintains the *reserve*, a ballast file that shrinks on a full disk to make room for the writes
+//! that retention needs in order to free space. See the `space` module.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -158,7 +161,8 @@ impl ObjectStore for LocalStore {
         if loan.is_some() {
             blocking(move || reserve.lend(bytes)).await?;
         } else if opts.mode == PutMode::Create {
-            // Commits are conditional puts. Without a reserve, the write reports the full disk.
+            // A conditional put is usually a commit, which must succeed on a full disk too, so the reserve
+            // makes room for it. If that fails, the put below reports the full disk.
             let _ = blocking(move || reserve.release(bytes)).await?;
         }
         self.inner.put_opts(location, payload, opts).await.map_err(|error| write_error(location, error))
@@ -255,7 +259,7 @@ fn sorted(listing: BoxStream<'static, Result<ObjectMeta>>) -> BoxStream<'static,
     collected.try_flatten_stream().boxed()
 }
 
-/// Reclaims the space that a write borrowed from the reserve when dropped.
+/// A guard for a write that may borrow space from the reserve. Dropping it grows the reserve again.
 #[derive(Debug)]
 struct Loan(Arc<Reserve>);
 

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 
 const RESERVE_FILE: &str = ".skald-reserve";
-/// Twice the default block size. On a small disk the reserve is an eighth of the capacity, which also bounds
-/// the WAL and therefore a flush.
+/// The maximum size of the reserve, which is twice the default block size. On a small disk, the reserve is an
+/// eighth of the capacity instead. That is enough for a flush, because the WAL has the same limit.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// The reserve is created below this much free space.
 const LOW_SPACE_BYTES: u64 = 2 << 30;
@@ -38,8 +38,8 @@ pub(crate) fn use_reserve() -> Extensions {
     extensions
 }
 
-/// The reserve file of a directory. Its operations are best effort: without them a write reports the full
-/// disk.
+/// The reserve file of a directory. Its operations are best effort: if one fails, the write that needed the
+/// space reports the full disk.
 #[derive(Debug)]
 pub(super) struct Reserve {
     root: PathBuf,
@@ -52,8 +52,10 @@ impl Reserve {
         Self { root: root.to_owned(), lent: Mutex::new(0) }
     }
 
-    /// Grows the reserve by at most half of the free space, if that is below [`LOW_SPACE_BYTES`]. The last 16
-    /// MiB, or tenth of a smaller disk, are left for writes.
+    /// Grows the reserve toward its full size once free space is below [`LOW_SPACE_BYTES`].
+    ///
+    /// Each call takes at most half of the free space. It takes nothing if less than 16 MiB is free (or a
+    /// tenth of the disk, if that is smaller), so that ordinary writes still have room.
     pub(super) fn fill(&self) -> io::Result<()> {
         let _lent = self.lent.lock();
         let (free, total) = disk_space(&self.root)?;

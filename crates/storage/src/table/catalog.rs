@@ -107,7 +107,8 @@ impl Catalog {
         Self { standalone: Some(codec), ..self }
     }
 
-    /// Makes queries refresh their snapshot while another process unexpectedly writes to the tables.
+    /// Tells a standalone catalog whether another process has been detected on the same store. While that is
+    /// the case, every query refreshes its snapshot instead of trusting the cached one.
     pub fn set_shared(&self, is_shared: bool) {
         self.is_shared.store(is_shared, Ordering::Relaxed);
     }
@@ -136,7 +137,8 @@ impl Catalog {
             let table = self.table(tenant);
             let before = table.cached();
             let mut refreshed = table.refresh_with_max_staleness(max_staleness).await;
-            // A table that has data files but no log at its first load has lost its log.
+            // If the first load finds no log, the table is either new or has lost its log. The listing below
+            // tells these cases apart, because a new table has no data files.
             let may_be_corrupt = match &refreshed {
                 Ok(snapshot) => snapshot.version == NO_VERSION && before.is_none(),
                 Err(error) => matches!(error, Error::Corrupt { .. }),

@@ -2,6 +2,9 @@
 //!
 //! A *generation* is the version number of a tenant's list of delete requests. A *digest* is the count and
 //! hash sum of a set of entries, and does not depend on their order.
+//!
+//! An *orphan* is a block file that the Delta log does not reference. The *head file* records the table's
+//! latest version outside the log. The log is *broken* if one of its commits is missing or cannot be applied.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -134,8 +137,9 @@ impl Catalog {
             files.retain(|file| BlockOrigin::from_path(&file.path).is_some());
             let table = self.table(tenant);
             let mut log = table.scan_log().await?;
-            // The directory may be the root of another installation, which also has a `_skald` directory, or
-            // may contain copied blocks.
+            // Without a table ID, a head file or a block of this tenant, nothing shows that the directory
+            // ever held a table. It may instead be the root of another installation, or contain blocks that
+            // were copied from another tenant.
             if log.snapshot.table_id().is_none()
                 && self.file_size(tenant, HEAD_FILE).await?.is_none()
                 && !Box::pin(self.has_own_block(tenant, &files)).await?
@@ -248,7 +252,9 @@ impl Catalog {
     /// readable, and [`Remedy::Discard`] otherwise.
     async fn choose_remedy(&self, tenant: &TenantId, block: &BlockEntry) -> Result<Remedy> {
         let mut file = block.clone();
-        // Entries without a file checksum are not trusted: the log entry itself may be corrupt.
+        // A log entry that records no file checksum is not trusted, because the entry may be what is corrupt.
+        // In that case, the size comes from the store, and the file counts as the same block if either its
+        // digest or its first timestamp matches the entry.
         let is_log_trusted = block.summary.crc32.is_some();
         if !is_log_trusted {
             file.summary.file_size = self.file_size(tenant, &block.path).await?.unwrap_or(0);
@@ -333,7 +339,8 @@ impl Catalog {
             }
         }
         for file in files {
-            // The inputs of a compaction can replace its lost output.
+            // A file that a commit has removed is normally obsolete. But if it overlaps a lost block, it may
+            // be an input of the compaction that wrote that block, and can then replace it.
             let is_removed = report.log.tombstones.contains_key(&file.path);
             let classify = async {
                 if is_removed && !lost.iter().any(|lost| Some(lost.date) == partition_date(&file.path)) {
@@ -343,8 +350,8 @@ impl Catalog {
                 if is_removed && !lost.iter().any(|lost| lost.overlaps(&orphan)) {
                     return Ok(None);
                 }
-                // The file may come from a table with a higher generation. Clamp it so that future delete
-                // requests still apply.
+                // The file may come from a table with a higher generation, and would then appear to have this
+                // table's next delete requests applied already. Clamp its generation to prevent that.
                 orphan.origin.delete_generation =
                     orphan.origin.delete_generation.min(report.delete_generation);
                 let is_redundant = Box::pin(self.is_redundant(tenant, &orphan, &intact, removal)).await;

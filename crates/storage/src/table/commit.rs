@@ -70,10 +70,11 @@ pub(super) struct DeletesCommit {
 #[derive(Clone, Debug)]
 pub(super) struct DataLossCommit {
     pub(super) paths: Vec<String>,
-    /// The application ID that marks the loss as a fork in the table's history, from
-    /// [`new_fork_id`](super::snapshot::new_fork_id).
+    /// A unique application ID from [`new_fork_id`](super::snapshot::new_fork_id). It marks the loss in the
+    /// table's history, so that a later backup does not overwrite one that still has the lost entries.
     pub(super) fork_id: String,
-    /// The number of earlier versions whose entries the table still accounts for.
+    /// The number of table versions, counted from version 0, that the loss does not affect. A backup of one
+    /// of these versions may still be overwritten.
     pub(super) intact_versions: i64,
 }
 
@@ -257,7 +258,8 @@ pub(super) fn reset_actions(metadata: Metadata, version: i64, now_ms: i64) -> Ve
     vec![info, protocol, Action::MetaData(metadata), txn(RESET_APP_ID, version, now_ms)]
 }
 
-/// Checks for conflicts with an uncommitted rewrite planned on `base` that needs the blocks at `paths`.
+/// Returns the state of a rewrite that was planned on `base` and is not committed yet. It conflicts if
+/// another rewrite has been committed since, or if one of its input blocks at `paths` is gone.
 fn pending_rewrite_state<'a>(
     base: &Snapshot,
     snapshot: &Snapshot,

@@ -25,15 +25,15 @@ pub struct BlockOrigin {
     /// When the last entry was received, in Unix seconds.
     #[serde(rename = "received_max", default)]
     pub max_received: i64,
-    /// For a rewritten block, its position in the rewrite's output. For a flushed block, the number of
-    /// earlier file names whose commits were abandoned.
+    /// For a rewritten block, its position in the rewrite's output. For a flushed block, the number of times
+    /// that the ingester gave up on a commit and wrote the entries again under a new file name.
     #[serde(default)]
     pub part: u32,
     /// The ingester or compactor that wrote the block.
     #[serde(default)]
     pub writer: String,
-    /// The location of the push list, from which replicas learn which pushes are flushed, if the file has
-    /// one.
+    /// The location of the block's *push list*, if it has one. The list names the pushes in the block, so
+    /// that other replicas do not flush them again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pushes: Option<PushListLocation>,
     /// The generation (version number) of the tenant's list of delete requests up to which all requests have
@@ -56,7 +56,8 @@ impl BlockOrigin {
     /// rewritten  <received>-<writer>-c<level>-<hash>-<part>[-d<deletes>]
     /// ```
     ///
-    /// `<deletes>` is the `delete_generation`, and `<generation>` that of the list that the flush saw.
+    /// `<received>` is `min_received`, and `<deletes>` is `delete_generation`. `<generation>` is the version
+    /// of the tenant's list of delete requests at the time of the flush, which this function ignores.
     pub fn from_path(path: &str) -> Option<Self> {
         let parts: Vec<&str> = path.rsplit('/').next()?.strip_suffix(".parquet")?.split('-').collect();
         let hash =

@@ -4,8 +4,9 @@
 //! original table can be replayed onto it. Blocks are copied first and the Delta log last, so an interrupted
 //! run leaves the previous copy intact.
 //!
-//! A *fork marker* is a transaction identifier that records a restore or a data loss. A backup is never
-//! overwritten by a table that forked from it before the backup's version.
+//! A table's history *forks* when the table is restored or loses data, and a *fork marker* is a transaction
+//! identifier that records this event. If the fork lies before the version that a backup holds, the backup
+//! may have entries that the table lacks, so it is never overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -127,9 +128,11 @@ impl Catalog {
         Ok(report)
     }
 
-    /// Returns true if `snapshot` descends from `earlier` without data loss. An undetected rollback leaves no
-    /// fork marker, so this also compares `earlier` with the same version replayed from the log, if that is
-    /// still retained.
+    /// Returns true if `snapshot` descends from `earlier` without data loss.
+    ///
+    /// The fork markers alone do not prove this, because a store can be rolled back without Skald noticing.
+    /// If the log still covers the version of `earlier`, this method therefore replays that version and
+    /// compares the result with `earlier`.
     async fn descends_from(
         &self,
         tenant: &TenantId,

@@ -1,8 +1,9 @@
 //! Orphan detection: whether an unreferenced block contains entries that are missing from the table.
 //!
-//! An orphan results from a crash between upload and commit, or from a lost commit. Only its content
-//! distinguishes the two cases. Vacuum deletes redundant orphans and quarantines the others; repair adds
-//! those to the table.
+//! An *orphan* is a block file that the Delta log does not reference. It results either from a crash between
+//! upload and commit, or from a lost commit, and only its content distinguishes the two cases. An orphan is
+//! *redundant* if the table is missing none of its entries. Vacuum deletes redundant orphans. It quarantines
+//! the others, and a repair adds them to the table.
 
 use std::sync::Arc;
 
@@ -58,8 +59,9 @@ impl Catalog {
         let (meta, streams) = self.open_streams(tenant, orphan).await?;
         let verdict = |s: &StreamInfo| removal.verdict(&orphan.origin, s.labels.as_ref(), s.min_ts, s.max_ts);
 
-        // Fast path: per-stream row counts from the footers decide most cases, which keeps rebuilding a large
-        // table cheap.
+        // Fast path: if the orphan has more rows of a stream than all overlapping blocks together, some of
+        // those rows are missing from the table. This needs only the footers and decides most cases, which
+        // keeps rebuilding a large table cheap.
         let retained = streams.iter().filter(|stream| matches!(verdict(stream), Verdict::Keep));
         let mut unmatched_rows: FxHashMap<StreamId, usize> =
             retained.map(|stream| (stream.id, stream.rows.len())).collect();

@@ -1,7 +1,8 @@
 //! Repairs the problems found by a table check. Corrupt files are quarantined, not deleted.
 //!
-//! A repair that may lose entries records a *fork*, a transaction identifier that keeps later backups from
-//! overwriting earlier ones.
+//! A repair that may lose entries records a *fork* in the table's history, as a transaction identifier. An
+//! existing backup may still have those entries, and the fork prevents the next backup run from overwriting
+//! it.
 
 use std::sync::Arc;
 
@@ -64,8 +65,9 @@ impl Catalog {
             report.corrupt.iter().partition(|corrupt| matches!(corrupt.remedy, Remedy::Discard(_)));
         let loses_requests = report.delete_list.as_ref().is_some_and(|list| list.reverts_to.is_some());
         if loses_requests || !lost.is_empty() || !report.unreadable.is_empty() {
-            // The inputs of a lost block may be restored from a backup. Clear the tombstones of its day so
-            // that vacuum does not delete them.
+            // If a compaction wrote a lost block, the operator may restore that compaction's input files from
+            // a backup. Those files have tombstones, so vacuum would delete them again. The commit below
+            // therefore also clears the tombstones of each lost block's day.
             let is_lost_day =
                 |path: &&String| lost.iter().any(|c| partition_date(path) == Some(c.block.date));
             let removed = report.log.tombstones.keys().filter(is_lost_day);
@@ -79,7 +81,8 @@ impl Catalog {
             if let Remedy::Rewrite(file) = &corrupt.remedy {
                 let (fields, memory_bytes) = (options.fields.clone(), options.memory_bytes);
                 let defaults = RewriteOptions::for_single_block(file, fields, memory_bytes, WRITER.into());
-                // Writing a new run decodes every row, so no corrupt bytes are copied.
+                // Without `run_position`, the rewrite decodes every row instead of copying whole row groups,
+                // so no corrupt bytes reach the new block.
                 let options = RewriteOptions { run_position: None, ..defaults };
                 let keep_all: Arc<dyn Removal> = Arc::new(KeepAll::default());
                 adds =
@@ -167,6 +170,8 @@ impl Catalog {
             if self.standalone.is_some()
                 && self.data_files(tenant).await?.iter().any(|file| snapshot.block(&file.path).is_none())
             {
+                // Record the expected version in the head file, which is stored outside the log. The next
+                // load then finds that commits are missing, and repairs the log.
                 self.table(tenant).advance_head(&snapshot, version).await;
                 self.snapshot(tenant).await?;
             } else if snapshot.version != NO_VERSION {

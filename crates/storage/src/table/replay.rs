@@ -1,4 +1,8 @@
 //! Log replay: converts the actions of a commit or checkpoint into changes to a snapshot.
+//!
+//! Replay distinguishes three errors. `Corrupt` means that a log file is malformed. `Foreign` means that the
+//! table belongs to another Delta writer or to a later version of Skald. `Modified` means that the table is
+//! Skald's, but that an external writer, such as Spark, has changed it.
 
 use std::sync::Arc;
 
@@ -30,16 +34,19 @@ impl Replay {
         let corrupt = |reason| LogError::Corrupt(format!("commit {version}: {reason}"));
         let has_checksum = checksum::verify(commit, version).map_err(corrupt)?;
         let actions = action::decode_complete(commit).map_err(corrupt)?;
-        // Commit 0 determines ownership: if it is incompatible, the table was never Skald's.
+        // Skald adds a checksum to its commits, so one without it may come from an external writer. Commit 0
+        // is excluded because it creates the table: if it is incompatible, the table is `Foreign`.
         let may_be_external = version > 0 && !has_checksum;
         let modified = |reason: &str| LogError::Modified(format!("commit {version}: {reason}"));
         match actions.into_iter().try_for_each(|action| replay.apply(action)) {
             Err(LogError::Foreign(reason)) if may_be_external => return Err(modified(&reason)),
             applied => applied?,
         }
-        // Vacuum trusts tombstones, so only Skald may write them.
+        // Vacuum permanently deletes the files that `remove` actions name, so the check below rejects such
+        // actions from an external writer.
         let changes = &replay.changes;
-        // A commit without a checksum may also come from an earlier version of Skald.
+        // A commit without a checksum may also come from an earlier version of Skald. Such a commit is
+        // recognized by its `engineInfo`, or by the `txn` action that marks Skald's rewrites (`is_rewrite`).
         let is_written_by_skald = || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some();
         if may_be_external && !changes.removes.is_empty() && !changes.is_rewrite() && !is_written_by_skald() {
             return Err(modified("contains remove actions"));

@@ -27,8 +27,11 @@ pub(super) const RESET_APP_ID: &str = "skald.reset";
 /// The application ID whose version identifies the latest list of blocks handed over to the archive.
 pub const ARCHIVE_APP_ID: &str = "skald.archive";
 
-/// The prefix of application IDs that mark a fork in the table's history. The transaction version is the
-/// number of earlier table versions whose entries are accounted for:
+/// The prefix of application IDs that mark a *fork*: a restore or a data loss, after which the table may lack
+/// entries that a backup of it still has.
+///
+/// The transaction version is the number of table versions, counted from version 0, that the fork leaves
+/// intact. Only a backup of one of these versions is safe to overwrite. The intact versions are:
 /// * after a restore, all versions up to the restored one;
 /// * after lost commits, the versions before the first lost one;
 /// * after a repair that discarded a block, none.
@@ -99,14 +102,16 @@ impl Snapshot {
     /// Returns true if this snapshot descends from `earlier` without data loss, so that a backup of `earlier`
     /// can be overwritten.
     pub(super) fn supersedes(&self, earlier: &Self) -> bool {
-        // For each fork that only `snapshot` has, the number of versions that it accounts for.
+        // Returns the number of intact versions for each fork that `snapshot` has and `other` lacks.
         let forks = |snapshot: &Self, other: &Self| -> Vec<i64> {
             let unshared =
                 snapshot.txns.iter().filter(|(id, _)| id.starts_with(FORK_PREFIX) && other.txn(id).is_none());
             unshared.map(|(_, shared_versions)| *shared_versions).collect()
         };
         let has_same_blocks = || self.blocks.iter().all(|block| earlier.block(&block.path).is_some());
-        // If `earlier` has no ID, it is empty or its log is unreadable.
+        // Both must be the same table, unless `earlier` has no ID because it is empty or its log is
+        // unreadable. This snapshot must be at least as new and must know every fork of `earlier`, and each
+        // later fork must leave the version of `earlier` intact.
         earlier.table_id().is_none_or(|id| self.table_id() == Some(id))
             && (self.version > earlier.version
                 || self.version == earlier.version && (earlier.blocks.is_empty() || has_same_blocks()))

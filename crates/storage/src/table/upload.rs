@@ -25,8 +25,11 @@ pub struct BlockUpload<'a> {
 impl Catalog {
     /// Starts a streaming upload to `path`, which must come from [`block_path`](super::block_path) and be
     /// unique to this writer. A block of up to `2 * part_bytes` is uploaded with a single put, and a larger
-    /// one in parts of `part_bytes`. On a full local disk the upload may use the reserved space, because a
-    /// rewrite frees space only after it completes.
+    /// one in parts of `part_bytes`.
+    ///
+    /// A store on a local disk keeps some space in reserve, and this upload may use it. Compaction and
+    /// deletion must write new blocks before they can free the old ones, so they could otherwise never free
+    /// space on a full disk.
     pub fn start_block_upload(&self, tenant: &TenantId, path: &str, part_bytes: usize) -> BlockUpload<'_> {
         BlockUpload {
             catalog: self,

@@ -1,4 +1,8 @@
 //! Verifies one block against its entry in the Delta log.
+//!
+//! A block is a Parquet file to which Skald adds *sections*, such as indexes, each with its own checksum. The
+//! *tail* is the end of the file. It holds the Parquet footer and the sections that are needed to open the
+//! block.
 
 use skald_model::{Digest, EntryHash, FieldReaderFactory, TenantId};
 
@@ -19,8 +23,8 @@ pub enum VerifyDepth {
     Footer,
     /// Every byte, using the file's CRC-32. A block without one is decoded instead.
     Checksum,
-    /// Every row against the digest (the count and hash sum of all entries), and the columns of fields and
-    /// structured metadata against the rows.
+    /// Every row. The number of rows and the sum of their hashes must equal the *digest* in the footer. The
+    /// columns that hold copies of extracted fields and of structured metadata must agree with the rows.
     Rows(FieldReaderFactory),
 }
 
@@ -67,6 +71,7 @@ impl Catalog {
         if let Some(property) = first_mismatch(&found, summary) {
             return Err(corrupt(format!("the file and the Delta log disagree on {property}")));
         }
+        // A block may list the pushes that its entries came from. Reading that list verifies it.
         self.read_push_list(tenant, block).await?;
         let readers = match depth {
             VerifyDepth::Footer => return Ok(meta),
@@ -119,8 +124,9 @@ impl Catalog {
         Ok(self.read_footer(tenant, path, size, BlockMeta::parse_minimal).await?.0)
     }
 
-    /// Visits every row and verifies the digest in the footer.
-    /// With `readers`, also compares the value columns with the rows.
+    /// Visits every row, and verifies that the rows match the digest in the footer. With `readers`, also
+    /// extracts the fields from each line again, and verifies the columns that hold copies of fields and of
+    /// structured metadata.
     pub(super) async fn scan_rows(
         &self,
         tenant: &TenantId,

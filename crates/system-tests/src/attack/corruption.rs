@@ -2,6 +2,9 @@
 //!
 //! The server must restart and serve other tenants. The affected tenant must get either all of its entries or
 //! a descriptive error, never a silently partial result.
+//!
+//! The affected tenant is `ATTACKER`, and `Bystander` is a second tenant that checks its own entries. A
+//! *finding* is a message that describes a violation and fails the test.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -58,13 +61,16 @@ pub(super) const CASES: &[Case] = &[
     case("corrupt-checkpoint-garbage", CHECKPOINT, Corruption::Garbage, Expected::AllEntries),
     case("corrupt-checkpoint-missing", CHECKPOINT, Corruption::Remove, Expected::AllEntries),
     case("corrupt-checkpoint-hint", HINT, Corruption::Garbage, Expected::AllEntries),
+    // The error must name the block (a Parquet file), whose path starts with its `date=` partition.
     case("corrupt-block-missing", BLOCK, Corruption::Remove, Expected::Error("date=")),
     case("corrupt-block-garbage", BLOCK, Corruption::Garbage, Expected::Error("date=")),
     case("corrupt-block-truncated", BLOCK, Corruption::Truncate, Expected::Error("date=")),
     case("corrupt-deletes-emptied", DELETES, Corruption::Empty, Expected::AllEntries),
     case("corrupt-deletes-missing", DELETES, Corruption::Remove, Expected::AllEntries),
+    // The file `covered` holds the watermarks, which record how much of the WAL each tenant has flushed.
     case("corrupt-watermarks", "/wal/covered", Corruption::Garbage, Expected::AllEntries),
     case("corrupt-watermarks-truncated", "/wal/covered", Corruption::Truncate, Expected::AllEntries),
+    // The file `patterns` holds the log patterns that the ingester has detected.
     case("corrupt-patterns", "/wal/patterns", Corruption::Garbage, Expected::AllEntries),
 ];
 
@@ -94,7 +100,8 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
     let mut bystander = Bystander::default();
     let server = setup.start()?;
     bystander.push_and_verify(&client)?;
-    // Delete the first entries, so that a lost delete request shows as too high a count.
+    // Push entries and delete them again. If the server loses the delete request, these entries reappear and
+    // the final count is too high.
     push(&client, 0, "secret")?;
     let secrets = [("query", r#"{app="x"} |= "secret""#), ("start", "1000000000")];
     expect_204("a delete request", &client.post_as(ATTACKER, &delete_path(&secrets), FORM, &[])?)?;

@@ -36,6 +36,8 @@ fn malformed(target: &Target) -> Result<()> {
     let mut random = Random::new(1, 1);
     // Each block is a zstd frame that expands to 64 KB of zeros by run-length encoding.
     let block = b"\x28\xb5\x2f\xfd\xa0\xff\xff\x00\x00\xfb\xff\x07\x00";
+    // The bomb is a packet header followed by as many of these blocks as fit into 60 KB. Each block is
+    // preceded by a byte that marks it as compressed and by its 16-bit length. A zero byte ends the list.
     let mut bomb = vec![0x53, 0xb0, 1, 0];
     while bomb.len() < 60_000 {
         bomb.extend_from_slice(&[1, block.len() as u8, 0]);

@@ -2,6 +2,10 @@
 //!
 //! Pushes continue meanwhile, so a result must include every entry that was acknowledged before the query,
 //! and may include any that was sent before it returned.
+//!
+//! The entries come from *pushers*, which are test threads that each push their own numbered sequence. A
+//! *gateway* is a cluster member that serves pushes and queries. A *finding* is a message that describes a
+//! wrong result and fails the test.
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -85,7 +89,8 @@ fn read_sample(
     if acknowledged == 0 {
         return Ok(None);
     }
-    // Prefer recent entries, which are near the boundary between ingesters and the table.
+    // Prefer recent entries. A flush may be moving them from the ingesters to the table, which is when a
+    // query is most likely to miss them or to return them twice.
     let first = if random.percent(70) {
         acknowledged.saturating_sub(random.within(1..1000))
     } else {

@@ -3,6 +3,9 @@
 //! Each round pushes entries, deletes them, and then pushes one more entry to the same stream: either a new
 //! one or a copy of a deleted one. Once the delete request is accepted, no query may return the deleted
 //! entries. The entry pushed afterwards must be returned.
+//!
+//! A *gateway* is a cluster member that serves pushes and queries. A *finding* is a message that describes a
+//! wrong result and fails the test.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
@@ -18,8 +21,9 @@ use super::Shared;
 use super::pusher::{push_with_retries, with_retries};
 
 const DELETED_PER_ROUND: u64 = 20;
-/// Maximum time for all delete requests to be processed after the cluster has recovered. A request is
-/// processed only after all flushes that started without it have had time to finish.
+/// Maximum time for all delete requests to be processed after the cluster has recovered. A flush that started
+/// before a request may still commit matching entries, so the compactor waits for such flushes before it
+/// marks the request as processed.
 const PROCESSING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The progress of one round.
@@ -112,6 +116,8 @@ fn push(shared: &Shared, round: usize, entries: std::ops::Range<u64>) -> Result<
 /// Counts the entries of a round. Returns a finding if the count is wrong, and an error if the query failed.
 pub(super) fn count(shared: &Shared, gateway: &Client, round: usize) -> Result<Option<String>> {
     let before = shared.delete_rounds.get(round);
+    // All entries have timestamps at the start of the run. The range covers the hour after that start, and
+    // two seconds before it to allow for rounding.
     let end = shared.start / 1_000_000_000 + 3600;
     let query = format!("sum(count_over_time({}[3602s]))", selector(round));
     let counted = super::checker::query_count(gateway, &query, end)?;

@@ -3,6 +3,9 @@
 //! Some entries have expired on arrival, some expire during the test, and some are retained. Queries must
 //! return no expired entry, and every other entry exactly once. The same entries also go to streams without a
 //! retention rule, so that blocks must be rewritten rather than dropped.
+//!
+//! A *gateway* is a cluster member that serves pushes and queries. A *finding* is a message that describes a
+//! wrong result and fails the test.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -47,8 +50,9 @@ enum Age {
     Old,
     /// About to expire, or just expired.
     Due,
-    /// In the future, on a different day than the others. (The compactor does not rewrite a block for its
-    /// expired entries while the same streams still have unexpired entries in it.)
+    /// An hour in the future, so the entry is retained. It falls on a different day than the expiring
+    /// entries, and therefore into a different block. That matters because the compactor does not remove
+    /// expired entries from a block while their streams still have unexpired entries in that block.
     New,
 }
 
@@ -125,7 +129,8 @@ fn random_entry(shared: &Shared, now: i64, random: &mut Random) -> AgingEntry {
     let mut within = |from: i64, to: i64| from + random.within(0..(to - from).cast_unsigned()).cast_signed();
     let (age, timestamp) = match within(0, 10) {
         0..3 => (Age::Old, now - RETENTION_PERIOD - within(MINUTE, 10 * MINUTE)),
-        // These expire by the end of the run, rounded up to a minute, so that compaction can converge.
+        // Cap the timestamp so that the entry expires by `last_expiry`. The compactor then has no further
+        // work coming, and the test can check the final table.
         3..8 => {
             let latest = shared.expiring.last_expiry - RETENTION_PERIOD - 1;
             (Age::Due, latest.min(now - RETENTION_PERIOD + within(-MINUTE, MINUTE * 3 / 4)))
@@ -165,6 +170,9 @@ struct Expected {
 }
 
 /// Runs `query` and computes bounds for its result, since entries are pushed and expire concurrently.
+///
+/// An entry is required if it was acknowledged before the query and has not expired by the end of the query.
+/// It is allowed if it was sent by the end of the query and had not expired at the start.
 fn query_with_expectation<T>(
     shared: &Shared,
     retention: Retention,

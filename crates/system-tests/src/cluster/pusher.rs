@@ -1,4 +1,6 @@
 //! A thread that pushes numbered entries and retries each push until it is acknowledged.
+//!
+//! Pushes go to the *gateways*, which are the cluster members that serve the HTTP API.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
@@ -52,6 +54,7 @@ pub(super) fn entry(start: i64, seed: u64, pusher: usize, number: u64) -> Entry 
 pub(super) fn run(shared: &Shared, pusher: usize) {
     let mut random = Random::new(shared.seed, 0xc105 + pusher as u64);
     let progress = &shared.pushers[pusher];
+    // After a failure, the client waits 20 to 200 ms and tries the next gateway.
     let mut client = Pusher::new(&shared.gateways, Random::new(random.next(), 0), 20..200);
     while !shared.is_stopped() {
         let first = progress.sent();
@@ -81,10 +84,12 @@ pub(super) fn run(shared: &Shared, pusher: usize) {
 
 /// Pushes `streams`, retrying across the gateways until acknowledged. Times out after [`RETRY_TIMEOUT`].
 pub(super) fn push_with_retries(shared: &Shared, streams: &[Stream]) -> Result<()> {
+    // The client waits 100 ms between attempts.
     let mut client = Pusher::new(&shared.gateways, Random::new(shared.seed, 0), 100..101);
     client.push(streams, |failure| retry_until_timeout(&failure)).map(drop)
 }
 
+/// Returns `true`, which asks for another attempt, until `RETRY_TIMEOUT` has passed. Fails after that.
 fn retry_until_timeout(failure: &Failure) -> Result<bool> {
     let Failure { elapsed, message, .. } = failure;
     ensure!(*elapsed < RETRY_TIMEOUT, "a push was not accepted for {RETRY_TIMEOUT:?}: {message}");

@@ -88,8 +88,11 @@ impl Agent {
         fs::rename(temporary, self.clock_file()).context("failed to set the clock")
     }
 
-    /// Makes writes of a positions file fail, as on a full disk. `native` selects the collector's own file
-    /// rather than the Promtail-compatible one.
+    /// Makes writes of a positions file fail, as on a full disk, by creating a directory at the path of its
+    /// temporary file.
+    ///
+    /// The collector saves its read offsets in two files, one in its own format and one in Promtail's. This
+    /// blocks the former if `native` is `true`, and the latter otherwise.
     pub(super) fn block_positions(&self, native: bool) -> Result<BlockedPositions> {
         let path =
             self.directory.join(if native { "positions.yaml.files-new" } else { "positions.yaml-new" });

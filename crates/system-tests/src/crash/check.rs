@@ -102,7 +102,9 @@ pub(crate) fn read_back(
     let mut found = FoundEntries::new(*workload);
     let direction = if random.percent(50) { "forward" } else { "backward" };
     for (crosses_midnight, operator) in [(true, "=~"), (false, "!~")] {
-        // The streams that cross midnight and the streams of the last hour have separate time ranges.
+        // The first stream of each pusher has timestamps around the previous midnight, and the other streams
+        // start half an hour before the run. The two groups may be hours apart, so each is read over its own
+        // time range.
         let streams =
             (0..workload.streams()).filter(|s| s.is_multiple_of(STREAMS_PER_PUSHER) == crosses_midnight);
         let (mut low, mut high, mut expected) = (i64::MAX, i64::MIN, 0);
@@ -202,6 +204,8 @@ mod tests {
 
     const WORKLOAD: Workload = Workload { seed: 1, start: 1_790_000_000_000_000_000, pushers: 1 };
 
+    /// Returns the violations for one stream whose entries have the states in `sent`, if a query returns the
+    /// entries with the numbers in `found`, each altered by `mutate`.
     fn check(sent: &[State], found: &[usize], mutate: impl Fn(&mut Entry)) -> Vec<String> {
         let mut entries = FoundEntries::new(WORKLOAD);
         for &number in found {

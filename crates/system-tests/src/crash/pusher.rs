@@ -1,4 +1,7 @@
 //! A thread that pushes entries. It retries some failed pushes and abandons others.
+//!
+//! The thread records in the *ledger* which entries it has sent and which were acknowledged. The test later
+//! compares query results with that record.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,12 +33,13 @@ pub(crate) struct Shared {
     pub(crate) rejections: Mutex<Vec<String>>,
 }
 
-/// The ledger ranges of one push, as `(stream, first, count)`.
+/// The entries of one push, as `(stream, number of the first entry, count)` for each stream.
 type EntryRanges = Vec<(usize, usize, usize)>;
 
 /// Pushes until the run ends. Sizes, encodings and retry decisions depend only on the seed and on `pusher`.
 pub(crate) fn run(shared: &Shared, pusher: usize) {
     let mut random = Random::new(shared.workload.seed, 0x9054 + pusher as u64);
+    // The client waits 5 to 100 ms before a retry.
     let mut client = Pusher::new(std::slice::from_ref(&shared.client), Random::new(random.next(), 0), 5..100);
     while !shared.stop.load(Ordering::Relaxed) {
         let (ranges, streams) = next_push(shared, pusher, &mut random);
@@ -86,6 +90,7 @@ fn deliver(
         shared.retries.fetch_add(should_retry.into(), Ordering::Relaxed);
         Ok(should_retry)
     };
+    // `push` returns `None` if it was abandoned. Its entries then remain unacknowledged in the ledger.
     if ranges.is_empty() || client.push(streams, retry)?.is_none() {
         return Ok(());
     }

@@ -67,7 +67,7 @@ fn line(seed: u64, pusher: usize, timestamp: i64) -> String {
 pub(super) fn run(shared: &Shared, pusher: usize) -> AcknowledgedPushes {
     let mut random = Random::new(shared.seed, pusher as u64);
     let mut pushed = AcknowledgedPushes { end: shared.start, ..AcknowledgedPushes::default() };
-    // The backoff is deliberately far too short, to keep the server overloaded.
+    // The backoff of 1 to 50 ms is deliberately far too short, to keep the server overloaded.
     let mut client = Pusher::new(std::slice::from_ref(&shared.client), Random::new(random.next(), 0), 1..50);
     while !shared.is_stopped() {
         let now = clock::now();
@@ -91,6 +91,8 @@ fn push(
     let bytes: usize = lines.iter().map(|(_, line)| line.len()).sum();
     let entries = lines.into_iter().map(|(timestamp, line)| Entry::new(timestamp, line)).collect();
     let streams = [Stream::new(&[("job", "load"), ("pusher", &pusher.to_string())], entries)];
+    // The closure decides whether to retry a failed attempt. Only a 429 is acceptable, and it is retried
+    // until the run ends. The result is `None` if the push was never acknowledged.
     let latency = client.push(&streams, |failure| {
         anyhow::ensure!(failure.status == Some(429), failure.message);
         pushed.latencies.rejected += 1;

@@ -36,7 +36,8 @@ fn query(shared: &Shared, latencies: &mut Latencies, random: &mut Random) -> any
         None => random.pick(&QUERIES),
     };
     let start = Instant::now();
-    // One request in ten asks for labels and one for series, except with `--query`.
+    // One request in ten asks for labels, and one for series. With `--query`, the fixed value 9 always
+    // selects the range query in the last arm.
     let response = match shared.only_query.map_or_else(|| random.within(0..10), |_| 9) {
         0 => shared.client.get("/loki/api/v1/labels", &[])?,
         1 => shared.client.get("/loki/api/v1/series", &[("match[]", r#"{job="load"}"#)])?,

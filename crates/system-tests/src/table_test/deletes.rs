@@ -23,8 +23,8 @@ struct DeleteRequest {
     matches: fn(&RowKey) -> bool,
 }
 
-/// The first request matches some lines, the second matches none and so changes only file tags in the Delta
-/// log, and the third matches a whole stream.
+/// The first request matches some lines, and the third matches a whole stream. The second matches nothing, so
+/// the compactor rewrites no block and only records in the Delta log that it has applied the request.
 const REQUESTS: [DeleteRequest; 3] = [
     DeleteRequest {
         query: "{app=~\"checkout|night\"} |= \"\\\"result\\\":\\\"timeout\\\"\"",
@@ -34,8 +34,9 @@ const REQUESTS: [DeleteRequest; 3] = [
     DeleteRequest { query: "{app=\"gateway\"}", matches: |row| row.labels.contains("gateway") },
 ];
 
-/// Length of a slice, the time window that no compacted block crosses, in nanoseconds. Each slice of this
-/// small data set becomes one block.
+/// Length of a *slice*, in nanoseconds. The compactor divides each day into slices, and never writes a block
+/// that spans two of them. This data set is so small that each slice becomes exactly one block, so a row's
+/// slice identifies its block.
 const SLICE_DURATION: i64 = 2 * 3600 * SECOND;
 
 /// A row in comparable form.

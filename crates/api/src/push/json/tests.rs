@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 const T: &str = "1768608000000000000";
 
 /// Decodes `body` and formats each entry as a line `{labels} timestamp line {metadata}`.
+///
+/// Labels that the decoder passes on unparsed get the prefix `text`. A stream without entries is formatted as
+/// `{labels} empty`.
 fn decode_to_string(body: &[u8], version: ApiVersion) -> Result<String, String> {
     let push = decode(body, version, DecodeBudget::default()).map_err(|e| Error::from(e).message)?;
     let e = &push.entries;
@@ -229,7 +232,8 @@ proptest! {
             let index = index.index(body.len());
             body[index] = byte;
         }
-        // The decoder also accepts unknown keys, missing fields, trailing data and invalid UTF-8.
+        // The decoder is more lenient than the oracle: it accepts unknown keys, missing fields, trailing data
+        // and invalid UTF-8. The results are therefore compared only if the oracle accepts the body.
         let actual = decode_to_string(&body, ApiVersion::V1);
         if let Some(expected) = oracle(&body) {
             prop_assert_eq!(actual, Ok(expected));
@@ -254,6 +258,7 @@ fn enforces_memory_and_label_limits() {
             DecodeBudget { remaining_bytes: bytes, ..DecodeBudget::default() },
         )
     };
+    // The estimate assumes lines of typical length, so it is too low for a body of many empty lines.
     assert!(matches!(decode_with_limit(estimate_decode_bytes(body.len())), Err(DecodeError::BudgetExceeded)));
     assert_eq!(decode_with_limit(10 * body.len()).unwrap().entries.refs.len(), 10_000);
     let labels: Vec<_> = (0..9).map(|i| format!(r#""l{i}":"x""#)).collect();

@@ -115,6 +115,8 @@ mod tests {
     use super::*;
     use prost::Message as _;
 
+    /// Returns a request with `records` identical records. Each has `text` as its body and as the value of
+    /// four attributes, or is entirely empty if `text` is empty.
     fn request(records: usize, text: &str) -> LogsRequest {
         let value = Some(AnyValue { value: Some(Value::String(text.to_owned())) });
         let attributes = match text {
@@ -130,6 +132,7 @@ mod tests {
     #[test]
     fn rejects_flood_of_empty_records() {
         let empty = request(100_000, "").encode_to_vec();
+        // An empty record takes two bytes on the wire, so the request is only 200 kB.
         assert_eq!(empty.len() / 1000, 200);
         assert_eq!(estimate_protobuf(&empty).unwrap_err().kind, Kind::TooLarge);
         assert_eq!(estimate_json("{},".repeat(100_000).as_bytes()).unwrap_err().kind, Kind::TooLarge);
@@ -144,6 +147,8 @@ mod tests {
 
     #[test]
     fn counts_nested_values() {
+        // Build a binary tree of arrays, doubling it until its encoding exceeds 1 MiB. By then it holds well
+        // over 2^15 values, which the sum includes only if it descends into nested arrays.
         let mut nested = AnyValue::default();
         for _ in 0..20 {
             nested = AnyValue {

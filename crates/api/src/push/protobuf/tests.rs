@@ -97,6 +97,7 @@ fn arb_bytes() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn arb_request() -> impl Strategy<Value = PushRequest> {
+    // A timestamp is missing, arbitrary (and almost always invalid), or scaled down to a valid one.
     let time = (any::<i64>(), any::<i32>(), 0u8..4).prop_map(|(s, n, kind)| match kind {
         0 => None,
         1 => Some(Time { seconds: s, nanos: n }),
@@ -152,6 +153,7 @@ proptest! {
     }
 }
 
+/// Asserts that decoding `body` fails with the message `expected`.
 #[track_caller]
 fn check(body: &[u8], expected: &str) {
     assert_eq!(decode_normalized(body).unwrap_err(), expected);
@@ -159,6 +161,8 @@ fn check(body: &[u8], expected: &str) {
 
 #[test]
 fn error_messages_match_go_decoder() {
+    // Each body starts with a field key, `field_number << 3 | wire_type`. For example, 0x0a is field 1 (a
+    // stream) with a length, 0x08 is the same field as a varint, and 0x13 and 0x14 start and end a group.
     check(&[0xff, 0x07], "proto: illegal wireType 7");
     check(&[0x0a], "unexpected EOF");
     check(&[0x0a, 5, 1], "unexpected EOF");
@@ -209,11 +213,14 @@ fn appends_repaired_lines_to_body() {
             .unwrap();
     let e = &push.entries;
     assert_eq!(e.line(&e.refs[0]), "bad \u{fffd}".as_bytes());
+    // The compressed block no longer matches the extended body, so the decoder drops it.
     assert_eq!(e.compressed, None);
 }
 
 #[test]
 fn missing_timestamp_is_go_zero_time() {
+    // `[0].1[0].0` is the timestamp of the first stream's first entry. Go's zero time (`NO_TIMESTAMP`)
+    // applies only if the field is absent. A timestamp that is present but empty is the Unix epoch.
     let request = PushRequest { streams: vec![Stream { labels: vec![], entries: vec![Entry::default()] }] };
     assert_eq!(decode_normalized(&request.encode_to_vec()).unwrap()[0].1[0].0, NO_TIMESTAMP);
     let entry = Entry { timestamp: Some(Time::default()), ..Entry::default() };

@@ -59,11 +59,13 @@ fn resumes_after_last_acknowledged_entry() {
     let mut first = new_source(dir.path(), Journal::default());
     assert_eq!(first.poll().len(), 5);
     assert!(first.poll().is_empty());
-    // Simulate acknowledgment of the first two batches.
+    // Simulate acknowledgment of the first two batches. Batch IDs start at 1, and the checkpoint holds the
+    // first ID that is not acknowledged.
     first.in_flight.truncate(2);
     first.checkpoint = Checkpoint::new(3);
     first.commit_cursor();
     let cursor = first.positions.cursor("cursor-j").unwrap();
+    // This is systemd's cursor for the second entry: `i` is the sequence number.
     let expected_prefix =
         "s=bea74d5f02ea42b8b48572b3b90d304d;i=2;b=0123456789abcdef0123456789abcdef;m=2;t=60a24182d8240;x=";
     assert!(cursor.starts_with(expected_prefix), "{cursor}");

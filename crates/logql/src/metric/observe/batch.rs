@@ -15,7 +15,9 @@ pub struct RowGroups<'a> {
     classes: RowClasses<'a>,
     /// Indexed by class.
     outcomes: Vec<Outcome>,
-    /// Set once a row of an order-sensitive aggregation has needed its line. All later rows then need theirs.
+    /// Whether all remaining rows must be evaluated on their lines. The caller evaluates such rows only after
+    /// the others, which would reorder the samples. An order-sensitive aggregation, such as
+    /// `first_over_time`, therefore stops using columns at the first row that needs its line.
     is_suspended: bool,
 }
 
@@ -30,7 +32,9 @@ enum Outcome {
         series: u32,
         pending: u64,
     },
-    /// Each row has a sample from [`RowClasses::samples`], or else `value`.
+    /// Each row adds its own sample to the series. `column` indexes [`RowClasses::samples`], which holds the
+    /// converted values of the unwrapped label. If there is no such column, or it has NaN for the row, the
+    /// sample is `value`, which the pipeline computed for the first row of the class.
     Sample {
         series: u32,
         column: Option<u8>,
@@ -76,8 +80,9 @@ impl RangeObserver {
         while let Some(first) = rest.first() {
             let first_timestamp = batch.timestamps[*first as usize];
             let (bucket, span) = (self.bucket(first_timestamp), self.current_span);
-            // `run` is the leading rows that share a time bucket. Their counts are added once per class,
-            // which `counted` lists.
+            // `run` holds the leading rows that fall between the same two window edges, and so into the same
+            // bucket. The loop sums their counts per class and adds each sum once at the end. `counted` lists
+            // the classes that have a pending sum.
             let (run, after) = rest.split_at(
                 rest[1..].iter().take_while(|row| span.contains(batch.timestamps[**row as usize])).count()
                     + 1,
@@ -145,7 +150,7 @@ impl RangeObserver {
         };
         Ok(match sample {
             Sample::Dropped => Outcome::Dropped,
-            // The error message lists labels that the batch does not have.
+            // The error message lists all labels of the entry, and the batch holds only some of them.
             Sample::Failed => Outcome::NeedsLine,
             Sample::Value(series, _) if self.unwrap.is_none() && self.accumulator == AccumulatorKind::Sum => {
                 Outcome::Count { series, pending: 0 }

@@ -49,11 +49,13 @@ impl Cluster {
             for absent in view.absent() {
                 dead_since.entry(absent.name.clone()).or_insert(now);
             }
-            // If several ingesters are absent, one may return with entries that only the absent ones held. A
-            // lost WAL never returns.
+            // If several ingesters are absent, they may hold the only copies of an entry, so they stay
+            // registered until they return. The exception is a *lost WAL*: a placeholder that an ingester
+            // registers when it restarts with a wiped disk. Its entries never return, so waiting is futile.
             let are_all_lost = view.absent().iter().all(|absent| Registration::is_lost_wal(&absent.name));
             let is_eligible = view.absent().len() == 1 || are_all_lost;
             let Some(dead) = view.absent().first().filter(|_| is_eligible) else { continue };
+            // The dead ingester cannot have held an entry that is stamped later than this.
             let horizon = dead_since[&dead.name] + margin.as_secs() as i64;
             if now <= horizon || !self.is_cleanup_leader(&view) {
                 continue;

@@ -41,7 +41,8 @@ impl RegisteredIngesters {
         self.by_name.values()
     }
 
-    /// Converts every registration to an [`AbsentIngester`]. `ViewPlan::new` keeps the unreachable ones.
+    /// Returns every registered ingester as a candidate for being absent. The caller passes them to
+    /// `ViewPlan::new`, which discards those that are reachable.
     pub(super) fn to_absent(&self) -> Vec<AbsentIngester> {
         self.iter().map(|r| AbsentIngester { name: r.name.clone(), zone: r.zone.clone() }).collect()
     }
@@ -54,8 +55,8 @@ impl RegisteredIngesters {
         registered
     }
 
-    /// Adds the live ingesters, so that one that dies before the next poll counts as absent. Removes those in
-    /// state `Left`.
+    /// Adds the ingesters that gossip reports, so that one that dies before the next poll counts as absent.
+    /// Removes those in state `Left`, which have flushed all their entries and deregistered.
     pub(super) fn apply_members(&mut self, members: &[MemberInfo]) {
         for info in members.iter().filter(|n| n.has_role(Role::Ingester)) {
             if info.state == State::Left {
@@ -123,7 +124,8 @@ impl RegistryWatcher {
         let mut members = self.members.clone();
         let mut fast_until = Instant::now() + FAST_POLL_DURATION;
         loop {
-            // Read this before listing, because a concurrent registration may be missing from the listing.
+            // Read this process's registration before listing. If the process registers during the listing,
+            // the listing may lack it, and `apply_listing` would conclude that it had been removed.
             let registration = self.registration.lock().clone();
             match self.store.list().await {
                 Ok(listing) => self.apply_listing(listing, registration).await,
@@ -156,7 +158,7 @@ impl RegistryWatcher {
         }
     }
 
-    /// Publishes `listing`. Restores `registration`, that of this process, if the listing lacks it.
+    /// Publishes `listing`. If this process's own `registration` is missing from it, registers again.
     async fn apply_listing(&self, listing: Vec<Registration>, registration: Option<Registration>) {
         if let Some(registration) = registration
             && !self.is_leaving.load(Ordering::Acquire)

@@ -20,15 +20,17 @@ pub(super) async fn create(
     context: &NodeContext,
 ) -> Result<Arc<Compactor>> {
     let CompactorSection { compaction, removal, archive: _ } = section;
-    // A flushed block lists the pushes that it contains, so that other replicas can skip them. A merge drops
-    // that list, so it must wait this long for those replicas to flush.
+    // Several ingesters hold replicas of each push. A flushed block has a *push list*, which names the pushes
+    // that it contains, so that the other ingesters do not flush them again. A merge discards that list, so
+    // the compactor must wait this long for those ingesters to flush.
     let push_list_retention = skald_compactor::push_list_retention(
         ingester.flush_interval,
         ingester.max_flush_delay,
         ingester.flush_grace,
         ingester.takeover_after,
     );
-    // After this delay, every flush that was unaware of a delete request has finished.
+    // A flush that started before a delete request may still commit entries that the request deletes. The
+    // compactor waits this long for such flushes before it marks the request as processed.
     let max_request_visibility_delay = push_list_retention + table.commit_timeout * 2;
     let (catalog, clock, limits) = (context.catalog.clone(), context.clock.clone(), context.limits.clone());
     let name = context.member_name();

@@ -45,8 +45,11 @@ pub(super) async fn create(
         config.wal.size_target_bytes = config.wal.size_target_bytes.min(disk_bytes / 8);
         config.wal.segment_bytes = config.wal.segment_bytes.min(disk_bytes / 32);
     }
+    // A block can store JSON and logfmt fields in columns of their own, so that queries need not parse lines.
+    // Flushes choose these fields with the compactor's settings.
     let fields = compactor.compaction.field_options().filter(|_| config.field_columns);
     let open_table = |instance: &Instance| -> Arc<dyn Table> {
+        // A flush omits the entries of delete requests that can no longer be canceled.
         let deletes = FlushDeletes {
             lists: context.delete_lists.clone(),
             limits: context.limits.clone(),
@@ -57,7 +60,8 @@ pub(super) async fn create(
         let table = table.with_fields(fields.clone());
         Arc::new(table.with_deletes(deletes).with_topology(context.topology.clone()))
     };
-    // With replication, the ring determines which replica flushes each stream.
+    // With replication, several ingesters hold each stream. The ranker orders them by the hash ring: the
+    // first one flushes the stream, and the others take over if it does not.
     let is_replicated = context.cluster.is_some() && replication_factor > 1;
     let ranker = |instance: &Instance| -> Option<Arc<dyn ReplicaRanker>> {
         let (topology, limits, name) =

@@ -3,6 +3,10 @@
 //! A value column is a dictionary-encoded copy of one structured metadata name or one parsed field in a row
 //! group. A column is *abandoned* if it is excluded or its dictionary grows too large: its name is still
 //! listed, but its values are not stored.
+//!
+//! The *column directory* lists the names of each row group and locates their columns. The *format* column
+//! records how each line was parsed. The most frequent fields are *exposed*: they also appear in the Parquet
+//! schema, where other engines can read them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,7 +27,8 @@ use crate::block::row_group_parts::RowGroupPartsBuilder;
 
 /// The default for [`FieldOptions::budget_percent`], and the budget of a block without field columns.
 pub const DEFAULT_COLUMN_BUDGET_PERCENT: u8 = 15;
-/// Added to a row group's budget regardless of its size. It also gets one byte per row.
+/// The fixed part of a row group's size budget. The budget also includes one byte per row, and a percentage
+/// of the compressed data.
 const BASE_BUDGET_BYTES: usize = 4096;
 /// Maximum number of columns in a row group.
 const MAX_COLUMNS: usize = 128;
@@ -156,7 +161,9 @@ impl ColumnsBuilder {
                 self.metadata_names.insert(candidate.name.clone());
             }
         }
-        // Structured metadata precedes the other fields, of which unstructured lines can yield hundreds.
+        // The budget is spent in this order: the format column, prioritized fields, structured metadata, and
+        // then the other fields, smallest first. Those come last because unstructured lines can yield
+        // hundreds of them.
         candidates.sort_by_cached_key(|c| {
             (
                 c.source != ColumnSource::Format,
@@ -203,6 +210,7 @@ impl ColumnsBuilder {
 
     /// Adds the directory part of a row group that is copied, with its columns, from another block.
     pub(crate) fn copy_row_group(&mut self, part: &[u8]) {
+        // The part is not decoded here, so the builder no longer knows all metadata names of the block.
         self.has_unlisted_metadata = true;
         self.parts.add(part);
     }
@@ -309,7 +317,9 @@ impl RowGroupBuilder {
         let (source, name) = (ColumnSource::Format, String::new());
         candidates.push(Candidate { source, name, json_path: None, builder: self.formats });
         for (builder, field) in self.fields.into_iter().zip(reader.fields()) {
-            // A field without values still matters to a lookup by path if it has held an object or an array.
+            // A field without values is normally left out, which tells queries that it is null. It is listed
+            // if it has no `json_path`, as happens once it has held an object or an array: a query that looks
+            // it up by path may find a value, and must therefore read the lines.
             if builder.is_abandoned || !builder.indices.is_empty() || field.json_path.is_none() {
                 let (name, json_path) = (field.name.clone(), field.json_path.clone());
                 candidates.push(Candidate { source: ColumnSource::Field, name, json_path, builder });

@@ -1,7 +1,8 @@
 //! Tests of the columns that store structured metadata and parsed fields: their content, and which names get
 //! one.
 //!
-//! `check_columns` verifies all columns of a block, and returns the names that have none.
+//! `check_columns` verifies all columns of a block, and returns the names that have no column in at least one
+//! row group. `projection(labels, fields)` describes the names that a query reads.
 
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
 use parquet::record::Field;
@@ -39,7 +40,8 @@ fn hash(n: usize) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&(n as u64).to_le_bytes())
 }
 
-/// Labels, metadata and fields share their names.
+/// Generates rows whose metadata and logfmt fields are named `a` to `d`, so that they collide with each other
+/// and with the stream labels `a` and `b`.
 fn arb_rows() -> impl Strategy<Value = Vec<TestRow>> {
     let metadata = prop::collection::btree_map("[a-d]", "[0-2é]", 0..4)
         .prop_map(|pairs| Labels::from_pairs(pairs.iter().map(|(name, value)| (&**name, &**value))));
@@ -154,7 +156,8 @@ fn omits_largest_columns_over_budget() {
     assert_eq!(unavailable(200), [""; 0]);
 }
 
-/// `late` is abandoned in the middle of the first row group. The second starts afresh.
+/// The field `late` has so many distinct values that the writer gives up on its column partway through the
+/// first row group. The second row group is judged on its own, and gets the column.
 #[test]
 fn never_writes_partial_column() {
     let rows =
@@ -166,6 +169,7 @@ fn never_writes_partial_column() {
 
 #[test]
 fn omits_column_with_more_values_than_codes() {
+    // A dictionary index has 16 bits, so a column holds at most 65,536 distinct values per row group.
     let rows = lines(66_000, |n| format!("n={n}"));
     let fields = FieldOptions { budget_percent: 255, preferred: ["n".to_owned()].into(), ..field_options() };
     assert_eq!(write_block(&rows, usize::MAX, fields.clone()).0.field_columns().unwrap(), []);
@@ -180,11 +184,15 @@ fn serves_json_path_only_if_it_matches() {
         let projection = ColumnProjection { fields: Some(vec![field]), ..projection(&[], &[]) };
         meta.row_group_columns(0).unwrap().unavailable_fields(&projection).count() == 0
     };
+    // In a path, each key ends with a quote. The first path is the key `a_b`, and the second is the key `b`
+    // nested in `a`. Both yield the field name `a_b`, but the values come from the first.
     assert_eq!([r#"a_b""#, r#"a"b""#].map(is_available), [true, false]);
 }
 
 #[test]
 fn reports_unlisted_metadata_as_unavailable() {
+    // A row group lists at most 256 metadata names, so with 300 a reader cannot rule out any name. The block
+    // also gets no rollup (pre-aggregated row counts), because a rollup must list every name that it ignores.
     let row = |n: usize| (String::new(), Labels::from_pairs([("level", "info"), (&*format!("n{n}"), "v")]));
     let (meta, file) = write_block(&Vec::from_iter((0..300).map(row)), usize::MAX, field_options());
     let unavailable = check_columns(&file);

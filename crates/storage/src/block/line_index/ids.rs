@@ -3,8 +3,9 @@
 //! A token is a maximal run of ASCII letters and digits within one line or structured metadata value, compared
 //! case-insensitively. It is ID-like if it has at least eight characters, including a digit. The filter indexes
 //! *anchors*, which are substrings of eight bytes: the first and the last of each ID-like token. For a *long* token
-//! of more than 32 bytes, such as a SHA-256 hash, it also indexes the *sampled* anchors: the eighth of all
-//! substrings that a hash of their content selects.
+//! of more than 32 bytes, such as a SHA-256 hash, it also indexes *sampled* anchors: about one in eight of
+//! the token's eight-byte substrings. A hash of the content selects them, so a search string selects the same
+//! ones.
 //!
 //! # No false negatives
 //!
@@ -13,11 +14,15 @@
 //! anchor of `t` is indexed. In addition, one of these holds:
 //!
 //! * The page's token is `t`, and both anchors are indexed.
-//! * It is longer, but not long. The filter stores the maximum length of such tokens per page.
+//! * It is longer than `t`, but has at most 32 bytes. The filter stores the maximum length of such tokens per
+//!   page, and keeps the page if that length exceeds the length of `t`.
 //! * It is long, and the sampled anchors of `t` are indexed.
-//! * It is one of many *blobs* in the page, which are too expensive to sample. The stored length is then unbounded.
+//! * It is a *blob* of more than 128 bytes, in a page with too many blobs to sample them all. The page's
+//!   maximum length is then stored as unbounded, so the length check always keeps it.
 //!
-//! A field value may also be hidden by JSON escapes such as `\u0041`. Such pages are flagged.
+//! A query for a field value also matches a line that spells the value with JSON escapes such as `\u0041`,
+//! which yields different tokens. The filter flags pages with such escapes, and never prunes them for a field
+//! value.
 //!
 //! # Format
 //!
@@ -74,7 +79,8 @@ const SLICE_CAPACITY: u32 = 32_768;
 const MAX_SHORT_TOKEN_LEN: usize = 32;
 /// Longer tokens are blobs, such as encoded binary data. A SHA-512 hash has this length.
 const MAX_HASH_LEN: usize = 128;
-/// Only this many bytes of blobs are sampled per page, because their anchors take a ninth of their size.
+/// Only this many bytes of blobs are sampled per page, because sampling adds about one byte to the index for
+/// every nine bytes of blob.
 const MAX_SAMPLED_BLOB_BYTES: usize = 4096;
 /// The stored token length of a page with unsampled blobs.
 const UNBOUNDED_LEN: usize = 0x3f;

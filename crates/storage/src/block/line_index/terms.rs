@@ -10,9 +10,10 @@
 //!
 //! # No false negatives
 //!
-//! The same tokenizer runs on lines and on search strings. Each definition is monotonic: if a string has a term,
-//! any line that contains the string has a term of the same class that contains it. A lookup is therefore a
-//! substring search in the dictionary, anchored at each end where the search string continues past the term.
+//! The same tokenizer runs on lines and on search strings. If a search string has a term, then any line that
+//! contains the string has a term of the same class that equals or extends it. A lookup is therefore a
+//! substring search in the dictionary. If the search string continues before or after its term, the
+//! dictionary term must start or end at the same place: `" code"` matches `codec`, but not `unicode`.
 //!
 //! A page whose terms of one class would be too expensive, such as the "words" of Base64, is recorded as an
 //! *overflow page* for that class, which then never prunes it.
@@ -79,6 +80,7 @@ fn patterns(literal: &Literal) -> Vec<(TermClass, Vec<u8>)> {
     masks.fill(text, &[]);
     masks.for_each_term(text, |class, term| {
         if class.is_indexed(&text[term.clone()]) {
+            // A short ID always starts at the byte before its number, so a line cannot extend it to the left.
             let is_at_start = term.start > 0 || class == TermClass::ShortId;
             let (before, after) =
                 (is_at_start.then_some(SEPARATOR), (term.end < text.len()).then_some(SEPARATOR));

@@ -1,6 +1,13 @@
 //! Tests of the ID filter and the term index: they never prune a page with a match, and prune most others.
 //!
-//! The `ids` module defines anchors, windows and slices, and `terms` defines classes and overflow pages.
+//! The *ID filter* indexes tokens of eight or more letters and digits by their *anchors*: their first and
+//! last eight bytes, plus a sample of the substrings of long tokens. It groups up to 4,096 pages into a
+//! *window*, and a lookup reads one *slice* of a window's posting lists per anchor.
+//!
+//! The *term index* has three *classes* of terms: words, dotted numbers and short IDs. A page with too many
+//! terms of a class is an *overflow page*, which lookups of that class never prune.
+//!
+//! A search returns the pages that may match, so `[0; 0]`, the empty array, means that all are pruned.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -120,7 +127,8 @@ fn matches_words_case_insensitively() {
     assert_eq!(probe(" used"), [0; 0]);
 }
 
-/// Page `n` has items `100 * n..100 * (n + 1)` of each kind, among the other kinds and a timestamp.
+/// Each of `kinds` generates a typical search string from a number. Line `n` has a timestamp and string `n`
+/// of every kind, and each page has 100 lines.
 #[test]
 fn prunes_for_typical_search_strings() {
     const PAGES: usize = 20;
@@ -149,7 +157,7 @@ fn prunes_for_typical_search_strings() {
     let indexes = LINE_INDEXES.map(|kind| build(kind, &pages));
     for kind in kinds {
         let mut false_positives = 0;
-        // The second half is absent.
+        // The pages have `100 * PAGES` lines, so the second half of these 100 strings occurs in none.
         for n in (0..200 * PAGES).step_by(40) {
             let found = candidates(&indexes.each_ref(), &substring_keys(kind(n)));
             assert!(n >= 100 * PAGES || found.contains(&(n / 100)), "{}", kind(n));
@@ -242,6 +250,7 @@ fn meets_false_positive_rate_and_size_targets() {
     let hits: usize = (0..1000).map(|n| search(&filter, &id(1 << 30 | n)[3..]).len()).sum();
     // Two anchors with a false positive rate of 3% each give 0.1%, or 20 in 20,000.
     assert!(hits < 60, "{hits}");
+    // 20 pages have 1,000 IDs each, and each ID has two anchors.
     let keys = 20 * 2 * 1000;
     // Fewer than 7.5 bits per anchor.
     assert!(filter.memory_bytes() * 8 < keys * 15 / 2, "{} bytes", filter.memory_bytes());

@@ -3,10 +3,10 @@
 //! A *token* is a run of ASCII letters and digits. It is *ID-like* if it has at least eight bytes, including
 //! a digit. A *term* is a word, a dotted number such as an IP address, or a short ID.
 //!
-//! It computes three bitmasks with one bit per byte. The first marks digits. The second marks bytes that
-//! *continue* a token: the byte and its predecessor are letters or digits in the same line. The third marks
-//! bytes that continue a word: both are letters. A token of at least eight bytes is then a clear bit followed
-//! by seven set bits, which shifts and ANDs find for 64 positions at once.
+//! The tokenizer computes three bitmasks with one bit per byte. The first marks digits. The second marks
+//! bytes that *continue* a token: the byte and its predecessor are letters or digits in the same line. The
+//! third marks bytes that continue a word: both are letters. In the second mask, a token of at least eight
+//! bytes is a clear bit followed by seven set bits, which shifts and ANDs find for 64 positions at once.
 
 use std::ops::Range;
 
@@ -98,6 +98,9 @@ impl PageMasks {
             let number_starts = digits & !((digits << 1) | digit_carry);
             digit_carry = digits >> 63;
             for number in set_bits(number_starts).map(|bit| i * 64 + bit) {
+                // The bytes before a number decide what it is. After a dot, it belongs to a dotted number if
+                // another dot and a digit follow. If it is part of a name, as in `exp_4242` or `worker-17`,
+                // it forms a short ID together with the preceding byte.
                 let is_name = match data[..number] {
                     [.., b'.'] if number >= dotted_end => {
                         let is_part = |byte: &u8| byte.is_ascii_digit() || *byte == b'.';
@@ -109,7 +112,7 @@ impl PageMasks {
                         }
                         false
                     }
-                    // The letters exclude dates and most parts of UUIDs.
+                    // Requiring two letters before the hyphen excludes dates and most parts of UUIDs.
                     [.., a, b, b'-'] => a.is_ascii_alphabetic() && b.is_ascii_alphabetic(),
                     // After `a` to `f`, the number is probably part of a hexadecimal ID.
                     [.., before] => matches!(before, b'g'..=b'z' | b'G'..=b'Z' | b'_'),

@@ -2,6 +2,10 @@
 //!
 //! The cursor reads a [`Window`] of rows: the whole block for a merge, or one row group for a purge, which
 //! only removes rows. A stream's *totals* are its statistics in the stream index, which a purge must update.
+//!
+//! For each stream, the caller's filter returns a *verdict*: keep all rows, drop all rows, or check each row
+//! with a row filter. A row filter may have *removal keys*, which are search strings that every removed line
+//! contains. The cursor looks them up in the block's *line index* to rule out pages without reading them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -223,7 +227,10 @@ impl Cursor {
         Ok(WindowStream { info, rows, verdict, totals_mode })
     }
 
-    /// Chooses how to derive the new totals of a stream that extends over several row groups.
+    /// Chooses how to derive the new totals of a stream that extends over several row groups. The old totals
+    /// are reused if no row is removed, and the removed rows are subtracted from them if all of those rows
+    /// are read. If some rows are dropped without being read, the totals must be recomputed from the retained
+    /// rows.
     fn totals_mode(&mut self, ordinal: u32, info: &StreamInfo) -> TotalsMode {
         if let Some((cached, mode)) = self.cached_totals_mode
             && cached == ordinal

@@ -1,7 +1,9 @@
 //! Output side of a merge: deduplicates rows, writes them, and rolls over to a new block at the size limits.
 //!
-//! A stream's *totals* are its statistics in the stream index. When row groups are copied without decoding,
-//! the new totals are derived from those in the input block.
+//! A stream's *totals* are its statistics in the stream index, such as its row count and the sum of its row
+//! hashes. The writer normally computes them from the rows. It cannot do so for a stream whose row groups are
+//! partly copied without decoding, so it may start from the *old totals* in the input block and subtract the
+//! removed rows.
 
 use std::collections::VecDeque;
 
@@ -35,7 +37,8 @@ pub(super) struct Output {
     stream: Option<CurrentStream>,
     deduplicator: Deduplicator,
     steps: VecDeque<MergeStep>,
-    /// The push list for the first block.
+    /// The list of the push requests that the input contains, from which ingester replicas learn what is
+    /// already flushed. It is stored once, in the first block that is finished.
     pushes: PushList,
 }
 
@@ -142,7 +145,7 @@ impl Output {
         }
     }
 
-    /// Sets the push list of the first block.
+    /// Sets the list of push requests to carry over from the input block.
     pub(super) fn set_pushes(&mut self, pushes: PushList) {
         self.pushes = pushes;
     }
@@ -257,10 +260,12 @@ impl RowSink for Output {
     /// Writes a row of the current stream. Timestamps must not decrease.
     #[inline]
     fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
-        // With old totals, the writer does not use the hash.
+        // The writer needs the hash only to compute totals, so a placeholder suffices if the stream has old
+        // totals.
         let mut hash = EntryHash(0);
         let is_new_timestamp = timestamp != self.deduplicator.timestamp;
-        // The old totals count duplicates, so a stream that reuses them is not deduplicated.
+        // Only a stream without old totals is deduplicated. Old totals include any duplicates in the input
+        // block, so dropping one here would make the totals disagree with the rows.
         if self.stream.as_ref().is_none_or(|s| s.old_totals.is_none()) {
             hash = EntryHash::new(timestamp, line, metadata);
             if !self.deduplicator.insert(timestamp, hash) {

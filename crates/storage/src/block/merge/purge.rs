@@ -7,8 +7,12 @@
 //! A purge therefore costs reading and writing the file, plus re-encoding the row groups that lose rows. If
 //! no row is removed, it can skip writing altogether.
 //!
-//! A stream's *totals* are its statistics in the stream index. [`TotalsMode`] describes how they are updated
-//! for a stream that spans row groups.
+//! The caller's filter gives each stream a *verdict*: keep it, drop it, or check its rows with a row filter.
+//! The *line index* tells which pages cannot contain the text that a row filter removes.
+//!
+//! A stream's *totals* are its statistics in the stream index. For a stream that spans row groups,
+//! [`TotalsMode`] says whether the purge reuses the old totals, subtracts the removed rows from them, or
+//! recomputes them from the retained rows.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -30,8 +34,8 @@ use crate::block::writer::{ROW_GROUP_DATA_BYTES, RowTotals};
 
 /// The index of the only input.
 const INPUT: usize = 0;
-/// A row group smaller than a full one divided by this is re-encoded instead of copied. Otherwise row groups
-/// that repeatedly lose rows would never be combined into full ones.
+/// A row group is re-encoded instead of copied if it has less than an eighth of the rows and of the bytes of
+/// a full one. Otherwise row groups that repeatedly lose rows would never be combined into full ones.
 const MIN_COPY_SIZE_DIVISOR: usize = 8;
 
 /// Removes rows from one block. Produces one block, or none if every row is removed.
@@ -46,7 +50,8 @@ pub struct Purge {
     first_stream: u32,
     /// The minimum and maximum stream ID in the planned row groups, as signed integers.
     stream_ids: Option<(i64, i64)>,
-    /// Whether the result may still be [`MergeStep::Unchanged`]. Plans only run once a row must be removed.
+    /// Whether the result may still be [`MergeStep::Unchanged`]. While this is set, plans are queued but not
+    /// executed, so that nothing is written until a row is known to be removed.
     may_be_unchanged: bool,
     /// Plans awaiting execution.
     plans: VecDeque<GroupPlan>,
@@ -261,6 +266,8 @@ impl Purge {
                 });
                 return Ok(None);
             }
+            // The row group is too small to copy and output is written in any case, so a check would save
+            // nothing.
             _ => (GroupAction::Write, true),
         };
         self.queue_plan(GroupPlan { group_index, window, action }, any_removed);
@@ -390,6 +397,8 @@ impl Purge {
             let Some(page) = cursor.fetched().get_bytes(bytes) else {
                 return Ok(Some(vec![copy.next_range(self.options.fetch_bytes)]));
             };
+            // The block's totals include the decoded size of its structured metadata, so those pages are
+            // decoded to measure it. For other pages, reading only verifies the checksum.
             let packed = match column {
                 Some(Column::MetadataKey | Column::MetadataValue) if cursor.meta().has_metadata() => {
                     cursor.packed_bytes(&page)?

@@ -22,8 +22,9 @@ impl RowFilter {
         Self { keeps: Box::new(keeps), removal_keys: None }
     }
 
-    /// Enables page pruning with the line index. The caller guarantees that the line of every removed row
-    /// matches at least one of `keys`.
+    /// Lets the rewrite skip the filter for pages in which the block's text indexes find none of `keys`. Each
+    /// element holds the search strings of one line filter. The caller guarantees that the line of every
+    /// removed row matches at least one element.
     ///
     /// Lookups are cached by pointer, so equal keys should share an `Arc`.
     #[must_use]

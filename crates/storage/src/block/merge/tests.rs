@@ -1,4 +1,8 @@
 //! Model-based tests of merges. The model is the sorted, deduplicated list of all retained input rows.
+//!
+//! A merge reads *runs*, each a sequence of blocks (Parquet files) in stream order. A filter returns a
+//! `Verdict` for each stream: keep it, drop it, or check each row. A `Purge` is a faster rewrite of a single
+//! block that copies the row groups that lose no rows.
 
 mod purge;
 
@@ -229,6 +233,8 @@ proptest! {
 fn upgrades_version_1() {
     for old in golden::EARLY_V1.into_iter().chain([golden::V1]) {
         let options = MergeOptions { fields: Some(field_options()), ..MergeOptions::default() };
+        // A purge declines a block of the old format, so the block goes through a merge, which upgrades it.
+        // The argument `true` would let the purge skip writing if it removes no rows.
         let purge = Purge::new(parse_with_indexes(&old), Box::new(|_, _, _| Verdict::Keep), true, &options);
         assert!(purge.is_none(), "row groups of version 1 must not be copied");
         let (files, blocks, _) = merge(&[vec![old.clone()]], |_| Verdict::Keep, options);
@@ -279,6 +285,7 @@ fn fails_on_corrupt_input() {
     let corrupted = Bytes::from(corrupted);
     let meta = BlockMeta::parse(&corrupted, corrupted.len() as u64).unwrap();
     let mut merge =
+        // One run that consists of input 0, with a filter that keeps every stream.
         Merge::new(vec![vec![0]], vec![Box::new(|_, _, _| Verdict::Keep)], MergeOptions::default());
     assert!(matches!(merge.step().unwrap(), MergeStep::Open { input: 0 }));
     merge.supply_meta(0, meta);

@@ -1,4 +1,8 @@
 //! Scan windows: the rows of a merge input that a cursor reads in one pass.
+//!
+//! A *merge* combines several blocks (Parquet files), and a *purge* removes rows from a single block, copying
+//! the row groups that lose none. Each stream has a *verdict*: keep it, drop it, or check each row. A
+//! stream's *totals* are its statistics in the block's stream index, and its *ordinal* is its position there.
 
 use std::ops::Range;
 
@@ -22,8 +26,8 @@ pub(super) struct Window {
 pub(super) enum Selection {
     /// All rows except those of dropped streams.
     MaybeRetained,
-    /// Only the rows that must be read even if none is removed: rows that a [`RowFilter`] must evaluate, and
-    /// rows whose timestamps or hashes are needed for their stream's new totals.
+    /// Only the rows that a purge must read before it can copy the row group: rows that a [`RowFilter`] must
+    /// evaluate, and rows whose timestamps or hashes are needed for their stream's new totals.
     NeedsCheck,
 }
 
@@ -34,7 +38,8 @@ pub(super) enum TotalsMode {
     Reuse,
     /// Every removed row is read, so it can be subtracted from the old totals.
     Subtract,
-    /// Some row groups drop the stream unread, so the totals are recomputed from the retained rows.
+    /// Some of the stream's rows are dropped without being read, so they cannot be subtracted. The totals are
+    /// recomputed from the retained rows instead.
     Recompute,
 }
 
@@ -55,7 +60,8 @@ impl WindowStream {
         uses_old_totals.then(|| RowTotals::from_stream(&self.info))
     }
 
-    /// Returns `true` if rows must be read even if none is removed.
+    /// Returns `true` if a purge must read some of these rows before it can copy their row group, either to
+    /// apply a row filter or to update the stream's totals.
     pub(super) fn needs_check(&self) -> bool {
         matches!(self.verdict, Verdict::Check(_))
             || matches!(self.totals_mode, Some(TotalsMode::Subtract | TotalsMode::Recompute))

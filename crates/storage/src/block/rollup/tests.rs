@@ -48,7 +48,9 @@ fn encode(entries: &[Entry], block_bytes: u64) -> Option<Vec<u8>> {
     builder.finish(block_bytes, &names, &mut Compressor::new(1).unwrap()).unwrap()
 }
 
-/// Builds and decodes a rollup, and checks it against the rows.
+/// Builds and decodes a rollup, and checks it against the rows. The rollup's size budget grows with
+/// `block_bytes`, the size of the block, so `u64::MAX` means no limit. Returns `None` if the builder writes
+/// no rollup.
 fn build(streams: &[(u8, u16, Vec<TestRow>)], block_bytes: u64) -> Option<Rollup> {
     let entries = entries(streams);
     let rollup = Rollup::read(&encode(&entries, block_bytes)?).unwrap();
@@ -92,6 +94,8 @@ proptest! {
 
 #[test]
 fn excludes_high_cardinality_name() {
+    // There is one pod more than the class limit. The first 100 pods belong to app 0, and the rest to app 1.
+    // Each has one row in the first minute and one in the second.
     let pods = 0..MAX_CLASSES as u16 + 1;
     let streams: Vec<_> = pods.map(|pod| (u8::from(pod > 99), pod, vec![(7, 1, 10), (70, 1, 20)])).collect();
     let index = build(&streams, u64::MAX).unwrap();

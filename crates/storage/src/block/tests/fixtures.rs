@@ -1,4 +1,8 @@
 //! Test inputs, and assertions that compare a block's columns and indexes with its rows.
+//!
+//! A block is a Parquet file to which Skald adds *sections*, such as indexes. Its *line indexes* tell a
+//! search which pages may contain a string, and are probed with *keys* that are derived from that string. A
+//! *field* is a name and value that is parsed from a line, and that the writer may also store in a column.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -85,7 +89,7 @@ pub(crate) fn substring_keys(needle: impl AsRef<[u8]>) -> LineIndexKeys {
 
 /// Returns the keys of a case-insensitive search for `needle`.
 pub(crate) fn folded_keys(needle: impl AsRef<[u8]>) -> LineIndexKeys {
-    // Keys depend only on the literals.
+    // The keys are derived from the literals in `folded` alone, so an empty regex is enough.
     let regex = Regex::new("", Mode::Search).unwrap();
     let folded = vec![vec![needle.as_ref().to_ascii_lowercase().into()]];
     let filter = LineFilter::Matches(LineRegex { regex, required: vec![], folded });
@@ -201,7 +205,9 @@ pub(crate) fn check_columns(file: &Bytes) -> Vec<String> {
     unavailable.into_iter().map(str::to_owned).collect()
 }
 
-/// Asserts that the rollup has the row counts and line bytes of `entries`, by all names that it does not exclude.
+/// Asserts that the rollup has the row counts and line bytes of `entries` for each time bucket and class. A
+/// *class* is the rows that have equal labels and structured metadata, apart from the names that the rollup
+/// excludes.
 pub(crate) fn assert_rollup_matches(rollup: &Rollup, entries: &[Entry]) {
     let included = |labels: &Labels| {
         Labels::from_pairs(
@@ -211,6 +217,7 @@ pub(crate) fn assert_rollup_matches(rollup: &Rollup, entries: &[Entry]) {
     for line_bytes in [false, true] {
         let (unit, mut expected) = (Rollup::unit(line_bytes), BTreeMap::new());
         for entry in entries {
+            // A bucket is identified by its inclusive end, so round the timestamp up to a multiple of `unit`.
             let end = ((entry.timestamp - 1).div_euclid(unit) + 1) * unit;
             let sum = expected.entry((included(&entry.labels), included(&entry.metadata), end)).or_insert(0);
             *sum += if line_bytes { entry.line.len() as u64 } else { 1 };

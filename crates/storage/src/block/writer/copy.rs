@@ -31,7 +31,8 @@ impl<W: Write> BlockWriter<W> {
         }
         let directory = source.column_directory().ok_or_else(|| corrupt("columns", "not loaded"))?;
         self.columns.copy_row_group(directory.part_bytes(group.ordinal));
-        // The rollup is not partitioned by row group, so it cannot be copied.
+        // The rollup (precomputed row counts by time and labels) covers a whole block, so the share of one
+        // row group cannot be copied from it. The new block therefore gets no rollup.
         self.rollup.disable();
         let relocate = |offset: u64| offset - group.bytes.start + self.output.position;
         let mut chunks = group.meta.chunks.clone();
@@ -52,9 +53,12 @@ impl<W: Write> BlockWriter<W> {
         Ok(())
     }
 
-    /// Sets the current stream's totals from the source block. The writer then needs no entry hashes, and
-    /// only a row count for copied rows. If rows are [subtracted](BlockWriter::subtract_rows), it also needs
-    /// the timestamps of the remaining rows.
+    /// Sets the current stream's final totals to those that it has in the source block.
+    ///
+    /// The writer then stores these totals instead of the ones that it sums up itself, so the caller need not
+    /// hash any entries, and may report only a row count for copied rows. If the caller later
+    /// [subtracts](BlockWriter::subtract_rows) rows, it must also report the timestamps of the remaining
+    /// rows, from which the writer recomputes the stream's time range.
     pub(crate) fn set_stream_totals(&mut self, totals: RowTotals) {
         if let Some(stream) = &mut self.stream {
             stream.precomputed = Some(totals);

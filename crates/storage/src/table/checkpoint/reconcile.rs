@@ -11,8 +11,10 @@ use crate::table::entry::decode_path;
 use crate::table::error::LogError;
 use crate::table::snapshot::INGESTER_APP_PREFIX;
 
-/// How much longer than tombstones an idle ingester's `txn` action is retained: 90 days. An older WAL is
-/// replayed in full, and the resulting duplicates are removed later.
+/// Checkpoints retain the `txn` action of an idle ingester for 90 days longer than tombstones.
+///
+/// The action tells the ingester how much of its WAL is already flushed. An ingester that returns after the
+/// action has expired flushes its whole WAL again, and the resulting duplicates are removed later.
 const INGESTER_TXN_EXTRA_MS: i64 = 90 * 24 * 3600 * 1000;
 
 /// An encoded checkpoint.
@@ -221,6 +223,8 @@ mod tests {
     fn retains_tombstones_until_expiry() {
         let commits =
             [commit(&table_actions()), commit(&[add("x", ""), add("y", "")]), commit(&[remove("x", 5)])];
+        // Builds a checkpoint that drops the tombstones older than `since`, and returns the number of
+        // remaining tombstones along with the file. `x` is removed at time 5.
         let removes = |since, previous: Vec<Bytes>, commits: &[Bytes]| {
             let checkpoint = from_log(previous, commits, since).unwrap();
             (rows(&checkpoint).iter().filter(|row| !row["remove"].is_null()).count(), checkpoint.file)

@@ -109,7 +109,8 @@ impl TenantTable {
         }
     }
 
-    /// Advances the head to a version that is known to have existed, and invalidates the cached snapshot.
+    /// Advances the head file to a `version` that is known to have existed but is missing from the log, and
+    /// invalidates the cached snapshot. The next load then detects the lost commits.
     pub(in crate::table) async fn advance_head(&self, snapshot: &Snapshot, version: i64) {
         let mut lost = snapshot.clone();
         lost.version = version;
@@ -198,6 +199,7 @@ impl TenantTable {
         scan.is_broken = scan.errors.len() > errors_before;
         scan.snapshot = scan.snapshot.apply(&log);
         scan.snapshot.version = version - 1;
+        // A repair clears a tombstone by writing a `remove` action with timestamp 0.
         scan.tombstones.retain(|path, removed_at| *removed_at > 0 && scan.snapshot.block(path).is_none());
         Ok(())
     }

@@ -1,4 +1,7 @@
 //! Tests that the table check detects inconsistent field columns.
+//!
+//! A *field column* stores a copy of one field, such as `level`, that the block writer extracts from each log
+//! line. These tests write a block with a faulty extractor, and then check the table with a correct one.
 
 use std::sync::LazyLock;
 
@@ -8,9 +11,10 @@ use skald_model::{FieldReader, FieldReaderFactory, FieldValues, Labels, LabelsRe
 use super::*;
 use crate::block::{BlockOptions, BlockWriter, FieldOptions};
 
-/// Extracts the `level` field, but returns a wrong result for levels that start with `BUG`: another value for
-/// `v`, none for `n`, an unknown format for `f`, and an extra field for `e`. No level starts with `-`, so
-/// that reader is correct.
+/// Extracts the `level` field, but returns a wrong result for levels that start with the letter `BUG`.
+///
+/// With `v` it reports a wrong value, with `n` no value, with `f` an unknown line format, and with `e` an
+/// extra field. No level starts with `-`, so `LevelReader<'-'>` is always correct.
 struct LevelReader<const BUG: char>;
 
 impl<const BUG: char> FieldReader for LevelReader<BUG> {
@@ -81,6 +85,8 @@ async fn detects_field_columns_that_differ_from_lines() {
     ] {
         found.extend(check_errors(readers).await);
     }
+    // Each faulty reader gets one line wrong, so the errors name rows 1 to 4 in turn. The format column
+    // records the format of each line, and has no name.
     let expected = [
         r#"Field column "level""#,
         r#"Field column "level""#,

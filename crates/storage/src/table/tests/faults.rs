@@ -1,4 +1,11 @@
 //! Fault injection tests: every acknowledged commit is applied exactly once, and nothing else is committed.
+//!
+//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! writer `i` in a Delta `txn` action.
+//!
+//! Both `Fault::Error` and `Fault::Lost` make a request report an error. With `Lost`, the store has
+//! nevertheless executed the request. Each call to `arm` injects one fault into the next request whose path
+//! contains the given string.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +53,8 @@ async fn timed_out_commit_can_be_retried() {
         let fixture = fixture(FaultConfig::default());
         let catalog = fixture.catalog();
         catalog.snapshot(&tenant()).await.unwrap();
+        // Arm enough faults that every attempt to write the commit or to read it back fails until the commit
+        // times out.
         for request in [Request::Put, Request::Get] {
             (0..10_000).for_each(|_| fixture.faults.arm(request, "fake/_delta_log", fault));
         }
@@ -123,6 +132,7 @@ async fn run_with_random_faults(seed: u64) {
 
     let adds = count_adds(&fixture.memory).await;
     assert!(adds.values().all(|n| *n == 1), "seed {seed}: {adds:?}");
+    // Three writers commit 15 flushes each, and the rewriter commits 10 times. Each commit adds one block.
     let commit_count: usize = 3 * 15 + 10;
     assert_eq!(adds.len(), commit_count, "seed {seed}");
     let snapshot = new_catalog(fixture.memory.clone()).snapshot(&tenant()).await.unwrap();

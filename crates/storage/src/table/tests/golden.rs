@@ -1,5 +1,8 @@
 //! Compatibility tests against a golden Delta log that Skald 0.1 wrote with delta-rs (`deltalake-core`).
 //! Deployed tables contain such logs.
+//!
+//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! writer `i` in a Delta `txn` action.
 
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
@@ -30,6 +33,8 @@ async fn reads_and_extends_delta_rs_log() {
     let snapshot = catalog.snapshot(&tenant()).await.unwrap();
     let expected = ["i-0", "i-3", "j-1", "merged"].map(|name| block(name).path);
     assert_eq!((snapshot.version, paths(&snapshot)), (6, expected.iter().map(String::as_str).collect()));
+    // The golden log records `txn` versions for two writers, and says that version 3 of the tenant's list of
+    // delete requests is current.
     assert_eq!((snapshot.txn("i"), snapshot.txn("j"), snapshot.delete_generation()), (Some(3), Some(1), 3));
     assert_eq!(snapshot.blocks[0].summary, block("i-0").summary);
 

@@ -1,4 +1,7 @@
 //! Checkpoint and log cleanup tests. `cargo system-test table` verifies that other engines read the results.
+//!
+//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! writer `i` in a Delta `txn` action.
 
 use std::time::SystemTime;
 
@@ -35,7 +38,8 @@ async fn checkpoint_preserves_snapshot_and_reduces_requests() {
     let requests = fixture.metrics.requests_total();
     let after = fixture.catalog().snapshot(&tenant()).await.unwrap();
     assert_eq!(after, before);
-    // `_last_checkpoint`, the head file, the listing and the checkpoint.
+    // A new catalog reads `_last_checkpoint`, a listing of the log, the checkpoint, and the head file, in
+    // which Skald records the latest committed version.
     assert_eq!(fixture.metrics.requests_total() - requests, 4);
 
     catalog.commit_flush(&tenant(), &flush("i", 99)).await.unwrap();
@@ -48,6 +52,8 @@ async fn checkpoint_preserves_snapshot_and_reduces_requests() {
 async fn checkpoint_preserves_delete_generation() {
     let fixture = fixture(FaultConfig::default());
     let catalog = catalog_with_config(&checkpoint_every(2), fixture.store.clone());
+    // The delete generation is the version number of the tenant's list of delete requests. This call advances
+    // it from 0 to 1.
     let committed = catalog.commit_deletes(&tenant(), 0, 1).await.unwrap();
     assert!(!committed.already_committed);
     assert_eq!((committed.snapshot.version, committed.snapshot.delete_generation()), (0, 1));
@@ -55,7 +61,7 @@ async fn checkpoint_preserves_delete_generation() {
     let retried = catalog.commit_deletes(&tenant(), 0, 1).await.unwrap();
     assert!(retried.already_committed);
     assert_eq!((retried.snapshot.version, retried.snapshot.delete_generation()), (1, 1));
-    // The base generation is outdated.
+    // The table is at generation 1, so an attempt to advance it from 0 to 2 conflicts.
     let stale = catalog.commit_deletes(&tenant(), 0, 2).await;
     assert!(matches!(stale, Err(Error::Conflict { .. })), "{stale:?}");
     catalog.commit_deletes(&tenant(), 1, 2).await.unwrap();
@@ -112,7 +118,8 @@ async fn deletes_expired_log_before_checkpoint() {
         }
         maintained.push(catalog.maintain(&tenant()).await.unwrap());
     }
-    // Checkpoint version and deleted files: first commits 0 to 3, then five commits and one checkpoint.
+    // Each pair is the version of the new checkpoint and the number of deleted log files. The first round
+    // deletes commits 0 to 3. Each later round deletes five commits and the previous checkpoint.
     let expected = [(4, 4), (9, 6), (14, 6)];
     let report = |(version, count)| MaintenanceReport { checkpoint: Some(version), log_files_removed: count };
     assert_eq!(maintained, expected.map(report));

@@ -1,4 +1,9 @@
 //! Snapshot tests: request cost, freshness, and rejection of foreign or corrupt tables.
+//!
+//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! writer `i` in a Delta `txn` action. A *foreign* table is a Delta table that Skald did not create. A
+//! *standalone* catalog assumes that its process is the only writer, so it serves queries from its cached
+//! snapshot.
 
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
@@ -44,7 +49,8 @@ async fn catch_up_fetches_each_commit_once() {
     }
     let before = fixture.metrics.requests_total();
     assert_eq!(reader.snapshot(&tenant()).await.unwrap().version, 29);
-    // Prefetch windows of 1, 2, 4, 8 and 16 commits; the last one extends past the end of the log.
+    // The reader fetches commits in batches of 1, 2, 4, 8 and 16, which makes 31 requests. The last request
+    // finds the end of the log.
     assert!(fixture.metrics.requests_total() - before <= 31);
 }
 
@@ -93,6 +99,8 @@ async fn prunes_blocks_by_time_and_labels() {
     let fixture = fixture(FaultConfig::default());
     let catalog = fixture.catalog();
     let snapshot = catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap().snapshot;
+    // The only block has the values `a` and `b` for the label `app`. `found` counts the blocks in the time
+    // range that may match either of two selectors, the first of which never matches.
     let found = |start, end, app| {
         let selector = |app| Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, app).unwrap()] };
         snapshot.select(TimeRange { start, end }, &[selector("unheard-of"), selector(app)]).count()
@@ -228,6 +236,7 @@ async fn standalone_queries_share_concurrent_load() {
         assert!(first.is_ok() && others.into_iter().all(|s| s.unwrap().version == 0));
         fixture.metrics.requests_total() - before
     };
+    // Three queries that arrive while the table is being loaded cause no additional requests.
     assert_eq!(count_requests(3).await, count_requests(0).await);
 }
 

@@ -1,4 +1,8 @@
 //! Tests of recovery from missing or corrupt Delta log files.
+//!
+//! A *standalone* catalog assumes that its process is the only writer, so it repairs a corrupt log when it
+//! first reads it. Any other catalog reports an error. The *delete generation* of a table is the version
+//! number of the tenant's list of delete requests.
 
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
@@ -19,7 +23,8 @@ fn standalone_catalog(fixture: &Fixture) -> Catalog {
     fixture.catalog().into_standalone(CODEC)
 }
 
-/// Flushes a real block with one row.
+/// Uploads a block (a Parquet file) with one row, and commits it as `txn` version `number` of the writer `i`.
+/// The block has a name like those that ingesters generate, so that a repair can recover it.
 async fn flush_row(catalog: &Catalog, number: i64) {
     let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
     let labels = Labels::from_pairs([("app", "a")]);
@@ -61,6 +66,7 @@ async fn corrupt_commit_is_repaired_only_in_standalone_mode() {
         let error = fixture.catalog().snapshot(&tenant()).await.unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
         let repaired = standalone_catalog(&fixture).snapshot(&tenant()).await.unwrap();
+        // The repair adds version 3 after the corrupt commit, and recovers all three blocks.
         assert_eq!((repaired.version, repaired.blocks.len()), (3, 3), "{reason}");
         // The corrupt commit's `txn` action is lost, so the ingester will replay that part of its WAL.
         assert_eq!(repaired.txn("i"), Some(1));
@@ -92,6 +98,7 @@ async fn rebuilds_lost_log_with_delete_requests() {
     for version in 0..2 {
         fixture.memory.delete(&commit_file(version)).await.unwrap();
     }
+    // The file name tells the repair that the latest list of delete requests is generation 7.
     let list = Path::from("tables/fake/_skald/deletes/0000000007.json");
     fixture.memory.put(&list, "{}".into()).await.unwrap();
     assert!(fixture.catalog().snapshot(&tenant()).await.is_err());
@@ -143,6 +150,7 @@ async fn rejects_external_changes_until_repaired() {
         let fixture = table_with_blocks(2).await;
         let running = standalone_catalog(&fixture);
         let before = running.snapshot(&tenant()).await.unwrap();
+        // Another Delta writer removes one of the blocks, and in the second case also adds a file of its own.
         let external = format!("{}\n{added}", serde_json::json!({"remove": {"path": before.blocks[0].path}}));
         fixture.memory.put(&commit_file(2), external.into()).await.unwrap();
         assert!(matches!(running.snapshot(&tenant()).await, Err(Error::Modified { .. })));
@@ -153,18 +161,24 @@ async fn rejects_external_changes_until_repaired() {
             .await
             .unwrap();
         assert_eq!(running.snapshot(&tenant()).await.unwrap().blocks, before.blocks);
+        // No tombstone remains, so vacuum does not delete the restored block.
         assert!(running.vacuum_log(&tenant()).await.unwrap().is_empty());
     }
 }
 
 #[test]
 fn parses_origin_only_from_generated_names() {
+    // `parse` returns the receive time, the compaction level and the delete generation that a block's name
+    // encodes. All names here start with the receive time 7.
     let parse = |name: &str| {
         BlockOrigin::from_path(&block_path(DATE, name))
             .map(|o| (o.min_received, o.level, o.delete_generation))
     };
+    // Two flushed blocks, which have level 0. The first ends in a hash that happens to start with `d`. In the
+    // second, the delete generation is the `4` in the suffix `-d5-4-p1`.
     assert_eq!(parse("7-pod-0-1-2-0-d123456789012345"), Some((7, 0, 0)));
     assert_eq!(parse("7-pod-0-1-2-0-0123456789abcdef-d5-4-p1"), Some((7, 0, 4)));
+    // A block that the writer `c1` compacted to level 2 (`c2`), with delete generation 4 (`d4`).
     assert_eq!(parse("7-c1-c2-0123456789abcdef-0003-d4"), Some((7, 2, 4)));
     for name in ["part-00000", "0-0123456789abcdef", "7-pod-1-2-0-0123456789abcdef-copy"] {
         assert_eq!(parse(name), None, "{name}");

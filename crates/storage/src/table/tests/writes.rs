@@ -1,4 +1,9 @@
 //! Tests of flush commits, rewrite commits and block uploads.
+//!
+//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! writer `i` in a Delta `txn` action. A *rewrite* is a commit that replaces blocks, as compaction does.
+//! Every commit also updates the *head file*, in which Skald records the latest version so that it can detect
+//! lost commits.
 
 use bytes::Bytes;
 use object_store::ObjectStoreExt;
@@ -70,6 +75,7 @@ async fn run_concurrent_writers(store: Arc<dyn ObjectStore>) {
         writer.unwrap();
     }
     let snapshot = new_catalog(store).snapshot(&tenant()).await.unwrap();
+    // The 120 commits have the versions 0 to 119.
     assert_eq!(snapshot.version, 119);
     let mut expected: Vec<_> =
         (0..3).flat_map(|w| (0..40).map(move |v| block(&format!("i-{w}-{v}")).path)).collect();
@@ -122,6 +128,8 @@ async fn table_with_two_blocks(store: &Arc<dyn ObjectStore>) -> (Catalog, Arc<Sn
     (catalog, base)
 }
 
+/// Builds a commit, based on the snapshot `base`, that replaces the blocks named in `removes` with those
+/// named in `adds`.
 fn rewrite(base: &Arc<Snapshot>, removes: &[&str], adds: &[&str]) -> RewriteCommit {
     RewriteCommit {
         base: Arc::clone(base),
@@ -185,6 +193,7 @@ async fn rewrite_refreshes_snapshot_older_than_base() {
 async fn rewrite_succeeds_after_lost_response() {
     let fixture = fixture(FaultConfig::default());
     let (catalog, base) = table_with_two_blocks(&fixture.store).await;
+    // The store writes the commit file, but reports an error.
     fixture.faults.arm(Request::Put, "_delta_log", Fault::Lost);
     let receipt = catalog.commit_rewrite(&tenant(), &rewrite(&base, &["i-1"], &["x"])).await.unwrap();
     assert_eq!(receipt.snapshot.version, 2);
@@ -200,6 +209,7 @@ async fn put_block_retries_and_skips_committed_blocks() {
     assert_eq!(location.as_ref(), format!("tables/fake/{path}"));
     let stored = async || fixture.memory.get(&location).await.unwrap().bytes().await.unwrap();
 
+    // The first attempt stores only part of the file, and reports an error.
     fixture.faults.arm(Request::Put, "i-1", Fault::Torn);
     catalog.put_block(&tenant(), &path, Bytes::from_static(b"12345678")).await.unwrap();
     assert_eq!(stored().await, "12345678");
@@ -211,6 +221,7 @@ async fn put_block_retries_and_skips_committed_blocks() {
     assert!(stored().await == large);
 
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
+    // The block is committed now, so a further upload leaves its file unchanged.
     catalog.put_block(&tenant(), &path, Bytes::from_static(b"other")).await.unwrap();
     assert!(stored().await == large);
 }

@@ -1,8 +1,12 @@
 //! ID filter builder. Buffers and encodes one window at a time.
 //!
-//! The parent module describes the format. A *window* is a group of consecutive pages, and a *slice* is about
-//! 1 KB of its posting lists. A *key* is the 32 bits of the hash of an *anchor* (eight bytes of an ID) that
-//! select its bucket.
+//! The ID filter maps IDs, such as trace IDs, to the pages of log lines that may contain them. It indexes
+//! *anchors*, which are eight-byte substrings: the first and the last of each ID, and a sample of the others
+//! if the ID is long. A *key* is the 32 bits of an anchor's hash that select its bucket, and each bucket has
+//! a posting list of pages.
+//!
+//! A *window* is a group of consecutive pages that share a set of buckets, and a *slice* is about 1 KB of the
+//! window's posting lists. The parent module describes the format.
 
 use std::ops::Range;
 
@@ -62,6 +66,9 @@ impl IndexBuilder for IdFilterBuilder {
                 if end - start > MIN_ID_LEN {
                     self.hashes.push(anchor_hash(load_u64_le(text, end - MIN_ID_LEN)));
                 }
+                // Sampling a very long token (a *blob*) is expensive. Once the page has used up its
+                // allowance, it records an unbounded token length instead, which tells lookups that any
+                // string may occur inside a token.
                 let is_blob = end - start > MAX_HASH_LEN;
                 blob_bytes += if is_blob { end - start } else { 0 };
                 if is_blob && blob_bytes > MAX_SAMPLED_BLOB_BYTES {
@@ -85,7 +92,8 @@ impl IndexBuilder for IdFilterBuilder {
         }
     }
 
-    /// Consecutive ranges of one source window are merged back into one window.
+    /// Copies the postings of `pages`. If successive calls copy from the same source window, their pages
+    /// share one window in the output too.
     fn copy_pages(&mut self, source: &LoadedIndex, pages: Range<usize>) -> Result<()> {
         let filter: &IdFilter = source.downcast()?;
         for window in &filter.windows {

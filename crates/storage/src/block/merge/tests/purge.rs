@@ -2,6 +2,11 @@
 //!
 //! A purge removes rows from one block, and copies the unaffected row groups without decoding them. A
 //! stream's *totals* are its statistics in the stream index.
+//!
+//! The *line indexes* tell which pages cannot contain a string, and the *rollup* holds pre-aggregated row
+//! counts. A row is `(stream, timestamp, line, metadata)`. A rewrite returns `(files, their descriptions,
+//! statistics)`. The boolean argument of `new_purge` and `Purge::new` lets a purge write nothing if it
+//! removes no rows.
 
 use std::sync::Arc;
 
@@ -144,7 +149,8 @@ proptest! {
         assert_sections_match_rows(purged);
     }
 
-    /// The row groups and the line indexes are byte-identical. Only the rollup, which follows them, is lost.
+    /// The row groups and the line indexes are byte-identical. The rollup, which follows them in the file, is
+    /// left out, because building it would require decoding the rows.
     #[test]
     fn keeping_all_rows_copies_pages_and_indexes(rows in arb_rows(), options in arb_options()) {
         let (file, summary) = write_block(&rows, &options.block);
@@ -160,7 +166,9 @@ proptest! {
     }
 }
 
-/// Returns a block with four row groups of 100 rows. The first two belong to one stream.
+/// Returns a block with four row groups of 100 rows. The first two belong to stream 0, and the others to
+/// streams 2 and 3. Row `n` has the timestamp `1000 * n`, and its line contains `id` followed by `n` in eight
+/// digits.
 fn four_groups() -> (Bytes, Vec<Row>, MergeOptions) {
     let block =
         BlockOptions { row_group_rows: 100, line_page_bytes: 500, page_rows: 30, ..BlockOptions::default() };
@@ -174,6 +182,7 @@ fn four_groups() -> (Bytes, Vec<Row>, MergeOptions) {
 #[test]
 fn reencodes_only_affected_row_groups() {
     let (file, _, options) = four_groups();
+    // Returns the number of rows copied, written (including those copied), and decoded.
     let row_counts = |spec: RemovalSpec| {
         let (_, _, stats) = purge(&file, &spec, &options);
         (stats.rows_copied, stats.rows_written, stats.rows_read)
@@ -209,8 +218,8 @@ fn reencodes_only_affected_row_groups() {
     assert!((100..150).contains(&read), "read {read} rows, expected the check to read one page");
 }
 
-/// A block written by another tool may contain duplicates. The stream index counts them, so a purge that
-/// reuses the stream's totals must keep them.
+/// A block written by another tool may contain duplicates, and the stream's totals then include them. A purge
+/// that reuses those totals must keep the duplicates, or the totals would disagree with the rows.
 #[test]
 fn preserves_duplicates_when_reusing_totals() {
     let (_, mut rows, options) = four_groups();
@@ -240,6 +249,7 @@ fn keeps_pruning_in_copied_and_reencoded_row_groups() {
     assert_eq!((stats.rows_copied, stats.rows_written), (200, 299));
     let meta = parse_with_indexes(&files[0]);
     let pages = |n: u32| meta.probe(&substring_keys(format!(" id{n:08} "))).unwrap().len();
+    // Each retained row is found in one page. Row 50 was filtered out, and row 250 was in the dropped stream.
     assert_eq!([20, 50, 150, 250, 350].map(pages), [1, 0, 1, 0, 1]);
 }
 
@@ -253,6 +263,7 @@ fn requires_all_line_indexes() {
     assert!(can_purge(&file, u64::MAX));
     assert!(!can_purge(&file, 10), "line indexes are too large to load");
     for kind in LINE_INDEXES {
+        // Changing the index's name in the footer makes the block appear not to have it.
         let (mut renamed, entry) = (file.to_vec(), format!("{}:{}:", kind.header.name, kind.header.version));
         renamed[memchr::memmem::rfind(&file, entry.as_bytes()).unwrap()] = b'x';
         assert!(!can_purge(&renamed.into(), u64::MAX), "{entry}");
