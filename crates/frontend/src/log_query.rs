@@ -9,7 +9,8 @@ use futures::stream::{FuturesOrdered, TryStreamExt as _};
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
 use skald_model::{
-    Direction, Error, Limits, LogEntry, LogMerger, QueryStats, Result, Selector, Step, TimeRange, Verdict,
+    Direction, Error, Limits, LogEntry, LogMerger, QueryStats, Result, Selector, Step, TimeRange, Timestamp,
+    Verdict,
 };
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
@@ -64,7 +65,15 @@ pub(crate) async fn run(
                 let rules = rules.within(range);
                 frontend.check_log_bytes(&task.tenant, selector, range, &replicas, &snapshot, &rules).await?;
                 let task = LogTask { removals: rules.to_spec(), ..task };
-                execute(frontend, replicas, snapshot, selector, &rules, task, waves).await
+                let execute = |task| execute(frontend, &replicas, &snapshot, selector, &rules, task, waves);
+                let (mut page, ambiguous_cutoff) = execute(task.clone()).await?;
+                if let Some(timestamp) = ambiguous_cutoff {
+                    let range = TimeRange::inclusive(timestamp, timestamp);
+                    let limit = task.limit.saturating_add(MAX_EXTRA_TIES);
+                    let (tied, _) = Box::pin(execute(LogTask { range, limit, ..task })).await?;
+                    page.replace_last_ties(tied).await?;
+                }
+                Ok(page)
             }
         })
     };
@@ -94,6 +103,22 @@ struct LogPage {
     stats: QueryStats,
     reservation: QueryReservation,
 }
+
+impl LogPage {
+    /// Replaces the entries that have the last timestamp with as many of the first entries of `tied`.
+    async fn replace_last_ties(&mut self, tied: LogPage) -> Result<()> {
+        let count =
+            self.entries.chunk_by(|a, b| a.timestamp == b.timestamp).next_back().map_or(0, <[_]>::len);
+        self.entries.truncate(self.entries.len() - count);
+        self.entries.extend(tied.entries.into_iter().take(count));
+        self.stats.merge(&tied.stats);
+        drop(tied.reservation);
+        self.reservation.resize(self.entries.iter().map(LogEntry::memory_bytes).sum()).await
+    }
+}
+
+/// How many entries beyond the limit are read to resolve an [ambiguous cutoff](LogMerger::ambiguous_cutoff).
+const MAX_EXTRA_TIES: usize = 5000;
 
 /// Maximum number of blocks in a [grouped](WaveSchedule::is_grouped) wave, across all queriers.
 const MAX_WAVE_BLOCKS: usize = 1024;
@@ -215,16 +240,16 @@ pub(crate) fn apply_range_limits(
     Ok(Some(range))
 }
 
-/// Executes `task` against one table snapshot.
+/// Executes `task` against one table snapshot. Also returns the [`LogMerger::ambiguous_cutoff`].
 async fn execute(
     frontend: &Frontend,
-    replicas: Arc<Replicas>,
-    snapshot: Arc<Snapshot>,
+    replicas: &Replicas,
+    snapshot: &Snapshot,
     selector: &Selector,
     rules: &RemovalRules,
     task: LogTask,
     mut waves: WaveSchedule,
-) -> Result<LogPage> {
+) -> Result<(LogPage, Option<Timestamp>)> {
     let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
     let mut merger = LogMerger::new(task.direction, task.limit);
     let mut stats = QueryStats::default();
@@ -241,7 +266,7 @@ async fn execute(
         reservation.resize(merger.memory_bytes()).await?;
     }
 
-    let mut queue = BlockQueue::new(&snapshot, selector, rules, task.range, task.direction);
+    let mut queue = BlockQueue::new(snapshot, selector, rules, task.range, task.direction);
     stats.blocks_pruned += queue.pruned;
     stats.explain.step(Step::DeltaLog).blocks += queue.blocks.len() as u64;
     loop {
@@ -265,8 +290,7 @@ async fn execute(
                 max_bytes: task.max_bytes.saturating_sub(bytes_read),
                 ..task.clone()
             };
-            let refs: Vec<_> =
-                blocks.iter().map(|b| BlockRef { sequence: queue.sequence(b), ..block_ref(b) }).collect();
+            let refs: Vec<_> = blocks.iter().map(|b| queue.order.block_ref(b)).collect();
             async move {
                 let route = Route { tenant: &task.tenant, key: &blocks[0].path };
                 let run = |querier: Arc<dyn Querier>| {
@@ -286,9 +310,10 @@ async fn execute(
         }
     }
     stats.blocks_pruned += queue.blocks.len() as u64;
+    let ambiguous_cutoff = merger.ambiguous_cutoff();
     let (entries, duplicates) = merger.finish();
     stats.duplicates += duplicates;
-    Ok(LogPage { entries, stats, reservation })
+    Ok((LogPage { entries, stats, reservation }, ambiguous_cutoff))
 }
 
 /// The sizes of successive waves. A wave is a set of blocks that a query reads concurrently.
@@ -352,9 +377,7 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
 /// Candidate blocks in read order: by newest entry for backward queries, by oldest entry for forward queries.
 struct BlockQueue {
     blocks: std::collections::VecDeque<Arc<BlockEntry>>,
-    /// All candidates in *arrival order*, which is the order in which ingesters received their entries. It
-    /// breaks ties between entries of a stream that have the same timestamp.
-    by_arrival: Vec<Arc<BlockEntry>>,
+    order: ArrivalOrder,
     pruned: u64,
 }
 
@@ -374,14 +397,7 @@ impl BlockQueue {
             Direction::Backward => blocks.sort_by_key(|b| std::cmp::Reverse(b.summary.max_ts)),
             Direction::Forward => blocks.sort_by_key(|b| b.summary.min_ts),
         }
-        let mut by_arrival = blocks.clone();
-        by_arrival.sort_unstable_by(|a, b| arrival(a).cmp(&arrival(b)));
-        Self { blocks: blocks.into(), by_arrival, pruned }
-    }
-
-    /// Returns the position of a candidate in the order of arrival.
-    fn sequence(&self, block: &BlockEntry) -> u32 {
-        self.by_arrival.partition_point(|other| arrival(other) < arrival(block)) as u32
+        Self { order: ArrivalOrder::new(blocks.iter()), blocks: blocks.into(), pruned }
     }
 
     /// Removes and returns the next `count` blocks that overlap `range`, and prunes those that do not.
@@ -396,6 +412,23 @@ impl BlockQueue {
             }
         }
         taken
+    }
+}
+
+/// The candidate blocks of a query, in the order of their arrival.
+pub(crate) struct ArrivalOrder(Vec<Arc<BlockEntry>>);
+
+impl ArrivalOrder {
+    pub(crate) fn new<'a>(blocks: impl Iterator<Item = &'a Arc<BlockEntry>>) -> Self {
+        let mut blocks: Vec<_> = blocks.cloned().collect();
+        blocks.sort_unstable_by(|a, b| arrival(a).cmp(&arrival(b)));
+        Self(blocks)
+    }
+
+    /// Builds a block's reference, with its position in this order.
+    pub(crate) fn block_ref(&self, block: &BlockEntry) -> BlockRef {
+        let sequence = self.0.partition_point(|other| arrival(other) < arrival(block)) as u32;
+        BlockRef { sequence, ..block_ref(block) }
     }
 }
 

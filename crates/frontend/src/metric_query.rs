@@ -33,7 +33,7 @@ use skald_storage::table::{BlockEntry, Snapshot};
 
 use self::merge::Merged;
 use crate::admission::{check_bytes, check_cardinality, total_bytes};
-use crate::log_query::{apply_range_limits, block_ref};
+use crate::log_query::{ArrivalOrder, apply_range_limits, block_ref};
 use crate::metadata::{TableStreams, group_by_querier};
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
@@ -87,12 +87,13 @@ async fn run(
     let warnings = Warnings::default();
     let finish = async |merged: Vec<PartialAggregate>, stats, mut reservation: QueryReservation| {
         reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&merged, steps)).await?;
-        let query = query.clone();
+        let (query, base_bytes) = (query.clone(), reservation.bytes());
         let evaluate = move |cancellation: &Cancellation| {
-            let value = query.evaluate_cancellable(&merged, steps, query_limits, cancellation);
-            value.map(|value| build_response(value, stats))
+            let reserve = &mut |result_bytes| reservation.grow_to(base_bytes + result_bytes);
+            let value = query.evaluate_cancellable(&merged, steps, query_limits, cancellation, reserve)?;
+            Ok((build_response(value, stats), reservation))
         };
-        let (mut response, _) = frontend.pool.run_for(tenant, evaluate).await?;
+        let ((mut response, mut reservation), _) = frontend.pool.run_for(tenant, evaluate).await?;
         response.warnings = warnings.to_vec();
         if allows_partial {
             truncate_series(&mut response, limits.max_query_series);
@@ -411,13 +412,15 @@ impl Attempt<'_> {
         stats.blocks_pruned = (self.snapshot.blocks.len() - candidates.len()) as u64;
         stats.explain.step(Step::DeltaLog).blocks = candidates.len() as u64;
         let view = self.replicas.view();
+        let is_ordered = leaves.iter().any(|leaf| leaf.needs_timestamps());
+        let order = ArrivalOrder::new(candidates.iter().filter(|_| is_ordered).copied());
         let tasks = group_by_querier(view, candidates.iter().copied()).into_iter().map(|group| {
             let task = MetricTask { removals: removals.clone(), ..self.task.clone() };
             let route = Route { tenant: &self.task.tenant, key: &group[0].path };
             // Blocks that overlap in time may share entries. The querier also receives the overlapping blocks
             // of other groups, so that it counts a shared entry only in the earliest block that has it.
             let others: Vec<_> = overlapping_others(&group, &candidates).map(block_ref).collect();
-            let blocks: Vec<_> = group.iter().map(|b| block_ref(b)).collect();
+            let blocks: Vec<_> = group.iter().map(|b| order.block_ref(b)).collect();
             let run = move |querier: Arc<dyn Querier>| {
                 let (task, blocks, others) = (task.clone(), blocks.clone(), others.clone());
                 async move { querier.query_metric(task, blocks, others).await }

@@ -60,7 +60,31 @@ impl LogMerger {
         });
         toggle_order(&mut self.entries);
         self.duplicates += (before - self.entries.len()) as u64;
-        self.entries.truncate(self.limit);
+        // One entry beyond the limit is retained if it shows that the cutoff is ambiguous.
+        let evidence = self.tie_from_other_source().filter(|position| *position >= self.limit);
+        evidence.into_iter().for_each(|position| self.entries.swap(self.limit, position));
+        self.entries.truncate(self.limit.saturating_add(evidence.is_some().into()));
+    }
+
+    /// Returns the last timestamp of the result if the entries that have it may be in the wrong order.
+    ///
+    /// A duplicate takes the position of the copy that arrived first. In a backward query that copy comes last, so
+    /// its source may have cut it off. This is possible only if the last stream has entries with the last timestamp
+    /// in several sources. The caller can then query that timestamp with a higher limit.
+    pub fn ambiguous_cutoff(&self) -> Option<Timestamp> {
+        self.tie_from_other_source().and(self.cutoff())
+    }
+
+    /// In a backward query, finds an entry with the stream and timestamp of the last result but another source.
+    fn tie_from_other_source(&self) -> Option<usize> {
+        let last = self.last_result().filter(|_| self.direction == Direction::Backward)?;
+        let is_tie = |e: &LogEntry| (e.timestamp, e.stream) == (last.timestamp, last.stream);
+        self.entries.iter().position(|e| is_tie(e) && e.sequence != last.sequence)
+    }
+
+    /// Returns the last entry of the result once the limit is reached.
+    fn last_result(&self) -> Option<&LogEntry> {
+        self.entries.get(self.limit.checked_sub(1)?)
     }
 
     /// Narrows `range` to the timestamps at which a new entry could still change the result.
@@ -74,7 +98,7 @@ impl LogMerger {
 
     /// Returns the timestamp of the last entry once the limit is reached.
     fn cutoff(&self) -> Option<Timestamp> {
-        (self.entries.len() >= self.limit).then(|| self.entries.last().map(|e| e.timestamp)).flatten()
+        self.last_result().map(|e| e.timestamp)
     }
 
     /// Returns the approximate memory size of the retained entries, in bytes.
@@ -83,7 +107,14 @@ impl LogMerger {
     }
 
     /// Returns the merged entries and the number of duplicates dropped.
-    pub fn finish(self) -> (Vec<LogEntry>, u64) {
+    pub fn finish(mut self) -> (Vec<LogEntry>, u64) {
+        self.entries.truncate(self.limit);
+        self.finish_partial()
+    }
+
+    /// Like [`Self::finish`], for a result that another merger receives. It may have one entry beyond the limit,
+    /// from which that merger detects an [ambiguous cutoff](Self::ambiguous_cutoff).
+    pub fn finish_partial(self) -> (Vec<LogEntry>, u64) {
         (self.entries, self.duplicates)
     }
 }
@@ -134,6 +165,19 @@ mod tests {
         merger.add(vec![LogEntry { sequence: 1, ..entry(0, 0, b'a') }]);
         merger.add(b"cba".map(|line| entry(0, 0, line)).to_vec());
         assert_eq!(merger.finish().0.iter().map(|e| e.line[0]).collect::<Vec<_>>(), b"cba");
+    }
+
+    /// The first source has a, b and c, of which the limit lets it return only c. The second has a copy of a.
+    #[test]
+    fn detects_ambiguous_cutoff_across_mergers() {
+        let (mut querier, mut frontend) =
+            (LogMerger::new(Direction::Backward, 1), LogMerger::new(Direction::Backward, 1));
+        querier.add(vec![entry(7, 0, b'c')]);
+        assert_eq!(querier.ambiguous_cutoff(), None);
+        querier.add(vec![LogEntry { sequence: 1, ..entry(7, 0, b'a') }]);
+        frontend.add(querier.finish_partial().0);
+        assert_eq!(frontend.ambiguous_cutoff(), Some(7));
+        assert_eq!(frontend.finish().0.len(), 1);
     }
 
     proptest! {

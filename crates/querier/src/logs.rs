@@ -82,7 +82,7 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
     }
     empty.store().await;
     stats.blocks_pruned = blocks.len() as u64 - stats.blocks;
-    let (entries, duplicates) = merger.finish();
+    let (entries, duplicates) = merger.finish_partial();
     stats.duplicates += duplicates;
     Ok(LogResult { entries, stats })
 }

@@ -166,7 +166,8 @@ impl Aggregation<'_> {
             if bytes_read + stats.block_bytes > self.max_bytes {
                 return Err(crate::bytes_limit_error(bytes_read + stats.block_bytes));
             }
-            let Some((partial, block_reservation)) = partial else { continue };
+            let Some((mut partial, block_reservation)) = partial else { continue };
+            partial.set_sequence(input.block.sequence);
             let (merged, reservation) = merged.get_or_insert_with(|| {
                 (self.leaf.empty_aggregate(), self.querier.memory.new_tenant_reservation(self.tenant))
             });

@@ -72,7 +72,8 @@ impl RemainingStreams {
             let bounds = match &verdict {
                 Verdict::Keep => Some((info.min_ts, info.max_ts)),
                 Verdict::Drop => None,
-                Verdict::Check(rules) => rules.bounds(info.max_ts),
+                // The first and last timestamp that may remain.
+                Verdict::Check(row_rules) => row_rules.bounds(info.max_ts),
             };
             if bounds.is_some_and(|(min, max)| range.overlaps(min, max)) {
                 verdicts.push(StreamVerdict { ordinal, min: info.min_ts, max: info.max_ts, verdict });
@@ -80,6 +81,8 @@ impl RemainingStreams {
         }
         let common = common_range(&verdicts);
         let streams = verdicts.iter().map(|v| v.ordinal).collect();
+        // A stream's rules have a `range` if they do nothing but cut off its ends. If there is a common range, the
+        // scan applies those rules by reading only that range. All other rules must check each row.
         let row_rules = |v: StreamVerdict| match v.verdict {
             Verdict::Check(rules) if common.is_none() || rules.range().is_none() => Some((v.ordinal, rules)),
             _ => None,
@@ -132,7 +135,8 @@ impl BlockDeleteFilter {
     }
 }
 
-/// Estimates the part of a stream of size `bytes` that is neither deleted nor expired, if any.
+/// Estimates the part of a stream of size `bytes` that is neither deleted nor expired, if any. A `Chunk` has
+/// no entries, only their count, size and time bounds.
 pub(crate) fn remaining_chunk(
     rules: &RemovalRules,
     source: &EntrySource,

@@ -28,11 +28,8 @@ pub struct BlockRef {
     pub run: u64,
     /// The position of the block in that compaction's output.
     pub part: u32,
-    /// The block's position when all blocks of a log query are sorted by [`Arrival`]. The query uses it to
-    /// order entries with equal timestamps.
-    ///
-    /// Metric tasks set it to 0. The position depends on the query's other blocks, so it would give the same
-    /// task a different cache key in each query.
+    /// The block's position among the blocks of a query, by [`Arrival`]. It orders entries with equal timestamps.
+    /// It is 0 in metric tasks that ignore that order, so that their cache keys do not depend on other tasks' blocks.
     pub sequence: u32,
     /// When the earliest entry was received, in seconds since the Unix epoch; 0 if unknown.
     pub min_received: i64,

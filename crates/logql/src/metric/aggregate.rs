@@ -29,6 +29,14 @@ impl AccumulatorKind {
     }
 }
 
+/// Orders the samples of different sources.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) timestamp: i64,
+    /// See [`PartialAggregate::set_sequence`].
+    pub(crate) sequence: u32,
+}
+
 /// The running aggregate of the samples in one bucket.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Accumulator {
@@ -37,10 +45,10 @@ pub(crate) enum Accumulator {
     Max(f64),
     /// Count, mean and M2 (the sum of squared deviations from the mean), as in Welford's algorithm.
     Moments(f64, f64, f64),
-    /// Timestamp and value of the earliest sample.
-    First(i64, f64),
-    /// Timestamp and value of the latest sample.
-    Last(i64, f64),
+    /// Position and value of the earliest sample.
+    First(Position, f64),
+    /// Position and value of the latest sample.
+    Last(Position, f64),
     Values(Distribution),
     /// All samples with their timestamps.
     Samples(Vec<(i64, f64)>),
@@ -55,8 +63,8 @@ impl Accumulator {
             AccumulatorKind::Min => Accumulator::Min(value),
             AccumulatorKind::Max => Accumulator::Max(value),
             AccumulatorKind::Moments => Accumulator::Moments(1.0, value, 0.0),
-            AccumulatorKind::First => Accumulator::First(timestamp, value),
-            AccumulatorKind::Last => Accumulator::Last(timestamp, value),
+            AccumulatorKind::First => Accumulator::First(Position { timestamp, sequence: u32::MAX }, value),
+            AccumulatorKind::Last => Accumulator::Last(Position { timestamp, sequence: u32::MAX }, value),
             AccumulatorKind::Values => Accumulator::Values(Distribution::Exact(vec![value])),
             AccumulatorKind::Samples => Accumulator::Samples(vec![(timestamp, value)]),
             AccumulatorKind::Distinct => Accumulator::Distinct(DistinctSet::Exact(vec![value as u64])),
@@ -74,16 +82,8 @@ impl Accumulator {
                 *mean = merge_means(*mean, value, 1.0, *n);
                 *m2 += delta * (value - *mean);
             }
-            Accumulator::First(t, v) => {
-                if timestamp < *t {
-                    (*t, *v) = (timestamp, value);
-                }
-            }
-            Accumulator::Last(t, v) => {
-                if timestamp >= *t {
-                    (*t, *v) = (timestamp, value);
-                }
-            }
+            Accumulator::First(..) => self.merge(&Self::new(AccumulatorKind::First, timestamp, value)),
+            Accumulator::Last(..) => self.merge(&Self::new(AccumulatorKind::Last, timestamp, value)),
             Accumulator::Values(values) => values.add(&[value]),
             Accumulator::Samples(samples) => samples.push((timestamp, value)),
             Accumulator::Distinct(set) => set.insert(value as u64),
@@ -103,8 +103,16 @@ impl Accumulator {
                 *mean = merge_means(*mean, *other_mean, *other_n, total);
                 *n = total;
             }
-            (first @ Accumulator::First(..), Accumulator::First(t, v)) => first.add(*t, *v),
-            (last @ Accumulator::Last(..), Accumulator::Last(t, v)) => last.add(*t, *v),
+            (Accumulator::First(position, value), Accumulator::First(other_position, other_value)) => {
+                if *other_position < *position {
+                    (*position, *value) = (*other_position, *other_value);
+                }
+            }
+            (Accumulator::Last(position, value), Accumulator::Last(other_position, other_value)) => {
+                if *other_position >= *position {
+                    (*position, *value) = (*other_position, *other_value);
+                }
+            }
             (Accumulator::Values(a), Accumulator::Values(b)) => a.merge(b),
             (Accumulator::Samples(a), Accumulator::Samples(b)) => a.extend_from_slice(b),
             (Accumulator::Distinct(a), Accumulator::Distinct(b)) => a.merge(b),
@@ -279,6 +287,19 @@ impl PartialAggregate {
             buckets.0.retain(|(index, _)| alignment.remap_bucket(index));
         }
         self.merge(block);
+    }
+
+    /// Sets the position of the aggregate's source in arrival order, by which `first_over_time` and `last_over_time`
+    /// choose among samples with equal timestamps. By default the source is the last, as unflushed entries are.
+    pub fn set_sequence(&mut self, sequence: u32) {
+        if !self.kind.is_order_sensitive() {
+            return;
+        }
+        for (_, accumulator) in self.buckets.iter_mut().flat_map(|buckets| &mut buckets.0) {
+            if let Accumulator::First(position, _) | Accumulator::Last(position, _) = accumulator {
+                position.sequence = sequence;
+            }
+        }
     }
 
     /// Returns `true` if an entry had a pipeline error that fails the query.

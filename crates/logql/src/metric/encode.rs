@@ -8,14 +8,14 @@
 //! Fixed-width numbers are little-endian. `bytes` is a varint length followed by the data.
 //!
 //! ```text
-//! partial:      u8 version (1), u8 accumulator kind, error, varint n, n × series
+//! partial:      u8 version (2), u8 accumulator kind, error, varint n, n × series
 //! error:        u8 0 | u8 1, bytes error type, bytes series labels
 //! series:       bytes packed labels, varint n, n × (zigzag varint bucket index, accumulator)
 //!
 //! accumulator, by kind:
 //!   sum, min, max:  f64
 //!   moments:        f64 count, f64 mean, f64 M2
-//!   first, last:    i64 timestamp, f64
+//!   first, last:    i64 timestamp, varint sequence, f64
 //!   values:         varint 2n, n × f64 | varint 2n + 1, n × (i64 bin, u64 count)
 //!   samples:        varint n, n × (i64 timestamp, f64)
 //!   distinct:       varint n > 0, n × u64 hash | varint 0, 16384 × u8 register
@@ -24,11 +24,11 @@
 use skald_model::LabelsRef;
 use skald_model::varint::{get_varint, put_varint};
 
-use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate};
+use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate, Position};
 use super::distinct::{DistinctSet, MAX_EXACT_HASHES, REGISTERS};
 use super::sketch::{Distribution, Sketch};
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// The error returned by [`PartialAggregate::decode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,8 +92,9 @@ fn put_accumulator(out: &mut Vec<u8>, accumulator: &Accumulator) {
     match accumulator {
         Accumulator::Sum(v) | Accumulator::Min(v) | Accumulator::Max(v) => put_f64(*v),
         Accumulator::Moments(n, mean, m2) => [*n, *mean, *m2].into_iter().for_each(put_f64),
-        Accumulator::First(t, v) | Accumulator::Last(t, v) => {
-            out.extend_from_slice(&t.to_le_bytes());
+        Accumulator::First(position, v) | Accumulator::Last(position, v) => {
+            out.extend_from_slice(&position.timestamp.to_le_bytes());
+            put_varint(out, position.sequence.into());
             out.extend_from_slice(&v.to_bits().to_le_bytes());
         }
         Accumulator::Values(Distribution::Exact(values)) => {
@@ -152,6 +153,9 @@ impl<'b> Reader<'b> {
     fn f64(&mut self) -> Option<f64> {
         self.u64().map(f64::from_bits)
     }
+    fn position(&mut self) -> Option<Position> {
+        Some(Position { timestamp: self.u64()? as i64, sequence: self.varint()?.try_into().ok()? })
+    }
     /// Reads an item count. Rejects a count that the remaining input cannot hold, which bounds allocations.
     fn count(&mut self, min_item_bytes: usize) -> Option<usize> {
         let n = usize::try_from(self.varint()?).ok()?;
@@ -192,8 +196,8 @@ fn read_accumulator(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Ac
         AccumulatorKind::Min => Accumulator::Min(reader.f64()?),
         AccumulatorKind::Max => Accumulator::Max(reader.f64()?),
         AccumulatorKind::Moments => Accumulator::Moments(reader.f64()?, reader.f64()?, reader.f64()?),
-        AccumulatorKind::First => Accumulator::First(reader.u64()? as i64, reader.f64()?),
-        AccumulatorKind::Last => Accumulator::Last(reader.u64()? as i64, reader.f64()?),
+        AccumulatorKind::First => Accumulator::First(reader.position()?, reader.f64()?),
+        AccumulatorKind::Last => Accumulator::Last(reader.position()?, reader.f64()?),
         AccumulatorKind::Values => Accumulator::Values(read_distribution(reader)?),
         AccumulatorKind::Distinct => Accumulator::Distinct(read_distinct_set(reader)?),
         AccumulatorKind::Samples => {

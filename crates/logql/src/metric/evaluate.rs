@@ -3,17 +3,21 @@
 //! Evaluation is vectorized over steps. Every node produces dense series with one optional value per step, so
 //! labels are compared once per series instead of once per step. An instant query has one step. The code
 //! calls these series `rows`.
+//!
+//! Steps are independent of each other. A query with many series is therefore evaluated in *chunks* of consecutive
+//! steps, which bounds the memory of the dense series.
 
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use rustc_hash::FxHashMap;
 use skald_model::labels::{pack_pair, pack_pair_bytes};
 use skald_model::{Cancellation, Error, Labels, LabelsRef, StringInterner, Timestamp};
 use smallvec::{SmallVec, smallvec};
 
-use super::aggregate::{Accumulator, PartialAggregate};
+use super::aggregate::{Accumulator, PartialAggregate, SERIES_OVERHEAD_BYTES};
 use super::apply_binary_op;
 use super::finalize::{GroupStats, Window};
 use super::plan::{LabelReplaceNode, MetricQuery, Node, RangeLeaf};
@@ -72,19 +76,27 @@ enum NodeValue {
     Series(Vec<DenseSeries>),
 }
 
-/// Maximum bytes that `label_replace` may produce per query. Nested calls can grow labels exponentially.
+/// Maximum bytes that `label_replace` may produce per chunk. Nested calls can grow labels exponentially.
 const MAX_REPLACED_BYTES: usize = 16 << 20;
 /// A binary operation may produce four times the number of its input series, plus this many.
 const JOIN_SERIES_SLACK: usize = 1000;
+/// A chunk has at most this many slots in all input series together, or else a single step.
+const MAX_CHUNK_SLOTS: usize = 512 << 10;
 
 impl MetricQuery {
-    /// Estimates the memory needed for evaluation: one slot and one result point per series and step. Each
-    /// literal in the query counts as a series.
+    /// Estimates the memory needed to evaluate one chunk: a slot and a result point per series and step.
     pub fn estimate_evaluation_bytes(&self, partials: &[PartialAggregate], steps: Steps) -> usize {
         const STEP_BYTES: usize = size_of::<Option<f64>>() + size_of::<(Timestamp, f64)>();
-        let series =
-            partials.iter().map(PartialAggregate::series_count).sum::<usize>() + self.root.literal_count();
-        series.saturating_mul(steps.count()).saturating_mul(STEP_BYTES)
+        self.input_series(partials) * steps.count().min(self.chunk_steps(partials)) * STEP_BYTES
+    }
+
+    /// Returns the number of series that evaluation starts from. Each literal in the query counts as one.
+    fn input_series(&self, partials: &[PartialAggregate]) -> usize {
+        partials.iter().map(PartialAggregate::series_count).sum::<usize>() + self.root.literal_count()
+    }
+
+    fn chunk_steps(&self, partials: &[PartialAggregate]) -> usize {
+        (MAX_CHUNK_SLOTS / self.input_series(partials).max(1)).max(1)
     }
 
     /// Evaluates the query. `partials` holds one merged partial aggregate per leaf, in the order of
@@ -99,51 +111,64 @@ impl MetricQuery {
         steps: Steps,
         limits: QueryLimits,
     ) -> Result<QueryValue, Error> {
-        self.evaluate_cancellable(partials, steps, limits, &Cancellation::default())
+        self.evaluate_cancellable(partials, steps, limits, &Cancellation::default(), &mut |_| Ok(()))
     }
 
-    /// Like [`Self::evaluate`], but fails with `Cancelled` once `cancellation` is triggered.
+    /// Like [`Self::evaluate`], but fails with `Cancelled` once `cancellation` is triggered. Before each chunk,
+    /// `reserve` receives the size of the result so far in bytes, and may fail the evaluation.
     pub fn evaluate_cancellable(
         &self,
         partials: &[PartialAggregate],
         steps: Steps,
         limits: QueryLimits,
         cancellation: &Cancellation,
+        reserve: &mut dyn FnMut(usize) -> Result<(), Error>,
     ) -> Result<QueryValue, Error> {
         for partial in partials {
             if let Some((kind, series)) = &partial.error {
                 return Err(pipeline_error(kind, series));
             }
         }
-        let replaced_bytes = Cell::new(0);
-        let evaluator = Evaluator { query: self, partials, steps, cancellation, replaced_bytes };
-        let mut rows = match evaluator.eval(&self.root)? {
-            NodeValue::Scalar(v) if steps.is_instant() => return Ok(QueryValue::Scalar(steps.at(0), v)),
-            NodeValue::Scalar(v) => evaluator.constant(v),
-            NodeValue::Series(rows) => rows,
-        };
-        rows.retain(|r| r.values.iter().any(Option::is_some));
-        if limits.max_series > 0 && rows.len() > limits.max_series {
-            return Err(Error::invalid(format!(
-                "maximum number of series ({}) reached for a single query; consider reducing query cardinality by \
-                 adding more specific stream selectors, reducing the time range, or aggregating results with functions \
-                 like sum(), count() or topk()",
-                limits.max_series
-            )));
+        let (mut index, mut series, mut bytes) = (StringInterner::default(), Vec::<Series>::new(), 0);
+        let chunk_steps = self.chunk_steps(partials);
+        for first in (0..steps.count()).step_by(chunk_steps) {
+            reserve(bytes)?;
+            let chunk = first..steps.count().min(first + chunk_steps);
+            let replaced_bytes = Cell::new(0);
+            let evaluator = Evaluator { query: self, partials, steps, chunk, cancellation, replaced_bytes };
+            let rows = match evaluator.eval(&self.root)? {
+                NodeValue::Scalar(v) if steps.is_instant() => return Ok(QueryValue::Scalar(steps.at(0), v)),
+                NodeValue::Scalar(v) => evaluator.constant(v),
+                NodeValue::Series(rows) => rows,
+            };
+            for DenseSeries { labels, values } in
+                rows.into_iter().filter(|r| r.values.iter().any(Option::is_some))
+            {
+                let position = index.intern(labels.packed()) as usize;
+                if position == series.len() {
+                    bytes += 2 * labels.packed().len() + SERIES_OVERHEAD_BYTES;
+                    series.push(Series { labels, points: Vec::new() });
+                }
+                let (points, count) = (&mut series[position].points, values.iter().flatten().count());
+                points.reserve(count);
+                points
+                    .extend(values.iter().zip(first..).filter_map(|(v, step)| Some((steps.at(step), (*v)?))));
+                bytes += count * size_of::<(Timestamp, f64)>();
+            }
+            if limits.max_series > 0 && series.len() > limits.max_series {
+                return Err(Error::invalid(format!(
+                    "maximum number of series ({}) reached for a single query; consider reducing query cardinality by \
+                     adding more specific stream selectors, reducing the time range, or aggregating results with \
+                     functions like sum(), count() or topk()",
+                    limits.max_series
+                )));
+            }
         }
         if steps.is_instant() {
-            let sample = |r: DenseSeries| {
-                let value = r.values.first().copied().flatten()?;
-                Some(Sample { labels: r.labels, timestamp: steps.at(0), value })
-            };
-            return Ok(QueryValue::Vector(rows.into_iter().filter_map(sample).collect()));
+            let sample =
+                |Series { labels, points }| Sample { labels, timestamp: points[0].0, value: points[0].1 };
+            return Ok(QueryValue::Vector(series.into_iter().map(sample).collect()));
         }
-        let series = |r: DenseSeries| {
-            let points =
-                r.values.iter().enumerate().filter_map(|(i, v)| v.map(|v| (steps.at(i), v))).collect();
-            Series { labels: r.labels, points }
-        };
-        let mut series: Vec<Series> = rows.into_iter().map(series).collect();
         series.sort_by(|a, b| a.labels.cmp(&b.labels));
         Ok(QueryValue::Matrix(series))
     }
@@ -162,6 +187,8 @@ struct Evaluator<'a> {
     query: &'a MetricQuery,
     partials: &'a [PartialAggregate],
     steps: Steps,
+    /// The indexes of the steps to evaluate.
+    chunk: Range<usize>,
     cancellation: &'a Cancellation,
     /// Total label bytes produced by `label_replace` so far.
     replaced_bytes: Cell<usize>,
@@ -193,7 +220,7 @@ impl Evaluator<'_> {
                     }
                     (NodeValue::Series(a), NodeValue::Series(b)) => NodeValue::Series(match op.as_set_op() {
                         Some(op) => set_operation(op, matching, a, b),
-                        None => vector_vector_op(*op, *returns_bool, matching, a, b, self.steps.count())?,
+                        None => vector_vector_op(*op, *returns_bool, matching, a, b, self.chunk.len())?,
                     }),
                 }
             }
@@ -204,7 +231,7 @@ impl Evaluator<'_> {
     }
 
     fn constant(&self, value: f64) -> Vec<DenseSeries> {
-        vec![DenseSeries { labels: Labels::empty(), values: smallvec![Some(value); self.steps.count()] }]
+        vec![DenseSeries { labels: Labels::empty(), values: smallvec![Some(value); self.chunk.len()] }]
     }
 
     fn eval_series(&self, node: &Node) -> Result<Vec<DenseSeries>, Error> {
@@ -218,12 +245,16 @@ impl Evaluator<'_> {
     /// aggregates the time between two adjacent window edges.
     fn eval_leaf(&self, leaf: &RangeLeaf, partial: &PartialAggregate) -> Result<Vec<DenseSeries>, Error> {
         let windows = Windows::new(self.steps, leaf.interval, leaf.offset);
-        let count = windows.count();
+        let (first_bucket, _) = windows.bucket_range(self.chunk.start);
+        let (_, last_bucket) = windows.bucket_range(self.chunk.end - 1);
         let mut rows: Vec<DenseSeries> = Vec::with_capacity(partial.labels.len());
         for (labels, buckets) in partial.labels.iter().zip(&partial.buckets) {
-            let buckets = &buckets.0[..];
+            let buckets = &buckets.0[buckets.0.partition_point(|(bucket, _)| *bucket < first_bucket)..];
+            if buckets.first().is_none_or(|(bucket, _)| *bucket > last_bucket) {
+                continue;
+            }
             let (mut from, mut to) = (0, 0);
-            let values = (0..count).map(|step| {
+            let values = self.chunk.clone().map(|step| {
                 let (first, last) = windows.bucket_range(step);
                 while from < buckets.len() && buckets[from].0 < first {
                     from += 1;
@@ -250,7 +281,10 @@ impl Evaluator<'_> {
             return Ok(rows);
         }
         let absent = |step: usize| rows.iter().all(|r| r.values[step].is_none()).then_some(1.0);
-        Ok(vec![DenseSeries { labels: leaf.absent_labels(), values: (0..count).map(absent).collect() }])
+        Ok(vec![DenseSeries {
+            labels: leaf.absent_labels(),
+            values: (0..self.chunk.len()).map(absent).collect(),
+        }])
     }
 
     fn label_replace(

@@ -24,8 +24,6 @@ use crate::units;
 
 /// The value of `__error__` if `unwrap` fails to convert a label.
 const SAMPLE_ERROR: &str = "SampleExtractionErr";
-/// Maximum series per aggregation and task. More would not fit in the result of any query that Grafana sends.
-const MAX_SERIES: usize = 200_000;
 /// The cache of series keys is cleared when it reaches this size.
 const MAX_CACHED_KEY_BYTES: usize = 8 << 20;
 /// The labels in a pipeline error message are truncated to this length.
@@ -165,7 +163,7 @@ impl RangeObserver {
     /// Adds an entry that matches the leaf's selector and predicate. Entries outside all windows are ignored.
     ///
     /// # Errors
-    /// Fails if the query is cancelled, or if a per-entry limit or the series limit is exceeded.
+    /// Fails if the query is cancelled, or if a per-entry limit is exceeded.
     pub fn observe(
         &mut self,
         timestamp: Timestamp,
@@ -198,8 +196,8 @@ impl RangeObserver {
             None => {
                 // `run` returns whether a stage rewrote the line, or `None` if the entry did not pass.
                 let sample = match self.task.run(timestamp, line, stream, projected) {
-                    Some(true) => self.take_sample(self.task.line().len())?,
-                    Some(false) => self.take_sample(line.len())?,
+                    Some(true) => self.take_sample(self.task.line().len()),
+                    Some(false) => self.take_sample(line.len()),
                     None => self.task.take_failure().map(|()| Sample::Dropped)?,
                 };
                 if is_cacheable {
@@ -214,23 +212,23 @@ impl RangeObserver {
             // metadata. Run the entry again with all of its metadata.
             self.task.run(timestamp, line, stream, metadata);
             self.task.take_failure()?;
-            self.take_sample(0)?;
+            self.take_sample(0);
             self.record_error();
         }
         Ok(if let Sample::Value(series, value) = sample { Some((series, value)) } else { None })
     }
 
     /// Computes the sample of the entry that has just passed the pipeline.
-    fn take_sample(&mut self, line_len: usize) -> Result<Sample, Error> {
+    fn take_sample(&mut self, line_len: usize) -> Sample {
         let value = match &self.unwrap {
             Some(unwrap) => unwrap.value(&mut self.task.state),
             None => Some(self.line_value(line_len)),
         };
-        Ok(match value {
+        match value {
             None => Sample::Dropped,
             Some(_) if self.task.state.has_error() && !self.leaf.keeps_errors => Sample::Failed,
-            Some(value) => Sample::Value(self.resolve_series()?, value),
-        })
+            Some(value) => Sample::Value(self.resolve_series(), value),
+        }
     }
 
     fn add(&mut self, series: u32, bucket: i64, timestamp: Timestamp, value: f64) {
@@ -293,7 +291,7 @@ impl RangeObserver {
     }
 
     /// Returns the series index of the current entry, creating the series if necessary.
-    fn resolve_series(&mut self) -> Result<u32, Error> {
+    fn resolve_series(&mut self) -> u32 {
         self.key.clear();
         let (state, series_count) = (&self.task.state, self.partial.series_count());
         let series = if let Some(by) = &self.by {
@@ -306,7 +304,7 @@ impl RangeObserver {
         } else {
             state.append_cache_key(&mut self.key);
             if let Some(id) = self.keys.find(&self.key) {
-                return Ok(self.key_series[id as usize]);
+                return self.key_series[id as usize];
             }
             let is_excluded = |name: &str| self.without.iter().any(|id| state.names.name(*id) == name);
             let labels = pack(state.pairs().filter(|(name, _)| !is_excluded(name)).collect());
@@ -319,15 +317,9 @@ impl RangeObserver {
             series
         };
         if series as usize == series_count {
-            if series_count >= MAX_SERIES {
-                return Err(Error::invalid(format!(
-                    "maximum number of series ({MAX_SERIES}) reached for one range aggregation; consider reducing query \
-                     cardinality by adding more specific stream selectors or aggregating with sum by()"
-                )));
-            }
             self.partial_bytes += (self.partial.labels.get(series).len() + SERIES_OVERHEAD_BYTES) as isize;
         }
-        Ok(series)
+        series
     }
 
     /// Records the current entry's error, which fails the query during evaluation.

@@ -72,9 +72,10 @@ fn limits_nested_label_replace_output() {
 fn cancellation_aborts_evaluation() {
     let (query, steps) = (compile(r#"sum(count_over_time({app="a"}[10s]))"#), Steps::instant(10 * SECOND));
     let (partials, cancellation) = (partials(&query, steps, ENTRIES), skald_model::Cancellation::default());
-    assert!(query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation).is_ok());
+    assert!(query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation, &mut |_| Ok(())).is_ok());
     cancellation.cancel();
-    let error = query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation).unwrap_err();
+    let error =
+        query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation, &mut |_| Ok(())).unwrap_err();
     assert_eq!(error.kind, skald_model::Kind::Cancelled);
 }
 
@@ -179,6 +180,35 @@ fn large_quantile_input_uses_sketch() {
     assert!(merged[0].memory_bytes() < 64 << 10);
 }
 
+/// Each of 4,000 series has one entry, so 1,000 steps take several chunks.
+#[test]
+fn evaluates_many_sparse_series_in_chunks() {
+    let entries: Vec<Entry> = (0..4000).map(|v| (v / 4 + 1, 0, v)).collect();
+    let query = compile(r#"sum(topk(5, sum by (v) (count_over_time({a="b"} | logfmt [3s]))))"#);
+    let steps = Steps::range(SECOND, 1000 * SECOND, SECOND);
+    let partials = partials(&query, steps, &entries);
+    assert!(query.estimate_evaluation_bytes(&partials, steps) <= 16 << 20);
+    let points = (1..=1000).map(|second| (second * SECOND, if second == 1 { 4.0 } else { 5.0 })).collect();
+    let expected = QueryValue::Matrix(vec![Series { labels: Labels::empty(), points }]);
+    assert_eq!(query.evaluate(&partials, steps, LIMITS).unwrap(), expected);
+}
+
+#[test]
+fn breaks_timestamp_ties_by_source_in_any_merge_order() {
+    for (function, expected) in [("first", "{} 10\n"), ("last", "{} 12\n")] {
+        let query = compile(&format!(r#"{function}_over_time({{a="b"}} | logfmt | unwrap v [5s]) by ()"#));
+        let (steps, mut merged) = (Steps::instant(SECOND), query.leaves()[0].empty_aggregate());
+        for sequence in [1, 0, 2, 1] {
+            let mut partial = partials(&query, steps, &[(1, 0, 10 + i64::from(sequence))]).remove(0);
+            partial.set_sequence(sequence);
+            merged.merge(PartialAggregate::decode(&partial.encode()).unwrap());
+        }
+        assert_eq!(format_value(&query.evaluate(&[merged], steps, LIMITS).unwrap()), expected);
+    }
+}
+
+/// A block's rollup supplies entry counts per timestamp instead of entries. Counts of 1 must give the same result
+/// as the entries themselves.
 #[test]
 fn sums_match_entries() {
     let query = compile(r#"sum by (pod) (rate({a="b"}[25s]))"#);

@@ -74,9 +74,10 @@ fn backup_survives_and_repairs_source_data_loss() {
     // The repair drops the missing block from the source. A backup must still refuse to mirror that loss.
     assert!(assert_succeeds(&data, &["table", "repair"]).contains("LOST"));
     assert_fails(&data, &backup_args, "keep this backup");
+    // The backup's latest table version refers to the lost block, so a restore copies all files and then fails.
     assert_fails(&restored, &["restore", "--from", path_str(&backup)], "the file is missing");
-    // Copy the two original blocks from the backup into the source. The restore above has already copied them
-    // to `restored`, so a repair recovers the entries in both places.
+    // Copy the two original blocks from the backup into the source. The failed restore has left them in
+    // `restored` too, so a repair recovers the entries in both places.
     copy_dir(&backup.join("fake").join(partition.file_name().unwrap()), &partition);
     for data in [&restored, &data] {
         assert_succeeds(data, &["table", "repair"]);

@@ -1,4 +1,7 @@
 //! Human-readable description of a block, for `skald block inspect`.
+//!
+//! Besides the Parquet columns that every block has, it lists the *sections*, which are the indexes that Skald adds to
+//! the file, and the *value columns*, which each hold one structured metadata name or one field of the lines.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -65,7 +65,7 @@ impl RangeObserver {
     /// `reserve` receives the observer's size in bytes whenever a series may have been added.
     ///
     /// # Errors
-    /// Fails if the series limit is exceeded or `reserve` fails.
+    /// Fails if `reserve` fails.
     pub fn observe_batch(
         &mut self,
         groups: &mut RowGroups<'_>,
@@ -100,7 +100,7 @@ impl RangeObserver {
             for (position, row) in run.iter().map(|row| *row as usize).enumerate() {
                 let class = groups.classes.classes[row] as usize;
                 if let Outcome::Unknown = groups.outcomes[class] {
-                    groups.outcomes[class] = self.evaluate_class(&mut groups.classes, row as u32)?;
+                    groups.outcomes[class] = self.evaluate_class(&mut groups.classes, row as u32);
                     reserve(self.memory_bytes())?;
                 }
                 match &mut groups.outcomes[class] {
@@ -142,13 +142,13 @@ impl RangeObserver {
     }
 
     #[inline(never)]
-    fn evaluate_class(&mut self, classes: &mut RowClasses<'_>, row: u32) -> Result<Outcome, Error> {
+    fn evaluate_class(&mut self, classes: &mut RowClasses<'_>, row: u32) -> Outcome {
         let sample = match classes.evaluate(&mut self.task, row) {
-            Ok(true) => self.take_sample(0)?,
+            Ok(true) => self.take_sample(0),
             Ok(false) => Sample::Dropped,
             Err(NeedsLine) => Sample::Failed,
         };
-        Ok(match sample {
+        match sample {
             Sample::Dropped => Outcome::Dropped,
             // The error message lists all labels of the entry, and the batch holds only some of them.
             Sample::Failed => Outcome::NeedsLine,
@@ -165,6 +165,6 @@ impl RangeObserver {
                 let column = classes.samples.iter().position(|(found, ..)| Some(*found) == source);
                 Outcome::Sample { series, column: column.map(|index| index as u8), value }
             }
-        })
+        }
     }
 }
