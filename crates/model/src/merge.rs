@@ -172,9 +172,9 @@ mod tests {
     fn detects_ambiguous_cutoff_across_mergers() {
         let (mut querier, mut frontend) =
             (LogMerger::new(Direction::Backward, 1), LogMerger::new(Direction::Backward, 1));
-        querier.add(vec![entry(7, 0, b'c')]);
+        querier.add(vec![entry(0, 7, b'c')]);
         assert_eq!(querier.ambiguous_cutoff(), None);
-        querier.add(vec![LogEntry { sequence: 1, ..entry(7, 0, b'a') }]);
+        querier.add(vec![LogEntry { sequence: 1, ..entry(0, 7, b'a') }]);
         frontend.add(querier.finish_partial().0);
         assert_eq!(frontend.ambiguous_cutoff(), Some(7));
         assert_eq!(frontend.finish().0.len(), 1);

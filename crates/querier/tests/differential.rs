@@ -285,7 +285,9 @@ impl Fixture {
                     |error| Some(error.to_string()),
                     |result| {
                         report.add_plan(&result.stats.explain);
-                        compare_logs(&result.entries, &expected, task.limit, &duplicates)
+                        // A querier may return one entry beyond the limit, which the frontend drops.
+                        let entries = &result.entries[..result.entries.len().min(task.limit)];
+                        compare_logs(entries, &expected, task.limit, &duplicates)
                     },
                 );
                 if let Some(difference) = difference {

@@ -103,11 +103,9 @@ fn serves_series_for_closed_day_from_day_index() {
     let limits = "limits_config: {reject_old_samples: false}";
     let server = start_with(dir.path(), &config, limits);
     let day = (now() / (24 * HOUR) - 3) * 24 * HOUR;
-    // A day needs three compacted blocks to be indexed, so with exactly three, the first index is final.
-    for hour in [1, 9, 17] {
-        server.push(&[(day + hour * HOUR, "x")]);
-        server.flush();
-    }
+    // One merge splits the flushed block into four compacted ones, so the first day index is also the final one.
+    server.push(&[1, 7, 13, 19].map(|hour| (day + hour * HOUR, "x")));
+    server.flush();
     let tables = dir.path().join("tables");
     // A file that is still being written has a `#` in its name.
     let is_index = |path: &str| path.contains("_skald/days/fake/") && !path.contains('#');

@@ -16,7 +16,7 @@ use skald_model::{Labels, LabelsRef, StreamId, TimeRange, Timestamp, Verdict};
 use super::fetch::FetchPlan;
 use super::window::{Selection, TotalsMode, Window, WindowStream};
 use super::{MergeOptions, MergeStats, RowFilter, StreamFilter};
-use crate::block::decode::ScanBuffers;
+use crate::block::decode::{MetadataPage, ScanBuffers};
 use crate::block::error::Result;
 use crate::block::fetched::FetchedBytes;
 use crate::block::line_index::{LineIndexKeys, PageSet};
@@ -135,8 +135,7 @@ impl Cursor {
 
     /// Returns the packed size of the names or values in a structured metadata page, in bytes.
     pub(super) fn packed_bytes(&mut self, page: &[u8]) -> Result<u64> {
-        let ScanBuffers { metadata, decompressor, .. } = &mut self.buffers;
-        metadata.packed_bytes(page, decompressor)
+        MetadataPage::packed_bytes(page, &mut self.buffers.decompressor)
     }
 
     /// Returns the most recently fetched bytes.
