@@ -8,6 +8,7 @@ mod support;
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::Value;
 use support::{Server, assert_contains, expect_failure, list_files, now, poll_until, skald};
@@ -21,8 +22,14 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        // The port is released at once. Another socket could get it before the seed starts, but rarely does.
-        let seed_port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // The port is unbound until the seed starts and while it restarts. It lies below the ephemeral range, so that
+        // no socket that binds port 0 can take it meanwhile. Each cluster of a process gets a different one.
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let candidate =
+            || (20_000 + (std::process::id() * 16 + NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16;
+        let seed_port = std::iter::repeat_with(candidate)
+            .find(|port| UdpSocket::bind(("127.0.0.1", *port)).is_ok())
+            .unwrap();
         Self { dir: tempfile::tempdir().unwrap(), seed_port }
     }
 
@@ -255,6 +262,9 @@ fn bootstrap_member_migrates_standalone_data() {
     let first = start("first", cluster.seed_port);
     first.wait_for_status("/ready", 200);
     second.wait_for_status("/ready", 200);
+    // Queries fail until gossip has told `first` about the other ingester, which may hold entries.
+    let query = "/loki/api/v1/query_range?query=%7Bapp%3D%22test%22%7D";
+    first.wait_for_status(query, 200);
     assert_eq!(first.lines(), ["flushed", "unflushed"]);
 
     // A restart does not copy the data again.
@@ -262,5 +272,6 @@ fn bootstrap_member_migrates_standalone_data() {
     let first = start("first", cluster.seed_port);
     first.wait_for_status("/ready", 200);
     assert!(!first.log().contains("copying"));
+    first.wait_for_status(query, 200);
     assert_eq!(first.lines(), ["flushed", "unflushed"]);
 }
