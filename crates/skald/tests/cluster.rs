@@ -120,7 +120,13 @@ fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
     );
     let members = || get_json(&b, "/memberlist")["members"].clone();
     poll_until(|| members().as_array().unwrap().len() == 5, || members().to_string());
-    let tokens = get_json(&gateway, "/ring")["shards"][1]["tokens"].clone();
+    // The page can show a member as active before it shows its tokens.
+    let tokens_of_b = || {
+        let read = || get_json(&gateway, "/ring")["shards"][1]["tokens"].clone();
+        poll_until(|| !read().as_array().unwrap().is_empty(), || gateway.log());
+        read()
+    };
+    let tokens = tokens_of_b();
     let mut pushed = Vec::new();
     push_and_check(&gateway, &mut pushed, 50);
 
@@ -136,7 +142,7 @@ fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
     let b = cluster.start("b", "ingester", 0);
     b.wait_for_status("/ready", 200);
     wait_for_ring(&gateway, &[("a", "ACTIVE"), ("b", "ACTIVE"), ("c", "ACTIVE")]);
-    assert_eq!(get_json(&gateway, "/ring")["shards"][1]["tokens"], tokens, "tokens must survive a restart");
+    assert_eq!(tokens_of_b(), tokens, "tokens must survive a restart");
     push_and_check(&gateway, &mut pushed, 50);
 
     // This shutdown is permanent: the ingester flushes everything and deregisters.
@@ -212,7 +218,7 @@ fn prepare_shutdown_persists_and_flushes_on_exit() {
 
 #[test]
 fn reports_missing_or_invalid_join_members() {
-    let error = expect_failure(&["serve", "--target", "distributor"]);
+    let error = expect_failure(&["serve", "--listen", "127.0.0.1:0", "--target", "distributor"]);
     assert_contains(&error, &["distributor needs ingester", "memberlist.join_members"]);
     let error = expect_failure(&["serve", "--set", "memberlist.join_members=dnssrv+x"]);
     assert!(error.contains("memberlist.join_members") && error.contains("dnssrv"), "{error}");
