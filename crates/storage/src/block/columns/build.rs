@@ -40,6 +40,8 @@ const MAX_DICTIONARY_BYTES: usize = 16 << 20;
 const VALUE_OVERHEAD_BYTES: usize = 56;
 /// A dictionary with this many values tends to miss the CPU cache, so further values are looked up in batches.
 const MIN_BATCHED_VALUES: usize = 1024;
+/// Longer values are looked up at once, because a batch does not count toward [`MAX_DICTIONARY_BYTES`].
+const MAX_BATCHED_VALUE_BYTES: usize = 256;
 /// Mostly distinct values of this average length are IDs, timestamps or messages. Their column would be as large
 /// as their share of the lines, so it is abandoned early.
 const ID_LIKE_VALUE_BYTES: usize = 16;
@@ -342,6 +344,13 @@ impl ColumnBuilder {
         self.validity[row / 64] |= 1 << (row % 64);
         if self.dictionary.len() < MIN_BATCHED_VALUES {
             return self.intern(value, dictionary_bytes);
+        }
+        if value.len() > MAX_BATCHED_VALUE_BYTES {
+            self.intern_pending(dictionary_bytes);
+            if !self.is_abandoned {
+                self.intern(value, dictionary_bytes);
+            }
+            return;
         }
         let (bytes, ranges) = &mut self.pending;
         ranges.push(bytes.len()..bytes.len() + value.len());
