@@ -1,6 +1,6 @@
 //! Compaction planner: a pure function from a tenant's blocks and the current time to merge jobs.
 //!
-//! Blocks have levels: 0 (flushed), 1 (gathered) and 2 (final). A compacted block never crosses the boundary
+//! Blocks have levels: 0 (flushed), 1 (gathered) and 2 (final). A merge ends its blocks at the boundaries
 //! of a *slice*, a fixed time window within its day. There are three kinds of jobs, in order of priority
 //! within a day:
 //!
