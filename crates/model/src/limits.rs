@@ -178,7 +178,7 @@ impl Default for Limits {
             reject_old_samples: true,
             reject_old_samples_max_age: 7 * 24 * HOUR,
             creation_grace_period: 10 * MINUTE,
-            max_line_size: 256 << 10,
+            max_line_size: crate::lines::MAX_LINE_BYTES,
             max_line_size_truncate: false,
             max_line_size_truncate_identifier: String::new(),
             increment_duplicate_timestamp: false,
