@@ -6,10 +6,10 @@
 //! buffers. Sources other than files register as files too, and choose their own unit of position.
 
 mod batch;
+mod checkpoint;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -17,8 +17,8 @@ use skald_model::Timestamp;
 use skald_push::EncodedBatch;
 
 pub(crate) use batch::{BatchConfig, ClientLabels};
+pub(crate) use checkpoint::{Checkpoint, CheckpointUpdate, FeedState};
 
-use crate::dirty::DirtyFlag;
 use crate::metrics::Metrics;
 use crate::pipeline::{Buffers, Context, Entry, LabelSet, NameInterner, Origin, Pipeline, RateLimiter};
 use batch::Batch;
@@ -26,44 +26,13 @@ use batch::Batch;
 /// Number of queued deliveries at which the feed applies backpressure to the source.
 const MAX_READY_DELIVERIES: usize = 2;
 
-/// The position up to which a file or other source has been acknowledged.
-#[derive(Debug, Default)]
-pub(crate) struct Checkpoint {
-    position: AtomicU64,
-    /// Set whenever the position changes. `None` for sources other than files.
-    flag: Option<DirtyFlag>,
-}
-
-impl Checkpoint {
-    pub(crate) fn new(position: u64) -> Arc<Self> {
-        Arc::new(Self { position: AtomicU64::new(position), flag: None })
-    }
-
-    pub(crate) fn with_flag(position: u64, flag: DirtyFlag) -> Arc<Self> {
-        Arc::new(Self { position: AtomicU64::new(position), flag: Some(flag) })
-    }
-
-    pub(crate) fn position(&self) -> u64 {
-        self.position.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn flag(&self) -> Option<&DirtyFlag> {
-        self.flag.as_ref()
-    }
-
-    fn set(&self, position: u64) {
-        self.position.store(position, Ordering::Release);
-        self.flag.iter().for_each(DirtyFlag::set);
-    }
-}
-
 /// Batches that are acknowledged together.
 #[derive(Default)]
 pub(crate) struct Delivery {
     /// The pushes of each client, in configuration order.
     pub(crate) pushes: Vec<Vec<Push>>,
     /// The checkpoints to advance, and their new positions, once all clients have finished.
-    checkpoints: Vec<(Arc<Checkpoint>, u64)>,
+    checkpoints: Vec<CheckpointUpdate>,
     /// Whether the collector generated the timestamp of any entry, instead of taking it from the log itself.
     pub(crate) has_generated_timestamps: bool,
 }
@@ -86,7 +55,7 @@ impl Delivery {
 
     /// Advances the checkpoints. Call this once all clients have finished, or once the delivery is spooled.
     pub(crate) fn acknowledge(&self) {
-        self.checkpoints.iter().for_each(|(checkpoint, position)| checkpoint.set(*position));
+        self.checkpoints.iter().for_each(CheckpointUpdate::apply);
     }
 }
 
@@ -270,7 +239,8 @@ impl Feed {
                 first_buffered.get(file_id).map_or(file.consumed, |first| file.consumed.min(*first));
             if position != file.batched {
                 file.batched = position;
-                checkpoints.push((file.checkpoint.clone(), position));
+                let (checkpoint, state) = (file.checkpoint.clone(), FeedState::default());
+                checkpoints.push(CheckpointUpdate { checkpoint, position, state });
             }
             file.batched != file.consumed
         });

@@ -16,7 +16,7 @@ use super::content::{Compression, DecompressingReader};
 use super::open_file::ReadContext;
 use super::positions::Positions;
 use super::record::{FileDetails, FileId, RecordKey, TrackedFile};
-use crate::feed::Feed;
+use crate::feed::{Feed, FeedState};
 use crate::metrics::FileCounters;
 use crate::pipeline::{LabelSet, Origin};
 
@@ -85,7 +85,7 @@ impl Decompressor {
         let id = FileId::from_metadata(&file.metadata()?);
         let lines_to_skip = ctx.positions.resume(&self.name, self.target).position;
         let key = RecordKey { path: self.name.clone(), target: self.target, id };
-        let tracked = ctx.positions.track(key, lines_to_skip, FileDetails::default());
+        let tracked = ctx.positions.track(key, lines_to_skip, FeedState::default(), FileDetails::default());
         *ctx.last_feed_id += 1;
         let feed_id = *ctx.last_feed_id;
         ctx.feed.register_file(feed_id, tracked.checkpoint.clone());

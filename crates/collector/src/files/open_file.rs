@@ -23,7 +23,7 @@ use super::record::{
     FileDetails, FileId, Fingerprint, MAX_FINGERPRINT_BYTES, ReadTime, RecordKey, TrackedFile,
 };
 use super::rotation::{FileIdentity, RotatedFile, list_rotated, mtime};
-use crate::feed::{Checkpoint, Feed};
+use crate::feed::{Checkpoint, Feed, FeedState};
 use crate::pipeline::{LabelSet, Origin};
 
 /// Number of bytes before the read position that are compared to detect truncation.
@@ -77,6 +77,7 @@ type LastBytes = ([u8; MAX_LAST_BYTES], usize);
 #[derive(Default)]
 pub(super) struct StartState {
     pub(super) position: u64,
+    pub(super) feed_state: FeedState,
     /// Byte ranges after `position` that the previous run read, with their read times.
     pub(super) restored_read_times: Vec<ReadTime>,
     /// The fingerprint saved by the previous run.
@@ -113,7 +114,7 @@ impl OpenFile {
         ctx: &mut ReadContext<'_>,
         now: Timestamp,
     ) -> Self {
-        let StartState { position, restored_read_times, fingerprint, predecessor } = start;
+        let StartState { position, feed_state, restored_read_times, fingerprint, predecessor } = start;
         // Compute the fingerprint right away. If logrotate copies and truncates the file, the first bytes are
         // gone from it, and the tailer needs their fingerprint to recognize the copy.
         let (first_bytes, last_bytes) = read_first_and_last_bytes(&content, position).unwrap_or_default();
@@ -123,7 +124,7 @@ impl OpenFile {
         let read_times = restored_read_times.clone();
         let details = FileDetails { fingerprint, is_rotated: false, read_times, predecessor };
         let id = key.id;
-        let tracked = ctx.positions.track(key, position, details);
+        let tracked = ctx.positions.track(key, position, feed_state, details);
         *ctx.last_feed_id += 1;
         let feed_id = *ctx.last_feed_id;
         ctx.feed.register_file(feed_id, tracked.checkpoint.clone());

@@ -31,7 +31,7 @@ use super::record::{FileDetails, FileId, FileRecord, RecordKey, TrackedFile};
 use super::rotation::list_rotated;
 use crate::config::PositionsConfig;
 use crate::dirty::{DirtyFlag, DirtyPaths};
-use crate::feed::Checkpoint;
+use crate::feed::{Checkpoint, FeedState};
 use crate::yaml::Node;
 
 /// The checkpoint store, shared by all jobs.
@@ -247,8 +247,15 @@ impl Positions {
     }
 
     /// Tracks a file's position until the returned handle is dropped.
-    pub(crate) fn track(&self, key: RecordKey, position: u64, details: FileDetails) -> Arc<TrackedFile> {
-        let checkpoint = Checkpoint::with_flag(position, self.changed.new_flag(key.path.clone()));
+    pub(crate) fn track(
+        &self,
+        key: RecordKey,
+        position: u64,
+        feed_state: FeedState,
+        details: FileDetails,
+    ) -> Arc<TrackedFile> {
+        let checkpoint =
+            Checkpoint::restore(position, feed_state, Some(self.changed.new_flag(key.path.clone())));
         self.add(TrackedFile::new(key, checkpoint, details))
     }
 
@@ -601,7 +608,12 @@ mod tests {
         let key = RecordKey { path: path.to_str().unwrap().into(), target: 1, id };
         let read_times = vec![ReadTime { start: 0, end: 4, time: 1 }, ReadTime { start: 4, end: 9, time: 2 }];
         let fingerprint = Fingerprint::read(&file, position as usize).unwrap();
-        positions.track(key, position, FileDetails { fingerprint, read_times, ..FileDetails::default() })
+        positions.track(
+            key,
+            position,
+            FeedState::default(),
+            FileDetails { fingerprint, read_times, ..FileDetails::default() },
+        )
     }
 
     #[test]

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::rotation::FileIdentity;
 use crate::dirty::DirtyFlag;
-use crate::feed::Checkpoint;
+use crate::feed::{Checkpoint, FeedState};
 
 /// The device and inode number of a file, which do not change when it is renamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +86,8 @@ pub(crate) struct FileRecord {
     #[serde(rename = "head")]
     pub(crate) fingerprint: Fingerprint,
     pub(crate) position: u64,
+    #[serde(default, skip_serializing_if = "FeedState::is_empty")]
+    pub(crate) feed_state: FeedState,
     /// Whether the file has been rotated away from `path`.
     pub(crate) is_rotated: bool,
     pub(crate) read_times: Vec<ReadTime>,
@@ -157,7 +159,7 @@ impl TrackedFile {
     }
 
     pub(crate) fn to_record(&self) -> FileRecord {
-        let position = self.checkpoint.position();
+        let (position, feed_state) = self.checkpoint.snapshot();
         let mut details = self.details.lock();
         details.read_times.retain(|range| range.end > position);
         FileRecord {
@@ -166,6 +168,7 @@ impl TrackedFile {
             id: self.id,
             fingerprint: details.fingerprint,
             position,
+            feed_state,
             is_rotated: details.is_rotated,
             read_times: details.read_times.clone(),
             predecessor: details.predecessor,

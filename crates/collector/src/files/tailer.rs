@@ -292,7 +292,13 @@ impl Tailer {
                 let position = if record.position > metadata.len() { 0 } else { record.position };
                 let (restored_read_times, fingerprint, predecessor) =
                     (record.read_times, record.fingerprint, record.predecessor);
-                current_start = Some(StartState { position, restored_read_times, fingerprint, predecessor });
+                current_start = Some(StartState {
+                    position,
+                    feed_state: record.feed_state,
+                    restored_read_times,
+                    fingerprint,
+                    predecessor,
+                });
                 continue;
             }
             let same_file =
@@ -317,7 +323,13 @@ impl Tailer {
             first_missed = first_missed.max(Some(index + 1));
             let (position, restored_read_times, fingerprint) =
                 (record.position, record.read_times, record.fingerprint);
-            let start = StartState { position, restored_read_times, fingerprint, predecessor: None };
+            let start = StartState {
+                position,
+                feed_state: record.feed_state,
+                restored_read_times,
+                fingerprint,
+                predecessor: None,
+            };
             self.open_rotated(&rotated[index], start, ctx, now);
         }
         if let Some(start) = current_start {
