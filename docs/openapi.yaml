@@ -48,7 +48,8 @@ paths:
         required: true
         description: JSON, or a Snappy-compressed `logproto.PushRequest`. `Content-Encoding` may be `gzip` or `deflate`.
         content: {application/json: {schema: {$ref: "#/components/schemas/PushRequest"}}, application/x-protobuf: {}}
-      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}
+      responses: {"204": {$ref: "#/components/responses/Done"}, "400": {$ref: "#/components/responses/PushRejected"},
+        "429": {$ref: "#/components/responses/PushRejected"}, default: {$ref: "#/components/responses/Error"}}
   /otlp/v1/logs:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
     post:
@@ -756,6 +757,21 @@ components:
     LegacyLabels:
       description: Label names or values, or an empty object.
       content: {application/json: {schema: {type: object, properties: {values: {$ref: "#/components/schemas/Strings"}}}}}
+    PushRejected:
+      description: >-
+        The error message. If the push was stored in part and `Accept` names the report's media type, a report of what was not stored.
+        The status is 429 if any stream was throttled.
+      content:
+        text/plain: {}
+        application/vnd.skald.push-report+json:
+          schema:
+            type: object
+            required: [message, invalid_entries, invalid_bytes, throttled_streams]
+            properties:
+              message: {type: string}
+              invalid_entries: {type: integer, description: "Entries that will never be accepted, outside of the throttled streams."}
+              invalid_bytes: {type: integer, description: The size of their lines and structured metadata.}
+              throttled_streams: {type: array, items: {type: integer}, description: Indexes of the request's streams to send again later.}
     Bulk:
       description: One item per document. All items have the same status, which is 201 on success.
       content:

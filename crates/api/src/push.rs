@@ -4,6 +4,7 @@
 //! `distributor.max_inflight_bytes` before allocating it. Large bodies are decompressed and decoded on a work
 //! pool.
 
+pub mod arrival;
 pub mod decode_budget;
 pub(crate) mod decompress;
 pub(crate) mod documents;
@@ -12,6 +13,7 @@ pub mod json;
 mod metadata;
 pub mod otlp;
 pub mod protobuf;
+mod report;
 mod utf8;
 
 use std::sync::Arc;
@@ -21,13 +23,14 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
-use skald_model::{EntryRef, Error, Kind, Push, PushStream, TenantLimits, Timestamp};
+use skald_model::{EntryRef, Error, Kind, Push, PushStream, TenantId, TenantLimits, Timestamp};
 use skald_rpc::Distributor;
-use skald_runtime::Clock;
 
+use self::arrival::ArrivalClock;
 use self::decode_budget::{DecodeBudget, DecodeError};
 use self::decompress::decompress;
 use self::encoding::{Compression, Format};
+use self::report::PushLayout;
 use crate::body::BodyLimit;
 use crate::body::budget::{BodyBudget, BodyReservation};
 use crate::config::Config;
@@ -45,14 +48,40 @@ pub const IMPORT_HEADER: &str = "x-skald-import";
 #[derive(Clone)]
 pub(crate) struct PushState {
     pub(crate) config: Arc<Config>,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) arrival: Arc<ArrivalClock>,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) distributor: Arc<dyn Distributor>,
     pub(crate) budget: Arc<BodyBudget>,
     pub(crate) otlp_rules: Arc<otlp::RuleCache>,
 }
 
+/// The entries of a push that will never be accepted. All other entries are durable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartialSuccess {
+    /// The number of rejected entries.
+    pub rejected_entries: u64,
+    /// Describes the first rejections.
+    pub message: String,
+}
+
 impl PushState {
+    /// Stores a push for a protocol that can report partial success, but can only retry entire requests.
+    /// Returns `None` if all entries were stored.
+    ///
+    /// # Errors
+    /// The errors of [`Distributor::push`], `Kind::LimitExceeded` if a stream was throttled, and
+    /// `Kind::Blocked` if a policy is blocked.
+    pub(crate) async fn store(&self, tenant: &TenantId, push: Push) -> Result<Option<PartialSuccess>, Error> {
+        let rejections = self.distributor.push(tenant, push).await?;
+        match rejections.to_error() {
+            None => Ok(None),
+            Some(Error { kind: Kind::InvalidArgument, message, .. }) => {
+                Ok(Some(PartialSuccess { rejected_entries: rejections.iter().count() as u64, message }))
+            }
+            Some(error) => Err(error),
+        }
+    }
+
     /// Reads the raw body and returns it with its memory reservation.
     async fn read_body(&self, headers: &HeaderMap, body: Body) -> Result<(Bytes, BodyReservation), Error> {
         let mut reservation = self.budget.empty_reservation();
@@ -114,8 +143,13 @@ async fn push(State(state): State<PushState>, request: Request, version: json::A
     if push.streams.is_empty() {
         return Err(no_streams_error().into());
     }
-    state.distributor.push(&tenant, Push { imported, ..push }).await?;
-    Ok(no_content())
+    let layout = report::is_requested(&parts.headers).then(|| PushLayout::new(&push));
+    let rejections = state.distributor.push(&tenant, Push { imported, ..push }).await?;
+    let Some(error) = rejections.to_error() else { return Ok(no_content()) };
+    match layout {
+        Some(layout) => Ok(report::response(error, layout.report(&rejections))),
+        None => Err(error.into()),
+    }
 }
 
 /// Runs `decode` with a budget of `estimate` bytes, added to `reservation`. If the decoder exceeds its

@@ -29,6 +29,7 @@ use crate::entries::format::PARQUET_MEDIA_TYPE;
 use crate::error::ApiError;
 use crate::metrics::{Metrics, RouteObserver, observe};
 use crate::push::PushState;
+use crate::push::arrival::ArrivalClock;
 use crate::query::QueryState;
 use crate::query::params::FormBudget;
 use crate::routes::{self, Route, RouteEntry};
@@ -135,7 +136,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     if let Some(distributor) = distributor {
         let push = PushState {
             config: config.clone(),
-            clock: clock.clone(),
+            arrival: Arc::new(ArrivalClock::new(clock.clone())),
             limits: limits.clone(),
             distributor,
             budget,

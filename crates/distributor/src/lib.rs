@@ -9,8 +9,8 @@
 //! # Guarantees
 //!
 //! A push is acknowledged only when every stream is on a write quorum of ingesters or, with
-//! [`Config::write_through`], committed to the table. As in Loki, invalid entries cause an error, but the
-//! valid entries of the same push are still stored.
+//! [`Config::write_through`], committed to the table. The exceptions are the invalid and throttled entries,
+//! which the result lists by their index in the push.
 //!
 //! The distributor has no durable state: its caches and rate counters can be lost at any time. It does not
 //! decode HTTP requests, and it leaves per-stream limits and deduplication to the ingesters.
@@ -38,7 +38,7 @@
 //!         .expect("failed to register metrics");
 //!     let result = distributor.push(tenant, push).await;
 //!     distributor.shutdown().await;
-//!     result
+//!     result?.into_result()
 //! }
 //! ```
 
@@ -62,6 +62,7 @@ use serde::{Deserialize, Serialize};
 use skald_cluster::Topology;
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Limits, Push, PushStamp, Result, TenantId, TenantLimits, Timestamp};
+use skald_rpc::Rejections;
 use skald_runtime::Clock;
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 
@@ -183,7 +184,7 @@ impl Distributor {
 
 #[async_trait]
 impl skald_rpc::Distributor for Distributor {
-    async fn push(&self, tenant: &TenantId, push: Push) -> Result<()> {
+    async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
         if push.streams.is_empty() {
             let message = "error at least one valid stream is required for ingestion";
             return Err(Error::new(Kind::Unprocessable, message));
@@ -200,15 +201,14 @@ impl skald_rpc::Distributor for Distributor {
         let limits = &prepared.limits;
         if now < limits.block_ingestion_until {
             self.metrics.record_blocked(tenant, &push);
-            return blocked_response(tenant, limits);
+            return blocked_response(tenant, limits).map(|()| Rejections::default());
         }
         let validated = self.validate(push, tenant, &prepared, now).await?;
         self.metrics.record_rejections(tenant, &validated.rejections);
         self.metrics.record_truncated(tenant, validated.truncated_lines, validated.truncated_bytes);
-        let rejection = validated.rejections.to_error(limits);
         let (mut batch, bytes) = (validated.batch, validated.bytes);
         if batch.entries.refs.is_empty() {
-            return rejection.map_or(Ok(()), Err);
+            return Ok(validated.rejections.build(Rejections::default(), limits));
         }
         let view = self.topology.view();
         let lines = batch.entries.refs.len() as u64;
@@ -227,10 +227,12 @@ impl skald_rpc::Distributor for Distributor {
         // if it rejects some of the entries.
         let stamp = PushStamp { origin: self.origin, sequence, second, partial: false, imported };
         let shard_size = limits.ingestion_tenant_shard_size;
-        self.replicator.replicate(&view, tenant, stamp, batch, shard_size).await.inspect_err(|_| {
+        let replicated = self.replicator.replicate(&view, tenant, stamp, batch, shard_size).await;
+        if !replicated.as_ref().is_ok_and(|rejections| rejections.iter().next().is_none()) {
             self.metrics.append_failures.inc();
-        })?;
-        rejection.map_or(Ok(()), Err)
+        }
+        // Validation and sharding keep the order of the entries, so the indexes can be mapped back.
+        Ok(validated.rejections.build(replicated?, limits))
     }
 }
 

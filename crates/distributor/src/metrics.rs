@@ -9,9 +9,10 @@ use prometheus::{IntCounter, IntCounterVec, Registry};
 use rustc_hash::FxHashSet;
 use skald_model::time::SECOND;
 use skald_model::{Push, TenantId, Timestamp};
+use skald_rpc::DiscardReason;
 use skald_runtime::MetricFactory;
 
-use crate::rejections::{DiscardReason, Rejections};
+use crate::rejections::RejectionsBuilder;
 use crate::validate::entry_bytes;
 
 /// Minimum idle time before a tenant's counters expire.
@@ -170,7 +171,7 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn record_rejections(&self, tenant: &TenantId, rejections: &Rejections) {
+    pub(crate) fn record_rejections(&self, tenant: &TenantId, rejections: &RejectionsBuilder) {
         for (reason, lines, bytes) in &rejections.counts {
             self.record_discarded(reason.as_str(), tenant, *lines, *bytes);
         }

@@ -1,58 +1,12 @@
 //! Collects the rejected entries of a push and builds the error for the client.
 
 use skald_model::{Error, Kind, Limits};
-
-/// Why an entry was discarded. Mirrors the `reason` label of Loki's `loki_discarded_samples_total`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum DiscardReason {
-    MaxLabelNamesPerSeries,
-    LabelNameTooLong,
-    LabelValueTooLong,
-    LineTooLong,
-    GreaterThanMaxSampleAge,
-    TooFarInFuture,
-    DisallowedStructuredMetadata,
-    StructuredMetadataTooLarge,
-    StructuredMetadataTooMany,
-    MissingEnforcedLabels,
-    BlockedIngestionPolicy,
-}
-
-impl DiscardReason {
-    pub(crate) const ALL: [DiscardReason; 11] = [
-        DiscardReason::MaxLabelNamesPerSeries,
-        DiscardReason::LabelNameTooLong,
-        DiscardReason::LabelValueTooLong,
-        DiscardReason::LineTooLong,
-        DiscardReason::GreaterThanMaxSampleAge,
-        DiscardReason::TooFarInFuture,
-        DiscardReason::DisallowedStructuredMetadata,
-        DiscardReason::StructuredMetadataTooLarge,
-        DiscardReason::StructuredMetadataTooMany,
-        DiscardReason::MissingEnforcedLabels,
-        DiscardReason::BlockedIngestionPolicy,
-    ];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            DiscardReason::MaxLabelNamesPerSeries => "max_label_names_per_series",
-            DiscardReason::LabelNameTooLong => "label_name_too_long",
-            DiscardReason::LabelValueTooLong => "label_value_too_long",
-            DiscardReason::LineTooLong => "line_too_long",
-            DiscardReason::GreaterThanMaxSampleAge => "greater_than_max_sample_age",
-            DiscardReason::TooFarInFuture => "too_far_in_future",
-            DiscardReason::DisallowedStructuredMetadata => "disallowed_structured_metadata",
-            DiscardReason::StructuredMetadataTooLarge => "structured_metadata_too_large",
-            DiscardReason::StructuredMetadataTooMany => "structured_metadata_too_many",
-            DiscardReason::MissingEnforcedLabels => "missing_enforced_labels",
-            DiscardReason::BlockedIngestionPolicy => "blocked_ingestion_policy",
-        }
-    }
-}
+use skald_rpc::{DiscardReason, Rejections};
 
 /// Counts and error messages for the rejected entries of one push.
 #[derive(Debug, Default)]
-pub(crate) struct Rejections {
+pub(crate) struct RejectionsBuilder {
+    entries: Rejections,
     /// Number of entries and total bytes per reason.
     pub(crate) counts: Vec<(DiscardReason, u64, u64)>,
     messages: Vec<String>,
@@ -74,9 +28,10 @@ pub(crate) fn truncate_message(mut message: String) -> String {
     message
 }
 
-impl Rejections {
-    /// Counts one rejected entry of size `bytes`.
-    pub(crate) fn record(&mut self, reason: DiscardReason, bytes: u64) {
+impl RejectionsBuilder {
+    /// Rejects the push's entry at `index`, which has the size `bytes`.
+    pub(crate) fn record(&mut self, index: usize, reason: DiscardReason, bytes: u64) {
+        self.entries.reject(index..index + 1, reason);
         match self.counts.iter_mut().find(|(r, ..)| *r == reason) {
             Some((_, n, b)) => {
                 *n += 1;
@@ -95,6 +50,18 @@ impl Rejections {
         }
     }
 
+    /// Returns the result of the push. `later` holds the ingesters' rejections of the valid entries.
+    pub(crate) fn build(self, later: Rejections, limits: &Limits) -> Rejections {
+        let error = self.to_error(limits);
+        let mut rejections = self.entries;
+        error.into_iter().for_each(|error| rejections.set_error(error));
+        rejections.chain(later);
+        if limits.block_ingestion_status_code == 200 {
+            rejections.suppress(DiscardReason::BlockedIngestionPolicy);
+        }
+        rejections
+    }
+
     /// Returns the error for the client, or `None` if nothing was rejected. If all rejections are due to
     /// blocked policies, `block_ingestion_status_code` determines the response.
     pub(crate) fn to_error(&self, limits: &Limits) -> Option<Error> {
@@ -104,8 +71,7 @@ impl Rejections {
             [one] => one.clone(),
             many => format!("{total} errors: {}", many.join("; ")),
         };
-        let only_blocked =
-            self.counts.iter().all(|(reason, ..)| *reason == DiscardReason::BlockedIngestionPolicy);
+        let only_blocked = matches!(self.counts[..], [(DiscardReason::BlockedIngestionPolicy, ..)]);
         match limits.block_ingestion_status_code {
             200 if only_blocked => None,
             status if only_blocked => Some(Error::new(Kind::Blocked(status), message)),

@@ -19,6 +19,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use skald_cluster::View;
 use skald_model::{Batch, Error, PushStamp, Result, TenantId};
+use skald_rpc::Rejections;
 use skald_rpc::ingester::IngesterPush;
 use skald_runtime::Tasks;
 use skald_runtime::memory::MemoryBudget;
@@ -64,12 +65,11 @@ impl Replicator {
     }
 
     /// Stores `batch` on the replicas of its streams, chosen from a tenant shard of `shard_size` ingesters (0
-    /// means all). Returns `Ok` once every stream is on a write quorum or committed to the table.
+    /// means all). Returns once every entry is on a write quorum, committed to the table, or rejected.
     ///
     /// # Errors
     ///
-    /// A permanent rejection of some entries (400) is returned after the other entries are stored. Failure to
-    /// reach a quorum is retryable.
+    /// Failure to reach a quorum is retryable.
     pub(crate) async fn replicate(
         &self,
         view: &Arc<View>,
@@ -77,7 +77,7 @@ impl Replicator {
         stamp: PushStamp,
         batch: Batch,
         shard_size: usize,
-    ) -> Result<()> {
+    ) -> Result<Rejections> {
         if view.writable_count() == 0 {
             return Err(Error::unavailable("no ingester is accepting pushes yet; retry the push"));
         }
@@ -91,9 +91,8 @@ impl Replicator {
         }
         let shuffle_shard = view.shuffle_shard(tenant, shard_size);
         let replicas = batch.streams.iter().map(|s| view.replicas(s.id, shuffle_shard.as_ref())).collect();
-        let streams = batch.streams.iter().map(|s| s.id).collect();
         let task = ReplicationTask {
-            quorum: Quorum::new(view.clone(), streams, replicas, self.write_through),
+            quorum: Quorum::new(view.clone(), &batch.streams, replicas, self.write_through),
             view: view.clone(),
             tenant: tenant.clone(),
             stamp,
@@ -134,10 +133,10 @@ struct ReplicationTask {
 }
 
 /// Deliveries that each resolve to their ID and the ingester's response.
-type InFlight = FuturesUnordered<BoxFuture<'static, (usize, Result<()>)>>;
+type InFlight = FuturesUnordered<BoxFuture<'static, (usize, Result<Rejections>)>>;
 
 impl ReplicationTask {
-    async fn run(mut self, reply_tx: oneshot::Sender<Result<()>>) {
+    async fn run(mut self, reply_tx: oneshot::Sender<Result<Rejections>>) {
         let mut reply_tx = Some(reply_tx);
         let mut reservation = None;
         let mut in_flight = InFlight::new();
@@ -147,7 +146,7 @@ impl ReplicationTask {
         let mut hedge_timer = std::pin::pin!(tokio::time::sleep(self.hedge_after));
         let mut is_timer_armed = true;
         loop {
-            if let Some(result) = self.quorum.outcome() {
+            if self.quorum.is_decided() {
                 // Backpressure: respond early only if the background budget covers the remaining deliveries.
                 if reservation.is_none() && !in_flight.is_empty() {
                     reservation = self.background_budget.try_reserve(self.memory_bytes);
@@ -156,7 +155,7 @@ impl ReplicationTask {
                     && let Some(reply_tx) = reply_tx.take()
                 {
                     // The caller may have been cancelled.
-                    let _ = reply_tx.send(result);
+                    let _ = reply_tx.send(Ok(self.quorum.rejections()));
                 }
             }
             if in_flight.is_empty() {
@@ -189,7 +188,7 @@ impl ReplicationTask {
             self.send(deliveries, &mut in_flight).await;
         }
         if let Some(reply_tx) = reply_tx {
-            let _ = reply_tx.send(self.quorum.failure_result());
+            let _ = reply_tx.send(Err(self.quorum.failure()));
         }
         drop(reservation);
     }
@@ -249,7 +248,7 @@ impl QuorumWarning {
 }
 
 /// Completes when the caller drops its receiver. Never completes once the response has been sent.
-async fn caller_cancelled(reply_tx: &mut Option<oneshot::Sender<Result<()>>>) {
+async fn caller_cancelled(reply_tx: &mut Option<oneshot::Sender<Result<Rejections>>>) {
     match reply_tx {
         Some(reply_tx) => reply_tx.closed().await,
         None => std::future::pending().await,

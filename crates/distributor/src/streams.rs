@@ -6,10 +6,11 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_model::label_text::{LabelTextError, parse_label_set_limited};
 use skald_model::{Error, Labels, LabelsBuilder, Limits, PushLabels, Result, StreamId, TenantId};
+use skald_rpc::DiscardReason;
 
 use crate::level::Level;
 use crate::prepared_limits::PreparedLimits;
-use crate::rejections::{DiscardReason, truncate_message};
+use crate::rejections::truncate_message;
 
 /// A parsed label set with its stream ID and validation result.
 #[derive(Clone, Debug)]

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use skald_model::batch::Entries;
 use skald_model::rfc3339;
 use skald_model::{Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp};
+use skald_rpc::DiscardReason;
 
 use crate::level::{Level, add_detected_levels};
 use crate::prepared_limits::PreparedLimits;
-use crate::rejections::{DiscardReason, Rejections};
+use crate::rejections::RejectionsBuilder;
 use crate::streams::{Stream, StreamCache};
 
 /// A push after validation.
 pub(crate) struct ValidatedPush {
     /// The accepted entries.
     pub(crate) batch: Batch,
-    pub(crate) rejections: Rejections,
+    pub(crate) rejections: RejectionsBuilder,
     /// Size of accepted lines and structured metadata, excluding `detected_level`. Rate limits apply to it.
     pub(crate) bytes: u64,
     pub(crate) truncated_lines: u64,
@@ -27,7 +28,8 @@ pub(crate) struct ValidatedPush {
 ///
 /// # Errors
 ///
-/// Unparsable labels fail the whole push. Any other violation rejects only the affected stream or entry.
+/// With `loki_strict`, unparsable labels fail the whole push. Any other violation rejects only the affected
+/// stream or entry.
 pub(crate) fn validate(
     push: Push,
     cache: &StreamCache,
@@ -37,23 +39,31 @@ pub(crate) fn validate(
 ) -> Result<ValidatedPush> {
     let Push { streams, mut entries, imported: _ } = push;
     let limits = &*prepared.limits;
-    let resolved: Vec<Stream> =
-        streams.iter().map(|s| cache.resolve(tenant, &s.labels, prepared)).collect::<Result<_>>()?;
     let window = TimeWindow::new(limits, now);
-    let mut rejections = Rejections::default();
+    let mut rejections = RejectionsBuilder::default();
     let mut batch = Batch { streams: Vec::with_capacity(streams.len()), ..Batch::default() };
     let mut levels: Vec<Option<Level>> = Vec::new();
     let mut truncated = TruncatedLines::default();
     let mut refs = std::mem::take(&mut entries.refs);
     // Filter `refs` in place. Stream ranges are ascending, so `kept` never overtakes the read index.
     let (mut kept, mut bytes) = (0usize, 0);
-    for (pushed, stream) in streams.into_iter().zip(resolved) {
+    for pushed in streams {
         let first = kept;
         let range = pushed.entries.start as usize..pushed.entries.end as usize;
-        let blocked_until = prepared.policy_blocked_until(stream.policy.as_deref(), now);
+        let stream = match cache.resolve(tenant, &pushed.labels, prepared) {
+            Ok(stream) => stream,
+            Err(error) if limits.loki_strict => return Err(error),
+            Err(error) => {
+                range.for_each(|i| rejections.record(i, DiscardReason::InvalidLabels, entry_bytes(&refs[i])));
+                rejections.add_message(|| error.message);
+                continue;
+            }
+        };
+        let blocked_until =
+            prepared.policy_blocked_until(stream.policy.as_deref(), now).filter(|_| !range.is_empty());
         let blocked = blocked_until.map(|_| DiscardReason::BlockedIngestionPolicy);
         if let Some(reason) = blocked.or(stream.discard_reason) {
-            refs[range].iter().for_each(|e| rejections.record(reason, entry_bytes(e)));
+            range.for_each(|i| rejections.record(i, reason, entry_bytes(&refs[i])));
             rejections.add_message(|| match blocked_until {
                 Some(until) => blocked_message(&stream, tenant, limits, until),
                 None => stream.rejection_message(reason, tenant, prepared),
@@ -69,7 +79,7 @@ pub(crate) fn validate(
                     bytes += entry_bytes(&e);
                 }
                 Err(reason) => {
-                    rejections.record(reason, entry_bytes(&e));
+                    rejections.record(i, reason, entry_bytes(&e));
                     let metadata = entries.metadata(&e);
                     rejections
                         .add_message(|| rejection_message(reason, &stream, &e, metadata, &window, limits));
@@ -281,14 +291,8 @@ fn rejection_message(
             limits.max_structured_metadata_entries_count,
             advice("max_structured_metadata_entries_count", "increase")
         ),
-        // These reasons reject a whole stream, and `validate` builds their messages separately.
-        DiscardReason::MaxLabelNamesPerSeries
-        | DiscardReason::LabelNameTooLong
-        | DiscardReason::LabelValueTooLong
-        | DiscardReason::MissingEnforcedLabels
-        | DiscardReason::BlockedIngestionPolicy => {
-            format!("stream '{labels}' rejected: {}", reason.as_str())
-        }
+        // The other reasons reject a whole stream or come from ingesters, and have their own messages.
+        _ => format!("stream '{labels}' rejected: {}", reason.as_str()),
     }
 }
 
@@ -349,6 +353,26 @@ mod tests {
     }
 
     #[test]
+    fn reports_rejected_entries_by_their_index_in_push() {
+        let limits = Limits { max_line_size: 4, ..Limits::default() };
+        let mut p = push(&[("a", &[(0, "too long"), (0, "ok")]), ("b", &[(0, "x")]), ("c", &[(0, "y")])]);
+        p.streams[1].labels = PushLabels::Text("{b=".into());
+        let v = validate_push(p.clone(), limits.clone());
+        assert_eq!(v.batch.entries.refs.len(), 2);
+        let mut from_ingester = skald_rpc::Rejections::default();
+        from_ingester.reject(1..2, DiscardReason::StreamLimit);
+        let expected = [
+            (0, DiscardReason::LineTooLong),
+            (2, DiscardReason::InvalidLabels),
+            (3, DiscardReason::StreamLimit),
+        ];
+        assert_eq!(v.rejections.build(from_ingester, &limits).iter().collect::<Vec<_>>(), expected);
+
+        let strict = Arc::new(PreparedLimits::new(Arc::new(Limits { loki_strict: true, ..limits })));
+        assert!(validate(p, &StreamCache::new(1 << 20), &TenantId::new("t").unwrap(), &strict, 0).is_err());
+    }
+
+    #[test]
     fn truncates_at_char_boundary() {
         let limits = Limits { max_line_size: 4, max_line_size_truncate: true, ..Limits::default() };
         let (lines, error) = lines_and_error(push(&[("a", &[(0, "abcüz")])]), limits);
@@ -399,7 +423,7 @@ mod tests {
             "ingestion blocked for user t (policy: p) until '1970-01-01T01:00:00Z' with status code '260'"
         );
         let silent = Limits { block_ingestion_status_code: 200, ..limits };
-        assert!(v.rejections.to_error(&silent).is_none());
+        assert!(v.rejections.build(skald_rpc::Rejections::default(), &silent).to_error().is_none());
     }
 
     #[test]

@@ -24,7 +24,7 @@ use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
     StreamStats, StreamsTask, VolumesTask,
 };
-use skald_rpc::{Ingester, Querier};
+use skald_rpc::{Ingester, Querier, Rejections};
 use skald_runtime::SystemClock;
 use skald_storage::table::{
     BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, block_path,
@@ -227,7 +227,7 @@ impl FakeIngester {
 
 #[async_trait]
 impl Ingester for FakeIngester {
-    async fn push(&self, _: IngesterPush) -> Result<()> {
+    async fn push(&self, _: IngesterPush) -> Result<Rejections> {
         Err(Error::internal("unexpected call"))
     }
     async fn query_logs(&self, task: LogTask, _: i64) -> Result<LogResult> {

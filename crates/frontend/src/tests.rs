@@ -20,7 +20,7 @@ use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
     StreamStats, StreamsTask, VolumesTask,
 };
-use skald_rpc::{Ingester, Querier, QueryFrontend};
+use skald_rpc::{Ingester, Querier, QueryFrontend, Rejections};
 use skald_storage::table::BlockSummary;
 
 pub(crate) use crate::fakes::tenant;
@@ -89,8 +89,8 @@ struct FakeIngester {
 
 #[async_trait]
 impl Ingester for FakeIngester {
-    async fn push(&self, _: IngesterPush) -> Result<()> {
-        Ok(())
+    async fn push(&self, _: IngesterPush) -> Result<Rejections> {
+        Ok(Rejections::default())
     }
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
         if version < self.released_version {

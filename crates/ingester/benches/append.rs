@@ -20,6 +20,7 @@ use skald_model::{
     Batch, BatchStream, Direction, EntryRef, Labels, Limits, PushStamp, Result, StreamId, TenantId, TimeRange,
 };
 use skald_rpc::Ingester as _;
+use skald_rpc::Rejections;
 use skald_rpc::ingester::IngesterPush;
 use skald_rpc::tasks::LogTask;
 use skald_runtime::clock::ManualClock;
@@ -191,7 +192,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
                     for batch in batches {
                         let stamp = PushStamp::default();
                         let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false };
-                        ingester.push(push).await.expect("push failed");
+                        ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
                     }
                     ingester.flush(None).await.expect("flush failed");
                 });
@@ -207,7 +208,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
             let batch = Arc::new(batch.clone());
             let push =
                 IngesterPush { tenant: tenant(), stamp: PushStamp::default(), batch, write_through: false };
-            ingester.push(push).await.expect("push failed");
+            ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
         }
         ingester
     });

@@ -15,6 +15,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId, TenantLimits, Timestamp};
+use skald_rpc::Rejections;
 use skald_runtime::{Clock, LogThrottle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -79,8 +80,7 @@ pub(crate) struct PushOutcome {
     pub(crate) lsn: Option<Lsn>,
     /// Resolves when the record is durable. `None` if nothing was written to the WAL.
     pub(crate) ack: Option<Ack>,
-    /// The error to return to the client if some entries were rejected.
-    pub(crate) rejection: Option<Error>,
+    pub(crate) rejections: Rejections,
 }
 
 impl Core {
@@ -215,7 +215,7 @@ impl Core {
         let AdmittedPush { mut batch, mut stamp, reservation, mut record } = push;
         let checked = state.check(&batch, context);
         self.record_new_streams(id, state, checked.new_streams);
-        let mut rejection = None;
+        let mut rejections = Rejections::default();
         if let Some(rejected) = checked.rejected {
             for (reason, discarded) in [
                 ("too_far_behind", rejected.too_old),
@@ -229,10 +229,10 @@ impl Core {
                 }
             }
             let accepted = rejected.accepted_batch(&batch);
-            rejection = rejected.error;
+            rejections = rejected.rejections;
             match accepted {
                 Some(accepted) => batch = accepted,
-                None => return Ok(PushOutcome { rejection, ..PushOutcome::default() }),
+                None => return Ok(PushOutcome { rejections, ..PushOutcome::default() }),
             }
             // Other replicas may have accepted the entries that were rejected here. Marking the push as
             // partial keeps them from skipping their own copy of it when they see that this ingester has
@@ -244,7 +244,7 @@ impl Core {
         }
         let (lsn, outcome, ack) = self.wal.append(id, record)?;
         state.in_flight.push(Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation)), outcome);
-        Ok(PushOutcome { lsn: Some(lsn), ack, rejection })
+        Ok(PushOutcome { lsn: Some(lsn), ack, rejections })
     }
 
     fn insert(&self, state: &mut TenantState, buffered: Arc<BufferedBatch>, now: Timestamp) {

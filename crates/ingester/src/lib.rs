@@ -37,7 +37,7 @@
 //!     let registry = prometheus::Registry::new();
 //!     let ingester =
 //!         Ingester::start(config, query_memory, clock, limits, &registry, |_| table, |_| None).await?;
-//!     ingester.push(push).await?; // Durable in the WAL and visible to queries.
+//!     ingester.push(push).await?.into_result()?; // Durable in the WAL and visible to queries.
 //!     ingester.flush(None).await?; // Committed to the table.
 //!     ingester.shutdown().await;
 //!     Ok(())

@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use prometheus::Registry;
 use skald_model::time::SECOND;
 use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TenantLimits};
+use skald_rpc::Rejections;
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
@@ -266,7 +267,7 @@ fn open_wal(
 
 #[async_trait]
 impl skald_rpc::Ingester for Ingester {
-    async fn push(&self, push: IngesterPush) -> Result<()> {
+    async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         if let Some(rejection) = self.core.rejection() {
             return Err(rejection);
         }
@@ -277,7 +278,7 @@ impl skald_rpc::Ingester for Ingester {
         self.check_stamp(&push.stamp)?;
         let IngesterPush { tenant, stamp, batch, write_through } = push;
         if batch.entries.refs.is_empty() {
-            return Ok(());
+            return Ok(Rejections::default());
         }
         let reservation = self.core.reserve_memory(&batch).await?;
         let record = self.core.wal.admit(&tenant, &stamp, &batch).await?;
@@ -294,8 +295,7 @@ impl skald_rpc::Ingester for Ingester {
         if let Some(lsn) = outcome.lsn.filter(|_| write_through) {
             write_through::wait_until_flushed(&self.core, &tenant, lsn).await?;
         }
-        // If limits rejected some entries, the push fails even though the other entries are stored.
-        outcome.rejection.map_or(Ok(()), Err)
+        Ok(outcome.rejections)
     }
 
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {

@@ -249,7 +249,7 @@ impl Node {
         use skald_runtime::Clock as _;
         let stamp = PushStamp::unnumbered(self.clock.now().div_euclid(SECOND));
         let push = IngesterPush { tenant: id.clone(), stamp, batch: Arc::new(batch), write_through: false };
-        self.ingester.push(push).await
+        self.ingester.push(push).await?.into_result()
     }
 
     pub(crate) async fn push(&self, tenant_id: &str, streams: &[(&str, &[TestEntry<'_>])]) -> Result<()> {

@@ -77,7 +77,7 @@ impl Process {
         let stamp = PushStamp::unnumbered(self.clock.now().div_euclid(SECOND));
         let push =
             IngesterPush { tenant: tenant(), stamp, batch: Arc::new(batch(entries)), write_through: false };
-        self.ingester.push(push).await.unwrap();
+        self.ingester.push(push).await.unwrap().into_result().unwrap();
     }
 
     /// Returns the sorted entries in memory and in the blocks of the latest table version.

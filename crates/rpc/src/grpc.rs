@@ -22,6 +22,7 @@ mod ingester;
 mod ingester_name;
 mod patterns;
 mod querier;
+mod rejections;
 mod removals;
 mod tail;
 mod tasks;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skald_model::{Batch, GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
 
+use crate::Rejections;
 use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
@@ -77,17 +78,16 @@ pub struct FlushProgress {
 /// flushed to a newer version and evicted from memory.
 #[async_trait]
 pub trait Ingester: Send + Sync + 'static {
-    /// Appends a batch. `Ok` means that it is synced to the WAL and visible to queries. With
-    /// [`IngesterPush::write_through`], it is also committed to the table.
+    /// Appends a batch, except for the entries in the returned [`Rejections`], which violate a per-stream
+    /// limit. The others are synced to the WAL and visible to queries. With [`IngesterPush::write_through`],
+    /// they are also committed to the table.
     ///
     /// # Errors
-    /// - `Kind::InvalidArgument` if entries are outside the out-of-order window. The other entries are
-    ///   stored.
     /// - `Kind::LimitExceeded` if the ingester is still over its memory budget after briefly applying
     ///   backpressure.
     /// - `Kind::Timeout` if a write-through was not committed in time. The entries are in memory and in the
     ///   WAL.
-    async fn push(&self, push: IngesterPush) -> Result<()>;
+    async fn push(&self, push: IngesterPush) -> Result<Rejections>;
 
     /// Returns the first entries of a log query.
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult>;

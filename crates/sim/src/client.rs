@@ -55,6 +55,7 @@ impl Cluster {
     pub async fn push(&self, distributor: usize, entries: &[Entry]) -> Result<()> {
         let pending = self.0.history.lock().begin_push(entries, self.now());
         let result = self.0.distributors[distributor].push(&self.0.tenant, build_push(entries)).await;
+        let result = result.and_then(skald_rpc::Rejections::into_result);
         let ids: Vec<u64> = entries.iter().map(|e| e.id).collect();
         match &result {
             Ok(()) => {

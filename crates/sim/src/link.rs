@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_model::{GroupVolume, Result, StreamId, TenantId};
-use skald_rpc::Ingester;
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
+use skald_rpc::{Ingester, Rejections};
 
 use crate::network::Network;
 
@@ -34,7 +34,7 @@ impl Link {
 
 #[async_trait]
 impl Ingester for Link {
-    async fn push(&self, push: IngesterPush) -> Result<()> {
+    async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         let method = format!("push {}", push.stamp.sequence);
         self.call(&method, |i| async move { i.push(push).await }).await
     }

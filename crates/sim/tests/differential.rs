@@ -181,6 +181,7 @@ impl<'a> Fixture<'a> {
             if is_missed { " without c" } else { "" }
         ));
         let result = self.cluster.distributor().push(&tenant(), build_push(&entries)).await;
+        let result = result.and_then(skald_rpc::Rejections::into_result);
         self.assert_ok(result);
         // A quorum acknowledges the push. Simulated time must pass for it to reach or miss the last replica.
         tokio::time::sleep(Duration::from_secs(3)).await;

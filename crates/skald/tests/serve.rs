@@ -151,7 +151,7 @@ fn write_target_serves_grpc() {
         let connection =
             Connection::new(&address, &ClientConfig::default(), MessageLimits::default(), None).unwrap();
         let tenant = skald_model::TenantId::new("fake").unwrap();
-        DistributorClient::new(connection).push(&tenant, push).await.unwrap();
+        DistributorClient::new(connection).push(&tenant, push).await.unwrap().into_result().unwrap();
     });
     // Dropping the runtime closes the connection, so that graceful shutdown does not wait for it.
     drop(runtime);

@@ -155,7 +155,12 @@ fn serves_grpc_over_mutual_tls() {
     runtime.block_on(async {
         let connect =
             |tls| Connection::new(&peer, &ClientConfig::default(), MessageLimits::default(), tls).unwrap();
-        DistributorClient::new(connect(tls.as_ref())).push(&tenant, push.clone()).await.unwrap();
+        DistributorClient::new(connect(tls.as_ref()))
+            .push(&tenant, push.clone())
+            .await
+            .unwrap()
+            .into_result()
+            .unwrap();
         let error = DistributorClient::new(connect(None)).push(&tenant, push).await.unwrap_err();
         assert_eq!(error.kind, skald_model::Kind::Unavailable, "{error}");
     });

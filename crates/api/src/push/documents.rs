@@ -71,7 +71,11 @@ impl FieldMapping {
 /// `POST /elasticsearch/_bulk` and `/_bulk`. Each entry gets an `index` label.
 pub(crate) async fn bulk(state: State<PushState>, request: Request) -> HandlerResult {
     let (tenant, (push, items), reservation) = read_and_decode(&state, request, decode_bulk).await?;
-    let result = if items.is_empty() { Ok(()) } else { state.distributor.push(&tenant, push).await };
+    let result = if items.is_empty() {
+        Ok(())
+    } else {
+        state.distributor.push(&tenant, push).await.and_then(skald_rpc::Rejections::into_result)
+    };
     let (status, error) = match &result {
         Ok(()) => (StatusCode::CREATED, None),
         // Overload fails the whole request, so that shippers back off and retry.
@@ -137,7 +141,7 @@ async fn ingest(state: State<PushState>, request: Request, decode: DecodeFn<Push
     if push.streams.is_empty() {
         return Err(no_streams_error().into());
     }
-    state.distributor.push(&tenant, push).await?;
+    state.distributor.push(&tenant, push).await?.into_result()?;
     Ok(no_content())
 }
 
@@ -157,7 +161,7 @@ async fn read_and_decode<T: Decoded>(
     let mapping = FieldMapping::from_params(&Params::from_uri(&parts.uri)?, &limits)?;
     let (body, mut reservation) = state.read_body(&parts.headers, body).await?;
     let body = state.decompress(&mut reservation, body, parse_content_encoding(&parts.headers)?).await?;
-    let now = state.clock.now();
+    let now = state.arrival.reserve(1);
     // A first guess at the memory for entry offsets and labels. Decoding is retried if it is too low.
     let estimate = body.len() + 4096;
     let work = move |budget| decode(body.clone(), &mapping, now, budget);

@@ -125,6 +125,7 @@ impl Decoder<'_> {
             }
             // If the key is repeated, the last value wins.
             self.streams.clear();
+            self.refs.clear();
             if self.reader.consume_null()? {
                 continue;
             }

@@ -50,7 +50,7 @@ async fn push(state: &PushState, request: Request) -> Result<(), Error> {
     let limits = state.limits.for_tenant(&tenant);
     let rules = state.otlp_rules.get_or_compile(&limits);
     let budget = DecodeBudget::from_limits(&limits);
-    let now = state.clock.now();
+    let now = state.arrival.reserve(1);
     let estimate = estimate_decode_bytes(message.len());
     let work = move |budget| decode(format, &message, now, &rules, budget);
     let push = super::decode_with_budget(&mut reservation, estimate, budget, work).await?;
@@ -59,7 +59,7 @@ async fn push(state: &PushState, request: Request) -> Result<(), Error> {
         // All records are empty.
         return Ok(());
     }
-    state.distributor.push(&tenant, push).await
+    state.store(&tenant, push).await?.map_or(Ok(()), |partial| Err(Error::invalid(partial.message)))
 }
 
 /// Maps 500 to 503, because exporters retry 429 and 503 but treat 500 as permanent.

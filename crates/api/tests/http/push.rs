@@ -7,7 +7,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
 use skald_api::Config;
+use skald_model::push_report::{PUSH_REPORT_MEDIA_TYPE, PushReport};
 use skald_model::{Error, Kind, PushLabels};
+use skald_rpc::DiscardReason;
 
 use crate::services::{MockServices, TestResponse, send, test_router, test_router_with};
 
@@ -203,6 +205,49 @@ async fn propagates_distributor_errors() {
         assert_eq!((response.status.as_u16(), response.text()), (status, error.message.as_str()));
         assert_eq!(response.header("retry-after"), retry_after);
     }
+}
+
+#[tokio::test]
+async fn reports_rejections_on_request() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router(&services);
+    let body =
+        r#"{"streams":[{"values":[["1","a"],["1","bb"]]},{"values":[]},{"values":[["1","ccc"],["1","d"]]}]}"#;
+    let accept = format!("text/plain, {PUSH_REPORT_MEDIA_TYPE};q=1");
+    let headers = [("content-type", JSON), ("accept", &accept)];
+    assert_eq!(send(&router, request(&headers, body)).await.status, 204);
+
+    let reject = |range, reason, error| {
+        let mut rejections = services.rejections.lock().unwrap();
+        rejections.reject(range, reason);
+        rejections.set_error(error);
+    };
+    reject(1..3, DiscardReason::LineTooLong, Error::invalid("too long"));
+    let response = send(&router, request(&headers, body)).await;
+    assert_eq!((response.status.as_u16(), response.header("content-type")), (400, PUSH_REPORT_MEDIA_TYPE));
+    let expected = PushReport {
+        message: "too long".into(),
+        invalid_entries: 2,
+        invalid_bytes: 5,
+        throttled_streams: vec![],
+    };
+    assert_eq!(serde_json::from_slice::<PushReport>(&response.body).unwrap(), expected);
+
+    reject(3..4, DiscardReason::StreamLimit, Error::limit("wait", Duration::from_secs(7)));
+    let response = send(&router, request(&headers, body)).await;
+    assert_eq!((response.status.as_u16(), response.header("retry-after")), (429, "7"));
+    let expected = PushReport {
+        message: "wait".into(),
+        invalid_entries: 1,
+        invalid_bytes: 2,
+        throttled_streams: vec![2],
+    };
+    assert_eq!(serde_json::from_slice::<PushReport>(&response.body).unwrap(), expected);
+    let response = send(&router, request(&headers[..1], body)).await;
+    assert_eq!((response.status.as_u16(), response.text()), (429, "wait"));
+
+    *services.error.lock().unwrap() = Some(Error::limit("whole push", Duration::from_secs(1)));
+    assert_eq!(send(&router, request(&headers, body)).await.text(), "whole push");
 }
 
 proptest::proptest! {

@@ -30,7 +30,7 @@ use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, FieldColumnStats, LogResult, LogTask, MetricResult, MetricTask, StreamStats,
     StreamsTask, VolumesTask,
 };
-use skald_rpc::{Compaction, DeleteRequests, Distributor, Ingester, QueryFrontend};
+use skald_rpc::{Compaction, DeleteRequests, Distributor, Ingester, QueryFrontend, Rejections};
 use skald_runtime::Tasks;
 use skald_runtime::clock::ManualClock;
 use skald_runtime::metrics::BuildInfo;
@@ -42,6 +42,8 @@ pub const NOW: i64 = 1_768_456_800_000_000_000;
 #[derive(Default)]
 pub struct MockServices {
     pub pushes: Mutex<Vec<(TenantId, Push)>>,
+    /// The result of every push.
+    pub rejections: Mutex<Rejections>,
     /// If set, recorded calls fail with this error.
     pub error: Mutex<Option<Error>>,
     pub calls: Mutex<Vec<String>>,
@@ -117,9 +119,9 @@ impl DeleteRequests for MockServices {
 
 #[async_trait]
 impl Distributor for MockServices {
-    async fn push(&self, tenant: &TenantId, push: Push) -> Result<()> {
+    async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
         self.pushes.lock().unwrap().push((tenant.clone(), push));
-        self.error.lock().unwrap().clone().map_or(Ok(()), Err)
+        self.error.lock().unwrap().clone().map_or(Ok(self.rejections.lock().unwrap().clone()), Err)
     }
 }
 
@@ -212,7 +214,7 @@ impl QueryFrontend for MockServices {
 
 #[async_trait]
 impl Ingester for MockServices {
-    async fn push(&self, _: IngesterPush) -> Result<()> {
+    async fn push(&self, _: IngesterPush) -> Result<Rejections> {
         Err(unexpected_call())
     }
     async fn query_logs(&self, _: LogTask, _: i64) -> Result<LogResult> {

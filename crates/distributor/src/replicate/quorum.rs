@@ -5,11 +5,13 @@
 //! not zone-aware. A commit to the table is equally durable. So if too few ingesters are available, one of
 //! them receives a *write-through* request, to which it responds only after flushing the stream to the table.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use skald_cluster::View;
-use skald_model::{Error, Kind, Result, StreamId};
+use skald_model::{BatchStream, Error, Kind, Result, StreamId};
+use skald_rpc::Rejections;
 
 /// Maximum attempts per stream and ingester. Write-through gets the same number of additional attempts.
 const MAX_ATTEMPTS: usize = 3;
@@ -52,9 +54,8 @@ enum DeliveryState {
     /// No response at the second hedge timeout. A slow delivery still counts toward the quorum when deciding
     /// whether write-through is needed, but an unresponsive one does not.
     Unresponsive,
+    /// The ingester stored the entries, except for any that it rejected.
     Stored,
-    /// The ingester rejected some entries and stored the rest.
-    Rejected,
     Failed,
 }
 
@@ -62,6 +63,8 @@ enum DeliveryState {
 pub(super) struct Quorum {
     view: Arc<View>,
     streams: Vec<StreamId>,
+    /// For each stream, the indexes of its entries in the batch.
+    entries: Vec<Range<usize>>,
     replicas: Vec<Vec<usize>>,
     write_through_enabled: bool,
     /// Set when a write-through request times out. No further deliveries are issued.
@@ -69,8 +72,8 @@ pub(super) struct Quorum {
     deliveries: Vec<DeliveryRecord>,
     /// For each stream, the IDs of the deliveries that include it.
     stream_deliveries: Vec<Vec<usize>>,
-    /// The first error with which an ingester rejected entries.
-    rejection: Option<Error>,
+    /// The rejections of the deliveries that have any, by delivery ID. Indexes refer to the whole batch.
+    rejections: BTreeMap<usize, Rejections>,
     /// The error to report if no quorum is reached.
     failure: Option<Error>,
 }
@@ -79,7 +82,7 @@ impl Quorum {
     /// `replicas[i]` holds the ingester indexes for `streams[i]`.
     pub(super) fn new(
         view: Arc<View>,
-        streams: Vec<StreamId>,
+        streams: &[BatchStream],
         replicas: Vec<Vec<usize>>,
         write_through_enabled: bool,
     ) -> Self {
@@ -90,8 +93,9 @@ impl Quorum {
             write_through_timed_out: false,
             deliveries: Vec::new(),
             stream_deliveries: vec![Vec::new(); streams.len()],
-            streams,
-            rejection: None,
+            streams: streams.iter().map(|s| s.id).collect(),
+            entries: streams.iter().map(|s| s.entries.start as usize..s.entries.end as usize).collect(),
+            rejections: BTreeMap::new(),
             failure: None,
         }
     }
@@ -112,17 +116,16 @@ impl Quorum {
     }
 
     /// Records the ingester's response to delivery `id`.
-    pub(super) fn record_result(&mut self, id: usize, result: Result<()>) {
-        let DeliveryRecord { ingester, write_through, state } = &mut self.deliveries[id];
-        *state = match result {
-            Ok(()) => DeliveryState::Stored,
-            Err(e) if e.kind == Kind::InvalidArgument => {
-                self.rejection.get_or_insert(e);
-                DeliveryState::Rejected
+    pub(super) fn record_result(&mut self, id: usize, result: Result<Rejections>) {
+        let DeliveryRecord { ingester, write_through, .. } = self.deliveries[id];
+        self.deliveries[id].state = match result {
+            Ok(rejections) => {
+                self.record_rejections(id, &rejections);
+                DeliveryState::Stored
             }
             Err(e) => {
-                let name = &self.view.ingesters()[*ingester].name;
-                let timed_out = *write_through && e.kind == Kind::Timeout;
+                let name = &self.view.ingesters()[ingester].name;
+                let timed_out = write_through && e.kind == Kind::Timeout;
                 // Report the timeout like any other missing quorum, so that the client retries.
                 let e = if timed_out { Error { kind: Kind::Unavailable, ..e } } else { e };
                 self.write_through_timed_out |= timed_out;
@@ -135,6 +138,22 @@ impl Quorum {
                 DeliveryState::Failed
             }
         };
+    }
+
+    /// Records the rejections of delivery `id`, whose indexes count only the streams that it includes.
+    fn record_rejections(&mut self, id: usize, rejections: &Rejections) {
+        if rejections.iter().next().is_none() {
+            return;
+        }
+        let mut in_batch = Rejections::default();
+        let streams = self.entries.iter().zip(&self.stream_deliveries).filter(|(_, ids)| ids.contains(&id));
+        for (sent, index) in streams.flat_map(|(entries, _)| entries.clone()).enumerate() {
+            if let Some(reason) = rejections.reason(sent) {
+                in_batch.reject(index..index + 1, reason);
+            }
+        }
+        rejections.errors().for_each(|error| in_batch.set_error(error.clone()));
+        self.rejections.insert(id, in_batch);
     }
 
     /// Handles a hedge timeout: pending deliveries become slow, and slow ones become unresponsive.
@@ -153,29 +172,64 @@ impl Quorum {
         any_slow
     }
 
-    /// Returns the result of the push once it is decided. The push succeeds if every stream has a quorum of
-    /// ingesters that stored all entries. It is rejected if a quorum requires ingesters that rejected some
-    /// entries.
-    pub(super) fn outcome(&self) -> Option<Result<()>> {
-        let all_have_quorum =
-            |states: &[DeliveryState]| self.stream_deliveries.iter().all(|ids| self.has_quorum(ids, states));
-        if all_have_quorum(&[DeliveryState::Stored]) {
-            return Some(Ok(()));
+    /// Returns `true` once a quorum has responded for every stream, and no pending delivery can complete a
+    /// quorum of ingesters that stored all entries of a stream.
+    pub(super) fn is_decided(&self) -> bool {
+        self.stream_deliveries.iter().zip(&self.entries).all(|(ids, entries)| {
+            if !self.has_quorum(ids, &[DeliveryState::Stored]) {
+                return false;
+            }
+            if self.rejections.is_empty() {
+                return true;
+            }
+            let accepting = self.accepting(ids, entries);
+            self.has_quorum(&accepting, &[DeliveryState::Stored])
+                || !self.has_quorum(&accepting, &[DeliveryState::Stored, DeliveryState::Pending])
+        })
+    }
+
+    /// Returns the entries of a decided push that lack a quorum because ingesters rejected them.
+    pub(super) fn rejections(&self) -> Rejections {
+        let mut merged = Rejections::default();
+        if self.rejections.is_empty() {
+            return merged;
         }
-        // Report a rejection only once the pending deliveries can no longer complete a quorum of ingesters
-        // that stored all entries.
-        if all_have_quorum(&[DeliveryState::Stored, DeliveryState::Rejected])
-            && !all_have_quorum(&[DeliveryState::Stored, DeliveryState::Pending])
-        {
-            return self.rejection.clone().map(Err);
+        let mut causes = BTreeSet::new();
+        for (ids, entries) in self.stream_deliveries.iter().zip(&self.entries) {
+            // Consecutive entries usually have the same accepting deliveries, and thus the same result.
+            let (mut previous, mut is_durable) = (Vec::new(), false);
+            for index in entries.clone() {
+                // If replicas disagree on the reason, a retry may succeed.
+                let reasons =
+                    ids.iter().filter_map(|id| Some((*id, self.rejections.get(id)?.reason(index)?)));
+                let Some((cause, reason)) = reasons.max_by_key(|(_, reason)| reason.is_retryable()) else {
+                    continue;
+                };
+                let accepting = self.accepting(ids, &(index..index + 1));
+                if accepting != previous {
+                    is_durable = self.has_quorum(&accepting, &[DeliveryState::Stored]);
+                    previous = accepting;
+                }
+                if !is_durable {
+                    merged.reject(index..index + 1, reason);
+                    causes.insert(cause);
+                }
+            }
         }
-        None
+        causes.iter().flat_map(|id| self.rejections[id].errors()).for_each(|e| merged.set_error(e.clone()));
+        merged
+    }
+
+    /// Returns those of the deliveries `ids` that have rejected none of `entries`.
+    fn accepting(&self, ids: &[usize], entries: &Range<usize>) -> Vec<usize> {
+        let rejects_any = |r: &Rejections| entries.clone().any(|index| r.reason(index).is_some());
+        ids.iter().copied().filter(|id| !self.rejections.get(id).is_some_and(rejects_any)).collect()
     }
 
     /// Returns the error for a push whose deliveries all completed without reaching a quorum.
-    pub(super) fn failure_result(&self) -> Result<()> {
+    pub(super) fn failure(&self) -> Error {
         let too_few = || Error::unavailable("too few ingesters for a write quorum; retry the push");
-        Err(self.failure.clone().unwrap_or_else(too_few))
+        self.failure.clone().unwrap_or_else(too_few)
     }
 
     /// Returns further deliveries for the streams that would otherwise miss their quorum. Prefers hedged
@@ -183,10 +237,10 @@ impl Quorum {
     pub(super) fn next_deliveries(&mut self) -> Vec<Delivery> {
         // A push that hit a limit must not evade it on an ingester that has not reached the limit yet.
         let is_rejected = self.failure.as_ref().is_some_and(|e| !is_ingester_failure(e));
-        if is_rejected || self.write_through_timed_out || self.outcome().is_some() {
+        if is_rejected || self.write_through_timed_out || self.is_decided() {
             return Vec::new();
         }
-        let viable = [DeliveryState::Stored, DeliveryState::Rejected, DeliveryState::Pending];
+        let viable = [DeliveryState::Stored, DeliveryState::Pending];
         let mut assignments = Vec::new();
         for (stream, ids) in self.stream_deliveries.iter().enumerate() {
             if self.has_quorum(ids, &viable) {
@@ -241,10 +295,12 @@ impl Quorum {
     fn write_through_candidate(&self, stream: usize) -> Option<usize> {
         let attempts =
             |i: usize| self.deliveries_for(stream).filter(|d| d.write_through && d.ingester == i).count();
-        let find = |state| {
-            self.deliveries_for(stream).find(|d| d.state == state && attempts(d.ingester) < MAX_ATTEMPTS)
-        };
-        find(DeliveryState::Stored).or_else(|| find(DeliveryState::Rejected)).map(|d| d.ingester)
+        let ids = &self.stream_deliveries[stream];
+        let accepting = self.accepting(ids, &self.entries[stream]);
+        let mut candidates = accepting.iter().chain(ids).map(|id| self.deliveries[*id]);
+        candidates
+            .find(|d| d.state == DeliveryState::Stored && attempts(d.ingester) < MAX_ATTEMPTS)
+            .map(|d| d.ingester)
     }
 
     /// Returns the deliveries that include `stream`.

@@ -15,13 +15,13 @@ use proptest::prelude::*;
 use skald_model::batch::{BatchStream, EntryRef};
 use skald_model::ring::{RingMember, generate_tokens};
 use skald_model::{GroupVolume, Kind, Labels, StreamId};
-use skald_rpc::Ingester;
 use skald_rpc::ingester::{FlushProgress, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
+use skald_rpc::{DiscardReason, Ingester};
 
 use tokio::sync::Semaphore;
 
@@ -32,8 +32,8 @@ use super::*;
 enum Behavior {
     #[default]
     Stores,
-    /// Stores the push but returns an error.
-    Rejects(Error),
+    /// Rejects the lines that end in one of these digits, and stores the others.
+    Rejects(DiscardReason, String),
     Fails(Error),
     /// Fails this many times, then stores.
     FailsTimes(usize),
@@ -53,16 +53,14 @@ struct FakeIngester {
 
 #[async_trait]
 impl Ingester for FakeIngester {
-    async fn push(&self, push: IngesterPush) -> Result<()> {
+    async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         let count = {
             let mut pushes = self.push_count.lock();
             *pushes += 1;
             *pushes
         };
-        let mut result = Ok(());
         match &self.behavior {
-            Behavior::Stores => {}
-            Behavior::Rejects(e) => result = Err(e.clone()),
+            Behavior::Stores | Behavior::Rejects(..) => {}
             Behavior::Fails(e) => return Err(e.clone()),
             Behavior::FailsTimes(times) if count <= *times => return Err(Error::unavailable("starting")),
             Behavior::FailsTimes(_) => {}
@@ -70,12 +68,22 @@ impl Ingester for FakeIngester {
         }
         let entries = &push.batch.entries;
         let lines = push.batch.streams.iter().flat_map(|s| push.batch.stream_entries(s));
-        let lines: Vec<_> = lines.map(|e| String::from_utf8_lossy(entries.line(e)).into_owned()).collect();
+        let mut lines: Vec<_> =
+            lines.map(|e| String::from_utf8_lossy(entries.line(e)).into_owned()).collect();
+        let mut rejections = Rejections::default();
+        if let Behavior::Rejects(reason, digits) = &self.behavior {
+            let is_rejected = |line: &String| line.ends_with(|digit| digits.contains(digit));
+            (0..lines.len())
+                .filter(|i| is_rejected(&lines[*i]))
+                .for_each(|i| rejections.reject(i..i + 1, *reason));
+            rejections.set_error(Error::invalid("entry too far behind"));
+            lines.retain(|line| !is_rejected(line));
+        }
         if push.write_through {
             self.flushed.lock().extend(lines.iter().cloned());
         }
         self.lines.lock().extend(lines);
-        result
+        Ok(rejections)
     }
     async fn query_logs(&self, _: LogTask, _: i64) -> Result<LogResult> {
         Ok(LogResult::default())
@@ -165,10 +173,10 @@ impl Cluster {
     }
 
     async fn push(&self, streams: usize) -> Result<()> {
-        self.push_with_shard_size(streams, 0).await
+        self.push_with_shard_size(streams, 0).await?.into_result()
     }
 
-    async fn push_with_shard_size(&self, streams: usize, shard_size: usize) -> Result<()> {
+    async fn push_with_shard_size(&self, streams: usize, shard_size: usize) -> Result<Rejections> {
         let tenant = TenantId::new("t").unwrap();
         self.replicator.replicate(&self.view, &tenant, PushStamp::default(), batch(streams), shard_size).await
     }
@@ -201,7 +209,7 @@ fn down() -> Behavior {
 }
 
 fn rejects() -> Behavior {
-    Behavior::Rejects(Error::invalid("entry too far behind"))
+    Behavior::Rejects(DiscardReason::TooFarBehind, "0".to_owned())
 }
 
 #[tokio::test]
@@ -392,18 +400,27 @@ async fn reports_rejection_unless_quorum_accepts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rejects_only_entries_without_quorum() {
+    let throttles = |digits: &str| Behavior::Rejects(DiscardReason::StreamLimit, digits.to_owned());
+    Cluster::new(&[throttles("0"), throttles("1"), throttles("2")], 0).push(3).await.unwrap();
+    let cluster = Cluster::new(&[throttles("01"), rejects(), down()], 0);
+    let rejections = cluster.push_with_shard_size(3, 0).await.unwrap();
+    assert_eq!(rejections.iter().collect::<Vec<_>>(), [0, 1].map(|i| (i, DiscardReason::StreamLimit)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn returns_limit_error_verbatim_without_hedging() {
-    let limited = Behavior::Fails(Error::limit("Per stream rate limit exceeded", Duration::from_secs(1)));
+    let limited = Behavior::Fails(Error::limit("memory budget exhausted", Duration::from_secs(1)));
     let cluster = Cluster::new(&[limited.clone(), limited.clone(), limited, Behavior::Stores], 0);
     let e = cluster.push(1).await.unwrap_err();
-    assert_eq!((e.kind, &*e.message), (Kind::LimitExceeded, "Per stream rate limit exceeded"));
+    assert_eq!((e.kind, &*e.message), (Kind::LimitExceeded, "memory budget exhausted"));
     assert_eq!(cluster.push_counts().iter().sum::<usize>(), 3);
 }
 
 #[tokio::test]
 async fn confines_streams_to_tenant_shard() {
     let cluster = Cluster::new(&[(); 8].map(|()| Behavior::Stores), 0);
-    cluster.push_with_shard_size(100, 4).await.unwrap();
+    cluster.push_with_shard_size(100, 4).await.unwrap().into_result().unwrap();
     cluster.replicator.shutdown().await;
     assert_eq!(cluster.push_counts().iter().filter(|n| **n > 0).count(), 4);
     assert!(cluster.replica_counts().values().all(|n| *n == 3));
@@ -412,7 +429,8 @@ async fn confines_streams_to_tenant_shard() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// For any mix of ingester behaviors, `Ok` means each entry is in two failure domains or in the table.
+    /// For any mix of ingester behaviors, each entry that is not reported as rejected is in two failure domains
+    /// or in the table.
     #[test]
     fn acknowledged_push_is_durable(
         behaviors in prop::collection::vec(
@@ -421,6 +439,7 @@ proptest! {
                 1 => Just(down()),
                 1 => Just(Behavior::Blocks),
                 1 => Just(Behavior::FailsTimes(1)),
+                2 => "[0-4]{1,3}".prop_map(|digits| Behavior::Rejects(DiscardReason::StreamLimit, digits)),
             ],
             3..8,
         ),
@@ -429,9 +448,10 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let cluster = Cluster::new(&behaviors, zones);
-            let push = tokio::time::timeout(Duration::from_secs(60), cluster.push(streams)).await;
-            if let Ok(Ok(())) = push {
-                for line in (0..streams).map(|i| format!("line {i}")) {
+            let push = tokio::time::timeout(Duration::from_secs(60), cluster.push_with_shard_size(streams, 0)).await;
+            if let Ok(Ok(rejections)) = &push {
+                prop_assert!(rejections.iter().all(|(i, _)| i % 10 <= 4), "{rejections:?}");
+                for line in (0..streams).filter(|i| rejections.reason(*i).is_none()).map(|i| format!("line {i}")) {
                     let holders = (0..behaviors.len()).filter(|i| cluster.ingesters[*i].lines.lock().contains(&line));
                     let domains: BTreeSet<_> = holders.map(|i| if zones > 0 { i % zones } else { i }).collect();
                     let is_flushed = cluster.ingesters.iter().any(|f| f.flushed.lock().contains(&line));
@@ -440,7 +460,7 @@ proptest! {
             }
             let healthy = behaviors.iter().filter(|d| matches!(d, Behavior::Stores | Behavior::FailsTimes(_))).count();
             if healthy >= 1 {
-                prop_assert!(matches!(push, Ok(Ok(()))), "one healthy ingester should suffice, got {push:?}");
+                prop_assert!(matches!(push, Ok(Ok(_))), "one healthy ingester should suffice, got {push:?}");
             }
             Ok(())
         })?;

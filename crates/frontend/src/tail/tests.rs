@@ -20,7 +20,7 @@ use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
     StreamStats, StreamsTask, VolumesTask,
 };
-use skald_rpc::{Ingester, Querier, QueryFrontend as _};
+use skald_rpc::{Ingester, Querier, QueryFrontend as _, Rejections};
 use skald_runtime::clock::ManualClock;
 
 use crate::tests::{Row, entry, evaluate_logs, frontend_without_blocks, tenant};
@@ -55,8 +55,8 @@ impl Ingester for FakeIngester {
     async fn volumes(&self, _: VolumesTask, _: i64, _: Arc<HashSet<StreamId>>) -> Result<Vec<GroupVolume>> {
         Ok(vec![])
     }
-    async fn push(&self, _: IngesterPush) -> Result<()> {
-        Ok(())
+    async fn push(&self, _: IngesterPush) -> Result<Rejections> {
+        Ok(Rejections::default())
     }
     async fn query_logs(&self, task: LogTask, _: i64) -> Result<LogResult> {
         let racing_rows = std::mem::take(&mut *self.racing_rows.lock());

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use chrono::{DateTime, Timelike};
 use skald_model::rfc3339;
-use skald_model::{Batch, BatchStream, EntryRef, Error, Kind, Labels, TenantId, Timestamp};
+use skald_model::{Batch, BatchStream, EntryRef, Error, Labels, TenantId, Timestamp};
+use skald_rpc::{DiscardReason, Rejections};
 
 /// The rejected entries of one batch.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RejectedEntries {
-    accepted: Vec<bool>,
-    /// The error to return to the client. A permanent error takes precedence over a retryable one, because a
-    /// retry would fail again and the accepted entries are already stored.
-    pub(crate) error: Option<Error>,
+    /// The result for the distributor.
+    pub(crate) rejections: Rejections,
     /// Entries outside the out-of-order window.
     pub(crate) too_old: DiscardedEntries,
     /// Entries of new streams that exceed the active stream limit.
@@ -49,45 +48,32 @@ pub(crate) enum RejectionReason {
 }
 
 impl RejectedEntries {
-    pub(crate) fn new(batch: &Batch) -> Self {
-        Self {
-            accepted: vec![true; batch.entries.refs.len()],
-            error: None,
-            too_old: DiscardedEntries::default(),
-            over_stream_limit: DiscardedEntries::default(),
-            rate_limited: DiscardedEntries::default(),
-        }
-    }
-
     /// Rejects the batch's entry at `index`.
     pub(crate) fn reject_entry(&mut self, batch: &Batch, index: usize, reason: RejectionReason) {
-        self.accepted[index] = false;
-        let discarded = match reason {
-            RejectionReason::TooOld(_) | RejectionReason::OutOfOrder => &mut self.too_old,
-            RejectionReason::RateLimited(_) => &mut self.rate_limited,
+        let (discarded, reason) = match reason {
+            RejectionReason::TooOld(_) | RejectionReason::OutOfOrder => {
+                (&mut self.too_old, DiscardReason::TooFarBehind)
+            }
+            RejectionReason::RateLimited(_) => (&mut self.rate_limited, DiscardReason::PerStreamRateLimit),
         };
         discarded.add(&batch.entries.refs[index]);
+        self.rejections.reject(index..index + 1, reason);
     }
 
     /// Returns `true` unless the entry at `index` was rejected.
     pub(crate) fn is_accepted(&self, index: usize) -> bool {
-        self.accepted[index]
+        self.rejections.reason(index).is_none()
     }
 
     /// Rejects all entries of a stream because the tenant has reached its active stream limit.
     pub(crate) fn reject_stream(&mut self, batch: &Batch, stream: &BatchStream, tenant: &TenantId) {
+        // The error names the first throttled stream.
+        if self.over_stream_limit.entries == 0 && self.rate_limited.entries == 0 {
+            self.rejections.set_error(stream_limit_error(&stream.labels, tenant));
+        }
         batch.stream_entries(stream).iter().for_each(|e| self.over_stream_limit.add(e));
-        self.accepted[stream.entries.start as usize..stream.entries.end as usize].fill(false);
-        if self.error.is_none() {
-            self.error = Some(stream_limit_error(&stream.labels, tenant));
-        }
-    }
-
-    pub(crate) fn record_error(&mut self, error: Error) {
-        let is_permanent = |e: &Error| e.kind == Kind::InvalidArgument;
-        if is_permanent(&error) || !self.error.as_ref().is_some_and(is_permanent) {
-            self.error = Some(error);
-        }
+        let range = stream.entries.start as usize..stream.entries.end as usize;
+        self.rejections.reject(range, DiscardReason::StreamLimit);
     }
 
     /// Returns the accepted entries, sharing the buffers of `batch`, or `None` if all were rejected.
@@ -96,7 +82,7 @@ impl RejectedEntries {
         accepted.entries.refs.clear();
         for stream in &batch.streams {
             let start = accepted.entries.refs.len() as u32;
-            let indexes = stream.entries.clone().filter(|i| self.accepted[*i as usize]);
+            let indexes = stream.entries.clone().filter(|i| self.is_accepted(*i as usize));
             accepted.entries.refs.extend(indexes.map(|i| batch.entries.refs[i as usize]));
             let end = accepted.entries.refs.len() as u32;
             if start < end {
@@ -229,7 +215,7 @@ mod tests {
             None => b,
         };
         let timestamps = test_util::entries(&accepted).into_iter().map(|e| e.1).collect();
-        (timestamps, checked.rejected.and_then(|r| r.error))
+        (timestamps, checked.rejected.and_then(|r| r.rejections.to_error()))
     }
 
     #[test]
@@ -308,6 +294,15 @@ mod tests {
         assert!(error.retry_after.is_some());
         // Rejected entries consumed no tokens.
         assert!(check(&mut active, &limits, &[("x", &[(2, "0123456789", "")])]).1.is_none());
+    }
+
+    #[test]
+    fn throttled_stream_makes_error_retryable_despite_invalid_entries() {
+        let limits = Limits { max_streams_per_user: 1, unordered_writes: false, ..Limits::default() };
+        let streams: &[(&str, &[TestEntry<'_>])] =
+            &[("x", &[(2, "", ""), (1, "", "")]), ("y", &[(3, "", "")])];
+        let (accepted, error) = check(&mut ActiveStreams::default(), &limits, streams);
+        assert_eq!((accepted, error.unwrap().kind), (vec![2], Kind::LimitExceeded));
     }
 
     #[test]

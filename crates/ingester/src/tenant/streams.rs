@@ -55,7 +55,7 @@ impl ActiveStreams {
             let active = match self.streams.entry(stream.id) {
                 std::collections::hash_map::Entry::Occupied(active) => active.into_mut(),
                 std::collections::hash_map::Entry::Vacant(_) if is_full => {
-                    let rejected = checked.rejected.get_or_insert_with(|| RejectedEntries::new(batch));
+                    let rejected = checked.rejected.get_or_insert_default();
                     rejected.reject_stream(batch, stream, context.tenant);
                     continue;
                 }
@@ -66,7 +66,7 @@ impl ActiveStreams {
                 }
             };
             if let Some(error) = active.check(batch, stream, context, &mut checked.rejected) {
-                checked.rejected.get_or_insert_with(|| RejectedEntries::new(batch)).record_error(error);
+                checked.rejected.get_or_insert_default().rejections.set_error(error);
             }
         }
         checked
@@ -116,7 +116,7 @@ impl ActiveStream {
         let max_lag = if unordered { context.max_lag } else { 0 };
         let mut message: Option<RejectionMessage<'_>> = None;
         let mut reject = |i: usize, reason: RejectionReason| {
-            let rejected = rejected.get_or_insert_with(|| RejectedEntries::new(batch));
+            let rejected = rejected.get_or_insert_default();
             if rejected.is_accepted(first + i) {
                 rejected.reject_entry(batch, first + i, reason);
                 let new_message = || {

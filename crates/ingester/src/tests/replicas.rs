@@ -110,7 +110,7 @@ impl Cluster {
         for member in targets {
             let Some(node) = &self.nodes[*member] else { continue };
             let push = IngesterPush { tenant: id.clone(), stamp, batch: batch.clone(), write_through: false };
-            node.ingester.push(push).await.unwrap();
+            node.ingester.push(push).await.unwrap().into_result().unwrap();
         }
     }
 
@@ -275,7 +275,7 @@ async fn write_through_commits_before_acknowledging() {
         let stamp = PushStamp { origin: 9, sequence: n as u64, second, partial: false, imported: false };
         // The clock is frozen, so no takeover occurs.
         tokio::spawn(async move {
-            ingester.push(IngesterPush { tenant: id, stamp, batch, write_through: true }).await
+            ingester.push(IngesterPush { tenant: id, stamp, batch, write_through: true }).await?.into_result()
         })
     };
     let tenant_state = node.ingester.core.get_or_create_tenant(&tenant("t"));

@@ -362,6 +362,24 @@ pub struct FieldColumns {
     #[prost(map = "string, uint64", tag = "2")]
     pub fields: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
 }
+/// The entries of a push that were not stored.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rejections {
+    /// For each entry, 0 if it was stored, or else the code of the reason. Trailing zeros are omitted.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub reasons: ::prost::bytes::Bytes,
+    /// Describes the entries that will never be accepted.
+    #[prost(string, tag = "2")]
+    pub permanent_error: ::prost::alloc::string::String,
+    /// The HTTP status for `permanent_error` if ingestion is blocked, or else 0.
+    #[prost(uint32, tag = "3")]
+    pub blocked_status: u32,
+    /// Describes the entries that may be accepted later.
+    #[prost(string, tag = "4")]
+    pub retryable_error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub retry_after_ms: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Direction {
@@ -427,8 +445,11 @@ pub struct PushRequest {
     #[prost(bool, tag = "3")]
     pub imported: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PushResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PushResponse {
+    #[prost(message, optional, tag = "1")]
+    pub rejections: ::core::option::Option<Rejections>,
+}
 /// Generated client implementations.
 pub mod distributor_client {
     #![allow(
@@ -509,7 +530,7 @@ pub mod distributor_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Stores a push. A successful response means that it is durable.
+        /// Stores a push. All entries that the response does not reject are durable.
         pub async fn push(
             &mut self,
             request: impl tonic::IntoRequest<super::PushRequest>,
@@ -545,7 +566,7 @@ pub mod distributor_server {
     /// Generated trait containing gRPC methods that should be implemented for use with DistributorServer.
     #[async_trait]
     pub trait Distributor: std::marker::Send + std::marker::Sync + 'static {
-        /// Stores a push. A successful response means that it is durable.
+        /// Stores a push. All entries that the response does not reject are durable.
         async fn push(
             &self,
             request: tonic::Request<super::PushRequest>,
@@ -735,11 +756,13 @@ pub struct PushStamp {
     #[prost(bool, tag = "4")]
     pub imported: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IngesterPushResponse {
     /// The batch is committed to the table. Versions without `write_through` support never set this.
     #[prost(bool, tag = "1")]
     pub written: bool,
+    #[prost(message, optional, tag = "2")]
+    pub rejections: ::core::option::Option<Rejections>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IngesterStreamsRequest {
@@ -915,7 +938,7 @@ pub mod ingester_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Appends a batch. A successful response means that it is in the WAL and visible to queries.
+        /// Appends a batch. All entries that the response does not reject are in the WAL and visible to queries.
         pub async fn push(
             &mut self,
             request: impl tonic::IntoRequest<super::IngesterPushRequest>,
@@ -1185,7 +1208,7 @@ pub mod ingester_server {
     /// Generated trait containing gRPC methods that should be implemented for use with IngesterServer.
     #[async_trait]
     pub trait Ingester: std::marker::Send + std::marker::Sync + 'static {
-        /// Appends a batch. A successful response means that it is in the WAL and visible to queries.
+        /// Appends a batch. All entries that the response does not reject are in the WAL and visible to queries.
         async fn push(
             &self,
             request: tonic::Request<super::IngesterPushRequest>,

@@ -12,8 +12,8 @@ use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
 use super::proto::{PushRequest, PushResponse};
-use super::{Connection, EncodedBatch, Reply, convert, request_with_deadline};
-use crate::Distributor;
+use super::{Connection, EncodedBatch, Reply, convert, rejections, request_with_deadline};
+use crate::{Distributor, Rejections};
 
 /// A gRPC client for a remote distributor.
 #[derive(Clone, Debug)]
@@ -34,14 +34,15 @@ impl DistributorClient {
 
 #[async_trait]
 impl Distributor for DistributorClient {
-    async fn push(&self, tenant: &TenantId, push: Push) -> Result<()> {
+    async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
         let deadline = self.connection.config.remote_timeout;
         let imported = push.imported;
         let push = Some(EncodedBatch::from_push(&push));
         let message = PushRequest { tenant: tenant.as_str().to_owned(), push, imported };
         let mut client = self.client.clone();
-        self.connection.call("push", deadline, client.push(request_with_deadline(message, deadline))).await?;
-        Ok(())
+        let request = request_with_deadline(message, deadline);
+        let response = self.connection.call("push", deadline, client.push(request)).await?;
+        rejections::from_proto(response.into_inner().rejections)
     }
 }
 
@@ -62,6 +63,7 @@ impl distributor_server::Distributor for Adapter {
             let push = push.ok_or_else(|| Error::invalid("request is missing the push"))?.into_push()?;
             self.0.push(&tenant, Push { imported, ..push }).await
         };
-        result.await.map(|()| Response::new(PushResponse {})).map_err(to_status)
+        let rejections = Some(rejections::to_proto(&result.await.map_err(to_status)?));
+        Ok(Response::new(PushResponse { rejections }))
     }
 }

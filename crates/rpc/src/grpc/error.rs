@@ -36,16 +36,12 @@ const KINDS: [(Kind, Code, &str); 11] = [
 
 /// Encodes an error as a gRPC status.
 pub(super) fn to_status(error: Error) -> Status {
-    let Error { kind, mut message, retry_after } = error;
+    let Error { kind, message, retry_after } = error;
     let (_, code, name) = match kind {
         Kind::Blocked(_) => (kind, Code::FailedPrecondition, BLOCKED),
         _ => KINDS.iter().find(|(k, ..)| *k == kind).copied().unwrap_or(KINDS[10]),
     };
-    if message.len() > MAX_MESSAGE_BYTES {
-        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
-        message.push('…');
-    }
-    let mut status = Status::new(code, message);
+    let mut status = Status::new(code, truncate_message(message));
     status.metadata_mut().insert(KIND_KEY, MetadataValue::from_static(name));
     if let Kind::Blocked(http_status) = kind {
         status.metadata_mut().insert(HTTP_STATUS_KEY, MetadataValue::from(http_status));
@@ -55,6 +51,15 @@ pub(super) fn to_status(error: Error) -> Status {
         status.metadata_mut().insert(RETRY_AFTER_KEY, MetadataValue::from(nanos));
     }
     status
+}
+
+/// Truncates `message` to [`MAX_MESSAGE_BYTES`], marking the truncation with an ellipsis.
+pub(super) fn truncate_message(mut message: String) -> String {
+    if message.len() > MAX_MESSAGE_BYTES {
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
+        message.push('…');
+    }
+    message
 }
 
 /// Decodes the error that `peer` sent. For a transport failure, returns an error that names the peer.

@@ -16,15 +16,16 @@ use super::ingester_name::{AttachIngesterName, VerifyIngesterName};
 use super::proto::ingester_client::IngesterClient as Generated;
 use super::proto::ingester_server::{self, IngesterServer};
 use super::{
-    Connection, EncodedBatch, Reply, convert, patterns, proto, request_with_deadline, tail, tasks, volumes,
+    Connection, EncodedBatch, Reply, convert, patterns, proto, rejections, request_with_deadline, tail,
+    tasks, volumes,
 };
-use crate::Ingester;
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
+use crate::{Ingester, Rejections};
 
 /// A gRPC client for a remote ingester.
 #[derive(Clone, Debug)]
@@ -45,7 +46,7 @@ impl IngesterClient {
 
 #[async_trait]
 impl Ingester for IngesterClient {
-    async fn push(&self, push: IngesterPush) -> Result<()> {
+    async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         let deadline = self.connection.config.remote_timeout;
         let IngesterPush { tenant, stamp, batch, write_through } = push;
         // The stamp is the push's ID and receive time. Its `partial` flag says that the ingester rejected
@@ -59,13 +60,13 @@ impl Ingester for IngesterClient {
         };
         let mut client = self.client.clone();
         let req = request_with_deadline(message, deadline);
-        let response = self.connection.call("push", deadline, client.push(req)).await?;
+        let response = self.connection.call("push", deadline, client.push(req)).await?.into_inner();
         // `write_through` asks the ingester to commit the entries to the table before it responds. An older
         // ingester ignores the flag, which the client detects because `written` is unset.
-        if write_through && !response.into_inner().written {
+        if write_through && !response.written {
             return Err(Error::unavailable("ingester version does not support write-through"));
         }
-        Ok(())
+        rejections::from_proto(response.rejections)
     }
 
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
@@ -176,8 +177,8 @@ impl ingester_server::Ingester for Adapter {
             let stamp = PushStamp { origin, sequence, second, partial: false, imported };
             self.0.push(IngesterPush { tenant, stamp, batch: Arc::new(batch), write_through }).await
         };
-        let to_response = |()| Response::new(proto::IngesterPushResponse { written: write_through });
-        result.await.map(to_response).map_err(to_status)
+        let rejections = Some(rejections::to_proto(&result.await.map_err(to_status)?));
+        Ok(Response::new(proto::IngesterPushResponse { written: write_through, rejections }))
     }
 
     async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {

@@ -39,6 +39,7 @@ use crate::tasks::{
     EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
     StreamStats, StreamsTask, VolumesTask,
 };
+use crate::{DiscardReason, Rejections};
 use crate::{Distributor, Ingester, Querier, QueryFrontend};
 
 /// Implements every service. Records each request's `Debug` output, and returns canned data or `error`.
@@ -132,17 +133,24 @@ fn stats() -> QueryStats {
     }
 }
 
+fn rejections() -> Rejections {
+    let mut rejections = Rejections::default();
+    rejections.reject(1..2, DiscardReason::StreamLimit);
+    rejections.set_error(Error::limit("too many streams", Duration::from_secs(60)));
+    rejections
+}
+
 #[async_trait]
 impl Distributor for FakeService {
-    async fn push(&self, tenant: &TenantId, push: Push) -> Result<()> {
-        self.respond(&(tenant, push), || ())
+    async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
+        self.respond(&(tenant, push), rejections)
     }
 }
 
 #[async_trait]
 impl Ingester for FakeService {
-    async fn push(&self, push: IngesterPush) -> Result<()> {
-        self.respond(&push, || ())
+    async fn push(&self, push: IngesterPush) -> Result<Rejections> {
+        self.respond(&push, rejections)
     }
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
         self.respond(&(task, version), || self.log_result())
@@ -660,7 +668,7 @@ async fn call_times_out_at_deadline() {
     struct Stuck;
     #[async_trait]
     impl Distributor for Stuck {
-        async fn push(&self, _: &TenantId, _: Push) -> Result<()> {
+        async fn push(&self, _: &TenantId, _: Push) -> Result<Rejections> {
             std::future::pending().await
         }
     }

@@ -56,8 +56,8 @@ mod tests {
 
     #[async_trait]
     impl Distributor for Sink {
-        async fn push(&self, _: &TenantId, _: Push) -> Result<()> {
-            Ok(())
+        async fn push(&self, _: &TenantId, _: Push) -> Result<crate::Rejections> {
+            Ok(crate::Rejections::default())
         }
     }
 
@@ -95,7 +95,7 @@ mod tests {
 
     async fn push(peer: &str, tls: Option<&ClientTls>) -> Result<()> {
         let connection = Connection::new(peer, &ClientConfig::default(), MessageLimits::default(), tls)?;
-        DistributorClient::new(connection).push(&TenantId::new("a")?, Push::default()).await
+        DistributorClient::new(connection).push(&TenantId::new("a")?, Push::default()).await?.into_result()
     }
 
     async fn assert_rejected(peer: &str, config: &ClientTlsConfig, reason: &str) {

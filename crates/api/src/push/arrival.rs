@@ -1,0 +1,72 @@
+//! Timestamps for entries that arrive without one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use skald_model::Timestamp;
+use skald_model::time::SECOND;
+use skald_runtime::Clock;
+
+/// How far timestamps may run ahead of the clock. They follow a clock that is set back by more, because
+/// entries from the future are rejected or hidden from queries.
+const MAX_LEAD: i64 = 10 * SECOND;
+
+/// Issues strictly increasing timestamps, across all requests of the process.
+///
+/// Entries with the same timestamp and line are deduplicated, so repeated lines need distinct timestamps.
+pub struct ArrivalClock {
+    clock: Arc<dyn Clock>,
+    /// The first timestamp that has not been issued.
+    next: AtomicI64,
+}
+
+impl ArrivalClock {
+    /// Creates an arrival clock that follows `clock`.
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, next: AtomicI64::new(Timestamp::MIN) }
+    }
+
+    /// Reserves `count` consecutive nanoseconds, starting at the current time or after the previous
+    /// reservation, and returns the first. `count` may be an upper bound of the number of entries.
+    pub fn reserve(&self, count: usize) -> Timestamp {
+        let mut first = 0;
+        // The closure never returns `None`, so the update cannot fail.
+        let _ = self.next.fetch_update(Ordering::AcqRel, Ordering::Acquire, |next| {
+            // Read the clock after `next`, so that a preempted thread does not mistake its stale reading for
+            // a clock that was set back.
+            let now = self.clock.now();
+            first = if next.saturating_sub(now) > MAX_LEAD { now } else { next.max(now) };
+            Some(first.saturating_add_unsigned(count as u64))
+        });
+        first
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_runtime::clock::ManualClock;
+
+    use super::*;
+
+    #[test]
+    fn increases_unless_clock_is_set_far_back() {
+        let clock = ManualClock::new(100);
+        let arrival = ArrivalClock::new(Arc::new(clock.clone()));
+        assert_eq!([arrival.reserve(3), arrival.reserve(1)], [100, 103]);
+        for (now, expected) in [(50, 104), (3600 * SECOND, 3600 * SECOND), (200, 200)] {
+            clock.set(now);
+            assert_eq!(arrival.reserve(1), expected);
+        }
+    }
+
+    #[test]
+    fn concurrent_reservations_do_not_overlap() {
+        let arrival = ArrivalClock::new(Arc::new(ManualClock::new(0)));
+        let reserve = || (0..500).map(|_| arrival.reserve(2)).collect::<Vec<_>>();
+        let mut firsts = std::thread::scope(|scope| {
+            [(); 4].map(|()| scope.spawn(reserve)).map(|thread| thread.join().unwrap()).concat()
+        });
+        firsts.sort_unstable();
+        assert_eq!(firsts, (0..2000).map(|i| 2 * i).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,75 @@
+//! Protobuf encoding of [`Rejections`].
+
+use std::time::Duration;
+
+use skald_model::{Error, Kind, Result};
+
+use super::error::truncate_message;
+use super::proto;
+use crate::{DiscardReason, Rejections};
+
+pub(super) fn to_proto(rejections: &Rejections) -> proto::Rejections {
+    let mut reasons = Vec::new();
+    for (index, reason) in rejections.iter() {
+        reasons.resize(index, 0);
+        reasons.push(reason as u8);
+    }
+    let mut message = proto::Rejections { reasons: reasons.into(), ..proto::Rejections::default() };
+    for error in rejections.errors() {
+        let text = truncate_message(error.message.clone());
+        if error.kind == Kind::LimitExceeded {
+            message.retryable_error = text;
+            message.retry_after_ms = error.retry_after.map_or(0, |delay| delay.as_millis() as u64);
+        } else {
+            message.permanent_error = text;
+            message.blocked_status = if let Kind::Blocked(status) = error.kind { status.into() } else { 0 };
+        }
+    }
+    message
+}
+
+/// # Errors
+/// Fails on an unknown reason, because the caller cannot tell whether to send that entry again.
+pub(super) fn from_proto(message: Option<proto::Rejections>) -> Result<Rejections> {
+    let proto::Rejections { reasons, permanent_error, blocked_status, retryable_error, retry_after_ms } =
+        message.unwrap_or_default();
+    let mut rejections = Rejections::default();
+    for (index, code) in reasons.iter().enumerate().filter(|(_, code)| **code != 0) {
+        let reason = DiscardReason::ALL.iter().find(|reason| **reason as u8 == *code);
+        let unknown = || Error::internal(format!("peer rejected an entry for the unknown reason {code}"));
+        rejections.reject(index..index + 1, *reason.ok_or_else(unknown)?);
+    }
+    if !permanent_error.is_empty() {
+        let status = u16::try_from(blocked_status).ok().filter(|status| *status != 0);
+        rejections
+            .set_error(Error::new(status.map_or(Kind::InvalidArgument, Kind::Blocked), permanent_error));
+    }
+    if !retryable_error.is_empty() {
+        rejections.set_error(Error::limit(retryable_error, Duration::from_millis(retry_after_ms)));
+    }
+    Ok(rejections)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejections_round_trip() {
+        let mut rejections = Rejections::default();
+        assert_eq!(to_proto(&rejections), proto::Rejections::default());
+        for (index, reason) in DiscardReason::ALL.iter().enumerate() {
+            rejections.reject(3 * index + 1..3 * index + 3, *reason);
+        }
+        rejections.set_error(Error::new(Kind::Blocked(260), "blocked"));
+        rejections.set_error(Error::limit("slow down", Duration::from_secs(60)));
+        let decoded = from_proto(Some(to_proto(&rejections))).unwrap();
+        assert_eq!(format!("{decoded:?}"), format!("{rejections:?}"));
+    }
+
+    #[test]
+    fn unknown_reason_fails_push() {
+        let message = proto::Rejections { reasons: vec![0, 200].into(), ..proto::Rejections::default() };
+        assert_eq!(from_proto(Some(message)).unwrap_err().kind, Kind::Internal);
+    }
+}
