@@ -134,15 +134,24 @@ impl Compressor {
         entries: u64,
         streams: &[(&str, &EncodedEntries)],
     ) -> Result<EncodedBatch, BatchTooLarge> {
-        let stream_len = |labels: &str, entries: &EncodedEntries| field_len(labels.len()) + entries.bytes();
-        let total = streams.iter().map(|(labels, entries)| field_len(stream_len(labels, entries))).sum();
+        self.encode_raw(entries, streams.iter().map(|(labels, entries)| (labels.as_bytes(), &entries.0[..])))
+    }
+
+    /// Like [`Compressor::encode`], for the bytes of each stream's labels and encoded entries.
+    pub(crate) fn encode_raw<'s>(
+        &mut self,
+        entries: u64,
+        streams: impl Iterator<Item = (&'s [u8], &'s [u8])> + Clone,
+    ) -> Result<EncodedBatch, BatchTooLarge> {
+        let stream_len = |labels: &[u8], entries: &[u8]| field_len(labels.len()) + entries.len();
+        let total = streams.clone().map(|(labels, entries)| field_len(stream_len(labels, entries))).sum();
         let Self { message, compressed, encoder } = self;
         message.clear();
         message.reserve(total);
         for (labels, entries) in streams {
             put_field_header(message, 1, stream_len(labels, entries));
-            put_bytes_field(message, 1, labels.as_bytes());
-            message.extend_from_slice(&entries.0);
+            put_bytes_field(message, 1, labels);
+            message.extend_from_slice(entries);
         }
         let max_compressed = snap::raw::max_compress_len(total);
         if compressed.len() < max_compressed {

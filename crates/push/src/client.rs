@@ -1,16 +1,20 @@
-//! Push client: sends batches and classifies the responses.
+//! Push client: sends batches over HTTP.
 
 use std::time::Duration;
 
-use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
+use skald_model::push_report::PUSH_REPORT_MEDIA_TYPE;
 use url::Url;
 
-use crate::http_client::STATUS_INGESTION_BLOCKED;
-use crate::{EncodedBatch, Error, HttpClient, Request, RetryPolicy};
+use crate::http_client::{STATUS_INGESTION_BLOCKED, transport_error};
+use crate::{EncodedBatch, Error, HttpClient, PushResponse, Request, RetryPolicy};
 
 /// The path of Loki's push endpoint.
 pub const PUSH_PATH: &str = "/loki/api/v1/push";
+
+/// The rest of a longer response to a push is not read.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Pushes batches to one server.
 #[derive(Clone, Debug)]
@@ -58,13 +62,24 @@ impl PushClient {
         }
     }
 
-    /// Sends a batch without retrying. `headers` are per-request headers, such as the tenant and rotating
-    /// credentials.
-    ///
-    /// # Errors
-    /// Fails if the server does not accept the batch, for any reason.
-    pub async fn push_once(&self, batch: &EncodedBatch, headers: HeaderMap) -> Result<(), Error> {
-        self.http.fetch(&self.request(batch, headers), &RetryPolicy::NO_RETRY, |_, _| {}).await.map(drop)
+    /// Sends a batch without retrying, and asks for a push report. `headers` are per-request headers, such as
+    /// the tenant and rotating credentials.
+    pub async fn push_once(&self, batch: &EncodedBatch, mut headers: HeaderMap) -> PushResponse {
+        headers.insert(ACCEPT, HeaderValue::from_static(PUSH_REPORT_MEDIA_TYPE));
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        let mut response = match self.http.send(&self.request(batch, headers)).await {
+            Ok(response) => response,
+            Err(error) => return PushResponse::from_error(&error),
+        };
+        let mut body = vec![];
+        while body.len() < MAX_RESPONSE_BYTES {
+            match response.chunk().await {
+                Ok(Some(chunk)) => body.extend_from_slice(&chunk),
+                Ok(None) => break,
+                Err(error) => return PushResponse::from_error(&transport_error(&self.url, error)),
+            }
+        }
+        PushResponse::new(response.status().as_u16(), response.headers(), &body)
     }
 
     fn request(&self, batch: &EncodedBatch, mut headers: HeaderMap) -> Request {
@@ -119,6 +134,18 @@ mod tests {
             let (outcome, attempts) = push(statuses).await;
             let PushOutcome::Failed(error) = outcome else { panic!("{statuses:?}: {outcome:?}") };
             assert_eq!((error.status().map(|s| s.as_u16()), attempts), (statuses.first().copied(), expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn follows_only_redirects_that_keep_the_body() {
+        for (status, expected) in [(StatusCode::FOUND, 302), (StatusCode::TEMPORARY_REDIRECT, 200)] {
+            let router = axum::Router::new()
+                .route("/x", axum::routing::any(move || async move { (status, [("Location", "/y")]) }))
+                .route("/y", axum::routing::any(|| async { "ok" }));
+            let client = PushClient { http: client(), url: serve(router).await, retry: POLICY };
+            let response = client.push_once(&Batch::default().encode().unwrap(), HeaderMap::new()).await;
+            assert_eq!(response.status, Some(expected));
         }
     }
 }

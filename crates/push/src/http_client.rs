@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
+use reqwest::ClientBuilder;
+use reqwest::redirect::Policy;
 use rustls::ClientConfig;
 use url::Url;
 
@@ -114,7 +116,13 @@ pub struct Request {
 
 /// An HTTP client. Clones share the connection pool.
 #[derive(Clone, Debug)]
-pub struct HttpClient(reqwest::Client);
+pub struct HttpClient {
+    /// For GET requests. Follows all redirects.
+    reads: reqwest::Client,
+    /// For other methods. Follows only 307 and 308: other redirects turn the request into a GET without a
+    /// body, whose success would be mistaken for that of the write.
+    writes: reqwest::Client,
+}
 
 impl HttpClient {
     /// Creates a client. It connects on the first request.
@@ -130,11 +138,8 @@ impl HttpClient {
     /// # Errors
     /// Fails if `proxy` or the system proxy settings are invalid.
     pub fn with_proxy(settings: HttpSettings, proxy: Option<&Url>) -> Result<Self, reqwest::Error> {
-        let mut builder = reqwest::Client::builder();
-        if let Some(proxy) = proxy {
-            builder = builder.proxy(reqwest::Proxy::all(proxy.clone())?);
-        }
-        Self::build(builder, settings)
+        let proxy = proxy.map(|url| reqwest::Proxy::all(url.clone())).transpose()?;
+        Self::build(|| proxy.iter().cloned().fold(reqwest::Client::builder(), ClientBuilder::proxy), settings)
     }
 
     /// Creates a client that sends all requests to a Unix domain socket, regardless of the host in their URL.
@@ -142,22 +147,29 @@ impl HttpClient {
     /// # Errors
     /// Fails if the settings are invalid.
     pub fn with_unix_socket(settings: HttpSettings, socket: &Path) -> Result<Self, reqwest::Error> {
-        Self::build(reqwest::Client::builder().unix_socket(socket), settings)
+        Self::build(|| reqwest::Client::builder().unix_socket(socket), settings)
     }
 
-    fn build(builder: reqwest::ClientBuilder, settings: HttpSettings) -> Result<Self, reqwest::Error> {
+    fn build(builder: impl Fn() -> ClientBuilder, settings: HttpSettings) -> Result<Self, reqwest::Error> {
         let HttpSettings { mut headers, tls, accept_gzip, timeout } = settings;
         if accept_gzip {
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
-        let client = builder
-            .user_agent(USER_AGENT)
-            .default_headers(headers)
-            .tls_backend_preconfigured(tls)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(timeout)
-            .build()?;
-        Ok(Self(client))
+        let build = |redirects| {
+            builder()
+                .user_agent(USER_AGENT)
+                .default_headers(headers.clone())
+                .tls_backend_preconfigured(tls.clone())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(timeout)
+                .redirect(redirects)
+                .build()
+        };
+        let keep_body = Policy::custom(|attempt| match attempt.status().as_u16() {
+            307 | 308 => Policy::default().redirect(attempt),
+            _ => attempt.stop(),
+        });
+        Ok(Self { reads: build(Policy::default())?, writes: build(keep_body)? })
     }
 
     /// Sends a request, retrying according to `policy`, and returns the body of the successful response.
@@ -197,7 +209,8 @@ impl HttpClient {
     /// Fails if the server is unreachable or the connection breaks.
     pub async fn send(&self, request: &Request) -> Result<reqwest::Response, Error> {
         let Request { method, url, headers, body } = request.clone();
-        let response = self.0.request(method, url).headers(headers).body(body).send().await;
+        let client = if method == Method::GET { &self.reads } else { &self.writes };
+        let response = client.request(method, url).headers(headers).body(body).send().await;
         response.map_err(|error| transport_error(&request.url, error))
     }
 
@@ -251,7 +264,7 @@ impl HttpResponse {
     }
 }
 
-fn transport_error(url: &Url, error: reqwest::Error) -> Error {
+pub(crate) fn transport_error(url: &Url, error: reqwest::Error) -> Error {
     let server = url.origin().ascii_serialization();
     // A URL with a long query string would bury the cause in the error message.
     let source = error.without_url();

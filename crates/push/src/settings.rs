@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use http::header::HeaderMap;
 use percent_encoding::percent_decode_str;
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, SupportedProtocolVersion, version};
 use serde::{Deserialize, Serialize, Serializer};
-use skald_runtime::tls::{Identity, Pem, Trust, client_config, system_roots};
+use skald_runtime::tls::{Identity, Pem, Trust, client_config_for_versions, system_roots};
 use url::Url;
 
 use crate::authorization::{self, OAuth2Settings, SecretSource};
 use crate::{HttpClient, HttpSettings};
+
+const SEVERAL_METHODS: &str =
+    "at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured";
 
 /// A string that is redacted in debug output and when serialized.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -115,9 +118,9 @@ pub struct TlsConfig {
     pub server_name: String,
     /// Disables verification of the server certificate.
     pub insecure_skip_verify: bool,
-    /// The minimum TLS version. Accepted but ignored.
+    /// The minimum TLS version: `TLS10` to `TLS13`. Versions before 1.2 are never used.
     pub min_version: String,
-    /// The maximum TLS version. Accepted but ignored.
+    /// The maximum TLS version: `TLS12` or `TLS13`.
     pub max_version: String,
 }
 
@@ -151,8 +154,29 @@ impl TlsConfig {
             (Some(cert), Some(key)) => Some(Identity::new(&cert, &key).map_err(|e| e.to_string())?),
             _ => return Err("tls_config: certificate and key must be set together".into()),
         };
-        client_config(trust, identity).map_err(|e| e.to_string())
+        client_config_for_versions(trust, identity, &tls_versions(&self.min_version, &self.max_version)?)
+            .map_err(|e| e.to_string())
     }
+}
+
+/// Returns the supported TLS versions from `min` to `max`, which are Prometheus' names or empty.
+///
+/// # Errors
+/// Fails if a name is unknown, or if the range includes neither TLS 1.2 nor 1.3.
+pub fn tls_versions(min: &str, max: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
+    let bound = |name, default| match name {
+        "" => Ok(default),
+        "TLS10" | "TLS11" | "TLS12" | "TLS13" => Ok(name),
+        _ => Err(format!("tls_config: unknown TLS version {name:?}, expected TLS12 or TLS13")),
+    };
+    let range = bound(min, "TLS12")?..=bound(max, "TLS13")?;
+    let supported = [("TLS13", &version::TLS13), ("TLS12", &version::TLS12)].into_iter();
+    let versions: Vec<_> =
+        supported.filter(|(name, _)| range.contains(name)).map(|(_, version)| version).collect();
+    if versions.is_empty() {
+        return Err("tls_config: min_version and max_version must allow TLS12 or TLS13".into());
+    }
+    Ok(versions)
 }
 
 /// Returns the inline PEM value if it is set, and otherwise reads `file`.
@@ -202,6 +226,38 @@ pub struct CredentialSettings<'a> {
 }
 
 impl CredentialSettings<'_> {
+    /// Checks that no two settings conflict, as Prometheus does. Does not read files.
+    ///
+    /// # Errors
+    /// Fails if several methods are configured, or if a secret is given both inline and as a file.
+    pub fn validate(&self) -> Result<(), String> {
+        let has_token = self.bearer_token.is_some_and(|token| !token.is_empty());
+        let has_token_file = self.bearer_token_file.is_some();
+        let (basic, custom, oauth2) = (self.basic_auth, self.authorization, self.oauth2);
+        for (name, has_both) in [
+            ("bearer_token", has_token && has_token_file),
+            ("username", basic.is_some_and(|b| !b.username.is_empty() && b.username_file.is_some())),
+            ("password", basic.is_some_and(|b| !b.password.is_empty() && b.password_file.is_some())),
+            (
+                "credentials",
+                custom.is_some_and(|c| !c.credentials.is_empty() && c.credentials_file.is_some()),
+            ),
+            (
+                "client_secret",
+                oauth2.is_some_and(|o| !o.client_secret.is_empty() && o.client_secret_file.is_some()),
+            ),
+        ] {
+            if has_both {
+                return Err(format!("at most one of {name} & {name}_file must be configured"));
+            }
+        }
+        let methods = [basic.is_some(), custom.is_some(), oauth2.is_some(), has_token || has_token_file];
+        if methods.into_iter().filter(|is_set| *is_set).count() > 1 {
+            return Err(SEVERAL_METHODS.into());
+        }
+        Ok(())
+    }
+
     /// Returns the configured credentials, falling back to the userinfo of `url`. `timeout` applies to OAuth
     /// 2.0 token requests.
     ///
@@ -245,7 +301,7 @@ impl CredentialSettings<'_> {
             }))));
         }
         if sources.len() > 1 {
-            return Err("at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured".into());
+            return Err(SEVERAL_METHODS.into());
         }
         Ok(sources.pop().or_else(|| credentials_from_url(url)))
     }
@@ -290,6 +346,16 @@ mod tests {
         assert!(invalid_name.starts_with("tls_config.server_name: "), "{invalid_name}");
         let without_key = error(TlsConfig { cert: "-".into(), ..TlsConfig::default() });
         assert_eq!(without_key, "tls_config: certificate and key must be set together");
+    }
+
+    #[test]
+    fn restricts_tls_versions() {
+        assert_eq!(tls_versions("TLS10", "").unwrap().len(), 2);
+        assert_eq!(tls_versions("TLS13", "").unwrap(), [&version::TLS13]);
+        assert_eq!(tls_versions("", "TLS12").unwrap(), [&version::TLS12]);
+        for (min, max) in [("TLS13", "TLS12"), ("", "TLS11"), ("1.2", "")] {
+            assert!(tls_versions(min, max).is_err(), "{min} {max}");
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-pub use client::{ClientTls, ClientTlsConfig, Identity, Trust, client_config};
+pub use client::{ClientTls, ClientTlsConfig, Identity, Trust, client_config, client_config_for_versions};
 pub use pem::{Pem, system_roots};
 pub use policy::{MinVersion, TlsPolicy};
 pub use server::{ClientAuth, ServerTls, ServerTlsConfig};

@@ -203,9 +203,21 @@ impl Identity {
 /// # Errors
 /// Fails if the key does not match the certificate, or if the verifier cannot be built.
 pub fn client_config(trust: Trust, identity: Option<Identity>) -> Result<ClientConfig, TlsError> {
+    client_config_for_versions(trust, identity, rustls::DEFAULT_VERSIONS)
+}
+
+/// Like [`client_config`], but offers only the given TLS versions.
+///
+/// # Errors
+/// Same as [`client_config`]. Also fails if `versions` is empty.
+pub fn client_config_for_versions(
+    trust: Trust,
+    identity: Option<Identity>,
+    versions: &[&'static rustls::SupportedProtocolVersion],
+) -> Result<ClientConfig, TlsError> {
     let provider = provider();
     let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .map_err(|e| TlsError(format!("no usable TLS version: {e}")))?;
     let builder = match trust {
         Trust::SkipVerification => {

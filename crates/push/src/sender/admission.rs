@@ -1,0 +1,270 @@
+//! Decides between backpressure, overflow and eviction, across all destinations.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::attempts::{Attempt, Dispatcher};
+use super::backlog::{Backlog, Item, Lane, LaneKey, Origin};
+use super::{Destination, Event, InputKind, Receipt, SendSettings, Unsent};
+use crate::response::Scope;
+use crate::{Push, PushResponse};
+
+/// The number of batches, beyond those in flight, at which a lane applies backpressure.
+const WINDOW: usize = 2;
+
+/// A lane *lags* once its oldest batch has waited this long.
+const LAG: Duration = Duration::from_secs(1);
+
+/// A tenant without progress for this long overflows, because the input may hold other tenants further on.
+const TENANT_STALL: Duration = Duration::from_secs(5);
+
+/// A lane without progress for this long is down rather than slow. Only then are its batches evicted.
+const DOWN: Duration = Duration::from_secs(10);
+
+/// Interval at which these thresholds and the producers' flags are checked while there is a backlog.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The state of a sender.
+pub(super) struct Scheduler {
+    dispatchers: Vec<Dispatcher>,
+    producers: BTreeMap<Arc<str>, ProducerState>,
+    /// Submissions under backpressure, at most one per producer.
+    waiting: Vec<Submission>,
+    next_sequence: u64,
+}
+
+struct ProducerState {
+    kind: InputKind,
+    first_tenant: Option<String>,
+    has_several_tenants: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Submission {
+    pub(super) producer: Arc<str>,
+    pub(super) kind: InputKind,
+    /// The pushes for each destination.
+    pub(super) pushes: Vec<Vec<Push>>,
+    pub(super) reply: oneshot::Sender<Receipt>,
+}
+
+/// A submission that was accepted, and whose producer has yet to be told.
+pub(super) struct Admitted {
+    reply: oneshot::Sender<Receipt>,
+    receipt: Receipt,
+}
+
+/// What the worker must do after [`Scheduler::step`].
+pub(super) struct Step {
+    pub(super) admitted: Vec<Admitted>,
+    pub(super) attempts: Vec<Attempt>,
+    /// When to step again if nothing else happens.
+    pub(super) deadline: Option<Instant>,
+}
+
+impl Admitted {
+    pub(super) fn reply(self) {
+        let _ = self.reply.send(self.receipt);
+    }
+}
+
+impl Scheduler {
+    pub(super) fn open(destinations: Vec<(Arc<dyn Destination>, SendSettings)>, now: Instant) -> Self {
+        let open = |(destination, settings)| Dispatcher::new(Backlog::open(destination, settings, now), now);
+        let dispatchers: Vec<_> = destinations.into_iter().map(open).collect();
+        let lanes = dispatchers.iter().flat_map(|dispatcher| dispatcher.backlog.lanes.values());
+        let next_sequence = lanes.filter_map(|lane| Some(lane.items.back()?.sequence + 1)).max().unwrap_or(0);
+        Self { dispatchers, producers: BTreeMap::new(), waiting: vec![], next_sequence }
+    }
+
+    /// Returns the number of unsent entries, summed over all destinations.
+    pub(super) fn entries(&self) -> u64 {
+        self.dispatchers.iter().map(|dispatcher| dispatcher.backlog.entries).sum()
+    }
+
+    pub(super) fn enqueue(&mut self, submission: Submission) {
+        let producer = self.producers.entry(submission.producer.clone()).or_insert_with(|| ProducerState {
+            kind: submission.kind.clone(),
+            first_tenant: None,
+            has_several_tenants: false,
+        });
+        for push in submission.pushes.first().into_iter().flatten() {
+            let first = producer.first_tenant.get_or_insert_with(|| push.tenant.clone());
+            producer.has_several_tenants |= *first != push.tenant;
+        }
+        self.waiting.push(submission);
+    }
+
+    /// Applies a response, if there is one, and then does everything that is due.
+    pub(super) fn step(&mut self, completed: Option<(Attempt, PushResponse)>, now: Instant) -> Step {
+        if let Some((attempt, response)) = completed {
+            self.dispatchers[attempt.destination_index].complete(&attempt, &response, now);
+        }
+        (0..self.dispatchers.len()).for_each(|index| self.overflow(index, now));
+        let mut admitted = vec![];
+        for submission in std::mem::take(&mut self.waiting) {
+            if self.has_capacity(&submission.producer, now) {
+                admitted.push(self.admit(submission, now));
+            } else {
+                self.waiting.push(submission);
+            }
+        }
+        let mut attempts = vec![];
+        for (index, dispatcher) in self.dispatchers.iter_mut().enumerate() {
+            attempts.extend(std::iter::from_fn(|| dispatcher.next_attempt(index, now)));
+            let backlog = &dispatcher.backlog;
+            let (entries, spool_bytes) = (backlog.entries, backlog.spool_bytes());
+            backlog.destination.observe(Event::Backlog { entries, spool_bytes });
+        }
+        let check_at = (self.entries() > 0 || !self.waiting.is_empty()).then(|| now + CHECK_INTERVAL);
+        let retries = self.dispatchers.iter().filter_map(|dispatcher| dispatcher.deadline(now));
+        Step { admitted, attempts, deadline: retries.chain(check_at).min() }
+    }
+
+    /// Spools what could not be read again after a restart, and discards the rest of the memory.
+    pub(super) fn close(mut self, now: Instant) -> Unsent {
+        for submission in std::mem::take(&mut self.waiting) {
+            self.admit(submission, now).reply();
+        }
+        let mut total = Unsent::default();
+        for index in 0..self.dispatchers.len() {
+            let keys = self.lanes_in_memory(index, |key, lane| {
+                self.is_at_risk(&key.producer) || self.overflows(index, key, lane, now)
+            });
+            let backlog = &mut self.dispatchers[index].backlog;
+            backlog.spill(&keys, true, now);
+            let Unsent { spooled, discarded } = backlog.unsent();
+            total = Unsent { spooled: total.spooled + spooled, discarded: total.discarded + discarded };
+        }
+        total
+    }
+
+    fn admit(&mut self, submission: Submission, now: Instant) -> Admitted {
+        let Submission { producer, pushes, reply, .. } = submission;
+        let (complete, receipt) = oneshot::channel();
+        let origin = Arc::new(Origin::Producer(complete));
+        for (dispatcher, pushes) in self.dispatchers.iter_mut().zip(pushes) {
+            for push in pushes {
+                let key =
+                    LaneKey { producer: producer.clone(), tenant: push.tenant.as_str().into(), stream: None };
+                dispatcher.backlog.append(key, Item::new(push, self.next_sequence, origin.clone(), now), now);
+            }
+        }
+        self.next_sequence += 1;
+        if let Some(Origin::Producer(complete)) = Arc::into_inner(origin) {
+            let _ = complete.send(());
+        }
+        Admitted { reply, receipt }
+    }
+
+    /// Returns `true` if all lanes of a producer can take another batch.
+    fn has_capacity(&self, producer: &Arc<str>, now: Instant) -> bool {
+        self.dispatchers.iter().enumerate().all(|(index, Dispatcher { backlog, .. })| {
+            producer_lanes(backlog, producer).all(|(key, lane)| {
+                let has_memory = lane.memory_bytes == 0 || !backlog.is_memory_full();
+                let is_short = lane.items.len() < backlog.settings.parallel_requests + WINDOW;
+                has_memory && (is_short || self.overflows(index, key, lane, now))
+            })
+        })
+    }
+
+    /// Moves the overflowing lanes of a destination to its spool, evicting batches if that is allowed.
+    fn overflow(&mut self, index: usize, now: Instant) {
+        loop {
+            // A batch that is about to be sent is not worth a write.
+            let is_memory_full = self.dispatchers[index].backlog.is_memory_full();
+            let keys = self.lanes_in_memory(index, |key, lane| {
+                (is_memory_full || lags(lane, now)) && self.overflows(index, key, lane, now)
+            });
+            let backlog = &mut self.dispatchers[index].backlog;
+            backlog.spill(&keys, false, now);
+            let is_blocked = keys.iter().any(|key| backlog.lanes[key].memory_bytes > 0);
+            if !is_blocked || !backlog.is_spool_full() && !backlog.is_memory_full() {
+                return;
+            }
+            let limits = self.eviction_limits(index, now);
+            if !self.dispatchers[index].backlog.evict(&limits, now) {
+                return;
+            }
+        }
+    }
+
+    /// Returns `true` if backpressure from this lane would hold back entries that could be sent, or that
+    /// could be lost.
+    fn overflows(&self, index: usize, key: &LaneKey, lane: &Lane, now: Instant) -> bool {
+        if self.is_deferred(key, lane, now) {
+            return true;
+        }
+        let is_idle = |other: &Dispatcher| {
+            producer_lanes(&other.backlog, &key.producer).all(|(key, lane)| self.is_deferred(key, lane, now))
+        };
+        lags(lane, now) && (self.is_at_risk(&key.producer) || self.others(index).any(is_idle))
+    }
+
+    /// Returns `true` if the server refuses only this lane's stream or tenant.
+    fn is_deferred(&self, key: &LaneKey, lane: &Lane, now: Instant) -> bool {
+        let has_several_tenants = || self.producers.get(&key.producer).is_some_and(|p| p.has_several_tenants);
+        key.stream.is_some()
+            || lane.scope == Scope::Tenant
+                && (now >= lane.progress_at + TENANT_STALL || has_several_tenants())
+    }
+
+    fn is_at_risk(&self, producer: &str) -> bool {
+        self.producers.get(producer).is_some_and(|producer| match &producer.kind {
+            InputKind::Rereadable(is_at_risk) => is_at_risk.load(Ordering::Relaxed),
+            InputKind::Pipe => true,
+        })
+    }
+
+    /// Returns the lanes that are down, each with the sequence number below which its batches may be evicted.
+    /// Except for a pipe, a batch is evicted only if a working destination has finished with it.
+    fn eviction_limits(&self, index: usize, now: Instant) -> Vec<(LaneKey, u64)> {
+        let mut limits: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+        let lanes = self.dispatchers[index].backlog.lanes.iter();
+        let down = lanes.filter(|(_, lane)| now >= lane.progress_at + DOWN).map(|(key, _)| {
+            let limit = limits.entry((&key.producer, &key.tenant)).or_insert_with(|| {
+                if self.producers.get(&key.producer).is_some_and(|p| matches!(p.kind, InputKind::Pipe)) {
+                    return u64::MAX;
+                }
+                let first_unsent = |other: &Dispatcher| {
+                    let lanes = producer_lanes(&other.backlog, &key.producer);
+                    let lanes = lanes.filter(|(other, _)| other.tenant == key.tenant);
+                    lanes.filter_map(|(_, lane)| Some(lane.items.front()?.sequence)).min().unwrap_or(u64::MAX)
+                };
+                self.others(index).filter(|other| other.has_succeeded).map(first_unsent).max().unwrap_or(0)
+            });
+            (key.clone(), *limit)
+        });
+        down.filter(|(_, limit)| *limit > 0).collect()
+    }
+
+    /// Returns the lanes of a destination that have batches in memory and satisfy `predicate`.
+    fn lanes_in_memory(&self, index: usize, predicate: impl Fn(&LaneKey, &Lane) -> bool) -> Vec<LaneKey> {
+        let lanes = self.dispatchers[index].backlog.lanes.iter();
+        lanes
+            .filter(|(key, lane)| lane.memory_bytes > 0 && predicate(key, lane))
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
+
+    fn others(&self, index: usize) -> impl Iterator<Item = &Dispatcher> {
+        self.dispatchers[..index].iter().chain(&self.dispatchers[index + 1..])
+    }
+}
+
+fn lags(lane: &Lane, now: Instant) -> bool {
+    lane.items.front().is_some_and(|item| item.submitted_at().is_none_or(|time| now >= time + LAG))
+}
+
+fn producer_lanes<'b>(
+    backlog: &'b Backlog,
+    producer: &'b Arc<str>,
+) -> impl Iterator<Item = (&'b LaneKey, &'b Lane)> {
+    let first = LaneKey { producer: producer.clone(), tenant: Arc::default(), stream: None };
+    backlog.lanes.range(first..).take_while(move |(key, _)| key.producer == *producer)
+}
