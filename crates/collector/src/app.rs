@@ -11,7 +11,7 @@ use prometheus::Registry;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
-use skald_runtime::tls::{ServerTls, ServerTlsConfig, TlsPolicy};
+use skald_runtime::tls::{MinVersion, ServerTls, ServerTlsConfig, TlsPolicy};
 use skald_runtime::{CancellationToken, Tasks};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -70,7 +70,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
     }
     let check_syntax = app.arguments.check_syntax;
     let validated =
-        config.validate().and_then(|()| if check_syntax { validate_pipelines(&config) } else { Ok(()) });
+        config.validate().and_then(|()| if check_syntax { validate_components(&config) } else { Ok(()) });
     if let Err(error) = validated {
         println!("Unable to parse config: {}: {error}", app.arguments.config_files.join(","));
         return ExitCode::FAILURE;
@@ -99,7 +99,9 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
     }
 }
 
-fn validate_pipelines(config: &Config) -> Result<(), String> {
+/// Validates the clients and pipelines, which a normal start does while it creates them.
+fn validate_components(config: &Config) -> Result<(), String> {
+    config.clients.iter().try_for_each(|client| client.validate().map(drop))?;
     let metrics = Metrics::new().map_err(|e| e.to_string())?;
     for scrape in &config.scrape_configs {
         Pipeline::compile(&scrape.pipeline_stages, &NameInterner::default(), &metrics, false)
@@ -216,12 +218,22 @@ impl App {
             let (address, port) = (&server.http_listen_address, server.http_listen_port);
             let listener = Server::bind("http", address, port, "server.http_listen_port").await;
             let listener = listener.map_err(|e| e.to_string())?;
-            let tls = load_server_tls("server.http_tls_config", server.http_tls_config.as_ref())?;
+            let tls = load_server_tls(
+                "server.http_tls_config",
+                server.http_tls_config.as_ref(),
+                server.tls_min_version,
+            )?;
             Some(listener.with_tls(tls))
         };
         let inspect = self.arguments.inspect;
-        let mut supervisor =
-            Supervisor { process, pages: pages.clone(), config_text, service: None, inspect };
+        let mut supervisor = Supervisor {
+            process,
+            pages: pages.clone(),
+            config: config.clone(),
+            config_text,
+            service: None,
+            inspect,
+        };
         Box::pin(supervisor.start(config, clients)).await?;
         let tasks = Tasks::new();
         tasks
@@ -255,15 +267,19 @@ impl App {
 pub(crate) fn load_server_tls(
     section: &'static str,
     config: Option<&ServerTlsConfig>,
+    min_version: MinVersion,
 ) -> Result<Option<ServerTls>, String> {
     let config = config.cloned().unwrap_or_default();
-    ServerTls::load(section, &config, &TlsPolicy::default()).map_err(|e| e.to_string())
+    ServerTls::load(section, &config, &TlsPolicy { min_version, ..TlsPolicy::default() })
+        .map_err(|e| e.to_string())
 }
 
 /// Owns the running [`Service`] and replaces it on a configuration reload.
 struct Supervisor {
     process: ProcessContext,
     pages: Arc<StatusPages>,
+    /// The last configuration that started successfully.
+    config: Config,
     /// The raw text of the active configuration, used to detect changes.
     config_text: String,
     service: Option<Service>,
@@ -287,7 +303,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Reloads the configuration. If it fails to parse or compile, the old one stays active.
+    /// Reloads the configuration. If the new one is invalid or fails to start, the old one stays active.
     async fn reload(&mut self, app: &App) -> Result<(), String> {
         let result = Box::pin(self.try_reload(app)).await;
         match &result {
@@ -305,13 +321,26 @@ impl Supervisor {
 
     async fn try_reload(&mut self, app: &App) -> Result<(), String> {
         let (config, config_text) = app.load_config()?;
-        if config_text == self.config_text {
+        if config_text == self.config_text && self.service.is_some() {
             return Err("config has not changed".into());
         }
         config.validate()?;
         let clients = app.build_clients(&config, &self.process.metrics)?;
-        Box::pin(self.start(config, clients)).await?;
-        self.config_text = config_text;
+        if let Err(error) = Box::pin(self.start(config.clone(), clients)).await {
+            // Some errors, such as a port in use, show only after the old service has stopped.
+            if self.service.is_none() {
+                let restored = Box::pin(self.restore(app)).await;
+                restored
+                    .map_err(|e| format!("{error}; failed to restore the previous configuration: {e}"))?;
+            }
+            return Err(error);
+        }
+        (self.config, self.config_text) = (config, config_text);
         Ok(())
+    }
+
+    async fn restore(&mut self, app: &App) -> Result<(), String> {
+        let clients = app.build_clients(&self.config, &self.process.metrics)?;
+        Box::pin(self.start(self.config.clone(), clients)).await
     }
 }

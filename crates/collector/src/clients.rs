@@ -1,25 +1,33 @@
-//! Push clients: fans deliveries out to all configured servers, and retries with backoff like Promtail.
-//!
-//! A [`Delivery`] is a group of encoded batches that are acknowledged together. A client has finished with a
-//! batch once the server has accepted it or the client has dropped it.
+//! Push clients: the destinations of a [`Sender`], with Promtail's settings, log messages and metrics.
 
 mod dry_run;
+mod spool_dirs;
 
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
-use skald_push::{Authorization, Error, PushClient, RetryPolicy};
-use skald_runtime::{Backoff, CancellationToken, Clock as _, SystemClock};
+use parking_lot::Mutex;
+use skald_push::{
+    Authorization, Destination, DropReason, Dropped, Event, Push, PushClient, PushResponse, RetryPolicy,
+    SendSettings, Sender, Worker,
+};
+use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
 use tokio::time::Instant;
-use url::Url;
 
 use crate::config::ClientConfig;
-use crate::feed::{ClientLabels, Delivery, Push};
+use crate::feed::ClientLabels;
 use crate::metrics::{ClientMetrics, DROP_REASONS, LastError};
+
+/// Minimum interval between a client's log messages about retries. Thousands of streams may be retrying.
+const RETRY_LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The configured clients. Each one receives every entry.
 pub(crate) struct Clients {
-    clients: Vec<Client>,
+    configs: Vec<ClientConfig>,
+    clients: Vec<Arc<Client>>,
     /// Whether entries are printed instead of sent.
     is_dry_run: bool,
 }
@@ -28,10 +36,11 @@ struct Client {
     labels: ClientLabels,
     push_client: PushClient,
     authorization: Option<Authorization>,
-    /// Maximum number of attempts per batch; 0 means unlimited.
-    max_attempts: u32,
-    drop_rate_limited: bool,
     metrics: ClientMetrics,
+    retry_logged_at: Mutex<Option<Instant>>,
+    eviction_log: LogThrottle,
+    /// This client's share of the backlog gauges, which clients with the same host have in common.
+    backlog: Mutex<[i64; 2]>,
 }
 
 impl Clients {
@@ -49,8 +58,11 @@ impl Clients {
                 );
             }
         }
-        let clients = configs.iter().map(|config| Client::new(config, metrics)).collect::<Result<_, _>>()?;
-        Ok(Self { clients, is_dry_run: false })
+        let clients = configs
+            .iter()
+            .map(|config| Client::new(config, metrics).map(Arc::new))
+            .collect::<Result<_, _>>()?;
+        Ok(Self { configs: configs.to_vec(), clients, is_dry_run: false })
     }
 
     /// Creates clients that print entries instead of sending them, and prints their configuration.
@@ -66,36 +78,55 @@ impl Clients {
         self.is_dry_run
     }
 
-    /// Returns the push URLs, which identify the clients across restarts.
-    pub(crate) fn urls(&self) -> Vec<String> {
-        self.clients.iter().map(|client| client.push_client.url.to_string()).collect()
-    }
-
     /// Returns the tenant and external labels of each client.
     pub(crate) fn labels(&self) -> Vec<ClientLabels> {
         self.clients.iter().map(|client| client.labels.clone()).collect()
     }
 
-    /// Sends a delivery to all clients concurrently. Returns `false` if `stop` is cancelled first.
-    pub(crate) async fn deliver(&self, delivery: &Delivery, stop: &CancellationToken) -> bool {
+    /// Creates the sender for these clients, and recovers their spools below `spool_dir`. This function blocks.
+    pub(crate) fn open_sender(&self, spool_dir: Option<&Path>, max_spool_bytes: u64) -> (Sender, Worker) {
         if self.is_dry_run {
-            dry_run::print_entries(delivery);
-            return true;
+            // Every client receives the same entries, so print only the first client's.
+            return Sender::open(vec![(Arc::new(dry_run::Printer), SendSettings::default())]);
         }
-        let sends =
-            self.clients.iter().zip(&delivery.pushes).map(|(client, pushes)| client.send_all(pushes, stop));
-        futures::future::join_all(sends).await.into_iter().all(|sent| sent)
+        let spool_dir =
+            spool_dir.map(|dir| dir.join("clients")).filter(|dir| max_spool_bytes > 0 || dir.exists());
+        let mut dirs = spool_dir.into_iter().flat_map(|dir| spool_dirs::assign(&dir, &self.configs));
+        let destinations = self.clients.iter().zip(&self.configs).map(|(client, config)| {
+            let backoff = config.backoff_config;
+            let settings = SendSettings {
+                backoff: Backoff { min: backoff.min_period.0, max: backoff.max_period.0 },
+                max_attempts: backoff.max_retries,
+                drop_rate_limited: config.drop_rate_limited_batches,
+                spool_dir: dirs.next(),
+                max_spool_bytes,
+                ..SendSettings::default()
+            };
+            (client.clone() as Arc<dyn Destination>, settings)
+        });
+        Sender::open(destinations.collect())
+    }
+
+    /// Counts each client's pushes as encoded, and replaces its own tenant with the empty default. Spooled
+    /// batches then follow a corrected `tenant_id`.
+    pub(crate) fn prepare(&self, mut pushes: Vec<Vec<Push>>) -> Vec<Vec<Push>> {
+        for (client, pushes) in self.clients.iter().zip(&mut pushes) {
+            for push in pushes {
+                let encoded_bytes = client.metrics.encoded_bytes.with_label_values(&[&client.labels.host]);
+                encoded_bytes.inc_by(push.batch.body.len() as u64);
+                if push.tenant == client.labels.tenant {
+                    push.tenant.clear();
+                }
+            }
+        }
+        pushes
     }
 }
 
 impl Client {
     fn new(config: &ClientConfig, metrics: &ClientMetrics) -> Result<Self, String> {
-        if config.url.is_empty() {
-            return Err("client needs target URL".into());
-        }
+        let mut url = config.validate()?.ok_or("client needs target URL")?;
         let http = config.http();
-        let mut url: Url =
-            config.url.parse().map_err(|e| format!("invalid client URL {}: {e}", config.url))?;
         let host = match url.port() {
             Some(port) => format!("{}:{port}", url.host_str().unwrap_or_default()),
             None => url.host_str().unwrap_or_default().to_owned(),
@@ -113,37 +144,60 @@ impl Client {
             headers.insert(header, HeaderValue::from_str(value).map_err(|e| invalid(e.to_string()))?);
         }
         let client = http.client(headers, config.timeout.0)?;
-        let backoff =
-            Backoff { min: config.backoff_config.min_period.0, max: config.backoff_config.max_period.0 };
-        let retry = RetryPolicy { backoff, ..RetryPolicy::NO_RETRY };
         Ok(Self {
             labels: ClientLabels {
                 host,
                 tenant: config.tenant_id.clone(),
                 external: config.external_labels.clone(),
             },
-            push_client: PushClient { http: client, url, retry },
+            push_client: PushClient { http: client, url, retry: RetryPolicy::NO_RETRY },
             authorization,
-            max_attempts: config.backoff_config.max_retries,
-            drop_rate_limited: config.drop_rate_limited_batches,
             metrics: metrics.clone(),
+            retry_logged_at: Mutex::default(),
+            eviction_log: LogThrottle::default(),
+            backlog: Mutex::default(),
         })
     }
 
-    async fn send_all(&self, pushes: &[Push], stop: &CancellationToken) -> bool {
-        for push in pushes {
-            if !self.send(push, stop).await {
-                return false;
-            }
-        }
-        true
+    /// Returns the tenant of a push, which is the client's own unless a stage or a label overrides it.
+    fn tenant<'t>(&'t self, tenant: &'t str) -> &'t str {
+        if tenant.is_empty() { &self.labels.tenant } else { tenant }
     }
 
-    /// Retries a batch until it is accepted or dropped. Returns `false` if `stop` is cancelled first.
-    async fn send(&self, push: &Push, stop: &CancellationToken) -> bool {
-        let (host, tenant) = (self.labels.host.as_str(), push.tenant.as_str());
-        let metrics = &self.metrics;
-        // Create the series, so that they are exported as 0 before the first drop.
+    async fn send_once(&self, push: &Push) -> PushResponse {
+        let tenant = self.tenant(&push.tenant);
+        self.create_series(tenant);
+        let mut headers = HeaderMap::new();
+        if !tenant.is_empty() {
+            match HeaderValue::from_str(tenant) {
+                Ok(tenant) => headers.insert("x-scope-orgid", tenant),
+                Err(error) => return PushResponse::invalid(format!("invalid tenant ID: {error}")),
+            };
+        }
+        if let Some(authorization) = &self.authorization {
+            match authorization.header().await {
+                Ok(header) => headers.insert(AUTHORIZATION, header),
+                Err(error) => return PushResponse::unavailable(error.to_string()),
+            };
+        }
+        let start = Instant::now();
+        let response = self.push_client.push_once(&push.batch, headers).await;
+        // As in Promtail, -1 means that there was no response.
+        let status = response.status.map_or(-1, i32::from).to_string();
+        let seconds = start.elapsed().as_secs_f64();
+        self.metrics.request_duration.with_label_values(&[&status, &self.labels.host]).observe(seconds);
+        if response.status == Some(401)
+            && let Some(authorization) = &self.authorization
+        {
+            authorization.invalidate_token().await;
+        }
+        response
+    }
+
+    /// Creates a tenant's series, so that they are exported as 0 before the first retry or drop.
+    fn create_series(&self, tenant: &str) {
+        let (host, metrics) = (self.labels.host.as_str(), &self.metrics);
+        let _ = metrics.retries.with_label_values(&[host, tenant]);
         for reason in DROP_REASONS {
             for counters in [
                 &metrics.dropped_bytes,
@@ -154,118 +208,89 @@ impl Client {
                 let _ = counters.with_label_values(&[host, reason, tenant]);
             }
         }
-        let retries = metrics.retries.with_label_values(&[host, tenant]);
-        let size = push.batch.body.len() as u64;
-        metrics.encoded_bytes.with_label_values(&[host]).inc_by(size);
-        let mut attempts = 0;
-        loop {
-            let outcome = tokio::select! {
-                biased;
-                () = stop.cancelled() => return false,
-                result = Box::pin(self.send_once(push)) => result,
-            };
-            let Err(error) = outcome else {
-                metrics.sent_bytes.with_label_values(&[host]).inc_by(size);
-                metrics.sent_entries.with_label_values(&[host]).inc_by(push.batch.entries);
-                return true;
-            };
-            attempts += 1;
-            let last_error = LastError { time: SystemClock.now(), message: error.message.clone() };
-            metrics.last_errors.lock().insert(host.to_owned(), last_error);
-            let is_last_attempt = self.max_attempts > 0 && attempts >= self.max_attempts;
-            if is_last_attempt || !error.is_retryable || error.is_rate_limited && self.drop_rate_limited {
-                let reason = if error.is_rate_limited { "rate_limited" } else { "ingester_error" };
-                let entries = push.batch.entries;
-                tracing::error!(
-                    host,
-                    tenant,
-                    entries,
-                    attempts,
-                    error = error.message,
-                    "final error sending batch, dropping its entries"
-                );
-                metrics.dropped_entries.with_label_values(&[host, reason, tenant]).inc_by(entries);
-                metrics.dropped_bytes.with_label_values(&[host, reason, tenant]).inc_by(push.bytes);
-                return true;
-            }
-            let delay = self.push_client.retry.delay(attempts, error.retry_after);
-            let error = &error.message;
-            tracing::warn!(host, tenant, attempts, ?delay, error, "error sending batch, will retry");
-            retries.inc();
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return false,
-                () = tokio::time::sleep(delay) => {}
-            }
-        }
     }
 
-    async fn send_once(&self, push: &Push) -> Result<(), SendError> {
-        let mut headers = HeaderMap::new();
-        if !push.tenant.is_empty() {
-            let tenant = HeaderValue::from_str(&push.tenant)
-                .map_err(|e| SendError::permanent(format!("invalid tenant ID: {e}")))?;
-            headers.insert("x-scope-orgid", tenant);
-        }
-        if let Some(authorization) = &self.authorization {
-            let header = authorization.header().await.map_err(|e| SendError::transient(e.to_string()))?;
-            headers.insert(AUTHORIZATION, header);
-        }
-        let start = Instant::now();
-        let result = self.push_client.push_once(&push.batch, headers).await;
-        // The `status_code` label. As in Promtail, -1 means that there was no response.
-        let status = match &result {
-            Ok(()) => "204".to_owned(),
-            Err(error) => {
-                error.status().map_or_else(|| "-1".to_owned(), |status| status.as_u16().to_string())
-            }
+    fn record_dropped(&self, dropped: Dropped<'_>) {
+        let Dropped { entries, bytes, is_exact, message: error, .. } = dropped;
+        let (host, tenant) = (self.labels.host.as_str(), self.tenant(dropped.tenant));
+        let reason = match dropped.reason {
+            DropReason::Invalid | DropReason::RetriesExhausted => "ingester_error",
+            DropReason::RateLimited => "rate_limited",
+            DropReason::SpoolFull => "spool_full",
+            DropReason::SpoolCorrupt => "spool_corrupt",
         };
-        let seconds = start.elapsed().as_secs_f64();
-        self.metrics.request_duration.with_label_values(&[&status, &self.labels.host]).observe(seconds);
-        let Err(error) = result else { return Ok(()) };
-        if status == "401"
-            && let Some(authorization) = &self.authorization
-        {
-            authorization.invalidate_token().await;
+        self.metrics.dropped_entries.with_label_values(&[host, reason, tenant]).inc_by(entries);
+        self.metrics.dropped_bytes.with_label_values(&[host, reason, tenant]).inc_by(bytes);
+        self.record_error(error);
+        if dropped.reason != DropReason::SpoolFull {
+            tracing::error!(
+                host,
+                tenant,
+                entries,
+                is_exact,
+                error,
+                "final error sending batch, dropping entries"
+            );
+        } else if let Some(batches) = self.eviction_log.record() {
+            tracing::error!(
+                host,
+                batches,
+                "client is down and its spool is full, dropping its oldest batches"
+            );
         }
-        Err(SendError::from_push_error(&error))
+    }
+
+    fn record_error(&self, message: &str) {
+        let error = LastError { time: SystemClock.now(), message: message.to_owned() };
+        self.metrics.last_errors.lock().insert(self.labels.host.clone(), error);
+    }
+
+    fn record_backlog(&self, current: [i64; 2]) {
+        let previous = std::mem::replace(&mut *self.backlog.lock(), current);
+        for (index, gauge) in
+            [&self.metrics.backlog_entries, &self.metrics.spool_bytes].into_iter().enumerate()
+        {
+            gauge.with_label_values(&[&self.labels.host]).add(current[index] - previous[index]);
+        }
     }
 }
 
-/// The error of one failed push attempt.
-struct SendError {
-    message: String,
-    is_retryable: bool,
-    is_rate_limited: bool,
-    retry_after: Option<Duration>,
+impl Destination for Client {
+    fn send<'a>(&'a self, push: &'a Push) -> BoxFuture<'a, PushResponse> {
+        Box::pin(self.send_once(push))
+    }
+
+    fn observe(&self, event: Event<'_>) {
+        let (host, metrics) = (self.labels.host.as_str(), &self.metrics);
+        match event {
+            Event::Sent { entries, body_bytes } => {
+                metrics.sent_entries.with_label_values(&[host]).inc_by(entries);
+                metrics.sent_bytes.with_label_values(&[host]).inc_by(body_bytes);
+            }
+            Event::Dropped(dropped) => self.record_dropped(dropped),
+            Event::Retrying { tenant, delay, message: error } => {
+                let tenant = self.tenant(tenant);
+                metrics.retries.with_label_values(&[host, tenant]).inc();
+                self.record_error(error);
+                let mut logged_at = self.retry_logged_at.lock();
+                if logged_at.is_none_or(|time| time.elapsed() >= RETRY_LOG_INTERVAL) {
+                    *logged_at = Some(Instant::now());
+                    tracing::warn!(host, tenant, ?delay, error, "error sending batch, will retry");
+                }
+            }
+            Event::SpoolFailed { dir, error } => {
+                tracing::error!(host, dir = %dir.display(), %error, "spool error")
+            }
+            Event::Backlog { entries, spool_bytes } => {
+                self.record_backlog([entries, spool_bytes].map(u64::cast_signed))
+            }
+        }
+    }
 }
 
-impl SendError {
-    fn permanent(message: String) -> Self {
-        Self { message, is_retryable: false, is_rate_limited: false, retry_after: None }
-    }
-
-    fn transient(message: String) -> Self {
-        Self { is_retryable: true, ..Self::permanent(message) }
-    }
-
-    fn from_push_error(error: &Error) -> Self {
-        let status = error.status().map(|status| status.as_u16());
-        let message = error.to_string();
-        let is_retryable = status.is_none_or(|status| is_retryable(status, &message));
-        Self { is_retryable, message, is_rate_limited: status == Some(429), retry_after: error.retry_after() }
-    }
-}
-
-/// Returns `true` if the error concerns the server, the route or the credentials, so that a retry may
-/// succeed.
-///
-/// An error about the batch itself is permanent: retrying it would block all later batches.
-fn is_retryable(status: u16, message: &str) -> bool {
-    match status {
-        // Loki and Skald reject a batch without a tenant with this message.
-        401 => !message.contains("no org id"),
-        404 | 408 | 429 | 500..=599 => true,
-        _ => false,
+impl Drop for Client {
+    fn drop(&mut self) {
+        // The gauges outlive a reload.
+        self.record_backlog([0, 0]);
     }
 }

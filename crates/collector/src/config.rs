@@ -136,14 +136,14 @@ impl Default for LimitsConfig {
     }
 }
 
-/// Settings for the disk spool, which buffers lines that cannot be read again from their source. Promtail has
+/// Settings for the disk spool, which buffers lines that cannot be sent now and must not wait. Promtail has
 /// no such section.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SpoolConfig {
     /// The spool directory. Defaults to `<positions file>.spool` if empty.
     pub(crate) directory: String,
-    /// The maximum total size of one job's spool files. If 0, lines are buffered in memory only.
+    /// The maximum size of each client's spool, and of each job's spool of received lines. If 0, lines are buffered in memory only.
     pub(crate) max_size: Size,
 }
 

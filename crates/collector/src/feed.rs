@@ -14,7 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
-use skald_push::EncodedBatch;
+use skald_push::Push;
 
 pub(crate) use batch::{BatchConfig, ClientLabels};
 pub(crate) use checkpoint::{Checkpoint, CheckpointUpdate, FeedState};
@@ -37,23 +37,16 @@ pub(crate) struct Delivery {
     pub(crate) has_generated_timestamps: bool,
 }
 
-/// One tenant's batch, encoded for one client.
-pub(crate) struct Push {
-    pub(crate) tenant: String,
-    pub(crate) batch: EncodedBatch,
-    /// Uncompressed size of the lines and their structured metadata.
-    pub(crate) bytes: u64,
-}
-
 impl Delivery {
-    /// Recreates a delivery that was read back from the spool, the job's on-disk queue of unsent deliveries.
-    ///
-    /// It has no checkpoints, because the job already advanced them when it wrote the delivery to the spool.
-    pub(crate) fn from_spool(pushes: Vec<Vec<Push>>) -> Self {
-        Self { pushes, ..Self::default() }
+    /// Takes over the checkpoints of the next delivery, so that both are acknowledged together.
+    pub(crate) fn absorb(&mut self, next: Self) {
+        let superseded: rustc_hash::FxHashSet<_> =
+            next.checkpoints.iter().map(|update| Arc::as_ptr(&update.checkpoint)).collect();
+        self.checkpoints.retain(|update| !superseded.contains(&Arc::as_ptr(&update.checkpoint)));
+        self.checkpoints.extend(next.checkpoints);
     }
 
-    /// Advances the checkpoints. Call this once all clients have finished, or once the delivery is spooled.
+    /// Advances the checkpoints. Call this once every client has sent, dropped or spooled the delivery.
     pub(crate) fn acknowledge(&self) {
         self.checkpoints.iter().for_each(CheckpointUpdate::apply);
     }
@@ -123,13 +116,6 @@ impl Feed {
     pub(crate) fn register_file(&mut self, file_id: u32, checkpoint: Arc<Checkpoint>) {
         let position = checkpoint.position();
         self.files.insert(file_id, FileProgress { checkpoint, consumed: position, batched: position });
-    }
-
-    /// Like [`Feed::register_file`], but does nothing if `file_id` is already registered.
-    pub(crate) fn ensure_registered(&mut self, file_id: u32, checkpoint: &Arc<Checkpoint>) {
-        if !self.files.contains_key(&file_id) {
-            self.register_file(file_id, checkpoint.clone());
-        }
     }
 
     /// Stops tracking a file. Deliveries in flight still advance its checkpoint.

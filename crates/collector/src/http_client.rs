@@ -21,13 +21,17 @@ impl HttpConfig {
         url: &Url,
         timeout: Duration,
     ) -> Result<Option<Authorization>, String> {
-        let settings = CredentialSettings {
+        self.credentials().authorization(url, timeout)
+    }
+
+    /// Returns the authentication settings.
+    pub(crate) fn credentials(&self) -> CredentialSettings<'_> {
+        CredentialSettings {
             basic_auth: self.basic_auth.as_ref(),
             authorization: self.authorization.as_ref(),
             oauth2: self.oauth2.as_ref(),
             bearer_token: Some(&self.bearer_token),
             bearer_token_file: self.bearer_token_file.as_deref(),
-        };
-        settings.authorization(url, timeout)
+        }
     }
 }

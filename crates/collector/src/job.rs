@@ -5,17 +5,16 @@
 //! delivery is in flight, until the delivery queue fills up and the feed applies backpressure.
 //!
 //! A job is one `scrape_configs` element. Its [`Feed`] runs the pipeline and produces [`Delivery`]s: groups
-//! of encoded batches that are acknowledged together. Files are *at risk* if they were rotated or deleted
-//! while they had unacknowledged lines, because a restart might not find those lines again. During an outage,
-//! the job protects such lines by writing its deliveries to a disk spool.
+//! of encoded batches that are acknowledged together. A delivery is acknowledged when every client has sent
+//! it, dropped it or spooled it. [`skald_push::Sender`] decides when to spool and when to apply backpressure.
 
-mod spool;
+mod acknowledge;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skald_model::Timestamp;
+use skald_push::Producer;
 use skald_runtime::{CancellationToken, Clock, SystemClock, blocking};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -24,20 +23,6 @@ use crate::clients::Clients;
 use crate::feed::{Delivery, Feed};
 use crate::files::Positions;
 
-pub(crate) use spool::DeliverySpool;
-
-/// Maximum time for which a delivery with generated timestamps is delayed while positions cannot be saved.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Delay between attempts to save positions.
-const SAVE_RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// A delivery that takes longer than this indicates an outage.
-const OUTAGE_THRESHOLD: Duration = Duration::from_secs(5);
-
-/// Interval at which the sender checks during an outage whether it must spool.
-const SPOOL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
 /// A source of log lines.
 pub(crate) trait Source: Send + 'static {
     /// Pushes available lines into `feed`. Should return within a few milliseconds.
@@ -45,6 +30,9 @@ pub(crate) trait Source: Send + 'static {
 
     /// Called when the wall clock has been set back, so that stored timestamps may be in the future.
     fn on_clock_rollback(&mut self, _now: Timestamp) {}
+
+    /// Called once when the job stops. Pushes the lines that would otherwise be lost, despite backpressure.
+    fn drain(&mut self, _feed: &mut Feed, _now: Timestamp) {}
 
     /// Called once after the last poll, when all deliveries have completed or were aborted.
     fn finish(&mut self) {}
@@ -74,22 +62,18 @@ pub(crate) struct JobContext {
     pub(crate) positions: Arc<Positions>,
     /// Wakes an idle job early.
     pub(crate) wake: Arc<Notify>,
-    /// Aborts deliveries in flight, including their retries.
-    pub(crate) abort: CancellationToken,
 }
 
 /// Runs a job until its source is exhausted or `stop` is cancelled, then delivers the lines already read.
-///
-/// During an outage, deliveries are written to `spool` if their files are at risk of deletion.
 pub(crate) async fn run<S: Source>(
     job: Job<S>,
     context: JobContext,
-    spool: Option<DeliverySpool>,
+    producer: Producer,
     stop: CancellationToken,
 ) {
     let (deliveries, queue) = mpsc::channel(1);
     let produce = produce(Box::new(job), SystemClock, deliveries, &context.wake, stop);
-    let deliver = DeliverySender { queue, context: &context, pending: None }.run(spool);
+    let deliver = acknowledge::run(queue, producer, &context);
     let (job, ()) = tokio::join!(produce, deliver);
     if let Some(mut job) = job {
         let _ = blocking(move || job.source.finish()).await;
@@ -97,6 +81,9 @@ pub(crate) async fn run<S: Source>(
 }
 
 /// Polls the source and queues the resulting deliveries. Returns the job, or `None` if a poll failed.
+///
+/// No wake-up can be lost, because each wait is on a condition rather than an event: queue capacity if a
+/// delivery is ready, the feed's deadlines as they are after popping, and `wake`, which stores a permit.
 ///
 /// The wall clock is read once per poll, and waits use the monotonic clock. If it were read twice, a rollback
 /// between the two readings would suspend the job for the size of the jump.
@@ -119,6 +106,7 @@ async fn produce<S: Source>(
             }
             let poll_result = if is_last { PollResult::End } else { job.source.poll(&mut job.feed, now) };
             if is_last {
+                job.source.drain(&mut job.feed, now);
                 job.feed.finish(now);
             } else {
                 job.feed.tick(now);
@@ -163,135 +151,18 @@ async fn produce<S: Source>(
     }
 }
 
-/// Sends deliveries sequentially, so that checkpoints advance in order.
-struct DeliverySender<'s> {
-    queue: mpsc::Receiver<Delivery>,
-    context: &'s JobContext,
-    /// A delivery that was received from the queue but has not been spooled or sent yet.
-    pending: Option<Delivery>,
-}
-
-impl DeliverySender<'_> {
-    async fn run(mut self, mut spool: Option<DeliverySpool>) {
-        loop {
-            if let Some(spool) = spool.as_mut().filter(|spool| !spool.is_empty()) {
-                if !self.send_spooled(spool).await {
-                    return;
-                }
-                continue;
-            }
-            let next = match self.pending.take() {
-                Some(delivery) => Some(delivery),
-                None => self.queue.recv().await,
-            };
-            let Some(delivery) = next else { return };
-            persist_read_times(&delivery, self.context).await;
-            if !self.send_or_spool(&delivery, spool.as_mut()).await {
-                // Stop: no later delivery may be acknowledged while this one is not.
-                return;
-            }
-            delivery.acknowledge();
-        }
-    }
-
-    /// Sends a delivery, or spools it if an outage puts its files at risk. Returns `false` if aborted.
-    async fn send_or_spool(&self, delivery: &Delivery, mut spool: Option<&mut DeliverySpool>) -> bool {
-        let JobContext { clients, abort, .. } = self.context;
-        loop {
-            tokio::select! {
-                biased;
-                sent = clients.deliver(delivery, abort) => return sent,
-                () = wait_until_spool_needed(spool.as_deref_mut()) => {}
-            }
-            if let Some(spool) = &mut spool
-                && spool.push(delivery).await
-            {
-                return true;
-            }
-        }
-    }
-
-    /// Sends the oldest spooled delivery. Meanwhile, spools new deliveries as long as their files are at
-    /// risk. Returns `false` if aborted.
-    async fn send_spooled(&mut self, spool: &mut DeliverySpool) -> bool {
-        let JobContext { clients, abort, .. } = self.context;
-        let Some(oldest) = spool.read_oldest().await else { return true };
-        let mut sending = pin!(clients.deliver(&oldest, abort));
-        let mut is_queue_closed = false;
-        loop {
-            if let Some(delivery) = self.pending.take_if(|_| spool.should_spool()) {
-                persist_read_times(&delivery, self.context).await;
-                if spool.push(&delivery).await {
-                    delivery.acknowledge();
-                } else {
-                    self.pending = Some(delivery);
-                    tokio::time::sleep(SPOOL_CHECK_INTERVAL).await;
-                }
-            }
-            let should_receive = !is_queue_closed && self.pending.is_none() && spool.should_spool();
-            tokio::select! {
-                biased;
-                sent = &mut sending => {
-                    if sent {
-                        spool.remove_oldest().await;
-                    }
-                    return sent;
-                }
-                // Cancellation safety: this future must await nothing after `recv`, or the delivery is lost
-                // when another branch completes first.
-                next = self.queue.recv(), if should_receive => {
-                    self.pending = next;
-                    is_queue_closed = self.pending.is_none();
-                }
-                () = tokio::time::sleep(SPOOL_CHECK_INTERVAL), if !should_receive => {}
-            }
-        }
-    }
-}
-
-/// Completes once an outage has lasted [`OUTAGE_THRESHOLD`] and the spool should be used. Never completes
-/// without a spool.
-async fn wait_until_spool_needed(spool: Option<&mut DeliverySpool>) {
-    let Some(spool) = spool else { return std::future::pending().await };
-    tokio::time::sleep(OUTAGE_THRESHOLD).await;
-    while !spool.should_spool() {
-        tokio::time::sleep(SPOOL_CHECK_INTERVAL).await;
-    }
-}
-
-/// Saves the times at which the delivery's lines were read, before the delivery is sent.
-///
-/// A line without a timestamp of its own gets a *generated* one, derived from its read time. If the line is
-/// sent again after a restart, the server can deduplicate it only if that timestamp is the same.
-///
-/// Retries for up to [`SAVE_TIMEOUT`]. Then the delivery proceeds, and a restart may produce duplicates.
-async fn persist_read_times(delivery: &Delivery, context: &JobContext) {
-    if !delivery.has_generated_timestamps {
-        return;
-    }
-    let deadline = Instant::now() + SAVE_TIMEOUT;
-    loop {
-        let positions = context.positions.clone();
-        let saved = blocking(move || positions.save_read_times()).await;
-        if saved.unwrap_or(true) || Instant::now() > deadline {
-            return;
-        }
-        tokio::select! {
-            () = context.abort.cancelled() => return,
-            () = tokio::time::sleep(SAVE_RETRY_DELAY) => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use skald_model::time::SECOND;
+    use skald_push::InputKind;
     use skald_runtime::clock::ManualClock;
 
     use super::*;
+    use crate::config::{ClientConfig, PositionsConfig};
     use crate::feed::{BatchConfig, ClientLabels};
     use crate::metrics::Metrics;
     use crate::pipeline::{NameInterner, Origin, Pipeline};
+    use crate::sources::{IncomingLine, LineBatch};
 
     impl<F: FnMut(&mut Feed, Timestamp) -> PollResult + Send + 'static> Source for F {
         fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
@@ -301,9 +172,13 @@ mod tests {
 
     /// Creates a job that produces one delivery per line.
     fn job<S>(source: S) -> Box<Job<S>> {
+        job_with_batch_size(source, 1)
+    }
+
+    fn job_with_batch_size<S>(source: S, max_bytes: u64) -> Box<Job<S>> {
         let (metrics, names) = (Metrics::new().unwrap(), NameInterner::default());
         let batch_config =
-            BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1, ..BatchConfig::default() };
+            BatchConfig { clients: vec![ClientLabels::default()], max_bytes, ..BatchConfig::default() };
         let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
         Box::new(Job { source, feed: Feed::new(pipeline, names, Arc::new(batch_config), None, metrics) })
     }
@@ -322,11 +197,11 @@ mod tests {
         assert_eq!(started.elapsed().as_secs(), 1);
     }
 
-    /// The source produces two deliveries at once and then idles forever. The queue holds only one, so the
-    /// second must follow as soon as there is capacity.
+    /// The source produces several deliveries at once and then idles forever. The queue holds only one, so
+    /// each of the others must follow as soon as there is capacity.
     #[tokio::test(start_paused = true)]
     async fn queues_blocked_delivery_without_new_input() {
-        let mut lines = 0..2;
+        let mut lines = 0..5;
         let source = move |feed: &mut Feed, now: Timestamp| {
             let labels = feed.new_label_set([("job", "a")]);
             for start in lines.by_ref() {
@@ -339,12 +214,68 @@ mod tests {
         let wake = Notify::new();
         let stop = CancellationToken::new();
         let receive = async {
-            for _ in 0..2 {
-                tokio::time::sleep(OUTAGE_THRESHOLD).await;
+            for _ in 0..5 {
+                tokio::time::sleep(Duration::from_secs(5)).await;
                 assert!(queue.try_recv().is_ok());
             }
             stop.cancel();
         };
         tokio::join!(produce(job(source), ManualClock::new(0), deliveries, &wake, stop.clone()), receive);
+    }
+
+    /// Lines arrive seconds apart during an outage, so the last one is in a batch whose deadline passes under
+    /// backpressure. It must be delivered when the outage ends, without a further line.
+    #[tokio::test(start_paused = true)]
+    async fn delivers_open_batch_after_outage() {
+        for count in 1..8 {
+            let (wake, stop, clock) =
+                (Arc::new(Notify::new()), CancellationToken::new(), ManualClock::new(0));
+            let (outbox, inbox) = crate::sources::channel(&wake, None);
+            let (deliveries, mut queue) = mpsc::channel::<Delivery>(1);
+            let script = async {
+                for second in 0..count {
+                    let lines = vec![IncomingLine { text: b"x".into(), ..IncomingLine::default() }];
+                    outbox.send(LineBatch { lines, ..LineBatch::default() }).await;
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    clock.set((second + 1) * SECOND);
+                }
+                let mut entries = 0;
+                while entries < count {
+                    let delivery = tokio::time::timeout(Duration::from_secs(1), queue.recv()).await;
+                    entries += delivery.unwrap().unwrap().pushes[0][0].batch.entries.cast_signed();
+                }
+                stop.cancel();
+            };
+            let job = job_with_batch_size(inbox, 1 << 20);
+            tokio::join!(produce(job, clock.clone(), deliveries, &wake, stop.clone()), script);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unwritable_positions_delay_only_first_delivery() {
+        let dir = tempfile::tempdir().unwrap();
+        let filename = dir.path().join("state/positions.yaml").display().to_string();
+        let positions =
+            Positions::load(&PositionsConfig { filename, ..PositionsConfig::default() }, false).unwrap();
+        let _ = std::fs::remove_dir_all(dir.path().join("state"));
+        std::fs::write(dir.path().join("state"), "not a directory").unwrap();
+        positions.remove("makes a save necessary");
+        assert!(!positions.save_read_times());
+
+        let configs: Vec<ClientConfig> = serde_yaml_ng::from_str("[{url: 'http://host'}]").unwrap();
+        let clients = Arc::new(Clients::new(&configs, &Metrics::new().unwrap().clients).unwrap());
+        let (sender, worker) = clients.open_sender(None, 0);
+        tokio::spawn(worker.run(CancellationToken::new()));
+        let (deliveries, queue) = mpsc::channel(10);
+        for _ in 0..10 {
+            let mut delivery = Delivery::default();
+            delivery.has_generated_timestamps = true;
+            deliveries.send(delivery).await.unwrap();
+        }
+        drop(deliveries);
+        let (context, started) = (JobContext { clients, positions, wake: Arc::default() }, Instant::now());
+        acknowledge::run(queue, sender.producer("job", InputKind::Rereadable(Arc::default())), &context)
+            .await;
+        assert_eq!(started.elapsed().as_secs(), 5);
     }
 }

@@ -6,11 +6,13 @@
 //!
 //! # Guarantees
 //! - Delivery is at least once. Lines that are sent again keep their timestamps, so Skald deduplicates them.
-//! - A file's position advances when all clients have finished with the batch, or when the batch is in the
-//!   disk spool. A client drops a batch after a permanent error or after its last retry.
+//! - A file's position advances when every client has sent, dropped or spooled the batch. A client drops only
+//!   what its server rejects as invalid, unless it is configured otherwise, or is down with a full spool while
+//!   another client works.
+//! - A failing client, tenant or stream does not delay the others: its batches go to a disk spool.
 //! - Rotated files are read to the end, even if they were compressed or copied and truncated.
-//! - During an outage the collector applies backpressure and stops reading files. It spools their lines only
-//!   if a file with unsent lines was rotated or deleted.
+//! - If all clients are down, the collector applies backpressure and stops reading files. It spools their lines
+//!   only if a file with unsent lines was rotated or deleted.
 //!
 //! The crate is not a library for pushing logs (see [`skald_push`]). Its only entry point is [`run`].
 //!

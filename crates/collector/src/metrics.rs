@@ -7,7 +7,9 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prometheus::{Encoder as _, HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry, TextEncoder};
+use prometheus::{
+    Encoder as _, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
+};
 use skald_model::Timestamp;
 use skald_runtime::MetricFactory;
 
@@ -54,6 +56,8 @@ pub(crate) struct ClientMetrics {
     pub(crate) mutated_bytes: IntCounterVec,
     pub(crate) mutated_entries: IntCounterVec,
     pub(crate) retries: IntCounterVec,
+    pub(crate) backlog_entries: IntGaugeVec,
+    pub(crate) spool_bytes: IntGaugeVec,
     pub(crate) request_duration: HistogramVec,
     /// The most recent error of each client, keyed by host.
     pub(crate) last_errors: Arc<Mutex<BTreeMap<String, LastError>>>,
@@ -115,6 +119,16 @@ impl Metrics {
                 )?,
                 mutated_entries: by_reason("promtail_mutated_entries_total", "Entries truncated.")?,
                 retries: by_tenant("promtail_batch_retries_total", "Batch retries.")?,
+                backlog_entries: factory.gauge_vec(
+                    "skald_collector_backlog_entries",
+                    "Unsent entries, in memory and in the spool.",
+                    &["host"],
+                )?,
+                spool_bytes: factory.gauge_vec(
+                    "skald_collector_spool_bytes",
+                    "Size of the client's spool.",
+                    &["host"],
+                )?,
                 last_errors: Arc::default(),
                 request_duration: factory.histogram_vec(
                     "promtail_request_duration_seconds",

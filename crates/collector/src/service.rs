@@ -5,11 +5,13 @@
 
 mod receivers;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skald_push::{InputKind, Sender};
 use skald_runtime::http::ServerMetrics;
 use skald_runtime::{CancellationToken, Tasks, blocking};
 use tokio::sync::Notify;
@@ -19,12 +21,12 @@ use crate::config::{Config, ScrapeConfig};
 use crate::discovery::Discovery;
 use crate::feed::{BatchConfig, Feed};
 use crate::files::{FileSource, Positions};
-use crate::job::{DeliverySpool, Job, JobContext};
+use crate::job::{Job, JobContext, Source};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline, RateLimiter};
 use crate::relabel::Relabeling;
-use crate::sources::spool::{Spool, SpoolReader, job_dir_name};
-use crate::sources::{Outbox, memory_channel, stdin};
+use crate::sources::spool::{self, ReceiverSpool};
+use crate::sources::{channel, stdin};
 use crate::targets::TargetRegistry;
 use receivers::Receivers;
 
@@ -60,8 +62,10 @@ pub(crate) struct ServicePlan {
 /// The running jobs and background tasks of one configuration.
 pub(crate) struct Service {
     tasks: Tasks,
-    /// Aborts the pushes in flight if draining times out.
-    abort: CancellationToken,
+    /// The sender's worker, which outlives the jobs.
+    sender_task: Tasks,
+    sender: Sender,
+    clients: Arc<Clients>,
     positions: Arc<Positions>,
     metrics: Metrics,
     pub(crate) registries: Vec<(String, Arc<TargetRegistry>)>,
@@ -115,20 +119,28 @@ impl ServicePlan {
             }
         }
         let positions = Positions::load(&self.config.positions, self.clients.is_dry_run())?;
-        let mut service = Service {
-            tasks: Tasks::new(),
-            abort: CancellationToken::new(),
-            positions: positions.clone(),
-            metrics: process.metrics.clone(),
-            registries: vec![],
-            has_receivers: false,
-        };
+        let spool_dir = (!self.clients.is_dry_run()).then(|| self.config.spool_dir());
+        let max_spool_bytes = self.config.spool.max_size.0 as u64;
+        let metrics = process.metrics.clone();
+        let mut service =
+            Service::new(self.clients, positions.clone(), metrics, spool_dir.clone(), max_spool_bytes)
+                .await?;
+        let receiver_dir = spool_dir.map(|dir| dir.join("receivers"));
+        let mut spooling_jobs = vec![];
         for (scrape, relabeling, feed) in self.jobs {
-            let started = service.start_job(&self.config, &self.clients, scrape, relabeling, feed, process);
-            let started = Box::pin(started).await;
-            if let Err(error) = started {
+            let spool_dir =
+                receiver_dir.as_ref().filter(|_| scrape.has_push_sources() && max_spool_bytes > 0);
+            let spool = spool_dir.and_then(|dir| ReceiverSpool::create(dir, &scrape, max_spool_bytes));
+            spooling_jobs.extend(spool.as_ref().map(|_| scrape.job_name.clone()));
+            let started = service.start_job(&self.config, scrape, relabeling, feed, spool, process);
+            if let Err(error) = Box::pin(started).await {
                 service.stop().await;
                 return Err(error);
+            }
+        }
+        for orphan in receiver_dir.iter().flat_map(|dir| spool::orphans(dir, &spooling_jobs)) {
+            if let Err(error) = service.drain_orphan(&orphan, &self.batch_config) {
+                tracing::error!(error, dir = %orphan.display(), "failed to send spooled lines of a removed job, keeping them");
             }
         }
         let period = self.config.positions.sync_period.0.max(Duration::from_millis(10));
@@ -153,52 +165,62 @@ impl ServicePlan {
             }
         };
         let wake = Arc::new(Notify::new());
-        let (outbox, inbox) = memory_channel(&wake);
-        let Outbox::Memory(sender, _) = outbox else { return Ok(()) };
-        let positions = Positions::in_memory();
-        let context = JobContext { clients, positions, wake: wake.clone(), abort: CancellationToken::new() };
-        let reader = async {
-            let read = blocking(move || stdin::send_lines(std::io::stdin().lock(), &labels, &sender)).await;
-            // The job may be idle after the last line. Wake it so that it sees EOF.
-            wake.notify_one();
-            read
-        };
-        let job = crate::job::run(Job { source: inbox, feed }, context, None, CancellationToken::new());
-        let (read, ()) = tokio::join!(reader, job);
+        let (outbox, inbox) = channel(&wake, None);
+        let metrics = Metrics::new().map_err(|e| e.to_string())?;
+        let service = Service::new(clients, Positions::in_memory(), metrics, None, 0).await?;
+        let runtime = tokio::runtime::Handle::current();
+        let send = move |batch| runtime.block_on(outbox.send(batch));
+        let reader = blocking(move || stdin::send_lines(std::io::stdin().lock(), &labels, send));
+        let producer = service.sender.producer("stdin", InputKind::Rereadable(Arc::default()));
+        let job = Job { source: inbox, feed };
+        let (read, ()) = tokio::join!(
+            reader,
+            crate::job::run(job, service.job_context(wake), producer, CancellationToken::new())
+        );
+        service.stop().await;
         read.map_err(|e| e.to_string())?.map_err(|e| format!("failed to read standard input: {e}"))
     }
 }
 
 impl Service {
+    /// Creates a service without jobs, and starts sending what earlier runs have spooled.
+    async fn new(
+        clients: Arc<Clients>,
+        positions: Arc<Positions>,
+        metrics: Metrics,
+        spool_dir: Option<PathBuf>,
+        max_spool_bytes: u64,
+    ) -> Result<Self, String> {
+        let destinations = clients.clone();
+        let opened = blocking(move || destinations.open_sender(spool_dir.as_deref(), max_spool_bytes));
+        let (sender, worker) = opened.await.map_err(|e| format!("failed to open the spool: {e}"))?;
+        let sender_task = Tasks::new();
+        sender_task.spawn("sender", async move |stop| match worker.run(stop).await {
+            Ok(unsent) if unsent.spooled > 0 => {
+                tracing::info!(entries = unsent.spooled, "spooled entries will be sent on the next start");
+            }
+            Ok(_) => {}
+            Err(error) => tracing::error!(%error, "sender failed, no further entries are sent"),
+        });
+        let (tasks, registries) = (Tasks::new(), vec![]);
+        Ok(Self { tasks, sender_task, sender, clients, positions, metrics, registries, has_receivers: false })
+    }
+
     async fn start_job(
         &mut self,
         config: &Config,
-        clients: &Arc<Clients>,
         scrape: ScrapeConfig,
         relabeling: Relabeling,
         feed: Feed,
+        spool: Option<Arc<ReceiverSpool>>,
         process: &ProcessContext,
     ) -> Result<(), String> {
         let name = scrape.job_name.clone();
         let wake = Arc::new(Notify::new());
-        let context = JobContext {
-            clients: clients.clone(),
-            positions: self.positions.clone(),
-            wake: wake.clone(),
-            abort: self.abort.clone(),
-        };
         if scrape.has_receivers() {
-            let outbox = match self.open_receiver_spool(config, clients, &scrape, &wake) {
-                Some((spool, reader)) => {
-                    self.spawn_job(&name, Job { source: reader, feed }, context, None);
-                    Outbox::Disk(spool)
-                }
-                None => {
-                    let (outbox, inbox) = memory_channel(&wake);
-                    self.spawn_job(&name, Job { source: inbox, feed }, context, None);
-                    outbox
-                }
-            };
+            let (outbox, inbox) = channel(&wake, spool);
+            let is_at_risk = inbox.is_at_risk.clone();
+            self.spawn_job(&name, Job { source: inbox, feed }, wake, is_at_risk);
             self.has_receivers = true;
             return Receivers { service: self, process, job_name: &name, relabeling, outbox }
                 .start(scrape)
@@ -207,76 +229,55 @@ impl Service {
         let registry = Arc::new(TargetRegistry::default());
         let files = process.metrics.files.clone();
         let files_at_risk = Arc::new(AtomicBool::new(false));
-        // The suffix separates the spools of jobs that have the same name.
-        let duplicate_index = self.registries.iter().filter(|(other, _)| *other == name).count();
-        let dir_name = format!("{}.{duplicate_index}", job_dir_name(&name));
-        let spool = self.open_delivery_spool(config, clients, &dir_name, files_at_risk.clone());
-        let source =
-            FileSource::new(&scrape, config, registry.clone(), self.positions.clone(), files, files_at_risk)?;
+        let source = FileSource::new(
+            &scrape,
+            config,
+            registry.clone(),
+            self.positions.clone(),
+            files,
+            files_at_risk.clone(),
+        )?;
         let active = process.metrics.targets_active.clone();
         let discovery = Discovery::new(&scrape, relabeling, &process.host_name, registry.clone(), active);
         let discovery = discovery.map_err(|e| format!("job {name:?}: {e}"))?;
         self.registries.push((name.clone(), registry));
-        self.spawn_job(&name, Job { source, feed }, context, spool);
+        self.spawn_job(&name, Job { source, feed }, wake.clone(), files_at_risk);
         self.tasks.spawn(format!("discovery for {name}"), move |stop| discovery.run(wake, stop));
         Ok(())
     }
 
-    /// Opens the disk spool for a job that only receives pushed lines. Such lines cannot be read again from
-    /// their source, so the spool holds them during an outage. Returns `None` if the job has no spool, in
-    /// which case it buffers lines in memory.
-    fn open_receiver_spool(
-        &self,
-        config: &Config,
-        clients: &Clients,
-        scrape: &ScrapeConfig,
-        wake: &Arc<Notify>,
-    ) -> Option<(Arc<Spool>, SpoolReader)> {
-        if clients.is_dry_run() || !scrape.has_only_push_sources() || config.spool.max_size.0 == 0 {
-            return None;
-        }
-        let dir = config.spool_dir();
-        let (max_bytes, positions) = (config.spool.max_size.0 as u64, self.positions.clone());
-        let opened = Spool::open(&dir, &scrape.job_name, max_bytes, positions, wake.clone());
-        let warn = |error: &std::io::Error| {
-            tracing::warn!(%error, dir = %dir.display(), "failed to open spool, buffering received lines in memory only");
-        };
-        opened.inspect_err(warn).ok()
+    /// Sends the lines that a renamed or removed job received, through the pipeline that the job had.
+    fn drain_orphan(&self, dir: &std::path::Path, batch_config: &Arc<BatchConfig>) -> Result<(), String> {
+        let (spool, job) = ReceiverSpool::open_orphan(dir)?;
+        let names = NameInterner::default();
+        let pipeline = Pipeline::compile(&job.pipeline_stages, &names, &self.metrics, false)?;
+        let feed = Feed::new(pipeline, names, batch_config.clone(), None, self.metrics.clone());
+        let wake = Arc::default();
+        let (_, inbox) = channel(&wake, Some(spool));
+        tracing::info!(job = job.job_name, "sending spooled lines of a removed job");
+        self.spawn_job(
+            &format!("{} (removed)", job.job_name),
+            Job { source: inbox, feed },
+            wake,
+            Arc::default(),
+        );
+        Ok(())
     }
 
-    /// Opens the disk spool for lines from files that are rotated or deleted during an outage.
-    fn open_delivery_spool(
-        &self,
-        config: &Config,
-        clients: &Clients,
-        dir_name: &str,
-        files_at_risk: Arc<AtomicBool>,
-    ) -> Option<DeliverySpool> {
-        if clients.is_dry_run() || config.spool.max_size.0 == 0 {
-            return None;
-        }
-        let dir = config.spool_dir().join(dir_name);
-        let opened = DeliverySpool::open(&dir, config.spool.max_size.0 as u64, clients.urls(), files_at_risk);
-        let warn = |error: &std::io::Error| {
-            tracing::warn!(%error, dir = %dir.display(), "failed to open spool, files deleted during an outage may lose lines");
-        };
-        opened.inspect_err(warn).ok()
+    /// Starts a job. Its source sets `is_at_risk` while unacknowledged lines might not be readable later.
+    fn spawn_job<S: Source>(&self, name: &str, job: Job<S>, wake: Arc<Notify>, is_at_risk: Arc<AtomicBool>) {
+        let (context, producer) =
+            (self.job_context(wake), self.sender.producer(name, InputKind::Rereadable(is_at_risk)));
+        self.tasks.spawn(format!("job {name}"), move |stop| crate::job::run(job, context, producer, stop));
     }
 
-    fn spawn_job<S: crate::job::Source>(
-        &self,
-        name: &str,
-        job: Job<S>,
-        context: JobContext,
-        spool: Option<DeliverySpool>,
-    ) {
-        let run = move |stop| crate::job::run(job, context, spool, stop);
-        self.tasks.spawn(format!("job {name}"), run);
+    fn job_context(&self, wake: Arc<Notify>) -> JobContext {
+        JobContext { clients: self.clients.clone(), positions: self.positions.clone(), wake }
     }
 
     /// Shuts down gracefully: stops all jobs, drains pending deliveries, and saves the positions.
     pub(crate) async fn stop(self) {
-        let Self { tasks, abort, positions, metrics, registries, .. } = self;
+        let Self { tasks, sender_task, positions, metrics, registries, .. } = self;
         // The extra time lets the jobs finish after their deliveries are aborted.
         let stopped = tasks.shutdown(DRAIN_TIMEOUT + Duration::from_secs(2));
         let mut stopped = std::pin::pin!(stopped);
@@ -284,10 +285,10 @@ impl Service {
             _ = &mut stopped => {}
             () = tokio::time::sleep(DRAIN_TIMEOUT) => {
                 tracing::warn!("drain timed out, aborting deliveries; their lines will be reread on the next start");
-                abort.cancel();
-                stopped.await;
+                tokio::join!(sender_task.shutdown(DRAIN_TIMEOUT), stopped);
             }
         }
+        sender_task.shutdown(DRAIN_TIMEOUT).await;
         registries
             .iter()
             .for_each(|(_, registry)| registry.close(&metrics.targets_active, &metrics.files.active));

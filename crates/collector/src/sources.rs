@@ -1,8 +1,8 @@
 //! Sources other than files: the push API, syslog, GELF, the systemd journal, Docker, Kubernetes events and
 //! standard input.
 //!
-//! A source sends [`LineBatch`]es to an [`Outbox`]. The job reads them from an in-memory [`Inbox`] or from
-//! the disk [`Spool`].
+//! A source sends [`LineBatch`]es to an [`Outbox`], and the job reads them from its [`Inbox`]. Lines that
+//! cannot be read again pass through a disk spool, and all others through memory.
 
 pub(crate) mod docker;
 pub(crate) mod gelf;
@@ -16,7 +16,8 @@ pub(crate) mod syslog;
 mod syslog_message;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use skald_model::Timestamp;
 use skald_runtime::{Clock as _, SystemClock};
@@ -27,7 +28,7 @@ pub(crate) use push_message::PushRequest;
 use crate::feed::{Checkpoint, Feed};
 use crate::job::{PollResult, Source};
 use crate::pipeline::{LabelSet, Origin};
-use spool::Spool;
+use spool::{ReceiverSpool, SpoolReader};
 
 /// Number of batches queued in memory before senders get backpressure.
 const CHANNEL_CAPACITY: usize = 64;
@@ -38,7 +39,13 @@ const MAX_LABEL_NAMES: usize = 100_000;
 /// The label set cache is cleared when it reaches this size.
 const MAX_CACHED_LABEL_SETS: usize = 10_000;
 
-const MAX_BATCHES_PER_POLL: usize = 16;
+const MAX_BATCHES_PER_POLL: usize = 64;
+
+/// Interval in nanoseconds at which acknowledged batches are released from the spool while no lines arrive.
+const RELEASE_INTERVAL: i64 = 100_000_000;
+
+/// Interval in nanoseconds at which an empty inbox is polled. This is only a fallback: the outbox wakes the job.
+const IDLE_INTERVAL: i64 = 3_600_000_000_000;
 
 /// Lines that share the same labels.
 #[derive(Clone, Debug, Default)]
@@ -53,10 +60,9 @@ pub(crate) struct LineBatch {
 /// The position of a batch within its source. The positions of a source never decrease.
 #[derive(Clone, Debug)]
 pub(crate) struct AckPosition {
-    /// Advances past `position` once this batch and all earlier ones are acknowledged.
+    /// Advances past `position` once this batch and all earlier ones are acknowledged. It also identifies the
+    /// source.
     pub(crate) checkpoint: Arc<Checkpoint>,
-    /// Identifies the source within its job. Must not be 0.
-    pub(crate) source_id: u32,
     pub(crate) position: u64,
 }
 
@@ -69,48 +75,68 @@ pub(crate) struct IncomingLine {
     pub(crate) metadata: Vec<(String, String)>,
 }
 
-/// The sending half of the queue between a source and its job.
+/// The sending half of the queue between a job's sources and the job. Every send wakes the job, and so does
+/// dropping an outbox.
 #[derive(Clone)]
-pub(crate) enum Outbox {
-    /// A bounded channel, and a handle that wakes the job.
-    Memory(mpsc::Sender<LineBatch>, Arc<Notify>),
-    /// A disk spool, whose contents survive a restart.
-    Disk(Arc<Spool>),
+pub(crate) struct Outbox {
+    sender: mpsc::Sender<LineBatch>,
+    spool: Option<Arc<ReceiverSpool>>,
+    /// Declared last, so that the job wakes up after `sender` is dropped.
+    wake: WakeOnDrop,
+}
+
+#[derive(Clone)]
+struct WakeOnDrop(Arc<Notify>);
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
 }
 
 impl Outbox {
-    /// Queues a batch, waiting while the queue is full (backpressure). Returns `false` if the job has stopped
-    /// or the spool write failed.
+    /// Queues a batch, waiting while the queue is full (backpressure). Returns `false` if the job has stopped.
     pub(crate) async fn send(&self, batch: LineBatch) -> bool {
-        match self {
-            Self::Memory(sender, wake) => {
-                let sent = sender.send(batch).await.is_ok();
-                wake.notify_one();
-                sent
-            }
-            Self::Disk(spool) => spool.push(batch, SystemClock.now()).await,
-        }
-    }
-
-    /// Drops this sender and wakes the job, so that it can detect a closed channel.
-    pub(crate) fn close(self) {
-        if let Self::Memory(sender, wake) = self {
-            drop(sender);
-            wake.notify_one();
-        }
+        let unspooled = match &self.spool {
+            _ if batch.lines.is_empty() => None,
+            // A source that tracks acknowledgments can read its lines again.
+            Some(spool) if batch.ack.is_none() => spool.push(batch, SystemClock.now()).await.err(),
+            _ => Some(batch),
+        };
+        let is_sent = match unspooled {
+            Some(batch) => self.sender.send(batch).await.is_ok(),
+            None => true,
+        };
+        self.wake.0.notify_one();
+        is_sent
     }
 }
 
-/// The receiving half of an in-memory queue.
+/// The receiving half of the queue, which is the job's [`Source`].
 pub(crate) struct Inbox {
     receiver: mpsc::Receiver<LineBatch>,
+    spool: Option<SpoolReader>,
+    /// Set once lines have arrived through memory. They may be gone from their source when an outage ends.
+    pub(crate) is_at_risk: Arc<AtomicBool>,
     label_sets: LabelSetCache,
+    /// The ID under which each source is registered with the feed, by the address of its checkpoint. The weak
+    /// reference prevents reuse of that address.
+    source_ids: HashMap<usize, (u32, Weak<Checkpoint>)>,
+    last_source_id: u32,
 }
 
-/// Creates a bounded in-memory queue. The job ends when all outboxes have been dropped.
-pub(crate) fn memory_channel(wake: &Arc<Notify>) -> (Outbox, Inbox) {
+/// Creates a bounded queue. The job ends when all outboxes have been dropped and all lines have been read.
+pub(crate) fn channel(wake: &Arc<Notify>, spool: Option<Arc<ReceiverSpool>>) -> (Outbox, Inbox) {
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    (Outbox::Memory(sender, wake.clone()), Inbox { receiver, label_sets: LabelSetCache::default() })
+    let inbox = Inbox {
+        receiver,
+        spool: spool.clone().map(SpoolReader::new),
+        is_at_risk: Arc::default(),
+        label_sets: LabelSetCache::default(),
+        source_ids: HashMap::new(),
+        last_source_id: 0,
+    };
+    (Outbox { sender, spool, wake: WakeOnDrop(wake.clone()) }, inbox)
 }
 
 /// Caches the feed's interned [`LabelSet`] for each list of label pairs.
@@ -139,12 +165,12 @@ impl LabelSetCache {
 }
 
 impl Inbox {
-    fn push_to_feed(&mut self, batch: LineBatch, feed: &mut Feed, now: Timestamp) {
-        let Some(labels) = self.label_sets.get_or_insert(batch.labels, feed) else { return };
+    /// Returns `false` if the batch was dropped.
+    fn push_to_feed(&mut self, batch: LineBatch, feed: &mut Feed, now: Timestamp) -> bool {
+        let Some(labels) = self.label_sets.get_or_insert(batch.labels, feed) else { return false };
         let mut origin = Origin::default();
-        if let Some(AckPosition { checkpoint, source_id, position }) = batch.ack {
-            feed.ensure_registered(source_id, &checkpoint);
-            origin = Origin { file: source_id, start: position };
+        if let Some(AckPosition { checkpoint, position }) = batch.ack {
+            origin = Origin { file: self.source_id(&checkpoint, feed), start: position };
         }
         for (index, line) in batch.lines.iter().enumerate() {
             // Only the last line advances the position past the batch.
@@ -152,22 +178,71 @@ impl Inbox {
             let mut writer = feed.line_writer(&line.text, &labels, now);
             writer.push_with_metadata(line.timestamp, &line.metadata, origin, next_position);
         }
+        true
+    }
+
+    /// Returns the feed's ID for the source that owns `checkpoint`, registering it if it is new.
+    fn source_id(&mut self, checkpoint: &Arc<Checkpoint>, feed: &mut Feed) -> u32 {
+        let address = Arc::as_ptr(checkpoint).addr();
+        if let Some((id, _)) = self.source_ids.get(&address) {
+            return *id;
+        }
+        // If only the feed refers to a checkpoint, its source has ended.
+        let ended = self.source_ids.extract_if(|_, (_, checkpoint)| checkpoint.strong_count() <= 1);
+        ended.for_each(|(_, (id, _))| feed.unregister_file(id));
+        // ID 0 is for lines without a source.
+        self.last_source_id = self.last_source_id.wrapping_add(1).max(1);
+        feed.register_file(self.last_source_id, checkpoint.clone());
+        self.source_ids.insert(address, (self.last_source_id, Arc::downgrade(checkpoint)));
+        self.last_source_id
+    }
+
+    /// Pushes one batch from memory into the feed.
+    fn read_memory(&mut self, feed: &mut Feed, now: Timestamp) -> Result<(), mpsc::error::TryRecvError> {
+        let batch = self.receiver.try_recv()?;
+        self.is_at_risk.store(true, Ordering::Relaxed);
+        self.push_to_feed(batch, feed, now);
+        Ok(())
+    }
+
+    /// Pushes one batch from the spool into the feed. Returns `false` if there is none.
+    fn read_spool(&mut self, feed: &mut Feed, now: Timestamp) -> bool {
+        let Some(batch) = self.spool.as_mut().and_then(SpoolReader::read) else { return false };
+        if !self.push_to_feed(batch, feed, now) {
+            self.spool.iter_mut().for_each(SpoolReader::discard_last);
+        }
+        true
     }
 }
 
 impl Source for Inbox {
     fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
+        self.spool.iter_mut().for_each(SpoolReader::release_acknowledged);
         for _ in 0..MAX_BATCHES_PER_POLL {
             if feed.is_full() || feed.throttled_until() > now {
                 return PollResult::More;
             }
-            match self.receiver.try_recv() {
-                Ok(batch) => self.push_to_feed(batch, feed, now),
-                // The outbox wakes the job, so the one-hour deadline is only a fallback.
-                Err(mpsc::error::TryRecvError::Empty) => return PollResult::Idle(now + 3_600_000_000_000),
-                Err(mpsc::error::TryRecvError::Disconnected) => return PollResult::End,
+            match (self.read_memory(feed, now), self.read_spool(feed, now)) {
+                (Ok(()), _) | (_, true) => {}
+                _ if self.spool.as_ref().is_some_and(SpoolReader::has_batches) => {
+                    return PollResult::Idle(now + RELEASE_INTERVAL);
+                }
+                (Err(mpsc::error::TryRecvError::Empty), _) => return PollResult::Idle(now + IDLE_INTERVAL),
+                (Err(mpsc::error::TryRecvError::Disconnected), _) => return PollResult::End,
             }
         }
         PollResult::More
     }
+
+    fn drain(&mut self, feed: &mut Feed, now: Timestamp) {
+        self.receiver.close();
+        while self.read_memory(feed, now).is_ok() {}
+    }
+
+    fn finish(&mut self) {
+        self.spool.iter_mut().for_each(SpoolReader::release_acknowledged);
+    }
 }
+
+#[cfg(test)]
+mod tests;

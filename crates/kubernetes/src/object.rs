@@ -30,6 +30,9 @@ pub struct Metadata {
     /// An opaque version that changes with every update.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
+    /// When the object was created, in RFC 3339 format.
+    #[serde(skip_serializing)]
+    pub creation_timestamp: Option<String>,
     /// The labels.
     #[serde(deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

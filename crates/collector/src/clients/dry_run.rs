@@ -1,9 +1,11 @@
 //! Output of `-dry-run`, which prints entries instead of sending them.
 
+use futures::future::BoxFuture;
+use http::HeaderMap;
 use skald_gotext::{Time, layout};
+use skald_push::{Destination, Event, Push, PushResponse};
 
 use crate::config::ClientConfig;
-use crate::feed::Delivery;
 use crate::sources::PushRequest;
 
 /// Maximum decompressed size of a printed batch.
@@ -18,25 +20,28 @@ pub(super) fn print_clients(configs: &[ClientConfig]) {
     }
 }
 
-/// Prints the timestamp, labels and line of each entry.
+/// A destination that prints the timestamp, labels and line of each entry.
+pub(super) struct Printer;
+
+impl Destination for Printer {
+    fn send<'a>(&'a self, push: &'a Push) -> BoxFuture<'a, PushResponse> {
+        match PushRequest::from_snappy(&push.batch.body, MAX_BATCH_BYTES) {
+            Ok(request) => print_entries(&request),
+            Err(error) => tracing::error!(error, "failed to decode batch for printing"),
+        }
+        Box::pin(async { PushResponse::new(204, &HeaderMap::new(), &[]) })
+    }
+
+    fn observe(&self, _event: Event<'_>) {}
+}
+
 #[expect(clippy::print_stdout, reason = "a dry run writes to standard output")]
-pub(super) fn print_entries(delivery: &Delivery) {
-    // Every client receives the same entries, so print only the first client's.
-    let Some(pushes) = delivery.pushes.first() else { return };
-    for push in pushes {
-        let request = match PushRequest::from_snappy(&push.batch.body, MAX_BATCH_BYTES) {
-            Ok(request) => request,
-            Err(error) => {
-                tracing::error!(error, "failed to decode batch for printing");
-                continue;
-            }
-        };
-        for stream in &request.streams {
-            for entry in &stream.entries {
-                let time = Time::from_nanos(i128::from(entry.timestamp()));
-                let time = layout::format(&time, "2006-01-02T15:04:05.999999999-0700");
-                println!("{time}\t{}\t{}", stream.labels, String::from_utf8_lossy(&entry.line));
-            }
+fn print_entries(request: &PushRequest) {
+    for stream in &request.streams {
+        for entry in &stream.entries {
+            let time = Time::from_nanos(i128::from(entry.timestamp()));
+            let time = layout::format(&time, "2006-01-02T15:04:05.999999999-0700");
+            println!("{time}\t{}\t{}", stream.labels, String::from_utf8_lossy(&entry.line));
         }
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skald_push::settings::tls_versions;
+use url::Url;
 
 use super::http::with_http;
 use super::values::Period;
@@ -29,11 +31,28 @@ with_http! {
     }
 }
 
+impl ClientConfig {
+    /// Checks the settings without reading any file. Returns the URL, or `None` if it is not set.
+    pub(crate) fn validate(&self) -> Result<Option<Url>, String> {
+        self.http().credentials().validate()?;
+        tls_versions(&self.tls_config.min_version, &self.tls_config.max_version)?;
+        if self.url.is_empty() {
+            return Ok(None);
+        }
+        let url: Url = self.url.parse().map_err(|e| format!("invalid client URL {}: {e}", self.url))?;
+        if !matches!(url.scheme(), "http" | "https") {
+            return Err(format!("invalid client URL {}: expected http:// or https://", self.url));
+        }
+        Ok(Some(url))
+    }
+}
+
 /// Exponential backoff between retries of a push.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct BackoffConfig {
     pub(crate) min_period: Period,
+    /// The default is far below Promtail's 5 minutes, so that sending resumes promptly after an outage.
     pub(crate) max_period: Period,
     /// The maximum attempts per batch. The default, 0, retries forever while backpressure pauses reading.
     pub(crate) max_retries: u32,
@@ -41,6 +60,26 @@ pub(crate) struct BackoffConfig {
 
 impl Default for BackoffConfig {
     fn default() -> Self {
-        Self { min_period: Period::millis(500), max_period: Period::seconds(300), max_retries: 0 }
+        Self { min_period: Period::millis(500), max_period: Period::seconds(5), max_retries: 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_bad_url_and_conflicting_credentials() {
+        for (yaml, expected) in [
+            ("url: 'http://bad host:xx/'", "invalid client URL"),
+            ("url: 'localhost:3100/push'", "expected http://"),
+            ("{bearer_token: a, bearer_token_file: /b}", "bearer_token & bearer_token_file"),
+            ("basic_auth: {password: a, password_file: /b}", "password & password_file"),
+            ("{bearer_token: a, basic_auth: {username: b}}", "at most one of basic_auth"),
+            ("tls_config: {min_version: SSL3}", "unknown TLS version"),
+        ] {
+            let error = serde_yaml_ng::from_str::<ClientConfig>(yaml).unwrap().validate().unwrap_err();
+            assert!(error.contains(expected), "{yaml}: {error}");
+        }
     }
 }

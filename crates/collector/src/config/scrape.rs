@@ -108,13 +108,9 @@ impl ScrapeConfig {
             || self.gelf.is_some()
     }
 
-    /// Returns `true` if the job has a push-based receiver (push API, syslog or GELF) and no pull-based one.
-    /// Pushed lines cannot be read again from their source, so such a job needs a spool: a buffer on disk
-    /// that holds the lines until they are sent.
-    pub(crate) fn has_only_push_sources(&self) -> bool {
-        let has_pull_source =
-            !self.docker_sd_configs.is_empty() || self.kubernetes_events.is_some() || self.journal.is_some();
-        !has_pull_source && (self.loki_push_api.is_some() || self.syslog.is_some() || self.gelf.is_some())
+    /// Returns `true` if the job receives lines that cannot be read again, and therefore spools them.
+    pub(crate) fn has_push_sources(&self) -> bool {
+        self.loki_push_api.is_some() || self.syslog.is_some() || self.gelf.is_some()
     }
 
     /// Returns the configured but unsupported sources and service discoveries, each with an alternative.
@@ -232,7 +228,7 @@ pub(crate) struct SyslogTls {
     pub(crate) ca_file: PathBuf,
     server_name: String,
     insecure_skip_verify: bool,
-    min_version: String,
+    pub(crate) min_version: String,
 }
 
 /// A systemd journal source.

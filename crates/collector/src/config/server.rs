@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_yaml_ng::Value;
-use skald_runtime::tls::ServerTlsConfig;
+use skald_runtime::tls::{MinVersion, ServerTlsConfig};
 
 use super::values::Period;
 
@@ -28,6 +28,7 @@ macro_rules! server_config {
             pub(crate) enable_runtime_reload: bool,
             #[serde(skip_serializing_if = "Option::is_none")]
             pub(crate) http_tls_config: Option<ServerTlsConfig>,
+            pub(crate) tls_min_version: MinVersion,
             $(#[serde(skip_serializing_if = "Option::is_none")] $unused: Option<Box<Value>>,)*
         }
 
@@ -45,6 +46,7 @@ macro_rules! server_config {
                     health_check_target: None,
                     enable_runtime_reload: false,
                     http_tls_config: None,
+                    tls_min_version: MinVersion::default(),
                     $($unused: None,)*
                 }
             }
@@ -56,7 +58,7 @@ server_config! {
     external_url profiling_enabled http_listen_network http_listen_conn_limit http_server_read_timeout
     http_server_read_header_timeout http_server_write_timeout http_server_idle_timeout http_log_closed_connections_without_response_enabled
     grpc_listen_network grpc_listen_address grpc_listen_port grpc_listen_conn_limit grpc_tls_config tls_cipher_suites
-    tls_min_version grpc_server_max_recv_msg_size grpc_server_max_send_msg_size grpc_server_max_concurrent_streams
+    grpc_server_max_recv_msg_size grpc_server_max_send_msg_size grpc_server_max_concurrent_streams
     grpc_server_max_connection_idle grpc_server_max_connection_age grpc_server_max_connection_age_grace
     grpc_server_keepalive_time grpc_server_keepalive_timeout grpc_server_min_time_between_pings
     grpc_server_ping_without_stream_allowed grpc_server_num_workers log_source_ips_enabled log_source_ips_full

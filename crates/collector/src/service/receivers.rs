@@ -70,8 +70,11 @@ impl Receivers<'_> {
     async fn start_push(&self, api: PushApi) -> Result<(), String> {
         let (address, port) = (api.server.http_listen_address.clone(), api.server.http_listen_port);
         let server = Server::bind("http", &address, port, "loki_push_api.server.http_listen_port").await;
-        let tls =
-            load_server_tls("loki_push_api.server.http_tls_config", api.server.http_tls_config.as_ref());
+        let tls = load_server_tls(
+            "loki_push_api.server.http_tls_config",
+            api.server.http_tls_config.as_ref(),
+            api.server.tls_min_version,
+        );
         let server = server.map_err(|e| self.job_error(&e.to_string()))?.with_tls(tls?);
         let push = PushServer::new(api, self.relabeling.clone(), self.outbox.clone());
         let (router, metrics) = (push.router(), self.process.server_metrics.clone());

@@ -16,7 +16,7 @@ use skald_kubernetes::test_server::TestServer;
 
 use super::*;
 use crate::config::Overrides;
-use crate::sources::PushRequest;
+use crate::sources::{IncomingLine, LineBatch, PushRequest};
 
 /// The stream labels and line of each received entry.
 type Received = Arc<Mutex<Vec<(String, String)>>>;
@@ -68,8 +68,14 @@ async fn start_push_server_with_outage(outage: Arc<Outage>) -> (String, Received
 
 /// Starts a collector on the node `one`.
 async fn start(base_dir: &Path, url: &str, jobs: &str) -> Service {
+    start_with_clients(base_dir, &[url], jobs).await
+}
+
+async fn start_with_clients(base_dir: &Path, urls: &[&str], jobs: &str) -> Service {
+    let clients: Vec<_> = urls.iter().map(|url| json!({"url": url, "batchwait": "50ms"})).collect();
+    let clients = Value::from(clients);
     let yaml = format!(
-        "{{positions: {{filename: {0}/positions.yaml}}, clients: [{{url: '{url}', batchwait: 50ms}}], scrape_configs: {jobs}}}",
+        "{{positions: {{filename: {0}/positions.yaml}}, clients: {clients}, scrape_configs: {jobs}}}",
         base_dir.display()
     );
     let config = Config::parse(&yaml, &Overrides::default()).unwrap();
@@ -78,7 +84,7 @@ async fn start(base_dir: &Path, url: &str, jobs: &str) -> Service {
     let plan = ServicePlan::new(config, clients, &metrics, RunOptions::default()).unwrap();
     let server_metrics = ServerMetrics::new(&Registry::new()).unwrap();
     let process = ProcessContext { metrics, server_metrics, host_name: "one".into() };
-    plan.start(&process).await.unwrap()
+    Box::pin(plan.start(&process)).await.unwrap()
 }
 
 async fn wait_for(received: &Received, lines: usize) {
@@ -174,10 +180,10 @@ async fn delivers_all_lines_of_short_lived_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spools_file_deleted_during_outage() {
+async fn spooled_batches_survive_new_url_and_removed_job() {
     let dir = tempfile::tempdir().unwrap();
     let outage = Outage::start(StatusCode::SERVICE_UNAVAILABLE, "");
-    let (url, received) = start_push_server_with_outage(outage.clone()).await;
+    let (url, _) = start_push_server_with_outage(outage.clone()).await;
     let log = dir.path().join("logs/a.log");
     append(&log, "one\n");
     let path = dir.path().join("logs/*.log");
@@ -185,26 +191,68 @@ async fn spools_file_deleted_during_outage() {
     let service = start(dir.path(), &url, &jobs).await;
     assert!(wait_until(|| outage.has_rejected.load(Ordering::Relaxed)).await);
     fs::remove_file(&log).unwrap();
-    let spool_file = dir.path().join("positions.yaml.spool/a.0/0000000001");
-    assert!(wait_until(|| spool_file.exists()).await);
+    assert!(wait_until(|| has_spooled_batches(dir.path())).await);
     service.stop().await;
 
-    outage.end();
-    let service = start(dir.path(), &url, &jobs).await;
+    let (url, received) = start_push_server().await;
+    let service = start(dir.path(), &url, "[]").await;
     wait_for(&received, 1).await;
-    assert!(wait_until(|| !spool_file.exists()).await);
+    assert!(wait_until(|| !has_spooled_batches(dir.path())).await);
     service.stop().await;
     assert_eq!(received.lock().as_slice(), [(format!("{{filename=\"{}\"}}", log.display()), "one".into())]);
 }
 
+fn has_spooled_batches(base_dir: &Path) -> bool {
+    let mut dirs = fs::read_dir(base_dir.join("positions.yaml.spool/clients")).unwrap();
+    dirs.any(|dir| skald_push::Spool::exists(&dir.unwrap().path()))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_client_does_not_block_other_and_catches_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let outage = Outage::start(StatusCode::BAD_GATEWAY, "");
+    let (dead_url, late) = start_push_server_with_outage(outage.clone()).await;
+    let (url, received) = start_push_server().await;
+    let log = dir.path().join("a.log");
+    append(&log, "");
+    let jobs = format!("[{{job_name: a, static_configs: [{{labels: {{__path__: '{}'}}}}]}}]", log.display());
+    let service = start_with_clients(dir.path(), &[&dead_url, &url], &jobs).await;
+    for count in 1..=8 {
+        append(&log, &format!("line {count}\n"));
+        wait_for(&received, count).await;
+    }
+    outage.end();
+    wait_for(&late, 8).await;
+    service.stop().await;
+    assert_eq!(*late.lock(), *received.lock());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sends_received_lines_of_removed_job_through_its_pipeline() {
+    let dir = tempfile::tempdir().unwrap();
+    let job = "{job_name: old, pipeline_stages: [{replace: {expression: '(secret)', replace: '***'}}]}";
+    let root = dir.path().join("positions.yaml.spool/receivers");
+    let spool = ReceiverSpool::create(&root, &serde_yaml_ng::from_str(job).unwrap(), 1 << 20);
+    let lines = vec![IncomingLine { text: b"a secret".into(), ..IncomingLine::default() }];
+    let batch = LineBatch { labels: vec![("a".into(), "b".into())], lines, ack: None };
+    channel(&Arc::default(), spool).0.send(batch).await;
+
+    let (url, received) = start_push_server().await;
+    let service = start(dir.path(), &url, "[]").await;
+    wait_for(&received, 1).await;
+    assert!(wait_until(|| spool::orphans(&root, &[]).is_empty()).await);
+    service.stop().await;
+    assert_eq!(received.lock().as_slice(), [(r#"{a="b"}"#.into(), "a ***".into())]);
+}
+
 /// The server rejects the line `one` and then recovers. The line still arrives if the collector retries the
-/// error. A 401 or 404 may be temporary, but `no org id` means that the batch itself lacks a tenant.
+/// error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drops_batch_only_on_permanent_error() {
     for (status, body, expected) in [
         (StatusCode::UNAUTHORIZED, "Authorization Required", &["one", "two"][..]),
         (StatusCode::NOT_FOUND, "", &["one", "two"]),
-        (StatusCode::UNAUTHORIZED, "no org id", &["two"]),
+        (StatusCode::UNAUTHORIZED, "no org id", &["one", "two"]),
         (StatusCode::BAD_REQUEST, "entry too old", &["two"]),
     ] {
         let dir = tempfile::tempdir().unwrap();

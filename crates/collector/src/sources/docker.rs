@@ -72,16 +72,14 @@ impl DockerSource {
         let source = Arc::new(self);
         let mut readers = JoinSet::new();
         let mut tailed_ids = HashSet::new();
-        let mut last_source_id = 0;
         loop {
             match source.list_containers().await {
                 Ok(containers) => {
                     for (id, labels) in containers {
                         if tailed_ids.len() < MAX_CONTAINERS && tailed_ids.insert(id.clone()) {
-                            last_source_id += 1;
-                            let (source, source_id) = (source.clone(), last_source_id);
+                            let source = source.clone();
                             readers.spawn(async move {
-                                source.tail_container(&id, labels, source_id).await;
+                                source.tail_container(&id, labels).await;
                                 id
                             });
                         }
@@ -131,25 +129,20 @@ impl DockerSource {
     }
 
     /// Forwards a container's lines until its log stream ends.
-    async fn tail_container(&self, id: &str, discovered: TargetLabels, source_id: u32) {
+    async fn tail_container(&self, id: &str, discovered: TargetLabels) {
         let streams = ["stdout", "stderr"].map(|stream| self.stream_labels(&discovered, stream));
         if streams.iter().all(Option::is_none) {
             // Dropped by relabeling. Stay pending, so that the container is not picked up again.
             return std::future::pending().await;
         }
         tracing::info!(container = id, "tailing container logs");
-        if let Err(error) = self.read_logs(id, &streams, source_id).await {
+        if let Err(error) = self.read_logs(id, &streams).await {
             tracing::warn!(container = id, %error, "failed to read container logs");
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn read_logs(
-        &self,
-        id: &str,
-        streams: &[Option<Vec<(String, String)>>; 2],
-        source_id: u32,
-    ) -> Result<(), Error> {
+    async fn read_logs(&self, id: &str, streams: &[Option<Vec<(String, String)>>; 2]) -> Result<(), Error> {
         let details: containers::Details = self.get(&format!("/containers/{id}/json"), &[]).await?;
         // The cursor has the same key and format as in Promtail, which stores whole seconds. Resuming
         // therefore repeats the lines of the last second. They keep their timestamps, so Skald deduplicates
@@ -184,7 +177,7 @@ impl DockerSource {
                 last_timestamp = last_timestamp.max(timestamp.unwrap_or_default().unsigned_abs());
                 self.metrics.docker_entries.inc();
                 let line = IncomingLine { timestamp, text, metadata: vec![] };
-                let ack = AckPosition { checkpoint: checkpoint.clone(), source_id, position: last_timestamp };
+                let ack = AckPosition { checkpoint: checkpoint.clone(), position: last_timestamp };
                 let batch = LineBatch { labels: labels.clone(), lines: vec![line], ack: Some(ack) };
                 self.outbox.send(batch).await;
             }

@@ -133,7 +133,7 @@ impl JournalSource {
 
     /// Waits for in-flight entries to be delivered, then commits the final cursor.
     async fn drain(mut self, outbox: Outbox) {
-        outbox.close();
+        drop(outbox);
         let delivered = async {
             // The job holds a reference to the checkpoint while any entry is in flight.
             while Arc::strong_count(&self.checkpoint) > 1 {
@@ -297,12 +297,7 @@ impl JournalSource {
         Some(LineBatch {
             labels,
             lines: vec![IncomingLine { timestamp, text: text.into_bytes(), metadata: vec![] }],
-            ack: Some(AckPosition {
-                checkpoint: self.checkpoint.clone(),
-                // A job has at most one journal source.
-                source_id: 1,
-                position: self.last_batch_id,
-            }),
+            ack: Some(AckPosition { checkpoint: self.checkpoint.clone(), position: self.last_batch_id }),
         })
     }
 

@@ -42,10 +42,6 @@ const MAX_CACHED_PODS: usize = 10_000;
 /// The watermark of container exits is saved after this long without a pod change.
 const WATERMARK_SAVE_DELAY: Duration = Duration::from_secs(5);
 
-/// Source IDs for [`AckPosition`].
-const EXITS_SOURCE_ID: u32 = 1;
-const EVENTS_SOURCE_ID: u32 = 2;
-
 /// Watches the cluster's events and the pods on this node.
 pub(crate) struct EventSource {
     client: Client,
@@ -94,7 +90,7 @@ impl EventSource {
         let now = SystemClock.now();
         let watermark = self.positions.cursor(&self.cursor_key).and_then(|text| text.parse::<i64>().ok());
         let since = watermark.map_or(now - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
-        let mut emitter = Emitter::new(EXITS_SOURCE_ID, since);
+        let mut emitter = Emitter::new(since);
         let fields = format!("spec.nodeName={}", self.node);
         let selection = Selection { fields, ..Selection::new("v1", "pods") };
         let mut watch: Watch<Pod> = Watch::new(self.client.clone(), &selection);
@@ -164,7 +160,7 @@ impl EventSource {
             tracing::info!(lease = elector.lease_name, "elected leader for collecting Kubernetes events");
             let since = watermark
                 .map_or(SystemClock.now() - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
-            let mut emitter = Emitter::new(EVENTS_SOURCE_ID, since);
+            let mut emitter = Emitter::new(since);
             let checkpoint = emitter.checkpoint.clone();
             let current_watermark = || read_watermark(&checkpoint).or(watermark);
             tokio::select! {
@@ -194,10 +190,13 @@ impl EventSource {
                 // Kubernetes deletes events after an hour. The deletion is not worth reporting.
                 Change::Deleted(_) => continue,
             };
-            events.sort_by_cached_key(lines::event_timestamp);
+            let now = SystemClock.now();
+            events.sort_by_cached_key(|event| lines::event_timestamp(event, now));
             for event in &events {
-                let timestamp = lines::event_timestamp(event).filter(|time| *time >= emitter.since);
-                let Some(timestamp) = timestamp else { continue };
+                let timestamp = lines::event_timestamp(event, now);
+                if timestamp < emitter.since {
+                    continue;
+                }
                 let labels = self.event_labels(event, &mut pod_cache).await;
                 emitter.emit(&self.outbox, labels, timestamp, lines::format_event(event)).await;
             }
@@ -276,7 +275,6 @@ fn default_relabel_configs() -> Vec<RelabelConfig> {
 
 /// Sends lines and tracks the watermark up to which they are acknowledged.
 struct Emitter {
-    source_id: u32,
     /// Holds the watermark as its position; 0 until the first acknowledgement.
     checkpoint: Arc<Checkpoint>,
     /// Earlier entries are skipped, because they were already sent or are too old.
@@ -286,8 +284,8 @@ struct Emitter {
 }
 
 impl Emitter {
-    fn new(source_id: u32, since: Timestamp) -> Self {
-        Self { source_id, checkpoint: Checkpoint::new(0), since, max_timestamp: 0 }
+    fn new(since: Timestamp) -> Self {
+        Self { checkpoint: Checkpoint::new(0), since, max_timestamp: 0 }
     }
 
     async fn emit(
@@ -302,8 +300,7 @@ impl Emitter {
             return;
         }
         self.max_timestamp = self.max_timestamp.max(timestamp.unsigned_abs());
-        let (checkpoint, source_id) = (self.checkpoint.clone(), self.source_id);
-        let ack = AckPosition { checkpoint, source_id, position: self.max_timestamp };
+        let ack = AckPosition { checkpoint: self.checkpoint.clone(), position: self.max_timestamp };
         let line = IncomingLine { timestamp: Some(timestamp), text: line.into_bytes(), metadata: vec![] };
         outbox.send(LineBatch { labels, lines: vec![line], ack: Some(ack) }).await;
     }

@@ -95,17 +95,17 @@ pub(super) struct SpooledBatch {
 }
 
 impl SpooledBatch {
-    /// Lines without a timestamp get `now`.
+    /// Lines without a timestamp get `now` plus their index in nanoseconds, so that equal lines stay distinct.
     pub(super) fn new(batch: LineBatch, now: Timestamp) -> Self {
-        let to_entry = |line: IncomingLine| {
-            let time = line.timestamp.unwrap_or(now);
+        let to_entry = |(line, arrival): (IncomingLine, Timestamp)| {
+            let time = line.timestamp.unwrap_or(arrival);
             let (seconds, nanos) = (time.div_euclid(1_000_000_000), time.rem_euclid(1_000_000_000) as i32);
             let metadata = line.metadata.into_iter().map(PushLabel::from).collect();
             PushEntry { time: Some(PushTimestamp { seconds, nanos }), line: line.text, metadata }
         };
         Self {
             labels: batch.labels.into_iter().map(PushLabel::from).collect(),
-            entries: batch.lines.into_iter().map(to_entry).collect(),
+            entries: batch.lines.into_iter().zip(now..).map(to_entry).collect(),
         }
     }
 

@@ -2,18 +2,16 @@
 
 use std::io::{BufRead as _, BufReader, Read};
 
-use tokio::sync::mpsc;
-
 use super::{IncomingLine, LineBatch};
 
 /// A batch is sent once it reaches this size. Longer lines are split.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Sends the lines of `input` until EOF. Strips line endings and skips empty lines.
+/// Sends the lines of `input` until EOF or until `send` fails. Strips line endings and skips empty lines.
 pub(crate) fn send_lines(
     input: impl Read,
     labels: &[(String, String)],
-    sender: &mpsc::Sender<LineBatch>,
+    mut send: impl FnMut(LineBatch) -> bool,
 ) -> std::io::Result<()> {
     let mut input = BufReader::with_capacity(64 << 10, input);
     loop {
@@ -25,7 +23,7 @@ pub(crate) fn send_lines(
             let read = (&mut input).take(MAX_BATCH_BYTES as u64).read_until(b'\n', &mut text)?;
             if read == 0 {
                 if !batch.lines.is_empty() {
-                    let _ = sender.blocking_send(batch);
+                    send(batch);
                 }
                 return Ok(());
             }
@@ -43,7 +41,7 @@ pub(crate) fn send_lines(
                 break;
             }
         }
-        if !batch.lines.is_empty() && sender.blocking_send(batch).is_err() {
+        if !batch.lines.is_empty() && !send(batch) {
             return Ok(());
         }
     }

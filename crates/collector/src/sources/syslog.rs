@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_runtime::tls::{ClientAuth, ServerTls, ServerTlsConfig};
+use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -55,7 +55,10 @@ impl Socket {
                 ClientAuth::RequireAndVerifyClientCert
             },
         });
-        let tls = load_server_tls("syslog.tls_config", Some(&tls))?.map(Arc::new);
+        let min_version = config.tls_config.as_ref().map_or("", |tls| &tls.min_version);
+        skald_push::settings::tls_versions(min_version, "")?;
+        let min_version = if min_version == "TLS13" { MinVersion::Tls13 } else { MinVersion::Tls12 };
+        let tls = load_server_tls("syslog.tls_config", Some(&tls), min_version)?.map(Arc::new);
         let error = |e: std::io::Error| format!("error setting up syslog target on {address}: {e}");
         match config.listen_protocol.as_str() {
             "tcp" => {

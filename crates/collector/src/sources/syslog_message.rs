@@ -124,22 +124,12 @@ fn parse_structured_data<'t>(
     Some(text)
 }
 
-/// Parses an RFC 3164 message. Its timestamp has no year or time zone, so it is assumed to be in UTC and in
-/// the current year, or in the previous one if that would put it in the future.
+/// Parses an RFC 3164 message. Its timestamp has no year or time zone, so it is assumed to be in UTC.
 pub(super) fn parse_rfc3164(text: &str, now: Timestamp) -> Option<SyslogMessage> {
     let (mut message, mut rest) = parse_priority(text)?;
     // The timestamp has a fixed width: `Mmm dd hh:mm:ss`.
     if let Some(time) = rest.get(..15) {
-        let year =
-            |nanos: Timestamp| layout::format(&skald_gotext::Time::from_nanos(i128::from(nanos)), "2006");
-        let parse_in_year = |year: &str| {
-            let time = layout::parse("2006 Jan _2 15:04:05", &format!("{year} {time}"), Tz::UTC)?;
-            Timestamp::try_from(time.unix_nanos()).ok()
-        };
-        const NANOS_PER_DAY: i64 = 86_400_000_000_000;
-        let this_year = parse_in_year(&year(now)).filter(|time| *time <= now + NANOS_PER_DAY);
-        // Going back 300 days reaches the previous year from January until late October.
-        message.timestamp = this_year.or_else(|| parse_in_year(&year(now - 300 * NANOS_PER_DAY)));
+        message.timestamp = parse_time_without_year(time, now);
         if message.timestamp.is_some() {
             rest = rest[15..].trim_start_matches(' ');
             let (host, after) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -161,6 +151,18 @@ pub(super) fn parse_rfc3164(text: &str, now: Timestamp) -> Option<SyslogMessage>
     Some(message)
 }
 
+/// Returns the latest time that matches `Mmm dd hh:mm:ss` and is at most a day ahead. That allows for the
+/// sender's time zone, which on New Year's Eve may already be in the next year.
+fn parse_time_without_year(text: &str, now: Timestamp) -> Option<Timestamp> {
+    let latest = now + 86_400 * skald_model::time::SECOND;
+    let year: i32 =
+        layout::format(&skald_gotext::Time::from_nanos(i128::from(latest)), "2006").parse().ok()?;
+    [year, year - 1].into_iter().find_map(|year| {
+        let time = layout::parse("2006 Jan _2 15:04:05", &format!("{year} {text}"), Tz::UTC)?;
+        Timestamp::try_from(time.unix_nanos()).ok().filter(|time| *time <= latest)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,6 +178,20 @@ mod tests {
         assert_eq!(parse_rfc5424("<191>1 - - - - - - third").unwrap().text, "third");
         for garbage in ["", "<", "<1>", "<999>1 - - - - - - x", "<13>1 - - - - - [a x=", "hello"] {
             assert_eq!(parse_rfc5424(garbage), None, "{garbage}");
+        }
+    }
+
+    #[test]
+    fn infers_year_in_every_season() {
+        for (now, text, expected) in [
+            ("2024-11-15T00:00:00Z", "Dec  1 10:00:00", "2023-12-01T10:00:00Z"),
+            ("2024-11-15T00:00:00Z", "Nov 15 10:00:00", "2024-11-15T10:00:00Z"),
+            ("2024-12-31T23:00:00Z", "Jan  1 01:00:00", "2025-01-01T01:00:00Z"),
+            ("2024-12-31T23:00:00Z", "Dec 31 22:00:00", "2024-12-31T22:00:00Z"),
+            ("2025-03-01T00:00:00Z", "Feb 29 10:00:00", "2024-02-29T10:00:00Z"),
+        ] {
+            let time = |text: &str| rfc3339::parse(text.as_bytes());
+            assert_eq!(parse_time_without_year(text, time(now).unwrap()), time(expected), "{now} {text}");
         }
     }
 

@@ -52,11 +52,13 @@ fn format_exit(pod: &str, container: &str, termination: &Termination) -> String 
     line
 }
 
-/// Returns the time of an event's most recent occurrence.
-pub(super) fn event_timestamp(event: &Event) -> Option<Timestamp> {
+/// Returns the time of an event's most recent occurrence. All such fields are optional, so this falls back to
+/// the creation of the object, and then to `now`.
+pub(super) fn event_timestamp(event: &Event, now: Timestamp) -> Timestamp {
     let times =
         [&event.series.last_observed_time, &event.last_timestamp, &event.event_time, &event.first_timestamp];
-    times.into_iter().find_map(|time| rfc3339::parse(time.as_bytes()))
+    let mut times = times.into_iter().chain(&event.metadata.creation_timestamp);
+    times.find_map(|time| rfc3339::parse(time.as_bytes())).unwrap_or(now)
 }
 
 /// Formats an event as a logfmt line.
@@ -143,12 +145,20 @@ mod tests {
     }
 
     #[test]
+    fn event_without_times_gets_creation_time_or_now() {
+        let created =
+            json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:03Z"}, "lastTimestamp": null});
+        assert_eq!(event_timestamp(&serde_json::from_value(created).unwrap(), 7), 3_000_000_000);
+        assert_eq!(event_timestamp(&Event::default(), 7), 7);
+    }
+
+    #[test]
     fn formats_legacy_and_modern_events() {
         let legacy_event: Event = serde_json::from_value(json!({"type": "Warning", "reason": "BackOff", "message": "a \"b\"",
             "count": 3, "lastTimestamp": "1970-01-01T00:00:01Z", "eventTime": null, "source": {"component": "kubelet"},
             "involvedObject": {"kind": "Pod", "name": "p", "namespace": "n", "fieldPath": "spec.containers{main}"}}))
         .unwrap();
-        assert_eq!(event_timestamp(&legacy_event), Some(1_000_000_000));
+        assert_eq!(event_timestamp(&legacy_event, 0), 1_000_000_000);
         let line = r#"level=warn msg="a \"b\"" reason=BackOff kind=Pod name=p component=kubelet count=3"#;
         assert_eq!(format_event(&legacy_event), line);
         assert_eq!(event_labels(&legacy_event)["__meta_kubernetes_pod_container_name"], "main");
@@ -156,7 +166,7 @@ mod tests {
             json!({"eventTime": "1970-01-01T00:00:02.000000Z", "reportingComponent": "scheduler", "series": null}),
         )
         .unwrap();
-        assert_eq!(event_timestamp(&modern_event), Some(2_000_000_000));
+        assert_eq!(event_timestamp(&modern_event, 0), 2_000_000_000);
         assert_eq!(format_event(&modern_event), "level=info component=scheduler");
     }
 }

@@ -1,0 +1,103 @@
+//! Submits a job's deliveries to the clients, and acknowledges them in order.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use skald_push::{Producer, Receipt};
+use skald_runtime::blocking;
+use tokio::sync::mpsc;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::time::Instant;
+
+use super::JobContext;
+use crate::feed::Delivery;
+
+/// How long deliveries wait when positions can no longer be saved. Later ones do not wait again.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Delay between attempts to save positions.
+const SAVE_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Runs until `queue` is closed and all its deliveries are acknowledged, or until the clients stop.
+pub(super) async fn run(queue: mpsc::Receiver<Delivery>, producer: Producer, context: &JobContext) {
+    let submitter = Submitter { queue, producer, context, save_deadline: None };
+    // As a stream, a submission keeps its state while receipts are handled.
+    let submitted =
+        futures::stream::unfold(submitter, async |mut submitter| Some((submitter.next().await?, submitter)));
+    let mut submitted = pin!(submitted.fuse());
+    let mut pending: VecDeque<(Receipt, Delivery)> = VecDeque::new();
+    loop {
+        let has_pending = !pending.is_empty();
+        tokio::select! {
+            biased;
+            result = async { (&mut pending[0].0).await }, if has_pending => {
+                // No later delivery may be acknowledged while this one is not.
+                let Some((_, delivery)) = pending.pop_front().filter(|_| result.is_ok()) else { return };
+                delivery.acknowledge();
+            }
+            Some(next) = submitted.next() => {
+                if !merge_finished(&mut pending) {
+                    return;
+                }
+                pending.push_back(next);
+            }
+            else => return,
+        }
+    }
+}
+
+/// Merges each finished delivery into the unfinished one before it. The clients' memory budget bounds the
+/// unfinished ones, and therefore `pending`. Returns `false` if the clients have stopped.
+fn merge_finished(pending: &mut VecDeque<(Receipt, Delivery)>) -> bool {
+    for index in (1..pending.len()).rev() {
+        match pending[index].0.try_recv() {
+            Ok(()) => {
+                pending.remove(index).into_iter().for_each(|(_, later)| pending[index - 1].1.absorb(later))
+            }
+            Err(TryRecvError::Empty) => {}
+            Err(TryRecvError::Closed) => return false,
+        }
+    }
+    true
+}
+
+struct Submitter<'c> {
+    queue: mpsc::Receiver<Delivery>,
+    producer: Producer,
+    context: &'c JobContext,
+    /// Set while positions cannot be saved: the time from which deliveries no longer wait for that.
+    save_deadline: Option<Instant>,
+}
+
+impl Submitter<'_> {
+    async fn next(&mut self) -> Option<(Receipt, Delivery)> {
+        let mut delivery = self.queue.recv().await?;
+        if delivery.has_generated_timestamps {
+            self.save_read_times().await;
+        }
+        let pushes = self.context.clients.prepare(std::mem::take(&mut delivery.pushes));
+        Some((self.producer.submit(pushes).await?, delivery))
+    }
+
+    /// Saves the times at which lines were read, before they are sent.
+    ///
+    /// A line without a timestamp of its own gets a *generated* one, derived from its read time. If the line
+    /// is sent again after a restart, the server can deduplicate it only if that timestamp is the same. If
+    /// saving keeps failing, possible duplicates are preferable to a stall.
+    async fn save_read_times(&mut self) {
+        loop {
+            let positions = self.context.positions.clone();
+            if blocking(move || positions.save_read_times()).await.unwrap_or(true) {
+                self.save_deadline = None;
+                return;
+            }
+            let deadline = *self.save_deadline.get_or_insert_with(|| Instant::now() + SAVE_TIMEOUT);
+            if Instant::now() >= deadline {
+                return;
+            }
+            tokio::time::sleep(SAVE_RETRY_DELAY).await;
+        }
+    }
+}
