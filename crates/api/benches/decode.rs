@@ -152,16 +152,16 @@ fn benches(c: &mut Criterion<CpuTime>) {
         b.iter(|| encoding::decompress_snappy(&compressed, MAX_DECOMPRESSED_BYTES).expect("valid"))
     });
     group.bench_function("protobuf", |b| {
-        b.iter(|| protobuf::decode(message.clone(), None, default_budget).expect("valid"));
+        b.iter(|| protobuf::decode(message.clone(), None, None, default_budget).expect("valid"));
     });
     group.bench_function("snappy protobuf", |b| {
         b.iter(|| {
-            protobuf::decode_snappy(&compressed, MAX_DECOMPRESSED_BYTES, default_budget).expect("valid")
+            protobuf::decode_snappy(&compressed, MAX_DECOMPRESSED_BYTES, None, default_budget).expect("valid")
         });
     });
     group.bench_function("prost", |b| b.iter(|| PushRequest::decode(&message[..]).expect("valid")));
     group.bench_function("json", |b| {
-        b.iter(|| json::decode(&json, json::ApiVersion::V1, default_budget).expect("valid"))
+        b.iter(|| json::decode(&json, json::ApiVersion::V1, None, default_budget).expect("valid"))
     });
     group.bench_function("calibration: utf-8 check", |b| {
         b.iter(|| simdutf8::basic::from_utf8(&json).map(str::len).unwrap_or(0));

@@ -10,6 +10,7 @@ pub(crate) mod decompress;
 pub(crate) mod documents;
 pub mod encoding;
 pub mod json;
+pub mod malformed;
 mod metadata;
 pub mod otlp;
 pub mod protobuf;
@@ -30,6 +31,7 @@ use self::arrival::ArrivalClock;
 use self::decode_budget::{DecodeBudget, DecodeError};
 use self::decompress::decompress;
 use self::encoding::{Compression, Format};
+use self::malformed::MalformedRecords;
 use self::report::PushLayout;
 use crate::body::BodyLimit;
 use crate::body::budget::{BodyBudget, BodyReservation};
@@ -125,29 +127,37 @@ async fn push(State(state): State<PushState>, request: Request, version: json::A
     let (format, compression) = encoding::parse_headers(&parts.headers)?;
     let message = state.decompress(&mut reservation, body, compression).await?;
     let limit = state.config.max_decompressed_size;
-    let budget = DecodeBudget::from_limits(&state.limits.for_tenant(&tenant));
-    let push = match format {
-        Format::Json => {
-            let estimate = json::estimate_decode_bytes(message.len());
-            let work = move |budget| json::decode(&message, version, budget);
-            decode_with_budget(&mut reservation, estimate, budget, work).await?
-        }
+    let limits = state.limits.for_tenant(&tenant);
+    let is_lenient = !limits.loki_strict;
+    let estimate = match format {
+        Format::Json => json::estimate_decode_bytes(message.len()),
         Format::SnappyProtobuf => {
-            let estimate =
-                protobuf::estimate_decode_bytes(encoding::snappy_decompressed_len(&message).min(limit));
-            let work = move |budget| protobuf::decode_snappy(&message, limit, budget);
-            decode_with_budget(&mut reservation, estimate, budget, work).await?
+            protobuf::estimate_decode_bytes(encoding::snappy_decompressed_len(&message).min(limit))
         }
     };
+    let work = move |budget| {
+        let mut malformed = MalformedRecords::default();
+        let collector = is_lenient.then_some(&mut malformed);
+        let push = match format {
+            Format::Json => json::decode(&message, version, collector, budget)?,
+            Format::SnappyProtobuf => protobuf::decode_snappy(&message, limit, collector, budget)?,
+        };
+        Ok((push, malformed))
+    };
+    let budget = DecodeBudget::from_limits(&limits);
+    let (mut push, malformed) = decode_with_budget(&mut reservation, estimate, budget, work).await?;
     reservation.resize(memory_bytes(&push)).await?;
     if push.streams.is_empty() {
         return Err(no_streams_error().into());
     }
+    if is_lenient && !imported {
+        state.arrival.fill_missing(&mut push.entries.refs);
+    }
     let layout = report::is_requested(&parts.headers).then(|| PushLayout::new(&push));
     let rejections = state.distributor.push(&tenant, Push { imported, ..push }).await?;
-    let Some(error) = rejections.to_error() else { return Ok(no_content()) };
+    let Some(error) = malformed.to_error(rejections.to_error()) else { return Ok(no_content()) };
     match layout {
-        Some(layout) => Ok(report::response(error, layout.report(&rejections))),
+        Some(layout) => Ok(report::response(error, layout.report(&rejections, &malformed))),
         None => Err(error.into()),
     }
 }

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use skald_model::Timestamp;
 use skald_model::time::SECOND;
+use skald_model::{EntryRef, Timestamp};
 use skald_runtime::Clock;
+
+use super::NO_TIMESTAMP;
 
 /// How far timestamps may run ahead of the clock. They follow a clock that is set back by more, because
 /// entries from the future are rejected or hidden from queries.
@@ -39,6 +41,17 @@ impl ArrivalClock {
             Some(first.saturating_add_unsigned(count as u64))
         });
         first
+    }
+
+    /// Timestamps the entries of a Loki push that have none.
+    pub(super) fn fill_missing(&self, entries: &mut [EntryRef]) {
+        // Go clients may send their zero time explicitly, which saturates.
+        let is_missing = |entry: &EntryRef| matches!(entry.timestamp, NO_TIMESTAMP | Timestamp::MIN);
+        let count = entries.iter().filter(|entry| is_missing(entry)).count();
+        if count > 0 {
+            let missing = entries.iter_mut().filter(|entry| is_missing(entry));
+            missing.zip(self.reserve(count)..).for_each(|(entry, timestamp)| entry.timestamp = timestamp);
+        }
     }
 }
 

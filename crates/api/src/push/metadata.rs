@@ -41,6 +41,8 @@ impl MetadataPacker {
         let end = self.scratch.len();
         if name_end > start && end > name_end {
             self.pairs.push(Pair { name: start..name_end, value: name_end..end });
+        } else {
+            self.scratch.truncate(start);
         }
     }
 
@@ -142,6 +144,14 @@ mod tests {
         assert_eq!(pack(&[(b"a", b"1"), (b"b", b"x"), (b"a", b"2")]), r#"{a="2", b="x"}"#);
         assert_eq!(pack(&[(b"a.b", b"1"), (b"a_b", b"2")]), r#"{a_b="2"}"#);
         assert_eq!(pack(&[(b"a", b""), (b"", b"x")]), "{}");
+    }
+
+    #[test]
+    fn dropped_pairs_take_no_memory() {
+        let mut packer = MetadataPacker::default();
+        packer.add(b"name", b"");
+        packer.finish_entry();
+        assert!(packer.scratch.is_empty());
     }
 
     #[test]

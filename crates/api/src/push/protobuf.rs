@@ -15,6 +15,7 @@ use skald_model::{EntryRef, Error, Push, PushLabels, PushStream, Timestamp};
 use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
 use super::decompress::DECOMPRESSED_SIZE_SETTING;
 use super::encoding::{decompress_snappy, snappy_decompressed_len};
+use super::malformed::MalformedRecords;
 use super::metadata::MetadataPacker;
 use super::{NO_TIMESTAMP, utf8};
 
@@ -28,12 +29,18 @@ pub(crate) fn estimate_decode_bytes(message_len: usize) -> usize {
 ///
 /// # Errors
 /// The errors of [`decompress_snappy`] and [`decode`].
-pub fn decode_snappy(block: &Bytes, limit: usize, mut budget: DecodeBudget) -> Result<Push, DecodeError> {
+pub fn decode_snappy(
+    block: &Bytes,
+    limit: usize,
+    malformed: Option<&mut MalformedRecords>,
+    mut budget: DecodeBudget,
+) -> Result<Push, DecodeError> {
     budget.try_reserve(snappy_decompressed_len(block).min(limit))?;
-    decode(decompress_snappy(block, limit)?, Some(block.clone()), budget)
+    decode(decompress_snappy(block, limit)?, Some(block.clone()), malformed, budget)
 }
 
-/// Decodes an uncompressed `PushRequest`.
+/// Decodes an uncompressed `PushRequest`. Malformed entries and streams are skipped and added to `malformed`;
+/// without it, they fail the request, as in Loki.
 ///
 /// `compressed` is the raw Snappy block that `body` came from, if any. The push retains the block so that the
 /// write-ahead log can store it without compressing the body again. If a line contains invalid UTF-8, a
@@ -42,8 +49,13 @@ pub fn decode_snappy(block: &Bytes, limit: usize, mut budget: DecodeBudget) -> R
 /// # Errors
 /// `InvalidArgument` with the message of Go's decoder if `body` is malformed, `TooLarge` above 4 GiB, and
 /// [`DecodeError::BudgetExceeded`] if `budget` is too small.
-pub fn decode(body: Bytes, compressed: Option<Bytes>, budget: DecodeBudget) -> Result<Push, DecodeError> {
-    let mut decoder = Decoder::new(&body, budget)?;
+pub fn decode(
+    body: Bytes,
+    compressed: Option<Bytes>,
+    malformed: Option<&mut MalformedRecords>,
+    budget: DecodeBudget,
+) -> Result<Push, DecodeError> {
+    let mut decoder = Decoder::new(&body, malformed, budget)?;
     decoder.decode_request().map_err(|error| match error {
         ProtobufError::BudgetExceeded => DecodeError::BudgetExceeded,
         error => Error::invalid(error.to_string()).into(),
@@ -120,11 +132,16 @@ struct Decoder<'a> {
     metadata: MetadataPacker,
     /// Repaired copies of lines with invalid UTF-8. They are appended to the body.
     repaired_lines: Vec<u8>,
+    malformed: Option<&'a mut MalformedRecords>,
     budget: DecodeBudget,
 }
 
 impl<'a> Decoder<'a> {
-    fn new(body: &'a [u8], mut budget: DecodeBudget) -> Result<Self, BudgetExceeded> {
+    fn new(
+        body: &'a [u8],
+        malformed: Option<&'a mut MalformedRecords>,
+        mut budget: DecodeBudget,
+    ) -> Result<Self, BudgetExceeded> {
         // Typical lines are about 150 bytes long, so most pushes need no reallocation.
         let entries = body.len() / 160 + 1;
         budget.try_reserve(entries * size_of::<EntryRef>())?;
@@ -134,6 +151,7 @@ impl<'a> Decoder<'a> {
             streams: Vec::new(),
             metadata: MetadataPacker::default(),
             repaired_lines: Vec::new(),
+            malformed,
             budget,
         })
     }
@@ -142,34 +160,72 @@ impl<'a> Decoder<'a> {
         let mut fields = FieldReader::new(self.body, 0..self.body.len(), "PushRequest");
         while let Some((field_number, wire_type)) = fields.next_field()? {
             match field_number {
-                1 => self.decode_stream(fields.read_length_delimited(wire_type, "Streams")?)?,
+                1 => self.add_stream(fields.read_length_delimited(wire_type, "Streams")?)?,
                 _ => fields.skip(field_number, wire_type)?,
             }
         }
         Ok(())
     }
 
-    fn decode_stream(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
+    fn add_stream(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
         if self.streams.len() == self.streams.capacity() {
             self.check_overhead()?;
         }
-        let first = self.refs.len() as u32;
+        let first = self.refs.len();
+        let labels = match self.decode_stream(range.clone()) {
+            Ok(labels) => labels,
+            Err(error) => {
+                self.skip_record(error, self.refs.len() - first, range.len())?;
+                self.refs.truncate(first);
+                0..0
+            }
+        };
+        // Covers growth of `self.streams`, and the final `PushStream`.
+        self.budget.try_reserve(3 * size_of::<(Range<usize>, Range<u32>)>() + size_of::<PushStream>())?;
+        self.streams.push((labels, first as u32..self.refs.len() as u32));
+        Ok(())
+    }
+
+    /// Decodes the entries of a stream and returns the range of its labels.
+    fn decode_stream(&mut self, range: Range<usize>) -> Result<Range<usize>, ProtobufError> {
         let mut labels = 0..0;
         let mut fields = FieldReader::new(self.body, range, "StreamAdapter");
         while let Some((field_number, wire_type)) = fields.next_field()? {
             match field_number {
                 1 => labels = fields.read_length_delimited(wire_type, "Labels")?,
-                2 => self.decode_entry(fields.read_length_delimited(wire_type, "Entries")?)?,
+                2 => {
+                    let entry = fields.read_length_delimited(wire_type, "Entries")?;
+                    if let Err(error) = self.decode_entry(entry.clone()) {
+                        self.skip_record(error, 1, entry.len())?;
+                    }
+                }
                 _ => fields.skip(field_number, wire_type)?,
             }
         }
-        if let Err(e) = std::str::from_utf8(&self.body[labels.clone()]) {
+        // Unless the decoder emulates Loki, it leaves invalid UTF-8 for the distributor to replace.
+        if self.malformed.is_none()
+            && let Err(e) = std::str::from_utf8(&self.body[labels.clone()])
+        {
             return Err(ProtobufError::InvalidLabels(e.valid_up_to() + 1));
         }
-        // Covers growth of `self.streams`, and the final `PushStream`.
-        self.budget.try_reserve(3 * size_of::<(Range<usize>, Range<u32>)>() + size_of::<PushStream>())?;
-        self.streams.push((labels, first..self.refs.len() as u32));
-        Ok(())
+        Ok(labels)
+    }
+
+    /// Records that `error` costs the current stream `entries`, or returns it if it fails the whole request.
+    #[cold]
+    fn skip_record(
+        &mut self,
+        error: ProtobufError,
+        entries: usize,
+        bytes: usize,
+    ) -> Result<(), ProtobufError> {
+        let is_fatal = matches!(error, ProtobufError::BudgetExceeded | ProtobufError::ExcessiveOverhead);
+        let Some(malformed) = self.malformed.as_mut().filter(|_| !is_fatal) else { return Err(error) };
+        malformed.add_error(&error);
+        malformed.add_entries(self.streams.len(), entries, bytes);
+        // Keeps the pairs of an incomplete entry out of the next one.
+        self.metadata.finish_entry();
+        Ok(self.metadata.reserve_growth(&mut self.budget)?)
     }
 
     /// Rejects a flood of tiny entries or streams, which would expand to many times its size in memory.

@@ -9,6 +9,7 @@ use skald_model::push_report::{PUSH_REPORT_MEDIA_TYPE, PushReport};
 use skald_model::{Error, Push};
 use skald_rpc::Rejections;
 
+use super::malformed::MalformedRecords;
 use crate::error::ApiError;
 
 /// The parts of a push that a report refers to. The distributor consumes the push itself.
@@ -33,7 +34,7 @@ impl PushLayout {
     }
 
     /// Returns the report without its message. A stream counts as throttled if any of its entries is.
-    pub(super) fn report(&self, rejections: &Rejections) -> PushReport {
+    pub(super) fn report(&self, rejections: &Rejections, malformed: &MalformedRecords) -> PushReport {
         let mut report = PushReport::default();
         for (stream, entries) in (0..).zip(&self.streams) {
             let indexes = entries.start as usize..entries.end as usize;
@@ -47,6 +48,7 @@ impl PushLayout {
                 report.invalid_bytes += u64::from(self.entry_bytes[index]);
             }
         }
+        malformed.add_to_report(&mut report);
         report
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
-use skald_api::Config;
+use skald_api::{ApiDeps, Config};
 use skald_model::push_report::{PUSH_REPORT_MEDIA_TYPE, PushReport};
-use skald_model::{Error, Kind, PushLabels};
+use skald_model::{Error, Kind, Limits, PushLabels};
 use skald_rpc::DiscardReason;
 
-use crate::services::{MockServices, TestResponse, send, test_router, test_router_with};
+use crate::services::{MockServices, NOW, TestResponse, deps, send, test_router, test_router_with};
 
 const JSON: &str = "application/json";
 const PROTOBUF: &str = "application/x-protobuf";
@@ -248,6 +248,29 @@ async fn reports_rejections_on_request() {
 
     *services.error.lock().unwrap() = Some(Error::limit("whole push", Duration::from_secs(1)));
     assert_eq!(send(&router, request(&headers, body)).await.text(), "whole push");
+}
+
+#[tokio::test]
+async fn stores_and_reports_push_with_malformed_records() {
+    let services = Arc::new(MockServices::default());
+    let config = Config { auth_enabled: false, ..Config::default() };
+    let lenient = ApiDeps { limits: Arc::new(Arc::new(Limits::default())), ..deps(&services, config, None) };
+    let router = skald_api::router(lenient).unwrap();
+    let body = r#"{"streams":[{"values":[["x","a"],[null,"b"],[null,"b"]]},5,{"values":[7,["1","c"]]}]}"#;
+    let response = send(&router, request(&[("content-type", JSON)], body)).await;
+    assert_eq!(response.status, 400);
+    assert!(response.text().starts_with("3 errors: malformed JSON at byte 25: "), "{}", response.text());
+    let (_, push) = services.pushes.lock().unwrap().pop().unwrap();
+    assert_eq!(push.entries.refs.iter().map(|e| e.timestamp).collect::<Vec<_>>(), [NOW, NOW + 1, 1]);
+
+    services.rejections.lock().unwrap().reject(2..3, DiscardReason::StreamLimit);
+    let response =
+        send(&router, request(&[("content-type", JSON), ("accept", PUSH_REPORT_MEDIA_TYPE)], body)).await;
+    let report: PushReport = serde_json::from_slice(&response.body).unwrap();
+    assert_eq!(
+        (response.status.as_u16(), report.invalid_entries, report.throttled_streams),
+        (429, 1, vec![2])
+    );
 }
 
 proptest::proptest! {

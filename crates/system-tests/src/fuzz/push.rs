@@ -72,8 +72,9 @@ fn bad_json_syntax(random: &mut Random) -> Request {
         4 => (0..random.within(1..300)).map(|_| random.next() as u8).chain([0x80]).collect(),
         _ => {
             let mut bytes = text.into_bytes();
-            // JSON forbids control characters everywhere, except for whitespace between tokens.
-            let offset = random.index(bytes.len());
+            // Control characters are tolerated within strings, so replace a separator.
+            let separators: Vec<_> = (0..bytes.len()).filter(|i| b"{}[]:,".contains(&bytes[*i])).collect();
+            let offset = random.pick(&separators);
             bytes[offset] = random.within(1..9) as u8;
             bytes
         }
@@ -93,7 +94,7 @@ fn bad_json_shape(random: &mut Random) -> Request {
         _ => json!({"a": {"b": {}}}),
     };
     let number = json!(random.next() as i64);
-    // As in Loki, non-string label values are converted to strings and the line is optional: not tested.
+    // Non-string values of labels, lines and metadata are converted, and the line is optional: not tested.
     let body = match random.within(0..12) {
         0 => json!({"streams": wrong_type}),
         1 => json!({"streams": [[wrong_type]]}),
@@ -102,10 +103,10 @@ fn bad_json_shape(random: &mut Random) -> Request {
         4 => json!({"streams": [{"stream": {"a": "b"}, "values": number}]}),
         5 => json!({"streams": [{"stream": {"a": "b"}, "values": [number]}]}),
         6 => json!({"streams": [{"stream": {"a": "b"}, "values": [{"ts": timestamp, "line": "x"}]}]}),
-        7 => json!({"streams": [{"stream": {"a": "b"}, "values": [[now(), "x"]]}]}),
-        8 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, number]]}]}),
+        7 => json!({"streams": [{"stream": {"a": "b"}, "values": [[[now()], "x"]]}]}),
+        8 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, null]]}]}),
         9 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, "x", "metadata"]]}]}),
-        10 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, "x", {"k": number}]]}]}),
+        10 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, "x", [number]]]}]}),
         _ => json!({"streams": []}),
     };
     json_push("shape", body.to_string())
@@ -132,7 +133,7 @@ fn bad_content(random: &mut Random) -> Request {
         }
         4 => {
             let timestamps =
-                ["", "x", "1.5", "1e3", "99999999999999999999", "-99999999999999999999", "0x10", " 1", "1 "];
+                ["x", "1.5", "1e3", "99999999999999999999", "-99999999999999999999", "0x10", " 1", "1 "];
             push_body(labels, json!([random.pick(&timestamps), "x"]))
         }
         5 => push_body(
@@ -173,18 +174,8 @@ fn bad_protobuf(random: &mut Random) -> Request {
         4 => plain,
         // Invalid label strings.
         5 => {
-            let invalid = [
-                "",
-                "{",
-                "}",
-                "a",
-                "{a}",
-                "{a=}",
-                "{a=\"b\"",
-                "{a=\"b\",a=\"c\"}",
-                "{1=\"b\"}",
-                "{a=~\"b\"}",
-            ];
+            let invalid =
+                ["{", "}", "a", "{a}", "{a=}", "{a=\"b\"", "{a=\"b\",a=\"c\"}", "{1=\"b\"}", "{a=~\"b\"}"];
             let text = random.pick(&invalid);
             // A stream with these labels (field 1) and one empty entry (field 2), as field 1 of the request.
             let inner = [&[0x0a, text.len() as u8][..], text.as_bytes(), &[0x12, 0x00]].concat();

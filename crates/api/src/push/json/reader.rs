@@ -1,7 +1,6 @@
 //! A JSON pull parser (RFC 8259). The caller reads what it expects and skips the rest; no tree is built.
 //!
-//! It is as strict as Go's decoders: it rejects raw control characters in strings, unknown escapes, and
-//! unpaired surrogates.
+//! By default it is as strict as Go's decoders. [`Reader::lenient`] accepts common mistakes of log producers.
 
 use memchr::memchr2;
 use skald_model::Timestamp;
@@ -24,14 +23,22 @@ impl SyntaxError {
 }
 
 /// A cursor over JSON input, which must be valid UTF-8.
+#[derive(Clone)]
 pub(crate) struct Reader<'a> {
     input: &'a [u8],
     offset: usize,
+    is_lenient: bool,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(input: &'a [u8]) -> Self {
-        Self { input, offset: 0 }
+        Self { input, offset: 0, is_lenient: false }
+    }
+
+    /// Creates a reader that also accepts `NaN`, `Infinity` and `-Infinity`, as Python writes them. In strings, it
+    /// keeps raw control characters and invalid escapes, and replaces unpaired surrogates with U+FFFD.
+    pub(crate) fn lenient(input: &'a [u8]) -> Self {
+        Self { is_lenient: true, ..Self::new(input) }
     }
 
     /// Returns the current byte offset.
@@ -123,7 +130,7 @@ impl<'a> Reader<'a> {
         };
         let chunk = &rest[..len];
         // `fold` does not short-circuit like `any`, so the compiler can vectorize it.
-        if chunk.iter().fold(false, |found, b| found | (*b < 0x20)) {
+        if !self.is_lenient && chunk.iter().fold(false, |found, b| found | (*b < 0x20)) {
             return Err(self.error("no control character in a string"));
         }
         self.offset += len + 1;
@@ -142,6 +149,10 @@ impl<'a> Reader<'a> {
             b'r' => b'\r',
             b't' => b'\t',
             b'u' => return self.read_unicode_escape(out),
+            _ if self.is_lenient => {
+                self.offset -= 1;
+                b'\\'
+            }
             _ => return Err(self.error("a valid escape sequence")),
         };
         out.push(byte);
@@ -149,6 +160,20 @@ impl<'a> Reader<'a> {
     }
 
     fn read_unicode_escape(&mut self, out: &mut Vec<u8>) -> Result<(), SyntaxError> {
+        let start = self.offset;
+        match self.read_escaped_char() {
+            Ok(c) => out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
+            Err(error) if !self.is_lenient => return Err(error),
+            Err(_) => {
+                self.offset = start;
+                let text = if self.read_hex4().is_ok() { "\u{fffd}" } else { "\\u" };
+                out.extend_from_slice(text.as_bytes());
+            }
+        }
+        Ok(())
+    }
+
+    fn read_escaped_char(&mut self) -> Result<char, SyntaxError> {
         let mut code = self.read_hex4()?;
         // A UTF-16 high surrogate combines with the low surrogate in the next escape.
         if (0xd800..0xdc00).contains(&code) && self.input[self.offset..].starts_with(b"\\u") {
@@ -159,9 +184,7 @@ impl<'a> Reader<'a> {
             }
             code = 0x10000 + ((code - 0xd800) << 10) + (low - 0xdc00);
         }
-        let c = char::from_u32(code).ok_or(self.error("a surrogate pair"))?;
-        out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-        Ok(())
+        char::from_u32(code).ok_or(self.error("a surrogate pair"))
     }
 
     fn read_hex4(&mut self) -> Result<u32, SyntaxError> {
@@ -243,6 +266,11 @@ impl<'a> Reader<'a> {
             Some(b't') => self.expect_literal(b"true"),
             Some(b'f') => self.expect_literal(b"false"),
             Some(b'n') => self.expect_literal(b"null"),
+            Some(b'N') if self.is_lenient => self.expect_literal(b"NaN"),
+            Some(b'I') if self.is_lenient => self.expect_literal(b"Infinity"),
+            Some(b'-') if self.is_lenient && self.input.get(self.offset + 1) == Some(&b'I') => {
+                self.expect_literal(b"-Infinity")
+            }
             Some(b'-' | b'0'..=b'9') => self.skip_number(),
             _ => Err(self.error("a value")),
         }

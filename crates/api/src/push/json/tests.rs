@@ -3,6 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use skald_model::push_report::PushReport;
 
 /// A timestamp in nanoseconds, abbreviated as `T` in bodies and expected output.
 const T: &str = "1768608000000000000";
@@ -12,7 +13,20 @@ const T: &str = "1768608000000000000";
 /// Labels that the decoder passes on unparsed get the prefix `text`. A stream without entries is formatted as
 /// `{labels} empty`.
 fn decode_to_string(body: &[u8], version: ApiVersion) -> Result<String, String> {
-    let push = decode(body, version, DecodeBudget::default()).map_err(|e| Error::from(e).message)?;
+    let push = decode(body, version, None, DecodeBudget::default()).map_err(|e| Error::from(e).message)?;
+    Ok(format_push(&push))
+}
+
+/// Like [`decode_to_string`], but skips malformed records. Also returns the number of skipped entries.
+fn decode_leniently(body: &[u8], version: ApiVersion) -> Option<(String, u64)> {
+    let (mut malformed, mut report) = (MalformedRecords::default(), PushReport::default());
+    let budget = DecodeBudget { max_label_names: 3, ..DecodeBudget::default() };
+    let push = decode(body, version, Some(&mut malformed), budget).ok()?;
+    malformed.add_to_report(&mut report);
+    Some((format_push(&push), report.invalid_entries))
+}
+
+fn format_push(push: &Push) -> String {
     let e = &push.entries;
     let mut out = Vec::new();
     for s in &push.streams {
@@ -28,7 +42,7 @@ fn decode_to_string(body: &[u8], version: ApiVersion) -> Result<String, String> 
             out.push(format!("{labels} empty"));
         }
     }
-    Ok(out.join("\n"))
+    out.join("\n")
 }
 
 #[track_caller]
@@ -140,6 +154,63 @@ fn rejects_same_inputs_as_loki() {
 }
 
 #[test]
+fn skips_only_malformed_entries_and_streams() {
+    let check = |body: String, expected: &str, skipped| {
+        assert_eq!(
+            decode_leniently(body.as_bytes(), ApiVersion::V1),
+            Some((expected.to_owned(), skipped)),
+            "{body}"
+        );
+    };
+    for entry in ["null", "5", "{}", r#"["bad","x"]"#, r#"["1",null]"#, r#"["1","x",["a"]]"#] {
+        check(
+            format!(r#"{{"streams":[{{"values":[["1","a"],{entry},["2","b"]]}}]}}"#),
+            "{} 1 a {}\n{} 2 b {}",
+            1,
+        );
+    }
+    for (stream, skipped) in [
+        ("5", 0),
+        (r#"{"values":"x"}"#, 0),
+        (r#"{"values":[["1","x"],7],"stream":null}"#, 2),
+        (r#"{"stream":{"a":1,"b":2,"c":3,"d":4},"values":[["1","x"]]}"#, 1),
+    ] {
+        check(
+            format!(r#"{{"streams":[{stream},{{"values":[["2","b"]]}}]}}"#),
+            "{} empty\n{} 2 b {}",
+            skipped,
+        );
+    }
+    assert_eq!(decode_leniently(br#"{"streams":[{"values":[["1","a"],["2","cut"#, ApiVersion::V1), None);
+    let legacy = br#"{"streams":[{"Entries":[{"ts":"noon"},{"ts":"2026-01-17 00:00:00","line":"x"}]}]}"#;
+    assert_eq!(decode_leniently(legacy, ApiVersion::Legacy), Some(("text  T x {}".to_owned(), 1)));
+}
+
+#[test]
+fn repairs_entries_that_loki_rejects() {
+    for (entry, expected) in [
+        (r#"["1","\ud83d \ud83d\u0041 \udc00"]"#, "1 \u{fffd} \u{fffd}A \u{fffd} {}"),
+        ("[\"1\",\"C:\\users\\x\t\"]", "1 C:\\users\\x\t {}"),
+        (r#"["1",{"loss": NaN},null]"#, r#"1 {"loss": NaN} {}"#),
+        (r#"["1","x",{"n":5,"b":true,"z":null}]"#, r#"1 x {b="true", n="5"}"#),
+        (r#"[1768608000000000000,"x"]"#, "T x {}"),
+        (r#"["2026-01-17T00:00:00Z","x"]"#, "T x {}"),
+        (r#"[null,"x"]"#, &format!("{NO_TIMESTAMP} x {{}}")),
+    ] {
+        let body = format!(r#"{{"streams":[{{"values":[{entry}]}}]}}"#);
+        assert_eq!(decode_leniently(body.as_bytes(), ApiVersion::V1), Some((format!("{{}} {expected}"), 0)));
+    }
+}
+
+#[test]
+fn keeps_streams_of_repeated_key_unless_emulating_loki() {
+    let body = br#"{"streams":[{"values":[["1","a"]]}],"streams":[{"values":[["2","b"]]}]}"#;
+    assert_eq!(decode_leniently(body, ApiVersion::V1).unwrap().0, "{} 1 a {}\n{} 2 b {}");
+    let push = decode(body, ApiVersion::V1, None, DecodeBudget::default()).unwrap();
+    assert_eq!((format_push(&push).as_str(), push.entries.refs.len()), ("{} 2 b {}", 1));
+}
+
+#[test]
 fn decodes_legacy_format() {
     let check = |body: &str, expected: Result<&str, ()>| {
         assert_eq!(
@@ -220,6 +291,7 @@ proptest! {
     fn agrees_with_serde_json(push in arb_push(), pretty in any::<bool>()) {
         let body = if pretty { serde_json::to_vec_pretty(&push) } else { serde_json::to_vec(&push) }.unwrap();
         prop_assert_eq!(decode_to_string(&body, ApiVersion::V1).ok(), oracle(&body));
+        prop_assert_eq!(decode_leniently(&body, ApiVersion::V1), oracle(&body).map(|push| (push, 0)));
     }
 
     #[test]
@@ -244,6 +316,7 @@ proptest! {
     fn never_panics_on_arbitrary_input(body in "[\\[\\]{}\",:\\\\a-f0-9 streamvluTn.-]{0,80}") {
         let _ = decode_to_string(body.as_bytes(), ApiVersion::V1);
         let _ = decode_to_string(body.as_bytes(), ApiVersion::Legacy);
+        let _ = decode_leniently(format!(r#"{{"streams":[{{"values":[{body}]}}]}}"#).as_bytes(), ApiVersion::V1);
     }
 }
 
@@ -255,6 +328,7 @@ fn enforces_memory_and_label_limits() {
         decode(
             body.as_bytes(),
             ApiVersion::V1,
+            None,
             DecodeBudget { remaining_bytes: bytes, ..DecodeBudget::default() },
         )
     };
@@ -265,7 +339,7 @@ fn enforces_memory_and_label_limits() {
     let body = format!(r#"{{"streams":[{{"stream":{{{}}},"values":[["1","x"]]}}]}}"#, labels.join(","));
     let decode_with_limit = |label_names| {
         let budget = DecodeBudget { max_label_names: label_names, ..DecodeBudget::default() };
-        decode(body.as_bytes(), ApiVersion::V1, budget).map(drop).map_err(|e| Error::from(e).message)
+        decode(body.as_bytes(), ApiVersion::V1, None, budget).map(drop).map_err(|e| Error::from(e).message)
     };
     assert_eq!(decode_with_limit(9), Ok(()));
     assert!(

@@ -45,7 +45,7 @@ struct Pair {
 type Normalized = Vec<(Vec<u8>, Vec<(i64, Vec<u8>, Vec<u8>)>)>;
 
 fn decode_normalized(body: &[u8]) -> Result<Normalized, String> {
-    let push = decode(Bytes::copy_from_slice(body), None, DecodeBudget::default())
+    let push = decode(Bytes::copy_from_slice(body), None, None, DecodeBudget::default())
         .map_err(|e| Error::from(e).message)?;
     let e = &push.entries;
     Ok(push
@@ -191,10 +191,26 @@ fn one_entry(line: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+fn skips_only_malformed_entries_and_streams() {
+    let metadata = vec![Pair { name: b"a".to_vec(), value: b"1".to_vec() }];
+    let invalid = Entry { timestamp: Some(Time { seconds: 1, nanos: -1 }), metadata, ..Entry::default() };
+    let valid = Entry { line: b"kept".to_vec(), ..Entry::default() };
+    let request = PushRequest { streams: vec![Stream { labels: vec![0xff], entries: vec![invalid, valid] }] };
+    // The first stream has an empty entry, and then an entry field with the wrong wire type.
+    let body = [&[0x0a, 4, 0x12, 0, 0x10, 5][..], &request.encode_to_vec()].concat();
+    let mut malformed = MalformedRecords::default();
+    let push = decode(body.into(), None, Some(&mut malformed), DecodeBudget::default()).unwrap();
+    assert_eq!(push.streams.iter().map(|s| s.entries.clone()).collect::<Vec<_>>(), [0..0, 0..1]);
+    let entry = &push.entries.refs[0];
+    assert_eq!((push.entries.line(entry), entry.metadata_len), (&b"kept"[..], 0));
+    assert!(malformed.to_error(None).unwrap().message.starts_with("2 errors: proto: wrong wireType"));
+}
+
+#[test]
 fn does_not_copy_lines() {
     let body = Bytes::from(one_entry(b"the line"));
     let compressed = Some(Bytes::from_static(b"block"));
-    let push = decode(body.clone(), compressed.clone(), DecodeBudget::default()).unwrap();
+    let push = decode(body.clone(), compressed.clone(), None, DecodeBudget::default()).unwrap();
     let e = &push.entries;
     assert_eq!(e.line(&e.refs[0]), b"the line");
     assert_eq!(
@@ -208,9 +224,13 @@ fn does_not_copy_lines() {
 
 #[test]
 fn appends_repaired_lines_to_body() {
-    let push =
-        decode(one_entry(b"bad \xff").into(), Some(Bytes::from_static(b"block")), DecodeBudget::default())
-            .unwrap();
+    let push = decode(
+        one_entry(b"bad \xff").into(),
+        Some(Bytes::from_static(b"block")),
+        None,
+        DecodeBudget::default(),
+    )
+    .unwrap();
     let e = &push.entries;
     assert_eq!(e.line(&e.refs[0]), "bad \u{fffd}".as_bytes());
     // The compressed block no longer matches the extended body, so the decoder drops it.
