@@ -74,11 +74,11 @@ paths:
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /insert/lines:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"}]
-    post: {operationId: pushLines, summary: "Push plain UTF-8 lines, timestamped on arrival", tags: [Ingestion], x-access: write,
+    post: {operationId: pushLines, summary: "Push plain lines, timestamped on arrival", tags: [Ingestion], x-access: write,
       requestBody: {$ref: "#/components/requestBodies/Documents"},
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /elasticsearch/_bulk:
-    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+    parameters: &bulkParameters [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
       {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
     post:
       operationId: pushBulk
@@ -86,16 +86,30 @@ paths:
       tags: [Ingestion]
       x-access: write
       description: >-
-        Only the `index` and `create` actions are supported. `_index` becomes the `index` label. Validation failures are reported in the
-        items; malformed input, overload and server errors fail the whole request.
+        Only the `index` and `create` actions are supported. `_index` becomes the `index` label. Invalid and throttled documents are
+        reported in their items; overload and server errors fail the whole request.
       requestBody: {$ref: "#/components/requestBodies/Documents"}
-      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/Error"}}
-  /_bulk:
-    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
-      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
-    post: {operationId: pushBulkAlias, summary: Alias of /elasticsearch/_bulk, tags: [Ingestion], x-access: write,
+      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/ElasticsearchError"}}
+    put: &bulkAlias {summary: Alias of POST /elasticsearch/_bulk, tags: [Ingestion], x-access: write,
       requestBody: {$ref: "#/components/requestBodies/Documents"},
-      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/Error"}}}
+      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/ElasticsearchError"}}}
+  /_bulk: {parameters: *bulkParameters, post: *bulkAlias, put: *bulkAlias}
+  /elasticsearch/{index}/_bulk: &indexBulk
+    parameters: [{name: index, in: path, required: true, description: The default for `_index`., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: *bulkAlias
+    put: *bulkAlias
+  /{index}/_bulk: *indexBulk
+  /elasticsearch/_{api}: &elasticsearchProbes
+    parameters: [{name: api, in: path, required: true, description: "The rest of the path, such as `license` or `ilm/policy/logs`.",
+      schema: {type: string}}]
+    get: &elasticsearchProbe {summary: Respond to the startup requests of Elasticsearch shippers without any effect, tags: [Ingestion],
+      x-access: write, responses: {"200": {description: A fixed response., content: {application/json: {schema: {type: object}}}},
+        default: {$ref: "#/components/responses/ElasticsearchError"}}}
+    post: *elasticsearchProbe
+    put: *elasticsearchProbe
+  /_{api}: *elasticsearchProbes
   /elasticsearch:
     get: {operationId: getElasticsearchInfo, summary: Respond to the version check of Elasticsearch shippers, tags: [Ingestion],
       x-access: write,
@@ -482,7 +496,8 @@ paths:
       responses: {"200": {$ref: "#/components/responses/CompactorStatus"}, default: {$ref: "#/components/responses/Error"}}}
   # Web UI
   /:
-    get: {operationId: getUi, summary: Get the web UI (404 unless `Accept` includes `text/html`), tags: [Web UI], x-access: authenticated,
+    get: {operationId: getUi, summary: Get the web UI, tags: [Web UI], x-access: authenticated,
+      description: "Requires `text/html` in `Accept`. Elasticsearch clients get the response of `/elasticsearch`, and others get 404.",
       responses: {"200": {description: The HTML document., content: {text/html: {}}}, "304": {description: The ETag matches.},
         default: {$ref: "#/components/responses/Error"}}}
     post: {operationId: postRoot, summary: Always returns 404 (as Loki does), tags: [Web UI], x-access: authenticated,
@@ -636,8 +651,8 @@ components:
       name: time_field
       in: query
       description: >-
-        The dotted path of the timestamp field, which holds RFC 3339 or Unix time in s, ms, µs or ns. Documents without it get the
-        current time. Alias: `_time_field`.
+        The dotted path of the timestamp field, which holds ISO 8601 or Unix time in s, ms, µs or ns. Documents without a readable one
+        are timestamped on arrival. Alias: `_time_field`.
       schema: {type: string, default: "@timestamp"}
     Name: {name: name, in: path, required: true, schema: {type: string}}
     Namespace: {name: namespace, in: path, required: true, description: Encode a slash as `%2F` or `%252F`., schema: {type: string}}
@@ -773,13 +788,18 @@ components:
               invalid_bytes: {type: integer, description: The size of their lines and structured metadata.}
               throttled_streams: {type: array, items: {type: integer}, description: Indexes of the request's streams to send again later.}
     Bulk:
-      description: One item per document. All items have the same status, which is 201 on success.
+      description: "One item per action, in order. Its status is 201 if the document is stored, 400 if it is invalid, and 429 if throttled."
       content:
         application/json:
           schema:
             type: object
             properties: {took: {type: integer}, errors: {type: boolean},
               items: {type: array, items: {type: object, additionalProperties: {$ref: "#/components/schemas/BulkItem"}}}}
+    ElasticsearchError:
+      description: An error in Elasticsearch's format, or text if authentication fails.
+      content:
+        application/json: {schema: {type: object, properties: {error: {type: object}, status: {type: integer}}}}
+        text/plain: {}
     ElasticsearchInfo:
       description: A fixed Elasticsearch 8.9.0 banner.
       content:
@@ -970,7 +990,7 @@ components:
     BulkItem:
       type: object
       properties: {_index: {type: string}, status: {type: integer},
-        error: {type: object, properties: {type: {const: rejected}, reason: {type: string}}}}
+        error: {type: object, properties: {type: {type: string}, reason: {type: string}}}}
     DeleteRequest:
       type: object
       description: Times are Unix seconds. `warning` is set if the archive may still hold matching entries.

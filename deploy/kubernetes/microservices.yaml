@@ -541,7 +541,8 @@ data:
             location /otlp { proxy_pass http://distributor; }
             location /insert { proxy_pass http://distributor; }
             location /elasticsearch { proxy_pass http://distributor; }
-            location /_bulk { proxy_pass http://distributor; }
+            location /_ { proxy_pass http://distributor; }
+            location ~ ^/[^/]+/_bulk$ { proxy_pass http://distributor; }
     
             location /loki/api/v1/rules { proxy_pass http://ruler; }
             location /api/prom/rules { proxy_pass http://ruler; }
@@ -2726,7 +2727,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: a7150a1f10ce214e3d09f65d20139ca010c3ca4b3f12d252667e156f809616f3
+        checksum/config: ce4b7f4112559508170998ee912b9c1415bd36c87363a461c253a0dc862b3a63
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false

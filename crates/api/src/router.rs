@@ -132,6 +132,8 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     if config.ui_enabled && frontend.is_some() {
         let ui = UiState::new(&config.path_prefix)?;
         builder.add_routes(routes::ui_routes(), &ui);
+    } else {
+        builder.add_routes(routes::root_routes(), &());
     }
     if let Some(distributor) = distributor {
         let push = PushState {

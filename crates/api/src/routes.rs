@@ -11,6 +11,7 @@ use crate::auth::Access::{self, Admin, Authenticated, Metrics, Open, Read, Write
 use crate::cluster::{self, ClusterState, LifecycleState};
 use crate::compactor::{self, CompactionState};
 use crate::deletes::{self, DeleteState};
+use crate::push::documents::{bulk, elasticsearch, json_lines, text};
 use crate::push::{self, PushState};
 use crate::query::{self, QueryState, detected, patterns, volume};
 use crate::rules::{self, RuleState};
@@ -44,12 +45,16 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
         route(Write, POST, "/loki/api/v1/push", push::push_v1),
         route(Write, POST, "/api/prom/push", push::push_legacy),
         route(Write, POST, "/otlp/v1/logs", push::otlp::push_otlp),
-        route(Write, POST, "/insert/jsonline", push::documents::json_lines),
-        route(Write, POST, "/insert/lines", push::documents::plain_lines),
-        route(Write, POST, "/elasticsearch/_bulk", push::documents::bulk),
-        route(Write, POST, "/_bulk", push::documents::bulk),
-        route(Write, GET, "/elasticsearch", push::documents::cluster_info),
-        route(Write, GET, "/elasticsearch/", push::documents::cluster_info),
+        route(Write, POST, "/insert/jsonline", json_lines::push),
+        route(Write, POST, "/insert/lines", text::push),
+        route(Write, POST.or(PUT), "/elasticsearch/_bulk", bulk::push),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_bulk", bulk::push),
+        route(Write, POST.or(PUT), "/_bulk", bulk::push),
+        route(Write, POST.or(PUT), "/{index}/_bulk", bulk::push),
+        route(Write, GET, "/elasticsearch", elasticsearch::info),
+        route(Write, GET, "/elasticsearch/", elasticsearch::info),
+        route(Write, GET.or(POST).or(PUT), "/elasticsearch/_{*api}", elasticsearch::probe),
+        route(Write, GET.or(POST).or(PUT), "/_{*api}", elasticsearch::probe),
     ]
 }
 
@@ -150,6 +155,11 @@ pub(crate) fn ui_routes() -> Vec<RouteEntry<UiState>> {
     ]
 }
 
+/// Replaces [`ui_routes`] on a process without the web UI.
+pub(crate) fn root_routes() -> Vec<RouteEntry<()>> {
+    vec![route(Authenticated, GET.or(POST), "/", elasticsearch::root)]
+}
+
 /// A path and the methods that one handler serves on it.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
@@ -207,13 +217,20 @@ mod tests {
     use super::*;
 
     /// Returns the upstream of the longest matching location in the Helm chart's nginx gateway, or `None` if
-    /// that location rejects requests.
+    /// that location rejects requests. A regular expression takes precedence over all prefixes.
     fn upstream(path: &str) -> Option<&'static str> {
         let locations = include_str!("../../../deploy/helm/files/nginx.conf").split("location ").skip(1);
-        let matching = locations
-            .filter_map(|location| location.split_once(' '))
-            .filter(|(prefix, _)| path.starts_with(prefix));
-        let (_, body) = matching.max_by_key(|(prefix, _)| prefix.len()).unwrap();
+        let matching = locations.filter_map(|location| match location.strip_prefix("~ ") {
+            Some(regex) => {
+                let (regex, body) = regex.split_once(' ')?;
+                regex::Regex::new(regex).unwrap().is_match(path).then_some((usize::MAX, body))
+            }
+            None => {
+                let (prefix, body) = location.split_once(' ')?;
+                path.starts_with(prefix).then_some((prefix.len(), body))
+            }
+        });
+        let (_, body) = matching.max_by_key(|(priority, _)| *priority).unwrap();
         Some(body.split_once("://")?.1.split_once([';', '/'])?.0)
     }
 
@@ -235,6 +252,7 @@ mod tests {
             (routes(&ruler_routes()), Some("ruler")),
             (routes(&cluster_routes()), Some("query-frontend")),
             (routes(&ui_routes()), Some("query-frontend")),
+            (routes(&root_routes()), Some("query-frontend")),
         ];
         // Count the `*_routes` functions in this file. The search string itself is one extra match.
         assert_eq!(
@@ -261,7 +279,7 @@ mod tests {
             let access = format!("{:?}", route.access).to_lowercase();
             for (method, _) in methods.iter().filter(|(_, filter)| route.methods.or(*filter) == route.methods)
             {
-                served.insert(format!("{method} {} {access}", route.path));
+                served.insert(format!("{method} {} {access}", route.path.replace('*', "")));
             }
         }
         let mismatches: Vec<_> = served.symmetric_difference(&documented).collect();

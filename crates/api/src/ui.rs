@@ -1,7 +1,7 @@
 //! Serves the web UI: static assets built from `ui/` and embedded in the binary.
 //!
 //! The web UI is an ordinary API client, so this module has no query logic. `GET /` serves it only to clients
-//! that accept HTML. Other clients get 404, as they do from Loki.
+//! that accept HTML. Others, except for Elasticsearch clients, get 404 as they do from Loki.
 
 use std::borrow::Cow;
 use std::io::{Read as _, Write as _};
@@ -17,6 +17,7 @@ use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
 use crate::error::{ApiError, HandlerResult};
+use crate::push::documents::elasticsearch;
 use crate::query::params::Params;
 use crate::router::not_found;
 
@@ -74,7 +75,7 @@ static ASSETS: [Asset; 6] = [
     asset!("icon.svg", "image/svg+xml"),
 ];
 
-/// `/`: serves the web UI to browsers, and 404 to other clients.
+/// `/`: serves the web UI to browsers.
 pub(crate) async fn root(
     State(UiState(index)): State<UiState>,
     method: Method,
@@ -85,7 +86,7 @@ pub(crate) async fn root(
     if is_browser && matches!(method, Method::GET | Method::HEAD) {
         index.respond(&headers)
     } else {
-        Ok(not_found().await.into_response())
+        Ok(elasticsearch::root(method, headers).await)
     }
 }
 

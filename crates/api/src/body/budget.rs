@@ -172,6 +172,11 @@ impl BodyReservation {
         self.metered.reservation.bytes()
     }
 
+    /// Returns how much the reservation can grow before it reaches the per-request maximum, in bytes.
+    pub(crate) fn max_growth_bytes(&self) -> usize {
+        self.budget.max_request_bytes().saturating_sub(self.bytes())
+    }
+
     /// Grows the reservation to a total of `bytes`. Does nothing if it is already that large.
     ///
     /// # Errors

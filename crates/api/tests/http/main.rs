@@ -3,6 +3,7 @@
 
 mod conformance;
 mod deletes;
+mod documents;
 mod entries;
 mod permissions;
 mod push;

@@ -89,12 +89,16 @@ fn permissive_routes_are_allowlisted_and_mutations_require_admin() {
         "/insert/jsonline",
         "/insert/lines",
         "/elasticsearch/_bulk",
+        "/elasticsearch/{index}/_bulk",
         "/_bulk",
+        "/{index}/_bulk",
         "/elasticsearch",
         "/elasticsearch/",
+        "/elasticsearch/_{*api}",
+        "/_{*api}",
     ];
     assert_eq!(paths(&[Access::Write]), push_paths);
-    for route in &api.routes {
+    for route in api.routes.iter().filter(|route| route.access != Access::Write) {
         let is_mutating = methods(route).iter().any(|m| !matches!(*m, Method::GET | Method::POST));
         assert!(!is_mutating || route.access == Access::Admin, "{route:?}");
     }

@@ -1,0 +1,261 @@
+//! Elasticsearch's [bulk API](https://www.elastic.co/docs/api/doc/elasticsearch/operation/operation-bulk).
+//!
+//! A request is a sequence of *items*: an action line, followed by a document unless the action is `delete`. The
+//! response has a status for each item, in the same order. Clients send items with status 429 again.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::Value;
+use skald_model::{Error, Kind, Labels, LabelsBuilder};
+use skald_rpc::{DiscardReason, Rejections};
+
+use super::builder::{DocumentPush, PushBuilder};
+use super::elasticsearch::{error_response, error_type, json_response};
+use super::mapping::{field_text, find_field};
+use super::repair::repair_json;
+use super::{DecodeContext, Line, Upload, json_records};
+use crate::error::http_status;
+use crate::push::PushState;
+use crate::push::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
+use crate::push::json::reader::{Reader, SyntaxError};
+
+/// The index of items that name none, if the path does not either.
+const DEFAULT_INDEX: &str = "default";
+/// Elasticsearch's limit on the length of an index name.
+const MAX_INDEX_BYTES: usize = 255;
+/// Maximum number of failed items whose error includes a reason. Bounds the size of the response.
+const MAX_REASONS: usize = 1000;
+/// The size of an item in the response, without its index name and its reason.
+const RESPONSE_ITEM_BYTES: usize = 100;
+
+pub(super) struct Item {
+    action: &'static str,
+    /// `None` if the item does not name a valid index.
+    index: Option<Arc<Index>>,
+    failure: Option<Failure>,
+}
+
+/// An index that items of the request refer to.
+struct Index {
+    /// The name, as a JSON string.
+    json_name: String,
+    /// The static labels and the `index` label.
+    labels: Labels,
+}
+
+/// Why an item was not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum Failure {
+    #[error("line {0} is not an action such as {{\"create\":{{}}}}")]
+    InvalidAction(u32),
+    #[error("logs are append-only; use the action index or create")]
+    UnsupportedAction,
+    #[error("_index must be a string of at most {MAX_INDEX_BYTES} bytes")]
+    InvalidIndex,
+    #[error("the action in line {0} is not followed by a document")]
+    MissingDocument(u32),
+    #[error("line {0}: {1}")]
+    InvalidDocument(u32, SyntaxError),
+    #[error("{}", .0.description())]
+    Rejected(DiscardReason),
+    #[error("ingestion is blocked (limits_config.block_ingestion_until)")]
+    Blocked,
+}
+
+/// `POST` or `PUT` to `/_bulk` or `/{index}/_bulk`. Each entry gets an `index` label.
+pub(crate) async fn push(
+    State(state): State<PushState>,
+    index: Option<Path<String>>,
+    request: Request,
+) -> Response {
+    let index = index.map_or_else(|| DEFAULT_INDEX.to_owned(), |Path(index)| index);
+    store(&state, index, request).await.map_or_else(error_response, json_response)
+}
+
+/// Stores the request and returns the response body. Overload and server errors fail the whole request.
+async fn store(state: &PushState, default_index: String, request: Request) -> Result<String, Error> {
+    let mut upload = Upload::read(state, request).await?;
+    let (DocumentPush { push, positions }, mut items) = upload
+        .decode(upload.body.len(), move |body, context, budget| decode(body, &default_index, context, budget))
+        .await?;
+    let result = if positions.is_empty() {
+        Ok(Rejections::default())
+    } else {
+        state.distributor.push(&upload.tenant, push).await
+    };
+    match result {
+        Ok(rejections) => {
+            for (entry, position) in positions.into_iter().enumerate() {
+                items[position as usize].failure = rejections.reason(entry).map(Failure::Rejected);
+            }
+        }
+        // The configured status may be a 2xx, for which clients expect items.
+        Err(Error { kind: Kind::Blocked(_), .. }) => {
+            positions
+                .into_iter()
+                .for_each(|position| items[position as usize].failure = Some(Failure::Blocked));
+        }
+        Err(error) => return Err(error),
+    }
+    let blocked_status = http_status(Kind::Blocked(upload.context.limits.block_ingestion_status_code));
+    upload.reservation.run_cpu_bound(move || response_body(&items, blocked_status)).await
+}
+
+/// Decodes the items. The position of an entry is the index of its item.
+///
+/// # Errors
+/// Fails if no line of the body is an action.
+pub(super) fn decode(
+    body: Bytes,
+    default_index: &str,
+    context: &DecodeContext,
+    budget: &mut DecodeBudget,
+) -> Result<(DocumentPush, Vec<Item>), DecodeError> {
+    let body = repair_json(body, budget)?;
+    let count = raw_items(&body).count();
+    budget.try_reserve(count * (size_of::<Item>() + RESPONSE_ITEM_BYTES))?;
+    let mut builder = PushBuilder::new(&body, context, count, budget)?;
+    let mut indexes = Indexes { static_labels: &context.mapping.labels, by_name: HashMap::new() };
+    let mut items = Vec::with_capacity(count);
+    for (position, RawItem { line_number, action, document }) in (0..).zip(raw_items(&body)) {
+        let name = action.map_or(Some(default_index.into()), |action| action.index_name(default_index));
+        let index = name.map(|name| indexes.get_or_insert(&name, budget)).transpose()?;
+        let failure = match (action.map(|action| action.name), &index, document) {
+            (None, ..) => Some(Failure::InvalidAction(line_number)),
+            (Some("update" | "delete"), ..) => Some(Failure::UnsupportedAction),
+            (_, None, _) => Some(Failure::InvalidIndex),
+            (_, _, None) => Some(Failure::MissingDocument(line_number)),
+            (_, Some(index), Some(Line { number, range })) => builder
+                .add(position, range, &index.labels, budget)?
+                .err()
+                .map(|e| Failure::InvalidDocument(number, e)),
+        };
+        items.push(Item { action: action.map_or("index", |action| action.name), index, failure });
+    }
+    if items.iter().all(|item| matches!(item.failure, Some(Failure::InvalidAction(_))))
+        && let Some(failure) = items.first().and_then(|item| item.failure)
+    {
+        return Err(Error::invalid(format!("not a bulk request: {failure}")).into());
+    }
+    Ok((builder.finish(), items))
+}
+
+/// The lines of an item.
+struct RawItem<'a> {
+    line_number: u32,
+    /// `None` if the line is not an action.
+    action: Option<Action<'a>>,
+    document: Option<Line>,
+}
+
+/// Pairs action lines with documents. Resynchronizes after a malformed action or a missing line, so that the
+/// following items keep their documents.
+fn raw_items(body: &[u8]) -> impl Iterator<Item = RawItem<'_>> {
+    let mut lines = json_records(body);
+    std::iter::from_fn(move || {
+        let line = lines.next()?;
+        let action = Action::parse(&body[line.range]);
+        let mut following = lines.clone().map(|line| Action::parse(&body[line.range]).is_some());
+        let has_document = match action {
+            Some(Action { name: "delete", .. }) => false,
+            // A document can look like an action, but then a real action or the end of the body follows it.
+            Some(_) => following.next() != Some(true) || following.next() != Some(false),
+            None => following.next() == Some(false),
+        };
+        let document = if has_document { lines.next() } else { None };
+        Some(RawItem { line_number: line.number, action, document })
+    })
+}
+
+/// An action line, such as `{"create":{"_index":"logs"}}`.
+#[derive(Clone, Copy)]
+struct Action<'a> {
+    name: &'static str,
+    /// A validated JSON object.
+    parameters: &'a [u8],
+}
+
+impl<'a> Action<'a> {
+    fn parse(line: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::lenient(line);
+        reader.expect_byte(b'{', "an object").ok()?;
+        let key = reader.read_raw().ok()?.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
+        let name = ["index", "create", "update", "delete"].into_iter().find(|name| name.as_bytes() == key)?;
+        reader.expect_colon().ok()?;
+        let parameters = reader.read_raw().ok().filter(|raw| raw.starts_with(b"{"))?;
+        reader.expect_byte(b'}', "the closing bracket").and_then(|()| reader.expect_end()).ok()?;
+        Some(Self { name, parameters })
+    }
+
+    /// Returns `None` if the name is invalid.
+    fn index_name(self, default_index: &'a str) -> Option<Cow<'a, str>> {
+        let name = match find_field(self.parameters, "_index").ok()? {
+            None | Some(b"null" | b"\"\"") => default_index.into(),
+            Some(raw) if raw.starts_with(b"\"") => field_text(raw)?,
+            Some(_) => return None,
+        };
+        (name.len() <= MAX_INDEX_BYTES).then_some(name)
+    }
+}
+
+struct Indexes<'a> {
+    static_labels: &'a Labels,
+    by_name: HashMap<String, Arc<Index>>,
+}
+
+impl Indexes<'_> {
+    /// Returns the index for one more item, and deducts its name in the response from `budget`.
+    fn get_or_insert(&mut self, name: &str, budget: &mut DecodeBudget) -> Result<Arc<Index>, BudgetExceeded> {
+        let index = match self.by_name.get(name) {
+            Some(index) => index.clone(),
+            None => {
+                let mut labels = LabelsBuilder::from_labels(self.static_labels);
+                labels.set("index", name);
+                let index =
+                    Arc::new(Index { json_name: Value::from(name).to_string(), labels: labels.build() });
+                budget.try_reserve(2 * index.json_name.len() + index.labels.packed().len() + 200)?;
+                self.by_name.insert(name.to_owned(), index.clone());
+                index
+            }
+        };
+        budget.try_reserve(index.json_name.len())?;
+        Ok(index)
+    }
+}
+
+pub(super) fn response_body(items: &[Item], blocked_status: StatusCode) -> String {
+    let has_errors = items.iter().any(|item| item.failure.is_some());
+    let mut out = format!(r#"{{"took":0,"errors":{has_errors},"items":["#);
+    let mut reasons = 0;
+    for (i, Item { action, index, failure }) in items.iter().enumerate() {
+        let separator = if i > 0 { "," } else { "" };
+        let index = index.as_ref().map_or("\"\"", |index| &index.json_name);
+        let status = match failure {
+            None => StatusCode::CREATED,
+            Some(Failure::Rejected(reason)) if reason.is_retryable() => StatusCode::TOO_MANY_REQUESTS,
+            Some(Failure::Blocked | Failure::Rejected(DiscardReason::BlockedIngestionPolicy)) => {
+                blocked_status
+            }
+            Some(_) => StatusCode::BAD_REQUEST,
+        };
+        // Writing to a string cannot fail.
+        let _ = write!(out, r#"{separator}{{"{action}":{{"_index":{index},"status":{}"#, status.as_u16());
+        if let Some(failure) = failure {
+            let _ = write!(out, r#","error":{{"type":"{}""#, error_type(status));
+            if reasons < MAX_REASONS {
+                reasons += 1;
+                let _ = write!(out, r#","reason":{}"#, Value::from(failure.to_string()));
+            }
+            out.push('}');
+        }
+        out.push_str("}}");
+    }
+    out + "]}"
+}

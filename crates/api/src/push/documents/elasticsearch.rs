@@ -1,0 +1,129 @@
+//! Elasticsearch's response format, and the requests that shippers such as Filebeat and Logstash make before they
+//! send documents.
+//!
+//! Skald has no templates, lifecycle policies or ingest pipelines. It reports that each exists, so that shippers
+//! skip their setup, and acknowledges and ignores requests to create one.
+
+use axum::body::Body;
+use axum::extract::{Path, Request, State};
+use axum::response::{IntoResponse as _, Response};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use serde_json::{Value, json};
+use skald_model::{Error, Kind};
+
+use crate::error::ApiError;
+use crate::push::PushState;
+use crate::router::not_found;
+
+const CLUSTER_NAME: &str = "skald";
+
+/// `GET /elasticsearch`: the version check.
+pub(crate) async fn info() -> Response {
+    let body = json!({
+        "name": CLUSTER_NAME,
+        "cluster_name": CLUSTER_NAME,
+        "cluster_uuid": CLUSTER_NAME,
+        "version": {
+            "number": "8.9.0",
+            "build_flavor": "default",
+            "minimum_wire_compatibility_version": "7.17.0",
+            "minimum_index_compatibility_version": "7.0.0",
+        },
+        "tagline": "You Know, for Search",
+    });
+    json_response(body.to_string())
+}
+
+/// `/`: the version check for Elasticsearch clients. Other clients get 404, as they do from Loki.
+pub(crate) async fn root(method: Method, headers: HeaderMap) -> Response {
+    let contains = |name, words: &[&str]| {
+        let value =
+            headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_lowercase();
+        words.iter().any(|word| value.contains(word))
+    };
+    let is_client = contains(header::ACCEPT, &["elasticsearch", "application/json"])
+        || contains(header::USER_AGENT, &["elastic", "logstash", "beat", "opensearch"])
+        || headers.keys().any(|name| name.as_str().starts_with("x-elastic-"));
+    if is_client && method != Method::POST { info().await } else { not_found().await.into_response() }
+}
+
+/// `/_{api}`: the cluster and setup APIs.
+pub(crate) async fn probe(
+    State(state): State<PushState>,
+    Path(api): Path<String>,
+    request: Request,
+) -> Response {
+    let (parts, body) = request.into_parts();
+    // Templates are large, and most clients read the response only after they have sent the whole body.
+    if let Err(error) = state.read_body(&parts.headers, body).await {
+        return error_response(error);
+    }
+    let segments: Vec<_> = api.split('/').filter(|segment| !segment.is_empty()).collect();
+    let body = match parts.method {
+        Method::GET | Method::HEAD => cluster_state(&segments).or_else(|| resource(&segments)),
+        _ => resource(&segments).map(|_| json!({"acknowledged": true})),
+    };
+    match body {
+        Some(body) => json_response(body.to_string()),
+        None => error_response(Error::new(Kind::NotFound, "unsupported Elasticsearch API; use _bulk")),
+    }
+}
+
+/// Returns the response of a read-only API. The first of `segments` lacks its underscore.
+fn cluster_state(segments: &[&str]) -> Option<Value> {
+    let license = || json!({"uid": CLUSTER_NAME, "type": "basic", "mode": "basic", "status": "active"});
+    Some(match segments {
+        ["license"] | ["xpack", "license"] => json!({"license": license()}),
+        ["xpack"] => {
+            json!({"license": license(), "features": {"ilm": {"available": false, "enabled": false}}})
+        }
+        ["nodes", ..] => json!({"cluster_name": CLUSTER_NAME, "nodes": {}}),
+        ["cluster", "health", ..] => {
+            json!({"cluster_name": CLUSTER_NAME, "status": "green", "timed_out": false})
+        }
+        ["cluster", "settings"] => json!({"persistent": {}, "transient": {}}),
+        _ => return None,
+    })
+}
+
+/// Returns an empty description of a resource that shippers create during their setup.
+fn resource(segments: &[&str]) -> Option<Value> {
+    Some(match segments {
+        ["ilm", "policy", ..] | ["ingest", "pipeline", ..] | ["template" | "alias", ..] => json!({}),
+        ["index_template", ..] => json!({"index_templates": []}),
+        ["component_template", ..] => json!({"component_templates": []}),
+        ["data_stream", ..] => json!({"data_streams": []}),
+        _ => return None,
+    })
+}
+
+pub(super) fn json_response(body: String) -> Response {
+    with_json(StatusCode::OK.into_response(), body)
+}
+
+/// Returns the response for an error of the whole request.
+pub(super) fn error_response(error: Error) -> Response {
+    let error = ApiError::from(error);
+    let cause = json!({"type": error_type(error.status), "reason": error.message});
+    let details = json!({"type": cause["type"], "reason": cause["reason"], "root_cause": [cause]});
+    let body = json!({"error": details, "status": error.status.as_u16()});
+    with_json(error.into_response(), body.to_string())
+}
+
+/// Returns Elasticsearch's name for an error. Some shippers decide by this name whether to retry.
+pub(super) fn error_type(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::TOO_MANY_REQUESTS => "es_rejected_execution_exception",
+        StatusCode::BAD_REQUEST => "illegal_argument_exception",
+        _ => "exception",
+    }
+}
+
+fn with_json(mut response: Response, body: String) -> Response {
+    *response.body_mut() = Body::from(body);
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    // Elasticsearch clients reject responses without this header.
+    headers.insert("x-elastic-product", HeaderValue::from_static("Elasticsearch"));
+    response
+}
