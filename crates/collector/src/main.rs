@@ -1,5 +1,7 @@
 //! The `skald-collector` binary.
 
+use std::ffi::OsString;
+use std::io::Write as _;
 use std::process::ExitCode;
 
 /// mimalloc is faster than the system allocator and returns freed memory to the OS sooner.
@@ -11,7 +13,13 @@ fn main() -> ExitCode {
     skald_allocator::configure();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     disable_nss_plugins();
-    skald_collector::run(std::env::args().skip(1), |name| std::env::var(name).ok())
+    match std::env::args_os().skip(1).map(OsString::into_string).collect::<Result<Vec<_>, _>>() {
+        Ok(arguments) => skald_collector::run(arguments, |name| std::env::var(name).ok()),
+        Err(argument) => {
+            let _ = writeln!(std::io::stderr(), "error: argument {argument:?} is not valid UTF-8");
+            ExitCode::FAILURE
+        }
+    }
 }
 
 /// Restricts glibc's host name resolution to `/etc/hosts` and DNS.

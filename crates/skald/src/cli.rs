@@ -1,5 +1,6 @@
 //! Command-line definition, and translation of Loki's Go-style flags.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -358,10 +359,10 @@ const NATIVE_FLAGS: [&str; 3] = ["config.file", "config.expand-env", "health.url
 ///
 /// `-flag` becomes `--flag`, Loki's configuration flags become `--set`, and `-version` and `-health` become
 /// subcommands. Flags without a subcommand imply `serve`.
-pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = String>) -> Vec<String> {
-    let mut arguments = arguments.into_iter().peekable();
-    let mut out: Vec<String> = arguments.next().into_iter().collect();
-    let first = arguments.peek().cloned().unwrap_or_default();
+pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
+    let mut arguments = arguments.into_iter().map(Into::<OsString>::into).peekable();
+    let mut out: Vec<OsString> = arguments.next().into_iter().collect();
+    let first = arguments.peek().map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
     if skald_client::Command::has_subcommand(&first) || first == "collect" {
         // Pass these through unchanged: Loki's server has no such commands, a query may start with a dash,
         // and the collector parses its own flags.
@@ -379,34 +380,38 @@ pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = String>) -> Vec
         _ => {}
     }
     while let Some(argument) = arguments.next() {
-        let Some(flag) = argument.strip_prefix('-').map(|f| f.trim_start_matches('-')) else {
+        // An argument that is not UTF-8 may be a path. Otherwise, clap reports it.
+        let flag = argument.to_str().and_then(|text| text.strip_prefix('-'));
+        let Some(flag) = flag.map(|f| f.trim_start_matches('-')) else {
             out.push(argument);
             continue;
         };
         let name = flag.split('=').next().unwrap_or_default();
         if flag.len() < 2 || !is_flag(name) || NATIVE_FLAGS.contains(&name) {
             let dashes = if flag.len() < 2 { "-" } else { "--" };
-            out.push(format!("{dashes}{flag}"));
+            out.push(format!("{dashes}{flag}").into());
             continue;
         }
         // In Go, a flag without a value is a boolean set to true.
         let value = match flag.split_once('=') {
-            Some((_, value)) => value.to_owned(),
-            None => arguments.next_if(|next| !next.starts_with('-')).unwrap_or_else(|| "true".into()),
+            Some((_, value)) => value.into(),
+            None => arguments
+                .next_if(|next| !next.as_encoded_bytes().starts_with(b"-"))
+                .unwrap_or_else(|| "true".into()),
         };
         out.push("--set".into());
-        out.push(format!("-{name}={value}"));
+        out.push(OsString::from_iter([format!("-{name}=").into(), value]));
     }
     // In `--set -server.log-level=debug`, clap would parse the value as a separate flag.
     join_set_flags(out)
 }
 
-fn join_set_flags(arguments: Vec<String>) -> Vec<String> {
+fn join_set_flags(arguments: Vec<OsString>) -> Vec<OsString> {
     let mut out = Vec::with_capacity(arguments.len());
     let mut rest = arguments.into_iter();
     while let Some(argument) = rest.next() {
         if argument == "--set" {
-            out.push(format!("--set={}", rest.next().unwrap_or_default()));
+            out.push(OsString::from_iter(["--set=".into(), rest.next().unwrap_or_default()]));
         } else {
             out.push(argument);
         }
@@ -422,7 +427,7 @@ mod tests {
     fn assert_normalized(input: &str, expected: &str) {
         let input = format!("skald {input}");
         let normalized = normalize_args(input.split_whitespace().map(String::from));
-        assert_eq!(normalized[1..].join(" "), expected);
+        assert_eq!(normalized[1..].join(" ".as_ref()), expected);
         assert!(Cli::try_parse_from(normalized).is_ok(), "{expected}");
     }
 

@@ -33,7 +33,7 @@ static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
 
 fn main() -> ExitCode {
     skald_allocator::configure();
-    let cli = Cli::parse_from(cli::normalize_args(std::env::args()));
+    let cli = Cli::parse_from(cli::normalize_args(std::env::args_os()));
     if let Command::Client(command) = &cli.command {
         return skald_client::run(command);
     }
