@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderValue, Method};
 use rustls::ClientConfig;
 use skald_push::{
     EncodedBatch, Error, HttpClient, HttpSettings, PUSH_PATH, PushClient, PushOutcome, Request, RetryPolicy,
@@ -15,11 +15,15 @@ use url::Url;
 use crate::connection::Settings;
 use crate::reporter::Reporter;
 
+/// Request header that makes Skald accept entries of any age. Other servers ignore it.
+const IMPORT_HEADER: &str = "x-skald-import";
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
 
-/// Whether to retry when the server is unreachable.
+/// Which failures are retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryMode {
+    /// Send the request once.
+    Never,
     /// Fail on the first connection error. Used by interactive commands.
     FailFast,
     /// Retry connection errors, so that a long-running command survives a server restart.
@@ -64,6 +68,13 @@ impl Client {
         Self::new(settings, self.reporter.clone())
     }
 
+    /// Returns a client whose pushes are imports.
+    pub(crate) fn for_imports(&self) -> anyhow::Result<Self> {
+        self.with_settings(|settings| {
+            drop(settings.headers.insert(IMPORT_HEADER, HeaderValue::from_static("true")))
+        })
+    }
+
     /// Like [`Client::get`], but also retries if the server is unreachable.
     pub(crate) async fn get_waiting_for_server(
         &self,
@@ -104,7 +115,8 @@ impl Client {
         self.send(method, path, parameters, headers, body.into(), RetryMode::FailFast).await
     }
 
-    async fn send(
+    /// Sends a request and returns the response body.
+    pub(crate) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -132,6 +144,9 @@ impl Client {
     }
 
     pub(crate) fn retry_policy(&self, mode: RetryMode) -> RetryPolicy {
+        if mode == RetryMode::Never {
+            return RetryPolicy::NO_RETRY;
+        }
         let waits_for_server = mode == RetryMode::WaitForServer;
         RetryPolicy { max_retries: self.settings.retries, backoff: BACKOFF, waits_for_server }
     }

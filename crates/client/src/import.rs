@@ -17,7 +17,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result, ensure};
-use http::HeaderValue;
 use skald_model::Selector;
 use skald_model::label_text::parse_selector;
 use skald_model::time::{Direction, SECOND, TimeRange};
@@ -35,8 +34,6 @@ use progress::Progress;
 use slices::SliceQueue;
 use state::StateFile;
 
-/// Request header that makes Skald accept entries of any age. Other servers ignore it.
-const IMPORT_HEADER: &str = "x-skald-import";
 /// Lower bound on `--retries`. An import runs for hours and should survive a restart of either server.
 const MIN_RETRIES: u32 = 30;
 
@@ -100,10 +97,10 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     let (address, start_time) = split_from_flags(&args.from)?;
     ensure!(start_time.is_none() || args.since.is_none(), "--from TIME and --since are mutually exclusive");
     let source = source_client(args, &address, &session)?;
-    let target = session.client.with_settings(|settings| {
-        settings.headers.insert(IMPORT_HEADER, HeaderValue::from_static("true"));
-        settings.retries = settings.retries.max(MIN_RETRIES);
-    })?;
+    let target = session
+        .client
+        .for_imports()?
+        .with_settings(|settings| settings.retries = settings.retries.max(MIN_RETRIES))?;
     ensure!(
         source.url("/") != target.url("/") || args.source.from_tenant.is_some(),
         "source and target are both {address}; set the target with --addr"

@@ -5,16 +5,15 @@
 
 mod counts;
 mod entry;
+mod extent;
 mod input;
+mod limits;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_push::{Batch, PushClient, PushOutcome};
 use skald_runtime::units::{parse_bytes, parse_duration};
-use skald_runtime::{Clock as _, SystemClock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -24,26 +23,15 @@ use crate::reporter::format_count;
 use crate::session::Session;
 
 use counts::PushCounts;
-use entry::{InputEntry, InputFormat};
-use input::{Chunk, Input};
-
-/// Used if no `--label` is given, because a stream needs at least one label.
-const DEFAULT_LABEL: (&str, &str) = ("job", "skald-push");
+use entry::InputEntry;
+use extent::shell_quote;
+use input::{Input, InputFlags};
 
 /// Arguments of `skald push`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Files to push; reads stdin if omitted or -
-    files: Vec<PathBuf>,
-    /// Input format
-    #[arg(short, long, value_enum, default_value_t = InputFormat::Lines)]
-    format: InputFormat,
-    /// Label to add to every entry; may be repeated [default: job=skald-push]
-    #[arg(short, long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value)]
-    labels: Vec<(String, String)>,
-    /// Structured metadata to add to every entry; may be repeated
-    #[arg(short, long = "metadata", value_name = "NAME=VALUE", value_parser = parse_name_value)]
-    metadata: Vec<(String, String)>,
+    #[command(flatten)]
+    input: InputFlags,
     /// Maximum number of entries per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
@@ -60,21 +48,15 @@ pub struct Args {
     pub(crate) connection: Connection,
 }
 
-fn parse_name_value(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or_else(|| format!("{text:?}: expected NAME=VALUE"))?;
-    Ok((name.trim().to_owned(), value.to_owned()))
-}
-
 /// Pushes all input and prints a summary.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
-    let mut input = Input::open(&args.files)?;
+    let mut input = Input::open(&args.input, &session.client, &session.reporter).await?;
+    let client = args.input.push_client(&session.client, &session.reporter).await?;
     let mut pusher = Pusher {
         args,
-        labels: base_labels(&args.labels, args.format),
         batch: Batch::default(),
-        requests: InFlightRequests::new(session.client.push_client(), args.parallel as usize),
+        requests: InFlightRequests::new(client.push_client(), args.parallel as usize),
         rate_limiter: args.rate.map(RateLimiter::new),
-        last_timestamp: 0,
         session,
     };
     let interrupted = match pusher.push_all(&mut input).await {
@@ -85,33 +67,26 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
         }
     };
     let counts = pusher.finish().await?;
-    Ok(match (interrupted, counts.is_complete()) {
+    input.print_summary(&query_flags(&args.connection));
+    Ok(match (interrupted, counts.is_complete() && input.is_complete()) {
         (true, _) => Outcome::Interrupted,
         (false, true) => Outcome::Success,
         (false, false) => Outcome::Incomplete,
     })
 }
 
-/// Returns the labels to add to every entry. JSON input carries its own, so it gets no default label.
-fn base_labels(flags: &[(String, String)], format: InputFormat) -> Labels {
-    let mut labels = LabelsBuilder::default();
-    for (name, value) in flags {
-        labels.set(name, value);
-    }
-    if flags.is_empty() && format == InputFormat::Lines {
-        labels.set(DEFAULT_LABEL.0, DEFAULT_LABEL.1);
-    }
-    labels.build()
+/// Returns the flags that direct a query to the same server and tenant. Credentials are omitted.
+fn query_flags(connection: &Connection) -> String {
+    let address = connection.addr.as_ref().filter(|address| !address.contains('@'));
+    let flags = [("--addr", address), ("--tenant", connection.tenant.as_ref())];
+    flags.iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", shell_quote((*value)?)))).collect()
 }
 
 struct Pusher<'a> {
     args: &'a Args,
-    labels: Labels,
     batch: Batch,
     requests: InFlightRequests,
     rate_limiter: Option<RateLimiter>,
-    /// The default timestamp generated for the previous entry.
-    last_timestamp: Timestamp,
     session: Session,
 }
 
@@ -119,19 +94,24 @@ impl Pusher<'_> {
     /// Batches and sends input until EOF or Ctrl-C. Returns `true` if interrupted.
     async fn push_all(&mut self, input: &mut Input) -> Result<bool> {
         let interrupt = self.session.interrupt.clone();
+        let mut is_interrupted = false;
         loop {
             let deadline = self.deadline();
-            let chunk = tokio::select! {
+            let entries = tokio::select! {
                 biased;
-                () = interrupt.cancelled() => return Ok(true),
+                () = interrupt.cancelled(), if !is_interrupted => {
+                    is_interrupted = true;
+                    input.close();
+                    continue;
+                }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     self.flush().await?;
                     continue;
                 }
-                chunk = input.next_chunk() => chunk,
+                entries = input.next() => entries,
             };
-            let Some(chunk) = chunk else { return Ok(false) };
-            self.push_chunk(chunk, input).await?;
+            let Some(entries) = entries else { return Ok(is_interrupted) };
+            self.push_entries(entries, input).await?;
         }
     }
 
@@ -140,16 +120,8 @@ impl Pusher<'_> {
         self.batch.opened_at().map(|opened| opened + self.args.batch_wait)
     }
 
-    async fn push_chunk(&mut self, chunk: Chunk, input: &Input) -> Result<()> {
-        for line in chunk.lines {
-            let entry = match line.and_then(|line| self.parse_entry(&line)) {
-                Ok(Some(entry)) => entry,
-                Ok(None) => continue,
-                Err(reason) => {
-                    self.requests.counts.record_invalid_line(&self.session.reporter, &reason);
-                    continue;
-                }
-            };
+    async fn push_entries(&mut self, entries: Vec<InputEntry>, input: &Input) -> Result<()> {
+        for entry in entries {
             if let Some(rate_limiter) = &mut self.rate_limiter {
                 let ready_at = rate_limiter.reserve();
                 // Flush first if the batch deadline would pass during the wait.
@@ -171,17 +143,6 @@ impl Pusher<'_> {
             self.show_progress(input);
         }
         Ok(())
-    }
-
-    fn parse_entry(&mut self, line: &input::Line) -> Result<Option<InputEntry>, String> {
-        // Strictly increasing timestamps preserve line order and prevent deduplication of identical lines.
-        let now = SystemClock.now().max(self.last_timestamp.saturating_add(1));
-        let entry = entry::parse(self.args.format, &line.text, now, &self.labels, &self.args.metadata)
-            .map_err(|reason| format!("{}: {reason}", line.location))?;
-        if entry.is_some() {
-            self.last_timestamp = now;
-        }
-        Ok(entry)
     }
 
     async fn flush(&mut self) -> Result<()> {
@@ -219,10 +180,13 @@ impl Pusher<'_> {
     }
 
     fn show_progress(&self, input: &Input) {
+        // The progress line would overwrite the copied output.
+        if self.args.input.tee {
+            return;
+        }
         let counts = &self.requests.counts;
-        let fraction = input.total_bytes().map(|size| input.bytes_read() as f64 / size.max(1) as f64);
         let message = || format!("{} entries", format_count(counts.acknowledged()));
-        self.session.reporter.draw_progress(fraction, message);
+        self.session.reporter.draw_progress(input.fraction_read(), message);
     }
 }
 
@@ -309,18 +273,6 @@ impl RateLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn uses_label_flags_or_default() {
-        let labels_for = |pairs: &[&str], format| {
-            let pairs: Vec<_> = pairs.iter().map(|text| parse_name_value(text).unwrap()).collect();
-            base_labels(&pairs, format).to_string()
-        };
-        assert_eq!(labels_for(&["b=x=y", "a=1"], InputFormat::Lines), r#"{a="1", b="x=y"}"#);
-        assert_eq!(labels_for(&[], InputFormat::Lines), r#"{job="skald-push"}"#);
-        assert_eq!(labels_for(&[], InputFormat::Jsonl), "{}");
-        assert!(parse_name_value("novalue").is_err());
-    }
 
     #[tokio::test(start_paused = true)]
     async fn rate_limiter_does_not_burst_after_idle() {

@@ -1,7 +1,12 @@
 //! Parsing and formatting of timestamps.
 
-use chrono::{DateTime, Days, Local, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeZone, Utc};
+use std::str::FromStr;
+
+use chrono::{
+    DateTime, Days, FixedOffset, Local, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeZone, Utc,
+};
 use skald_model::Timestamp;
+use skald_model::line_time::LineTime;
 use skald_model::time::SECOND;
 use skald_runtime::units::parse_nanos;
 
@@ -96,6 +101,39 @@ fn parse_local(zone: &impl TimeZone, text: &str, now: Timestamp) -> Option<Times
     let found =
         found.or_else(|| zone.from_local_datetime(&(local_time + chrono::Duration::hours(1))).earliest());
     found?.timestamp_nanos_opt()
+}
+
+/// The time zone of input timestamps that name none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InputZone {
+    Local,
+    Fixed(FixedOffset),
+    Named(chrono_tz::Tz),
+}
+
+impl InputZone {
+    /// See [`LineTime::resolve`].
+    pub(crate) fn resolve(self, time: LineTime, written_before: Timestamp) -> Option<Timestamp> {
+        match self {
+            Self::Local => time.resolve(&Local, written_before),
+            Self::Fixed(zone) => time.resolve(&zone, written_before),
+            Self::Named(zone) => time.resolve(&zone, written_before),
+        }
+    }
+}
+
+impl FromStr for InputZone {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "local" => Ok(Self::Local),
+            "utc" => Ok(Self::Named(chrono_tz::UTC)),
+            _ => text.parse().map(Self::Named).or_else(|_| text.parse().map(Self::Fixed)).map_err(
+                |_| "expected local, UTC, a name such as Europe/Berlin, or an offset such as +05:30",
+            ),
+        }
+    }
 }
 
 /// The time zone in which timestamps are displayed.

@@ -50,9 +50,11 @@ fn stderr(output: &Output) -> String {
 fn queries_pushed_lines() {
     let (_dir, server) = Server::start_temp(&[]);
     let args = ["push", "-l", "app=demo", "-l", "env=test", "-m", "trace_id=7f"];
-    let pushed = run_client(&server, &args, "one\ntwo\n\nthree");
+    let pushed = run_client(&server, &args, "one\ntwo\nthree");
     assert!(pushed.status.success(), "{pushed:?}");
-    assert_eq!(stderr(&pushed), "pushed 3 entries in 1 request\n");
+    let summary = r#"pushed 3 entries in 1 request
+to view them: skald query '{app="demo", env="test"}' --from "#;
+    assert!(stderr(&pushed).starts_with(summary), "{pushed:?}");
 
     let raw = |arguments: &[&str]| {
         client_stdout(&server, &[&["query", r#"{app="demo"}"#, "-o", "raw"], arguments].concat(), "")

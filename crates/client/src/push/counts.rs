@@ -19,8 +19,6 @@ pub(super) struct PushCounts {
     in_rejected_requests: u64,
     /// How many of those entries the server reported as rejected. This is a lower bound.
     rejected: u64,
-    /// Input lines that could not be parsed as entries.
-    invalid_lines: u64,
     /// Entries in failed or aborted requests.
     failed: u64,
     warnings: u64,
@@ -47,11 +45,6 @@ impl PushCounts {
         self.warn(reporter, &warning);
     }
 
-    pub(super) fn record_invalid_line(&mut self, reporter: &Reporter, reason: &str) {
-        self.invalid_lines += 1;
-        self.warn(reporter, reason);
-    }
-
     pub(super) fn record_failed(&mut self, entries: u64) {
         self.failed += entries;
     }
@@ -61,9 +54,9 @@ impl PushCounts {
         self.acknowledged
     }
 
-    /// Returns `true` if every input line was stored.
+    /// Returns `true` if every entry was stored.
     pub(super) fn is_complete(&self) -> bool {
-        self.in_rejected_requests == 0 && self.invalid_lines == 0 && self.failed == 0
+        self.in_rejected_requests == 0 && self.failed == 0
     }
 
     fn warn(&mut self, reporter: &Reporter, text: &str) {
@@ -92,9 +85,6 @@ impl fmt::Display for PushCounts {
         }
         if self.failed > 0 {
             write!(f, "; {} entries were not acknowledged", format_count(self.failed))?;
-        }
-        if self.invalid_lines > 0 {
-            write!(f, "; {} input lines were invalid", format_count(self.invalid_lines))?;
         }
         Ok(())
     }
@@ -127,13 +117,12 @@ mod tests {
         assert!(counts.is_complete());
         assert_eq!(counts.to_string(), "pushed 1,000 entries in 1 request");
         counts.record_rejected(&reporter, 10, StatusCode::BAD_REQUEST, "total ignored: 3 out of 10");
-        counts.record_invalid_line(&reporter, "line 7: x");
         counts.record_failed(5);
         assert!(!counts.is_complete());
         assert_eq!(
             counts.to_string(),
             "pushed 1,000 entries in 2 requests; at least 3 of 10 other entries were rejected; 5 entries were not \
-             acknowledged; 1 input lines were invalid"
+             acknowledged"
         );
     }
 }

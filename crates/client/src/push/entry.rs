@@ -1,9 +1,10 @@
-//! Parses input lines into log entries.
+//! The entries to push, and their JSON form.
 
 use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::Value;
 use skald_model::label_text::is_label_name;
+use skald_model::lines;
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_push::Entry;
 
@@ -13,7 +14,7 @@ use crate::time;
 /// The value of `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum InputFormat {
-    /// Plain log lines, timestamped when they are read.
+    /// Plain log lines.
     Lines,
     /// JSON Lines with timestamp, line, labels and metadata, as written by `skald query -o jsonl`.
     Jsonl,
@@ -33,6 +34,20 @@ impl InputEntry {
     pub(super) fn without_labels(&self) -> Entry<'_> {
         Entry { timestamp: self.timestamp, line: &self.line, metadata: &self.metadata }
     }
+
+    /// Splits an oversized entry into pieces that are one nanosecond apart.
+    pub(super) fn split(self, max_bytes: usize) -> Vec<Self> {
+        if self.line.len() <= max_bytes {
+            return vec![self];
+        }
+        let pieces = lines::split(self.line.as_bytes(), max_bytes).zip(0..).map(|(piece, index)| Self {
+            timestamp: self.timestamp.saturating_add(index),
+            line: String::from_utf8_lossy(piece).into_owned(),
+            labels: self.labels.clone(),
+            metadata: self.metadata.clone(),
+        });
+        pieces.collect()
+    }
 }
 
 #[derive(Deserialize)]
@@ -49,29 +64,8 @@ struct JsonLine {
     _parsed: LabelMap,
 }
 
-/// Parses one input line, adding `labels` and `metadata`. Returns `None` for a blank line.
-pub(super) fn parse(
-    format: InputFormat,
-    text: &str,
-    now: Timestamp,
-    labels: &Labels,
-    metadata: &[(String, String)],
-) -> Result<Option<InputEntry>, String> {
-    if text.trim().is_empty() {
-        return Ok(None);
-    }
-    match format {
-        InputFormat::Lines => Ok(Some(InputEntry {
-            timestamp: now,
-            line: text.to_owned(),
-            labels: labels.clone(),
-            metadata: metadata.to_vec(),
-        })),
-        InputFormat::Jsonl => parse_json(text, now, labels, metadata).map(Some),
-    }
-}
-
-fn parse_json(
+/// Parses one JSON record, adding `labels` and `metadata`. Its timestamp defaults to `now`.
+pub(super) fn parse_json(
     text: &str,
     now: Timestamp,
     labels: &Labels,
@@ -106,17 +100,7 @@ mod tests {
 
     fn parse_jsonl(text: &str) -> Result<InputEntry, String> {
         let labels = Labels::from_pairs([("job", "x")]);
-        parse(InputFormat::Jsonl, text, 7, &labels, &[]).map(Option::unwrap)
-    }
-
-    #[test]
-    fn preserves_plain_lines() {
-        let labels = Labels::from_pairs([("job", "x")]);
-        let metadata = [("a".to_owned(), "b".to_owned())];
-        let entry = parse(InputFormat::Lines, "  {\"line\":1} ", 7, &labels, &metadata).unwrap().unwrap();
-        assert_eq!((entry.line.as_str(), entry.timestamp), ("  {\"line\":1} ", 7));
-        assert_eq!(entry.metadata, metadata);
-        assert_eq!(parse(InputFormat::Lines, " ", 7, &labels, &[]), Ok(None));
+        parse_json(text, 7, &labels, &[])
     }
 
     #[test]
@@ -142,7 +126,7 @@ mod tests {
         assert!(error(r#"{"msg":"x"}"#).contains("msg"));
         assert!(error(r#"{"line":"x","labels":{"a b":"c"}}"#).contains("invalid label name \"a b\""));
         assert!(error(r#"{"line":"x","timestamp":"noon"}"#).contains("invalid time"));
-        let error = parse(InputFormat::Jsonl, r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err();
+        let error = parse_json(r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err();
         assert!(error.contains("--label"), "{error}");
     }
 }

@@ -1,206 +1,212 @@
-//! Reads lines from files or stdin on a dedicated thread and sends them in chunks over a bounded channel.
+//! The input side of `skald push`: turns files and standard input into entries.
+//!
+//! ```text
+//! walk ─► reader, decode (thread) ─► bounded channel ─► parser (lines, timestamps) ─► Input::next
+//! ```
+//!
+//! A problem with one input is reported, and does not affect the others.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+mod decode;
+mod lines;
+mod parser;
+mod reader;
+#[cfg(test)]
+mod tests;
+mod timestamps;
+mod walk;
+
+use std::fmt::Write as _;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use skald_model::{Labels, LabelsBuilder};
+use skald_runtime::{Clock as _, SystemClock};
 use tokio::sync::mpsc;
 
-/// Longer lines are skipped and reported. Server limits are far lower.
-const MAX_LINE_BYTES: usize = 4 << 20;
+use super::entry::{InputEntry, InputFormat};
+use super::limits::{ServerLimits, is_import_forbidden};
+use crate::http::Client;
+use crate::reporter::{Reporter, format_count, format_quantity};
+use crate::time::InputZone;
 
-/// A chunk is sent when it reaches this size, or earlier if the next read may block.
-const CHUNK_BYTES: usize = 64 << 10;
+use parser::Parser;
+use reader::{Event, Reader};
+use timestamps::TimestampMode;
 
-/// Chunks to buffer before backpressure blocks the reader thread.
-const CHANNEL_CAPACITY: usize = 4;
+/// Used if no `--label` is given, because a stream needs at least one label.
+const DEFAULT_LABEL: (&str, &str) = ("job", "skald-push");
+/// The label for the path of a file, as in the collector.
+const FILENAME_LABEL: &str = "filename";
+/// Chunks of up to 64 KiB to buffer before backpressure blocks the reader thread.
+const CHANNEL_CAPACITY: usize = 128;
 
-/// One input line.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line {
-    /// The line without its terminator.
-    pub(super) text: String,
-    /// File name and line number, for error messages.
-    pub(super) location: String,
+/// The flags that describe the input.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct InputFlags {
+    /// Files and directories to push, which may be compressed; reads stdin if omitted or -
+    #[arg(value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Input format
+    #[arg(short, long, value_enum, default_value_t = InputFormat::Lines)]
+    format: InputFormat,
+    /// Label to add to every entry; may be repeated [default: job=skald-push]
+    #[arg(short, long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+    labels: Vec<(String, String)>,
+    /// Structured metadata to add to every entry; may be repeated
+    #[arg(short, long = "metadata", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+    metadata: Vec<(String, String)>,
+    /// Which timestamps the entries get
+    #[arg(long, value_enum, value_name = "MODE", default_value_t = TimestampMode::Auto)]
+    timestamps: TimestampMode,
+    /// Time zone of timestamps that name none: UTC, Europe/Berlin or +05:30 [default: local time]
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    timezone: Option<InputZone>,
+    /// Copy stdin to stdout
+    #[arg(long)]
+    pub(super) tee: bool,
 }
 
-/// Consecutive input lines. An `Err` describes a line that could not be read.
-#[derive(Debug, Default)]
-pub(super) struct Chunk {
-    pub(super) lines: Vec<Result<Line, String>>,
-    bytes: usize,
+fn parse_name_value(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or_else(|| format!("{text:?}: expected NAME=VALUE"))?;
+    Ok((name.trim().to_owned(), value.to_owned()))
 }
 
-/// The receiving end of the reader thread.
+impl InputFlags {
+    /// Returns the client to push with, which sends imports if `--timestamps line` needs them and the server
+    /// permits them.
+    pub(super) async fn push_client(&self, client: &Client, reporter: &Reporter) -> Result<Client> {
+        if self.timestamps != TimestampMode::Line {
+            return Ok(client.clone());
+        }
+        let importer = client.for_imports()?;
+        if !is_import_forbidden(&importer).await {
+            return Ok(importer);
+        }
+        reporter.warn(
+            "the server does not permit imports and will reject entries older than \
+             reject_old_samples_max_age; they need the import permission or auth.imports_open",
+        );
+        Ok(client.clone())
+    }
+
+    /// Returns the labels of the entries from `path`. JSON input carries its own, so it gets only the flags.
+    fn labels(&self, path: Option<&Path>) -> Labels {
+        let mut labels = LabelsBuilder::default();
+        if self.format == InputFormat::Lines {
+            if self.labels.is_empty() {
+                labels.set(DEFAULT_LABEL.0, DEFAULT_LABEL.1);
+            }
+            if let Some(path) = path {
+                labels.set(FILENAME_LABEL, &escape_path(path));
+            }
+        }
+        for (name, value) in &self.labels {
+            labels.set(name, value);
+        }
+        labels.build()
+    }
+}
+
+/// Escapes invalid UTF-8 as `\xff`. Replacing it could merge the streams of two files.
+fn escape_path(path: &Path) -> String {
+    let chunks = path.as_os_str().as_bytes().utf8_chunks();
+    chunks.fold(String::new(), |mut text, chunk| {
+        let _ = write!(text, "{}{}", chunk.valid(), chunk.invalid().escape_ascii());
+        text
+    })
+}
+
+/// A stream of entries from all inputs.
 #[derive(Debug)]
 pub(super) struct Input {
-    chunks: mpsc::Receiver<Chunk>,
+    events: mpsc::Receiver<Event>,
     bytes_read: Arc<AtomicU64>,
     total_bytes: Option<u64>,
+    parser: Parser,
 }
 
 impl Input {
-    /// Opens all files up front, so that a missing file fails early, and spawns the reader thread.
-    pub(super) fn open(files: &[PathBuf]) -> Result<Self> {
-        let mut inputs: Vec<(String, Box<dyn Read + Send>)> = Vec::new();
-        let mut total_bytes = Some(0);
-        let stdin = [PathBuf::from("-")];
-        for path in if files.is_empty() { &stdin } else { files } {
-            if path == Path::new("-") {
-                total_bytes = None;
-                inputs.push(("standard input".into(), Box::new(io::stdin())));
-                continue;
-            }
-            let context = || format!("failed to open {}", path.display());
-            let file = File::open(path).with_context(context)?;
-            let metadata = file.metadata().with_context(context)?;
-            total_bytes = total_bytes.filter(|_| metadata.is_file()).map(|total| total + metadata.len());
-            inputs.push((path.display().to_string(), Box::new(file)));
+    /// Lists the files, starts to read them, and requests the tenant's limits from the server.
+    ///
+    /// # Errors
+    /// Fails if a path on the command line does not exist.
+    pub(super) async fn open(flags: &InputFlags, client: &Client, reporter: &Reporter) -> Result<Self> {
+        for path in flags.paths.iter().filter(|path| *path != Path::new(walk::STDIN)) {
+            path.metadata().with_context(|| format!("failed to open {}", path.display()))?;
         }
-        let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
+        let stdin = [PathBuf::from(walk::STDIN)];
+        let listing = walk::list(if flags.paths.is_empty() { &stdin } else { &flags.paths });
+        let (sender, events) = mpsc::channel(CHANNEL_CAPACITY);
         let bytes_read = Arc::new(AtomicU64::new(0));
-        let progress = bytes_read.clone();
+        let reader = Reader { events: sender, bytes_read: bytes_read.clone(), tee: flags.tee };
         let thread = std::thread::Builder::new().name("input".into());
         #[expect(
             clippy::disallowed_methods,
             reason = "a read from stdin cannot be cancelled and must not block process exit"
         )]
-        thread
-            .spawn(move || {
-                for (name, input) in inputs {
-                    if !send_lines(&name, BufReader::with_capacity(CHUNK_BYTES, input), &progress, &sender) {
-                        return;
+        thread.spawn(move || reader.run(&listing.files)).context("failed to spawn reader thread")?;
+        let mut parser = Parser::new(flags.clone(), ServerLimits::fetch(client).await, reporter.clone());
+        listing.skipped.iter().for_each(|problem| parser.report(problem));
+        Ok(Self { events, bytes_read, total_bytes: listing.total_bytes, parser })
+    }
+
+    /// Returns the next entries, or `None` at the end of the input. This method is cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Vec<InputEntry>> {
+        while self.parser.entries.is_empty() {
+            let wait = self.parser.deadline().map(|deadline| (deadline - SystemClock.now()).max(0) as u64);
+            tokio::select! {
+                biased;
+                event = self.events.recv() => match event {
+                    Some(event) => self.parser.handle(event, SystemClock.now()),
+                    None => {
+                        self.parser.end_source(SystemClock.now());
+                        break;
                     }
+                },
+                () = tokio::time::sleep(Duration::from_nanos(wait.unwrap_or(0))), if wait.is_some() => {
+                    self.parser.handle_idle(SystemClock.now());
                 }
-            })
-            .context("failed to spawn reader thread")?;
-        Ok(Self { chunks, bytes_read, total_bytes })
-    }
-
-    /// Returns the next chunk, or `None` at the end of the input.
-    pub(super) async fn next_chunk(&mut self) -> Option<Chunk> {
-        self.chunks.recv().await
-    }
-
-    pub(super) fn bytes_read(&self) -> u64 {
-        self.bytes_read.load(Ordering::Relaxed)
-    }
-
-    /// Returns the combined size of all inputs, or `None` if any of them is not a regular file.
-    pub(super) fn total_bytes(&self) -> Option<u64> {
-        self.total_bytes
-    }
-}
-
-/// Sends all lines of `input` in chunks. Returns `false` if the receiver was dropped.
-fn send_lines<R: Read>(
-    name: &str,
-    mut input: BufReader<R>,
-    progress: &AtomicU64,
-    sender: &mpsc::Sender<Chunk>,
-) -> bool {
-    let mut chunk = Chunk::default();
-    let mut line_number = 0u64;
-    loop {
-        line_number += 1;
-        let line = match read_line(&mut input) {
-            Ok(None) => break,
-            Ok(Some((length, line))) => {
-                progress.fetch_add(length, Ordering::Relaxed);
-                line.map_err(|reason| format!("{name}, line {line_number}: {reason}"))
             }
-            Err(error) => {
-                chunk.lines.push(Err(format!("{name}, line {line_number}: failed to read: {error}")));
-                break;
-            }
-        };
-        let line = line.map(|text| Line { text, location: format!("{name}, line {line_number}") });
-        // 64 bytes approximate the overhead of a `Line`, so that blank lines also fill a chunk.
-        chunk.bytes += line.as_ref().map_or(0, |line| line.text.len()) + 64;
-        chunk.lines.push(line);
-        let may_block = input.buffer().is_empty();
-        if (may_block || chunk.bytes >= CHUNK_BYTES)
-            && sender.blocking_send(std::mem::take(&mut chunk)).is_err()
-        {
-            return false;
+        }
+        Some(std::mem::take(&mut self.parser.entries)).filter(|entries| !entries.is_empty())
+    }
+
+    /// Stops reading. [`Input::next`] still returns what was read from a pipe, including a partial line.
+    pub(super) fn close(&mut self) {
+        self.events.close();
+        if self.total_bytes.is_some() {
+            // Regular files can be pushed again, and a line that is cut here would then be stored twice.
+            while self.events.try_recv().is_ok() {}
+            self.parser.discard_source();
         }
     }
-    chunk.lines.is_empty() || sender.blocking_send(chunk).is_ok()
-}
 
-type ReadLine = Option<(u64, Result<String, String>)>;
+    /// Returns the fraction of the input that was read, if its size is known.
+    pub(super) fn fraction_read(&self) -> Option<f64> {
+        self.total_bytes.map(|total| self.bytes_read.load(Ordering::Relaxed) as f64 / total.max(1) as f64)
+    }
 
-/// Returns the number of bytes consumed and the next line without its terminator, or `None` at EOF. An
-/// oversized line is skipped and yields an error message. Invalid UTF-8 is replaced with U+FFFD.
-fn read_line(input: &mut impl BufRead) -> io::Result<ReadLine> {
-    let mut bytes = Vec::new();
-    let mut length = input.by_ref().take(MAX_LINE_BYTES as u64 + 1).read_until(b'\n', &mut bytes)? as u64;
-    if length == 0 {
-        return Ok(None);
+    /// Returns `true` if no input was skipped, cut short or invalid.
+    pub(super) fn is_complete(&self) -> bool {
+        self.parser.incomplete_inputs == 0 && self.parser.invalid_lines == 0
     }
-    if bytes.len() > MAX_LINE_BYTES && !bytes.ends_with(b"\n") {
-        length += input.skip_until(b'\n')? as u64;
-        return Ok(Some((length, Err(format!("longer than {MAX_LINE_BYTES} bytes")))));
-    }
-    if bytes.ends_with(b"\n") {
-        bytes.pop();
-        if bytes.ends_with(b"\r") {
-            bytes.pop();
+
+    /// Prints what was not read, and a query for the entries that were. `flags` are appended to the query.
+    pub(super) fn print_summary(&self, flags: &str) {
+        let Parser { reporter, incomplete_inputs, invalid_lines, extent, .. } = &self.parser;
+        if *incomplete_inputs > 0 {
+            let inputs = format_quantity(*incomplete_inputs, "input was", "inputs were");
+            reporter.warn(&format!("{inputs} skipped or read only in part"));
         }
-    }
-    let text = match String::from_utf8(bytes) {
-        Ok(text) => text,
-        Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
-    };
-    Ok(Some((length, Ok(text))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn lines(input: &[u8]) -> Vec<Result<String, String>> {
-        let mut input = BufReader::with_capacity(16, input);
-        std::iter::from_fn(|| read_line(&mut input).unwrap()).map(|(_, line)| line).collect()
-    }
-
-    #[test]
-    fn handles_line_endings_and_invalid_utf8() {
-        let ok = |text: &str| Ok(text.to_owned());
-        assert_eq!(lines(b"one\r\ntwo\n\nthree"), [ok("one"), ok("two"), ok(""), ok("three")]);
-        assert_eq!(lines(b""), []);
-        assert_eq!(lines(b"a\xffb\n"), [ok("a\u{fffd}b")]);
-    }
-
-    #[test]
-    fn skips_oversized_line() {
-        let mut input = vec![b'x'; MAX_LINE_BYTES + 100];
-        input.extend_from_slice(b"\nnext\n");
-        let lines = lines(&input);
-        assert!(lines[0].as_ref().unwrap_err().contains("longer than"));
-        assert_eq!(lines[1..], [Ok("next".to_owned())]);
-        let longest = vec![b'x'; MAX_LINE_BYTES];
-        assert_eq!(self::lines(&longest)[0].as_ref().unwrap().len(), MAX_LINE_BYTES);
-    }
-
-    #[tokio::test]
-    async fn reads_files_in_order() {
-        let dir = tempfile::tempdir().unwrap();
-        let paths = [dir.path().join("a"), dir.path().join("b")];
-        std::fs::write(&paths[0], "1\n2\n").unwrap();
-        std::fs::write(&paths[1], "3").unwrap();
-        let mut input = Input::open(&paths).unwrap();
-        let mut found = Vec::new();
-        while let Some(chunk) = input.next_chunk().await {
-            found.extend(chunk.lines.into_iter().map(Result::unwrap));
+        if *invalid_lines > 0 {
+            reporter.warn(&format!("{} input lines were invalid", format_count(*invalid_lines)));
         }
-        let lines: Vec<_> = found.iter().map(|line| line.text.as_str()).collect();
-        assert_eq!(lines, ["1", "2", "3"]);
-        assert!(found[1].location.ends_with("a, line 2"), "{}", found[1].location);
-        assert_eq!((input.bytes_read(), input.total_bytes()), (5, Some(5)));
-        assert!(Input::open(&[dir.path().join("missing")]).is_err());
+        if let Some(hint) = extent.query_hint() {
+            reporter.info(&format!("{hint}{flags}"));
+        }
     }
 }

@@ -1,0 +1,84 @@
+//! Tracks the labels and time range of the pushed entries, to suggest a query for them.
+
+use skald_model::time::{DAY, SECOND};
+use skald_model::{Labels, Timestamp, rfc3339};
+
+/// Stays within the default `max_query_length`.
+const MAX_QUERY_NANOS: i64 = 30 * DAY;
+
+/// What all entries have in common. `None` before the first entry.
+#[derive(Debug, Default)]
+pub(super) struct Extent(Option<Bounds>);
+
+#[derive(Debug)]
+struct Bounds {
+    oldest: Timestamp,
+    newest: Timestamp,
+    common_labels: Labels,
+    /// Spares the intersection while consecutive entries belong to one stream.
+    previous_labels: Labels,
+}
+
+impl Extent {
+    pub(super) fn add(&mut self, timestamp: Timestamp, labels: &Labels) {
+        let bounds = self.0.get_or_insert_with(|| Bounds {
+            oldest: timestamp,
+            newest: timestamp,
+            common_labels: labels.clone(),
+            previous_labels: labels.clone(),
+        });
+        (bounds.oldest, bounds.newest) = (bounds.oldest.min(timestamp), bounds.newest.max(timestamp));
+        if bounds.previous_labels != *labels {
+            let common = bounds.common_labels.iter().filter(|(name, value)| labels.get(name) == Some(*value));
+            bounds.common_labels = Labels::from_pairs(common);
+            bounds.previous_labels = labels.clone();
+        }
+    }
+
+    /// Returns a message with a shell command that shows the entries, if there are any.
+    pub(super) fn query_hint(&self) -> Option<String> {
+        let Bounds { oldest, newest, common_labels, .. } = self.0.as_ref()?;
+        let selector = if common_labels.is_empty() {
+            r#"{service_name=~".+"}"#.to_owned()
+        } else {
+            common_labels.to_string()
+        };
+        let end = newest.saturating_add(SECOND);
+        let start = end.saturating_sub(MAX_QUERY_NANOS).max(*oldest);
+        let scope = if start == *oldest {
+            "them".to_owned()
+        } else {
+            format!("their last 30 days (they start at {})", rfc3339::format_seconds(*oldest))
+        };
+        let [from, to] = [start, end].map(rfc3339::format_seconds);
+        Some(format!(
+            "to view {scope}: skald query {} --from {from} --to {to} --forward",
+            shell_quote(&selector)
+        ))
+    }
+}
+
+/// Quotes `text` as one word for a POSIX shell.
+pub(super) fn shell_quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_query_for_common_labels_and_time_range() {
+        let mut extent = Extent::default();
+        assert_eq!(extent.query_hint(), None);
+        extent.add(5 * SECOND, &Labels::from_pairs([("job", "it's"), ("filename", "a")]));
+        extent.add(SECOND + 1, &Labels::from_pairs([("job", "it's"), ("filename", "b")]));
+        assert_eq!(
+            extent.query_hint().unwrap(),
+            r#"to view them: skald query '{job="it'\''s"}' --from 1970-01-01T00:00:01Z --to 1970-01-01T00:00:06Z --forward"#
+        );
+        extent.add(40 * DAY, &Labels::from_pairs([("app", "x")]));
+        let hint = extent.query_hint().unwrap();
+        assert!(hint.contains(r#"'{service_name=~".+"}' --from 1970-01-11T00:00:01Z"#), "{hint}");
+    }
+}

@@ -1,0 +1,184 @@
+//! Converts the bytes of each source into entries, and tallies the problems.
+
+use skald_model::{Labels, Timestamp};
+
+use super::InputFlags;
+use super::lines::{Line, LineAssembler};
+use super::reader::{Event, Source};
+use super::timestamps::{Settings, Stamper, TimestampMode};
+use super::walk::Problem;
+use crate::push::entry::{self, InputEntry, InputFormat};
+use crate::push::extent::Extent;
+use crate::push::limits::ServerLimits;
+use crate::reporter::Reporter;
+
+/// A JSON record must be parsed whole. A longer one is reported as invalid.
+const MAX_RECORD_BYTES: usize = 32 << 20;
+/// Further problems are counted but not printed.
+const MAX_WARNINGS: u64 = 20;
+
+/// Turns the events of the reader thread into entries. Takes the current time as an argument.
+#[derive(Debug)]
+pub(super) struct Parser {
+    flags: InputFlags,
+    pub(super) max_line_bytes: usize,
+    pub(super) reporter: Reporter,
+    source: Source,
+    labels: Labels,
+    line_number: u64,
+    assembler: LineAssembler,
+    stamper: Stamper,
+    /// The output.
+    pub(super) entries: Vec<InputEntry>,
+    pub(super) extent: Extent,
+    pub(super) incomplete_inputs: u64,
+    pub(super) invalid_lines: u64,
+    warnings: u64,
+    has_warned_of_range: bool,
+}
+
+impl Parser {
+    pub(super) fn new(flags: InputFlags, limits: ServerLimits, reporter: Reporter) -> Self {
+        let is_json = flags.format == InputFormat::Jsonl;
+        Self {
+            max_line_bytes: limits.max_line_bytes,
+            reporter,
+            source: Source::default(),
+            labels: Labels::empty(),
+            line_number: 0,
+            assembler: LineAssembler::new(if is_json { MAX_RECORD_BYTES } else { limits.max_line_bytes }),
+            stamper: Stamper::new(Settings { mode: flags.timestamps, zone: flags.timezone, limits }),
+            entries: Vec::new(),
+            extent: Extent::default(),
+            incomplete_inputs: 0,
+            invalid_lines: 0,
+            warnings: 0,
+            has_warned_of_range: false,
+            flags,
+        }
+    }
+
+    pub(super) fn handle(&mut self, event: Event, now: Timestamp) {
+        match event {
+            Event::Start(source) => {
+                self.end_source(now);
+                let labels = self.flags.labels(source.path.as_deref());
+                self.stamper.start(source.modified_at, labels != self.labels);
+                (self.source, self.labels, self.line_number) = (source, labels, 0);
+            }
+            Event::Data(bytes) => {
+                let mut lines = Vec::new();
+                self.assembler.push(&bytes, now, &mut lines);
+                self.add_lines(lines, now);
+            }
+            Event::Problem(problem) => self.report(&problem),
+        }
+    }
+
+    /// Returns when to call [`Parser::handle_idle`] unless more input arrives.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        let is_timed = self.source.may_be_live && self.flags.format == InputFormat::Lines;
+        let deadlines = [self.assembler.progress_deadline(), self.stamper.sample_deadline()];
+        deadlines.into_iter().flatten().min().filter(|_| is_timed)
+    }
+
+    /// Releases the text that a live pipe has held back for long enough.
+    pub(super) fn handle_idle(&mut self, now: Timestamp) {
+        let mut lines = Vec::new();
+        self.assembler.flush_progress(now, &mut lines);
+        self.add_lines(lines, now);
+        if self.stamper.sample_deadline().is_some_and(|deadline| deadline <= now) {
+            self.end_sample(true, now);
+        }
+    }
+
+    pub(super) fn end_source(&mut self, now: Timestamp) {
+        let mut lines = Vec::new();
+        self.assembler.finish(&mut lines);
+        self.add_lines(lines, now);
+        self.end_sample(false, now);
+    }
+
+    pub(super) fn discard_source(&mut self) {
+        self.assembler.finish(&mut Vec::new());
+        self.stamper.start(None, true);
+    }
+
+    fn end_sample(&mut self, is_live: bool, now: Timestamp) {
+        let mut stamped = Vec::new();
+        self.stamper.end_sample(is_live, now, &mut stamped);
+        self.add_stamped(stamped);
+    }
+
+    fn add_lines(&mut self, lines: Vec<Line>, now: Timestamp) {
+        let mut stamped = Vec::new();
+        for line in lines {
+            match self.flags.format {
+                InputFormat::Lines => self.stamper.push(line, now, &mut stamped),
+                // The first piece of an oversized record was reported as invalid.
+                InputFormat::Jsonl if line.is_continuation => {}
+                InputFormat::Jsonl => self.add_record(&line.text, now),
+            }
+        }
+        self.add_stamped(stamped);
+    }
+
+    fn add_stamped(&mut self, stamped: Vec<(Timestamp, String)>) {
+        for (timestamp, line) in stamped {
+            let (labels, metadata) = (self.labels.clone(), self.flags.metadata.clone());
+            self.add_entry(InputEntry { timestamp, line, labels, metadata });
+        }
+        if self.stamper.out_of_range > 0 && !std::mem::replace(&mut self.has_warned_of_range, true) {
+            self.reporter.warn(&format!(
+                "{} has timestamps that are too old for the server or in the future. Such files are stored at \
+                 the current time, and single such lines after the previous line. To keep the timestamps, pass \
+                 --timestamps line; to correct their zone, pass --timezone",
+                self.source.name
+            ));
+        }
+    }
+
+    fn add_record(&mut self, text: &str, now: Timestamp) {
+        self.line_number += 1;
+        if text.trim().is_empty() {
+            return;
+        }
+        let now = self.stamper.clock.next(now);
+        match entry::parse_json(text, now, &self.labels, &self.flags.metadata) {
+            Ok(mut entry) => {
+                if self.flags.timestamps == TimestampMode::Now {
+                    entry.timestamp = now;
+                }
+                entry.split(self.max_line_bytes).into_iter().for_each(|piece| self.add_entry(piece));
+            }
+            Err(reason) => {
+                self.invalid_lines += 1;
+                self.warn(&format!("{}, line {}: {reason}", self.source.name, self.line_number));
+            }
+        }
+    }
+
+    fn add_entry(&mut self, entry: InputEntry) {
+        self.extent.add(entry.timestamp, &entry.labels);
+        self.entries.push(entry);
+    }
+
+    pub(super) fn report(&mut self, problem: &Problem) {
+        if problem.is_loss {
+            self.incomplete_inputs += 1;
+            self.warn(&problem.message);
+        } else {
+            self.reporter.info(&problem.message);
+        }
+    }
+
+    fn warn(&mut self, text: &str) {
+        self.warnings += 1;
+        if self.warnings <= MAX_WARNINGS {
+            self.reporter.warn(text);
+        }
+        if self.warnings == MAX_WARNINGS {
+            self.reporter.warn("further input errors are counted but not printed");
+        }
+    }
+}

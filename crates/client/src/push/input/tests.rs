@@ -1,0 +1,74 @@
+use std::ffi::OsStr;
+
+use clap::Parser as _;
+use skald_model::Timestamp;
+use skald_model::time::SECOND;
+
+use super::reader::Source;
+use super::*;
+
+const NOW: Timestamp = 1_768_438_800 * SECOND;
+
+fn flags(arguments: &[&str]) -> InputFlags {
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        flags: InputFlags,
+    }
+    Command::parse_from([&["push"], arguments].concat()).flags
+}
+
+fn parser(arguments: &[&str]) -> Parser {
+    Parser::new(flags(arguments), ServerLimits::default(), Reporter::new(true))
+}
+
+fn add_file(parser: &mut Parser, path: &str, text: &str) {
+    parser.handle(Event::Start(Source { path: Some(path.into()), ..Source::default() }), NOW);
+    parser.handle(Event::Data(text.into()), NOW);
+    parser.end_source(NOW);
+}
+
+#[test]
+fn labels_come_from_flags_and_path() {
+    let labels = |arguments: &[&str], path: Option<&[u8]>| {
+        flags(arguments).labels(path.map(|path| Path::new(OsStr::from_bytes(path)))).to_string()
+    };
+    assert_eq!(labels(&["-l", "b=x=y", "-l", "a=1"], None), r#"{a="1", b="x=y"}"#);
+    assert_eq!(labels(&[], Some(b"/a\xff")), r#"{filename="/a\\xff", job="skald-push"}"#);
+    assert_eq!(labels(&["-l", "filename=b"], Some(b"/a")), r#"{filename="b"}"#);
+    assert_eq!(labels(&["-f", "jsonl"], Some(b"/a")), "{}");
+    assert!(parse_name_value("novalue").is_err());
+}
+
+#[test]
+fn separates_equal_lines_of_files_only_within_one_stream() {
+    for (arguments, expected) in [(&[][..], [NOW, NOW]), (&["-l", "filename=x"], [NOW, NOW + 1])] {
+        let mut parser = parser(arguments);
+        for path in ["/a", "/b"] {
+            add_file(&mut parser, path, "2026-01-15T01:00:00Z retrying");
+        }
+        assert_eq!(parser.entries.iter().map(|entry| entry.timestamp).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn live_pipe_releases_lines_and_progress_while_open() {
+    let mut parser = parser(&[]);
+    parser.handle(Event::Start(Source { may_be_live: true, ..Source::default() }), NOW);
+    parser.handle(Event::Data("start\n\r1%\r2%".into()), NOW);
+    let mut released = Vec::new();
+    while let Some(deadline) = parser.deadline() {
+        parser.handle_idle(deadline);
+        released.extend(parser.entries.drain(..).map(|entry| ((entry.timestamp - NOW) / SECOND, entry.line)));
+    }
+    assert_eq!(released, [(0, "start".into()), (10, "\r1%".into()), (20, "\r2%".to_owned())]);
+}
+
+#[test]
+fn invalid_json_record_affects_only_itself() {
+    let mut parser = parser(&["-f", "jsonl", "-l", "app=x"]);
+    parser.max_line_bytes = 4;
+    add_file(&mut parser, "/a", "nonsense\n\n{\"line\":\"aaaaaaaa\",\"timestamp\":1}");
+    let entries: Vec<_> = parser.entries.iter().map(|entry| (entry.timestamp, entry.line.as_str())).collect();
+    assert_eq!((entries, parser.invalid_lines), (vec![(SECOND, "aaaa"), (SECOND + 1, "aaaa")], 1));
+}

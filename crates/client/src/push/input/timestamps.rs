@@ -1,0 +1,274 @@
+//! Chooses the timestamp of each line of one source. Performs no I/O.
+//!
+//! The first lines are held back as a sample, which decides for the whole source whether the lines' own
+//! timestamps are used. A line without a usable timestamp follows the previous line. Lines that would share a
+//! timestamp are spaced one nanosecond apart, so that they keep their order and are not deduplicated. With
+//! their own timestamps, the lines of a file get the same result every time that it is pushed.
+
+use clap::ValueEnum;
+use skald_model::Timestamp;
+use skald_model::line_time::{self, LineTime};
+use skald_model::lines::TieBreaker;
+use skald_model::time::SECOND;
+
+use super::lines::Line;
+use crate::push::limits::ServerLimits;
+use crate::time::InputZone;
+
+/// The size of the sample. A training log can have megabytes of setup output before its first timestamp.
+const MAX_SAMPLE_BYTES: usize = 8 << 20;
+/// A pipe is live if its sample is incomplete after this long.
+const SAMPLE_WAIT: i64 = SECOND / 2;
+/// In a live pipe, a line follows the previous timestamp only if it arrives this soon after it.
+const MAX_FOLLOW_DELAY: i64 = 2 * SECOND;
+
+/// The value of `--timestamps`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TimestampMode {
+    /// The lines' own timestamps if the server accepts them, otherwise the current time.
+    Auto,
+    /// The lines' own timestamps, however old. The entries are sent as an import.
+    Line,
+    /// The current time.
+    Now,
+}
+
+/// The settings that apply to all sources.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settings {
+    pub(super) mode: TimestampMode,
+    /// The value of `--timezone`.
+    pub(super) zone: Option<InputZone>,
+    pub(super) limits: ServerLimits,
+}
+
+/// Generates strictly increasing timestamps, which preserve order and prevent deduplication.
+#[derive(Debug, Default)]
+pub(super) struct ArrivalClock(Timestamp);
+
+impl ArrivalClock {
+    pub(super) fn next(&mut self, now: Timestamp) -> Timestamp {
+        self.0 = now.max(self.0.saturating_add(1));
+        self.0
+    }
+}
+
+/// Assigns timestamps to the lines of one source at a time.
+#[derive(Debug)]
+pub(super) struct Stamper {
+    settings: Settings,
+    /// The modification time of the file, which determines the year of timestamps that have none.
+    modified_at: Option<Timestamp>,
+    state: State,
+    ties: TieBreaker,
+    pub(super) clock: ArrivalClock,
+    /// The number of lines whose own timestamp the server would not accept.
+    pub(super) out_of_range: u64,
+}
+
+#[derive(Debug)]
+enum State {
+    Sampling(Sample),
+    /// Lines get the current time.
+    Arrival,
+    /// Lines get their own timestamps.
+    Own {
+        previous: Timestamp,
+        /// For a live pipe, when the line with the `previous` timestamp arrived.
+        arrived_at: Option<Timestamp>,
+    },
+}
+
+#[derive(Debug, Default)]
+struct Sample {
+    lines: Vec<(String, Option<OwnTime>)>,
+    bytes: usize,
+    deadline: Option<Timestamp>,
+}
+
+/// The timestamp found in a line.
+#[derive(Clone, Copy, Debug)]
+struct OwnTime {
+    timestamp: Timestamp,
+    is_in_range: bool,
+    is_zone_known: bool,
+}
+
+impl Stamper {
+    pub(super) fn new(settings: Settings) -> Self {
+        let (ties, clock) = Default::default();
+        Self { settings, modified_at: None, state: State::Arrival, ties, clock, out_of_range: 0 }
+    }
+
+    /// Starts the next source. Ties are broken across sources only if they share a stream.
+    pub(super) fn start(&mut self, modified_at: Option<Timestamp>, is_new_stream: bool) {
+        self.modified_at = modified_at;
+        if self.settings.mode != TimestampMode::Now {
+            self.state = State::Sampling(Sample::default());
+        }
+        if is_new_stream {
+            self.ties = TieBreaker::default();
+        }
+    }
+
+    /// Consumes `line`, and appends to `out` the lines whose timestamps are decided.
+    pub(super) fn push(&mut self, line: Line, now: Timestamp, out: &mut Vec<(Timestamp, String)>) {
+        let is_searched = !line.is_continuation && !matches!(self.state, State::Arrival);
+        let own = is_searched.then(|| line_time::find(line.text.as_bytes())).flatten();
+        let own = own.and_then(|time| self.resolve(time, now));
+        let State::Sampling(sample) = &mut self.state else {
+            return out.push((self.assign(own, now), line.text));
+        };
+        sample.bytes += line.text.len() + size_of::<(String, Option<OwnTime>)>();
+        sample.lines.push((line.text, own));
+        sample.deadline.get_or_insert(now + SAMPLE_WAIT);
+        if sample.bytes >= MAX_SAMPLE_BYTES {
+            self.end_sample(false, now, out);
+        }
+    }
+
+    /// Returns when a pipe that is still open counts as live.
+    pub(super) fn sample_deadline(&self) -> Option<Timestamp> {
+        if let State::Sampling(sample) = &self.state { sample.deadline } else { None }
+    }
+
+    /// Decides which timestamps the source gets, unless that is decided, and releases the sample.
+    pub(super) fn end_sample(&mut self, is_live: bool, now: Timestamp, out: &mut Vec<(Timestamp, String)>) {
+        let State::Sampling(sample) = &mut self.state else { return };
+        let lines = std::mem::take(&mut sample.lines);
+        let times = || lines.iter().filter_map(|(_, own)| *own);
+        let first = times().find(|own| own.is_in_range).map(|own| own.timestamp);
+        let is_mostly_in_range = 2 * times().filter(|own| own.is_in_range).count() >= times().count();
+        // For a live pipe the current time is nearly right, whereas a wrong zone would be off by hours.
+        let is_reliable = !is_live || 2 * times().filter(|own| own.is_zone_known).count() >= lines.len();
+        let is_forced = self.settings.mode == TimestampMode::Line;
+        let arrived_at = is_live.then_some(now);
+        self.state = match first {
+            Some(previous) if is_mostly_in_range && is_reliable => State::Own { previous, arrived_at },
+            Some(previous) if is_forced => State::Own { previous, arrived_at },
+            None if is_forced => State::Own { previous: self.clock.next(now), arrived_at },
+            _ => State::Arrival,
+        };
+        out.extend(lines.into_iter().map(|(text, own)| (self.assign(own, now), text)));
+    }
+
+    fn resolve(&self, time: LineTime, now: Timestamp) -> Option<OwnTime> {
+        let Settings { mode, zone, limits } = self.settings;
+        let timestamp = zone.unwrap_or(InputZone::Local).resolve(time, self.modified_at.unwrap_or(now))?;
+        Some(OwnTime {
+            timestamp,
+            is_in_range: mode == TimestampMode::Line || limits.time_range(now).contains(timestamp),
+            is_zone_known: time.has_zone() || zone.is_some(),
+        })
+    }
+
+    fn assign(&mut self, own: Option<OwnTime>, now: Timestamp) -> Timestamp {
+        self.out_of_range += u64::from(own.is_some_and(|own| !own.is_in_range));
+        let State::Own { previous, arrived_at } = &mut self.state else { return self.clock.next(now) };
+        if let Some(own) = own.filter(|own| own.is_in_range) {
+            (*previous, *arrived_at) = (own.timestamp, arrived_at.map(|_| now));
+        } else if arrived_at.is_some_and(|arrived_at| now - arrived_at > MAX_FOLLOW_DELAY) {
+            // Rounded down, so that the next line sorts after this one even if its timestamp has no fraction.
+            *previous = now - now.rem_euclid(SECOND);
+        }
+        // Every line counts as a repetition, because concurrent requests could reorder equal timestamps.
+        self.ties.assign(*previous, b"")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use skald_model::rfc3339;
+    use skald_model::time::{DAY, MINUTE};
+
+    use super::*;
+
+    const NOW: Timestamp = 1_768_438_800 * SECOND;
+    const RECENT: Timestamp = NOW - DAY;
+    const OLD: Timestamp = NOW - 30 * DAY;
+
+    fn stamper(mode: TimestampMode) -> Stamper {
+        let mut stamper = Stamper::new(Settings { mode, zone: None, limits: ServerLimits::default() });
+        stamper.start(None, true);
+        stamper
+    }
+
+    /// Returns a line with the given timestamp, or without one for 0.
+    fn line(time: Timestamp) -> Line {
+        let text = if time == 0 { "text".to_owned() } else { format!("{} text", rfc3339::format(time)) };
+        Line { text, is_continuation: false }
+    }
+
+    fn stamp_file(stamper: &mut Stamper, times: &[Timestamp], now: Timestamp) -> Vec<Timestamp> {
+        let mut out = Vec::new();
+        times.iter().for_each(|time| stamper.push(line(*time), now, &mut out));
+        stamper.end_sample(false, now, &mut out);
+        out.into_iter().map(|(timestamp, _)| timestamp).collect()
+    }
+
+    fn stamp_live(stamper: &mut Stamper, line: Line, now: Timestamp) -> Timestamp {
+        let mut out = Vec::new();
+        stamper.push(line, now, &mut out);
+        stamper.end_sample(true, now, &mut out);
+        out[0].0
+    }
+
+    #[test]
+    fn lines_without_usable_timestamp_follow_previous_line() {
+        let mut stamper = stamper(TimestampMode::Auto);
+        let later = RECENT + SECOND;
+        let times = stamp_file(&mut stamper, &[0, OLD, RECENT, RECENT, 0, later, NOW + DAY], NOW);
+        assert_eq!(times, [RECENT, RECENT + 1, RECENT + 2, RECENT + 3, RECENT + 4, later, later + 1]);
+        assert_eq!(stamper.out_of_range, 2);
+    }
+
+    #[test]
+    fn file_out_of_range_gets_current_time_unless_forced() {
+        for time in [OLD, NOW + DAY] {
+            let file = [time, time + SECOND, RECENT];
+            assert_eq!(stamp_file(&mut stamper(TimestampMode::Auto), &file, NOW), [NOW, NOW + 1, NOW + 2]);
+            assert_eq!(stamp_file(&mut stamper(TimestampMode::Line), &file, NOW), file);
+        }
+        assert_eq!(stamp_file(&mut stamper(TimestampMode::Now), &[RECENT, RECENT], NOW), [NOW, NOW + 1]);
+    }
+
+    #[test]
+    fn live_pipe_uses_own_timestamps_only_if_their_zone_is_known() {
+        assert_eq!(stamp_live(&mut stamper(TimestampMode::Auto), line(RECENT), NOW), RECENT);
+        let local = Line { text: "2026-01-14 01:00:00 text".to_owned(), is_continuation: false };
+        assert_eq!(stamp_live(&mut stamper(TimestampMode::Auto), local.clone(), NOW), NOW);
+        let mut with_zone = stamper(TimestampMode::Auto);
+        with_zone.settings.zone = "+01:00".parse().ok();
+        assert_eq!(stamp_live(&mut with_zone, local, NOW), RECENT - 60 * MINUTE);
+    }
+
+    #[test]
+    fn later_output_of_live_pipe_does_not_follow_stale_timestamp() {
+        let mut stamper = stamper(TimestampMode::Auto);
+        let later = NOW + MINUTE;
+        let arrivals = [(NOW, NOW), (0, NOW + SECOND), (0, later + 500), (later, later + 600)];
+        let times = arrivals.map(|(time, now)| stamp_live(&mut stamper, line(time), now));
+        assert_eq!(times, [NOW, NOW + 1, later, later + 1]);
+    }
+
+    #[test]
+    fn sample_is_bounded() {
+        let (mut stamper, mut out) = (stamper(TimestampMode::Auto), Vec::new());
+        stamper.push(Line { text: "x".repeat(MAX_SAMPLE_BYTES), is_continuation: true }, NOW, &mut out);
+        assert_eq!((out.len(), stamper.sample_deadline()), (1, None));
+    }
+
+    proptest! {
+        #[test]
+        fn timestamps_are_distinct_and_repeatable(seconds in prop::collection::vec(prop::option::of(0..20i64), 0..100)) {
+            let own = seconds.iter().map(|second| second.map_or(0, |second| RECENT + second * SECOND));
+            let file: Vec<_> = own.chain([RECENT]).collect();
+            let mut times = stamp_file(&mut stamper(TimestampMode::Auto), &file, NOW);
+            prop_assert_eq!(&times, &stamp_file(&mut stamper(TimestampMode::Auto), &file, NOW + DAY));
+            times.sort_unstable();
+            times.dedup();
+            prop_assert_eq!(times.len(), file.len());
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Finds out which entries the server accepts.
+
+use std::time::Duration;
+
+use http::{HeaderMap, Method, StatusCode};
+use skald_model::time::{MINUTE, TimeRange};
+use skald_model::{Limits, Timestamp};
+use skald_push::PUSH_PATH;
+use skald_runtime::units::{parse_bytes, parse_nanos};
+
+use crate::http::{Client, RetryMode};
+
+/// The input waits for these requests, so they are short and not retried.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Lines are split within these bounds, whatever the server allows. Loki's gRPC messages hold 4 MiB.
+const MIN_LINE_BYTES: u64 = 16;
+const MAX_LINE_BYTES: u64 = 3 << 20;
+/// An entry must still be young enough after this long in transit.
+const MAX_DELIVERY_DELAY: i64 = 60 * MINUTE;
+
+/// The tenant's limits on entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ServerLimits {
+    pub(super) max_line_bytes: usize,
+    /// The age in nanoseconds from which an entry is rejected, expired or hidden from queries.
+    max_age: i64,
+    /// How far a timestamp may be in the future, in nanoseconds.
+    grace_period: i64,
+}
+
+impl Default for ServerLimits {
+    fn default() -> Self {
+        Self::parse("")
+    }
+}
+
+impl ServerLimits {
+    /// Returns the limits that the server publishes, with Skald's defaults for the others.
+    pub(super) async fn fetch(client: &Client) -> Self {
+        let request =
+            client.get_with_headers("/config/tenant/v1/limits", &[], HeaderMap::new(), RetryMode::Never);
+        match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+            Ok(Ok(body)) => Self::parse(&String::from_utf8_lossy(&body)),
+            _ => Self::default(),
+        }
+    }
+
+    /// Reads the top-level scalars of a YAML document.
+    fn parse(yaml: &str) -> Self {
+        let value = |key: &str| {
+            let text = yaml.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
+            Some(text.trim().trim_matches(['"', '\'']))
+        };
+        let nanos = |key: &str| value(key).and_then(|text| parse_nanos(text).ok());
+        let defaults = Limits::default();
+        let rejected_from =
+            nanos("reject_old_samples_max_age").unwrap_or(defaults.reject_old_samples_max_age);
+        let ages = [
+            Some(rejected_from).filter(|_| value("reject_old_samples") != Some("false")),
+            nanos("retention_period"),
+            nanos("max_query_lookback"),
+        ];
+        let max_line_bytes = match value("max_line_size").and_then(|text| parse_bytes(text).ok()) {
+            None => defaults.max_line_size,
+            Some(0) => MAX_LINE_BYTES as usize,
+            Some(bytes) => bytes.clamp(MIN_LINE_BYTES, MAX_LINE_BYTES) as usize,
+        };
+        Self {
+            max_line_bytes,
+            max_age: ages.into_iter().flatten().filter(|age| *age > 0).min().unwrap_or(i64::MAX),
+            grace_period: nanos("creation_grace_period").unwrap_or(defaults.creation_grace_period),
+        }
+    }
+
+    /// Returns the timestamps that are safe to send, with margins for delivery and clock skew.
+    pub(super) fn time_range(&self, now: Timestamp) -> TimeRange {
+        let max_age = self.max_age - MAX_DELIVERY_DELAY.min(self.max_age / 10);
+        TimeRange::inclusive(now.saturating_sub(max_age).max(0), now.saturating_add(self.grace_period / 2))
+    }
+}
+
+/// Returns `true` if the server forbids an empty push from `importer`, a client that sends imports.
+pub(super) async fn is_import_forbidden(importer: &Client) -> bool {
+    let request = importer.send(Method::POST, PUSH_PATH, &[], HeaderMap::new(), "".into(), RetryMode::Never);
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+    matches!(response, Ok(Err(error)) if error.status() == Some(StatusCode::FORBIDDEN))
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::time::DAY;
+
+    use super::*;
+
+    #[test]
+    fn reads_published_limits_and_defaults_others() {
+        let defaults =
+            ServerLimits { max_line_bytes: 256 << 10, max_age: 7 * DAY, grace_period: 10 * MINUTE };
+        assert_eq!(ServerLimits::parse("<html>"), defaults);
+        let limits = ServerLimits::parse(
+            "max_line_size_truncate: true\nmax_line_size: 1KB\nreject_old_samples_max_age: 1d\n",
+        );
+        assert_eq!(limits, ServerLimits { max_line_bytes: 1024, max_age: DAY, ..defaults });
+        let limits =
+            ServerLimits::parse("reject_old_samples: false\nretention_period: 30d\nmax_query_lookback: 0s\n");
+        assert_eq!(limits.max_age, 30 * DAY);
+    }
+}
