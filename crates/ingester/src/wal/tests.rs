@@ -7,7 +7,7 @@
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use proptest::prelude::*;
 use skald_model::{Batch, PushStamp};
@@ -352,6 +352,63 @@ fn recovers_from_full_disk() {
     run(append(&wal, "t", 0, &sample("t", "three"))).unwrap();
     wal.close();
     assert_eq!(read(&config).unwrap(), ["one", "three"]);
+}
+
+/// A file on a disk that is full after a number of writes.
+struct QuotaFile {
+    file: std::fs::File,
+    remaining_writes: Arc<AtomicUsize>,
+}
+
+impl WalFile for QuotaFile {
+    fn write(&mut self, slices: &mut [IoSlice<'_>]) -> std::io::Result<()> {
+        let Some(remaining) = self.remaining_writes.load(Ordering::SeqCst).checked_sub(1) else {
+            WalFile::write(&mut self.file, &mut slices[..1])?;
+            return Err(ErrorKind::StorageFull.into());
+        };
+        self.remaining_writes.store(remaining, Ordering::SeqCst);
+        WalFile::write(&mut self.file, slices)
+    }
+    fn sync(&mut self) -> std::io::Result<()> {
+        self.file.sync()
+    }
+    fn truncate(&mut self, len: u64) -> std::io::Result<()> {
+        self.file.truncate(len)
+    }
+}
+
+#[test]
+fn full_disk_in_group_that_spans_files_keeps_exactly_acknowledged_records() {
+    // Each record needs a file of its own, so it takes two writes: the file header and the record.
+    for writes in 1..=6 {
+        let dir = tempfile::tempdir().unwrap();
+        let config = WalConfig { segment_bytes: 1, ..config(dir.path()) };
+        let remaining_writes = Arc::new(AtomicUsize::new(writes));
+        let factory: FileFactory = Box::new(move |path| {
+            let file = std::fs::File::create_new(path)?;
+            Ok(Box::new(QuotaFile { file, remaining_writes: remaining_writes.clone() }))
+        });
+        let (files, queue) = (Arc::new(SegmentFiles::new(dir.path())), Arc::new(WriteQueue::new(1)));
+        let mut writer = Writer::new(&config, 1, factory, &files, &metrics(), &queue).unwrap();
+        let lines = ["one", "two", "three"];
+        let outcomes = lines.map(|line| {
+            let (tenant, outcome) = (tenant("t"), WriteOutcome::default());
+            let record = EncodedRecord::new(&tenant, &PushStamp::default(), &sample("t", line)).unwrap();
+            let (ack, reservation) = (oneshot::channel().0, MemoryBudget::new(0).empty_reservation());
+            let request =
+                |lsn| WriteRequest { lsn, tenant, record, ack, outcome: outcome.clone(), reservation };
+            queue.push(request).unwrap();
+            outcome
+        });
+        writer.write_queued();
+        writer.finish();
+        let logged = outcomes.iter().filter(|outcome| outcome.is_logged().unwrap()).count();
+        assert_eq!(read(&config).unwrap(), lines[..logged], "after {writes} writes");
+        assert_eq!((logged, queue.failure()), (writes / 2, None));
+        files.mark_flushed(&tenant("t"), watermark(logged as Lsn));
+        files.remove_unpinned(&metrics()).unwrap();
+        assert_eq!(files.bytes(), 0, "rejected records should not pin files");
+    }
 }
 
 proptest! {

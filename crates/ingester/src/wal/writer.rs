@@ -200,7 +200,7 @@ impl Writer {
         self.finish();
     }
 
-    /// Rotates if requested, then writes all queued records as one group.
+    /// Rotates if requested, then writes all queued records, with one sync per file.
     pub(super) fn write_queued(&mut self) {
         if let Some(first_lsn) = self.queue.take_rotation()
             && self.len > FILE_HEADER_LEN as u64
@@ -212,18 +212,19 @@ impl Writer {
                 self.queue.fail(error.to_string());
             }
         }
-        let requests = self.queue.take_all();
-        if !requests.is_empty() {
-            self.write_and_acknowledge(requests);
-        }
-    }
-
-    fn write_and_acknowledge(&mut self, requests: Vec<WriteRequest>) {
-        let outcome = self.write_group(&requests).map_err(skald_model::Error::from);
-        requests.iter().for_each(|request| request.outcome.set(outcome.is_ok()));
-        for request in requests {
-            // The push may have been cancelled. Its record stays in the WAL regardless.
-            let _ = request.ack.send(outcome.clone());
+        let mut requests = self.queue.take_all();
+        // Each file's records are acknowledged before the next file is started. A rollback thus never has to
+        // reach into an earlier file, where the records of a failed push would be replayed and pin the file.
+        while !requests.is_empty() {
+            let (count, outcome) = match self.write_group(&requests) {
+                Ok(count) => (count, Ok(())),
+                Err(error) => (requests.len(), Err(skald_model::Error::from(error))),
+            };
+            requests[..count].iter().for_each(|request| request.outcome.set(outcome.is_ok()));
+            for request in requests.drain(..count) {
+                // The push may have been cancelled. Its record stays in the WAL regardless.
+                let _ = request.ack.send(outcome.clone());
+            }
         }
     }
 
@@ -236,15 +237,19 @@ impl Writer {
         self.files.release(self.sequence);
     }
 
-    /// Writes and syncs a group of records. A full disk rolls the write back. Any other error fails the WAL
-    /// permanently, because the on-disk state is unknown after a failed sync.
-    fn write_group(&mut self, requests: &[WriteRequest]) -> Result<()> {
+    /// Writes and syncs as many of `requests` as fit into one file, and returns their count. A full disk rolls
+    /// the write back. Any other error fails the WAL permanently, because the on-disk state is unknown after a
+    /// failed sync.
+    fn write_group(&mut self, requests: &[WriteRequest]) -> Result<usize> {
         if let Some(failure) = self.queue.failure() {
             return Err(Error::Failed(failure));
         }
-        let (start_sequence, start_len) = (self.sequence, self.len);
-        let Err(e) = self.write_and_sync(requests) else { return Ok(()) };
-        if is_disk_full(&e) && self.roll_back(start_sequence, start_len).is_ok() {
+        let e = match self.write_and_sync(requests) {
+            Ok(count) => return Ok(count),
+            Err(e) => e,
+        };
+        // `len` advances only after a complete write.
+        if is_disk_full(&e) && self.file.truncate(self.len).is_ok() {
             self.metrics.disk_full_failures.inc();
             if let Some(failures) = self.disk_full_throttle.record() {
                 let path = self.files.dir().display();
@@ -257,17 +262,16 @@ impl Writer {
         Err(Error::Failed(e.to_string()))
     }
 
-    fn write_and_sync(&mut self, mut requests: &[WriteRequest]) -> Result<()> {
-        while let Some(first) = requests.first() {
-            let count = self.count_fitting(requests);
-            if count == 0 {
-                self.rotate(first.lsn)?;
-                continue;
-            }
-            self.write(&requests[..count])?;
-            requests = &requests[count..];
+    fn write_and_sync(&mut self, requests: &[WriteRequest]) -> Result<usize> {
+        if let Some(first) = requests.first()
+            && self.count_fitting(requests) == 0
+        {
+            self.rotate(first.lsn)?;
         }
-        self.sync()
+        let count = self.count_fitting(requests);
+        self.write(&requests[..count])?;
+        self.sync()?;
+        Ok(count)
     }
 
     /// Returns how many of the records fit into the current file. An empty file takes at least one.
@@ -330,15 +334,6 @@ impl Writer {
         self.len = FILE_HEADER_LEN as u64;
         self.synced = 0;
         self.metrics.disk_bytes.set(self.files.bytes() as i64);
-        Ok(())
-    }
-
-    /// Truncates the current file to remove a failed group, which started at offset `len` of file `sequence`.
-    fn roll_back(&mut self, sequence: u64, len: u64) -> std::io::Result<()> {
-        let len = if sequence == self.sequence { len } else { FILE_HEADER_LEN as u64 };
-        self.file.truncate(len)?;
-        self.len = len;
-        self.files.set_len(self.sequence, len);
         Ok(())
     }
 }
