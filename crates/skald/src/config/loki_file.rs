@@ -88,6 +88,10 @@ fn apply_loki_defaults(tree: &mut Value) {
     if tree["auth_enabled"].is_null() {
         tree["auth_enabled"] = true.into();
     }
+    // In Loki, 0 is the default and disables rejoining. Skald always rejoins, to heal partitions.
+    if is_off(&tree["memberlist"]["rejoin_interval"]) {
+        drop(remove_path(tree, "memberlist.rejoin_interval"));
+    }
 }
 
 /// Converts `attributes`, the value of the `OTLP_LABELS` key, to an `index_label` rule in the default limits.

@@ -1,11 +1,12 @@
 //! Resolves the rule storage of a Loki configuration file.
 //!
 //! Loki supports three layouts: `ruler_storage`, `ruler.storage`, and
-//! `common.storage.filesystem.rules_directory`.
+//! `common.storage.filesystem.rules_directory`. As in Loki, `ruler.storage` inherits the keys that it does not
+//! set from `common.storage`.
 
 use serde_json::{Map, Value};
 
-use super::keys::ensure_object;
+use super::keys::{ensure_object, is_off};
 use super::storage::normalize_keys;
 
 /// Moves the rule storage settings to `ruler_storage`.
@@ -13,10 +14,14 @@ use super::storage::normalize_keys;
 /// # Errors
 /// Fails if the file selects an unsupported backend.
 pub(super) fn normalize(tree: &mut Value) -> Result<(), String> {
-    let legacy =
+    let mut legacy =
         tree.get_mut("ruler").and_then(Value::as_object_mut).and_then(|ruler| ruler.remove("storage"));
     let filesystem = tree.pointer_mut("/common/storage/filesystem").and_then(Value::as_object_mut);
     let directory = filesystem.and_then(|filesystem| filesystem.remove("rules_directory"));
+    let directory = directory.filter(|directory| !is_off(directory));
+    if let Some(Value::Object(legacy)) = &mut legacy {
+        inherit_bucket(legacy, &tree["common"]["storage"])?;
+    }
     let current = tree.get_mut("ruler_storage").map(Value::take);
     // Each layout has its own key for the backend. The current layout takes precedence.
     let sections = [(current, "backend"), (legacy, "type")];
@@ -24,14 +29,32 @@ pub(super) fn normalize(tree: &mut Value) -> Result<(), String> {
         Some(Value::Object(section)) if !section.is_empty() => Some((section, key)),
         _ => None,
     });
-    let section = match (configured, directory) {
-        (Some((section, key)), _) => normalize_section(section, key)?,
-        (None, Some(Value::String(directory))) if !directory.is_empty() => {
-            serde_json::json!({ "type": "local", "local": { "directory": directory } })
-        }
-        (None, _) => return Ok(()),
+    let mut section = match configured {
+        Some((section, key)) => normalize_section(section, key)?,
+        None if directory.is_some() => serde_json::json!({ "type": "local" }),
+        None => return Ok(()),
     };
+    if let Some(directory) = directory
+        && section["type"] == "local"
+        && is_off(&section["local"]["directory"])
+    {
+        ensure_object(&mut section, "local")["directory"] = directory;
+    }
     *ensure_object(tree, "ruler_storage") = section;
+    Ok(())
+}
+
+/// Fills the unset keys of the bucket that `section` selects from the same backend in `common`.
+fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<(), String> {
+    let kind = ["s3", "gcs", "azure"].into_iter().find(|kind| section.get("type").is_some_and(|t| t == kind));
+    let Some(kind) = kind else { return Ok(()) };
+    let Value::Object(mut inherited) = common[kind].clone() else { return Ok(()) };
+    normalize_keys(kind, &mut inherited)?;
+    if let Some(Value::Object(mut own)) = section.remove(kind) {
+        normalize_keys(kind, &mut own)?;
+        inherited.extend(own.into_iter().filter(|(_, value)| value.is_boolean() || !is_off(value)));
+    }
+    section.insert(kind.into(), Value::Object(inherited));
     Ok(())
 }
 
@@ -95,5 +118,22 @@ mod tests {
         );
         check(json!({"ruler": {"enable_api": true}}), Value::Null);
         assert!(normalize(&mut json!({"ruler_storage": {"backend": "swift"}})).is_err());
+    }
+
+    #[test]
+    fn inherits_unset_keys_from_common_storage() {
+        let common = json!({"storage": {
+            "filesystem": {"rules_directory": "/r"},
+            "s3": {"bucketnames": "chunks", "region": "r"},
+        }});
+        let file = |storage| json!({"common": common, "ruler": {"storage": storage}});
+        let local = |directory| json!({"type": "local", "local": {"directory": directory}});
+        check(file(json!({"type": "local"})), local("/r"));
+        check(file(local("")), local("/r"));
+        check(file(local("/own")), local("/own"));
+        check(
+            file(json!({"type": "s3", "s3": {"bucketnames": "rules"}})),
+            json!({"type": "s3", "s3": {"bucketnames": "rules", "region": "r"}}),
+        );
     }
 }

@@ -15,6 +15,9 @@ use super::s3_url;
 const BACKENDS: [(&str, &str); 5] =
     [("s3", "s3"), ("aws", "s3"), ("gcs", "gcs"), ("azure", "azure"), ("filesystem", "filesystem")];
 
+/// Loki's backends that Skald does not support.
+const UNSUPPORTED_BACKENDS: [&str; 4] = ["swift", "bos", "cos", "alibabacloud"];
+
 /// Keys that have a different name in `common.storage`: backend, dotted alias, dotted Skald key.
 const KEY_ALIASES: [(&str, &str, &str); 6] = [
     ("filesystem", "dir", "chunks_directory"),
@@ -66,6 +69,9 @@ pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, String
         ensure_object(ensure_object(tree, "common"), "storage")["type"] = kind.into();
     }
     if let Some(storage) = tree.pointer_mut("/common/storage").and_then(Value::as_object_mut) {
+        if active_store.is_some() {
+            storage.retain(|name, section| kind == Some(name.as_str()) || !is_unused_backend(name, section));
+        }
         for (kind, section) in storage.iter_mut() {
             if let Value::Object(section) = section {
                 normalize_keys(kind, section)?;
@@ -73,6 +79,12 @@ pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, String
         }
     }
     Ok(moved)
+}
+
+/// Returns `true` if a backend that the schema does not select has no effect. The configuration that Loki prints
+/// has defaults for every backend, including the name of an Azure container.
+fn is_unused_backend(name: &str, section: &Value) -> bool {
+    UNSUPPORTED_BACKENDS.contains(&name) || name == "azure" && is_off(&section["account_name"])
 }
 
 /// Converts the keys of one backend's section to Skald's names and formats.
