@@ -217,8 +217,7 @@ def main():
     weed, s3, weed_metrics = start_seaweed(o.weed, o.work)
     bucket = {"endpoint": s3, "bucketnames": "skald", "s3forcepathstyle": True, "access_key_id": "soak", "secret_access_key": "soak"}
     config = o.work / "skald.yaml"
-    config.write_text(json.dumps({"common": {"storage": {"s3": bucket}}, "limits_config": {"ingestion_rate_mb": 50, "ingestion_burst_size_mb": 100},
-                                  "compactor": {"close_after": "10m"}}))
+    config.write_text(json.dumps({"common": {"storage": {"s3": bucket}}, "compactor": {"close_after": "10m"}}))
     skald = Server("skald", "loki", [o.skald, "serve", f"--config.file={config}", "--listen", "127.0.0.1:{port}", "--data", "{data}"],
                    data=str(o.work / "skald"), port=free_port(15100))
     try:

@@ -47,9 +47,6 @@ loki:
   # Configuration sections (docs/configuration.md). Also accepted: server, distributor, ingester, pattern_ingester,
   # querier, frontend, query_range, storage_config, tracing, analytics and schemaConfig.
   limits_config:
-    ingestion_rate_mb: 10
-    ingestion_burst_size_mb: 20
-    max_streams_per_user: 10000
     retention_period: 168h
   compactor:
     retention_enabled: true

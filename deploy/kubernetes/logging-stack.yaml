@@ -333,9 +333,6 @@ data:
       wal:
         flush_on_shutdown: true
     limits_config:
-      ingestion_burst_size_mb: 20
-      ingestion_rate_mb: 10
-      max_streams_per_user: 10000
       retention_period: 720h
     memberlist:
       cluster_label: loki.logging.svc
@@ -2564,7 +2561,7 @@ spec:
         skald/entrypoint: loki
         skald/member: loki
       annotations:
-        checksum/config: 38647921f7b242730d3cf84fb194303ea332e9d8d1a4c5e1eb982b07fbb1050b
+        checksum/config: dbb6cee37ac3ac070bf20bec0406bb9be2f0b1d40089802322af42b2e85e80c8
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http

@@ -441,9 +441,6 @@ data:
       wal:
         flush_on_shutdown: true
     limits_config:
-      ingestion_burst_size_mb: 20
-      ingestion_rate_mb: 10
-      max_streams_per_user: 10000
       retention_period: 720h
     memberlist:
       cluster_label: loki.logging.svc
@@ -2836,7 +2833,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: 5be841b402ab0ae5eec921e9053759554a8b01622f7808d9d909610ecc0ff867
+        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -2984,7 +2981,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: 5be841b402ab0ae5eec921e9053759554a8b01622f7808d9d909610ecc0ff867
+        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3132,7 +3129,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: 5be841b402ab0ae5eec921e9053759554a8b01622f7808d9d909610ecc0ff867
+        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3281,7 +3278,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: 5be841b402ab0ae5eec921e9053759554a8b01622f7808d9d909610ecc0ff867
+        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3430,7 +3427,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: 5be841b402ab0ae5eec921e9053759554a8b01622f7808d9d909610ecc0ff867
+        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3790,7 +3787,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: 5be841b402ab0ae5eec921e9053759554a8b01622f7808d9d909610ecc0ff867
+        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http

@@ -212,9 +212,6 @@ data:
       wal:
         flush_on_shutdown: true
     limits_config:
-      ingestion_burst_size_mb: 20
-      ingestion_rate_mb: 10
-      max_streams_per_user: 10000
       retention_period: 168h
     no_auth_tenant: fake
     ruler:
@@ -2324,7 +2321,7 @@ spec:
         skald/entrypoint: loki
         skald/member: loki
       annotations:
-        checksum/config: 0e0266e1c0d805121fbc3a8c4f0f2b9be2797b8425ea299ce405f7c323d6c133
+        checksum/config: 17242080cda7e1e9f3b3e6d86e9743c6a8922e956d1521904ebfb5c6a5d36ca3
         checksum/secrets: a117288688ad59388f308b82aa30755bcd67d6461625521d70a42c11912dcc05
         prometheus.io/port: "3100"
         prometheus.io/scheme: http

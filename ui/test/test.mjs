@@ -357,11 +357,7 @@ const TESTS = {
   },
 
   async 'status tab shows alerts and cancels a query'({ page }) {
-    const server = await Server.start(
-      'queries',
-      `limits_config: {ingestion_rate_mb: 100, ingestion_burst_size_mb: 100,
-        per_stream_rate_limit: 100MB, per_stream_rate_limit_burst: 100MB}`,
-    )
+    const server = await Server.start('queries')
     try {
       const labels = { alertname: 'TooManyErrors' }
       const alert = { labels, annotations: {}, state: 'firing', activeAt: '2026-01-01T00:00:00Z' }
@@ -402,7 +398,7 @@ const TESTS = {
   },
 
   async 'handles 10,000 label names'({ page }) {
-    const server = await Server.start('labels', 'limits_config: {max_global_streams_per_user: 0}')
+    const server = await Server.start('labels')
     try {
       const stream = (i) => ({
         stream: { app: 'odd', [`label_${i}`]: 'x' },
@@ -425,7 +421,7 @@ const TESTS = {
   },
 
   async 'handles 10,000 values of one label'({ page }) {
-    const server = await Server.start('values', 'limits_config: {max_global_streams_per_user: 0}')
+    const server = await Server.start('values')
     try {
       const streams = Array.from({ length: 10_000 }, (_, i) => ({
         stream: { app: 'pods', pod: `pod-${i}` },

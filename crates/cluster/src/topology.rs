@@ -142,6 +142,26 @@ impl View {
         self.ring.members().iter().filter(|m| !m.tokens.is_empty()).count()
     }
 
+    /// Returns the expected fraction of a tenant's streams of which the ingester `name` holds a replica.
+    /// `shard_size` is the tenant's shuffle shard size; 0 means all ingesters.
+    pub fn stream_share(&self, name: &str, shard_size: usize) -> f64 {
+        let members = self.ring.members().iter().zip(&self.zones);
+        let zones: Vec<&String> =
+            members.filter(|(m, _)| !m.tokens.is_empty()).map(|(_, zone)| zone).collect();
+        let mut count = zones.len();
+        // Each zone receives the same number of replicas, however many ingesters it has.
+        if self.is_zone_aware()
+            && let Some(own) = self.ingesters.iter().position(|m| m.name == name)
+        {
+            let in_zone = zones.iter().filter(|zone| ***zone == self.zones[own]).count();
+            count = in_zone * zones.iter().collect::<HashSet<_>>().len();
+        }
+        if shard_size > 0 {
+            count = count.min(shard_size);
+        }
+        self.replication_factor as f64 / count.max(self.replication_factor) as f64
+    }
+
     /// Returns the availability zone of the ingester at `index` in [`View::ingesters`], empty without zones.
     pub fn zone(&self, index: usize) -> &str {
         &self.zones[index]

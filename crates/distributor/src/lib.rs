@@ -213,8 +213,10 @@ impl skald_rpc::Distributor for Distributor {
         let view = self.topology.view();
         let lines = batch.entries.refs.len() as u64;
         if !imported {
-            let rate = rate_limit::local_rate(limits, view.distributor_count());
-            if let Err(retry_after) = self.rate_limiter.try_acquire(tenant, limits, rate, bytes, now) {
+            if let Some(limit) = limits.tenant_rate_limit(view.distributor_count())
+                && let Err(retry_after) = self.rate_limiter.try_acquire(tenant, limit, bytes, now)
+            {
+                let rate = limit.bytes_per_second;
                 self.metrics.record_rate_limited(tenant, lines, bytes);
                 return Err(rate_limit::exceeded_error(tenant, rate, lines, bytes, retry_after));
             }

@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn rejects_too_many_labels_and_stops_parsing_early() {
-        let prepared = prepared(Limits::default());
+        let prepared = prepared(Limits::loki());
         let rejection = |names: usize, suffix: &str| {
             let labels: Vec<_> = (0..names).map(|i| format!("l{i}=\"x\"")).collect();
             let text = PushLabels::Text(format!("{{{}{suffix}", labels.join(",")).into());

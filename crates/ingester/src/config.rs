@@ -7,12 +7,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_cluster::LifecyclerConfig;
+use skald_model::Limits;
 
 use crate::wal::WalConfig;
 
 /// Memory that a flush needs in addition to the compressed block: row group column buffers, the line index
 /// and the compressor.
 const FLUSH_OVERHEAD_BYTES: u64 = 2 << 20;
+
+/// Loki's default of `max_chunk_age`.
+const LOKI_MAX_CHUNK_AGE: Duration = Duration::from_secs(2 * 3600);
 
 /// The `ingester` configuration section. Settings with a Loki equivalent use Loki's name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -82,7 +86,7 @@ pub struct Config {
     #[serde(with = "skald_runtime::units::duration")]
     pub write_through_wait: Duration,
     /// Sets the out-of-order window, as in Loki: an entry may be up to half this duration older than the
-    /// newest entry of its stream.
+    /// newest entry of its stream. 0 means no window, or Loki's default for tenants with `loki_strict`.
     #[serde(with = "skald_runtime::units::duration")]
     pub max_chunk_age: Duration,
     /// A stream without pushes for this long is no longer counted as active, and its out-of-order window is
@@ -131,7 +135,7 @@ impl Default for Config {
             takeover_after: Duration::from_secs(30),
             write_through_interval: Duration::from_millis(500),
             write_through_wait: Duration::from_secs(8),
-            max_chunk_age: 120 * MINUTE,
+            max_chunk_age: Duration::ZERO,
             chunk_idle_period: 30 * MINUTE,
             max_returned_stream_errors: 10,
             concurrent_queries: 4,
@@ -142,6 +146,17 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns a tenant's out-of-order window: how far an entry may lag behind the newest entry of its stream, in
+    /// nanoseconds. `None` means unlimited.
+    pub(crate) fn out_of_order_window(&self, limits: &Limits) -> Option<i64> {
+        if !limits.unordered_writes {
+            return Some(0);
+        }
+        let configured = Some(self.max_chunk_age).filter(|age| !age.is_zero());
+        let age = configured.or(limits.loki_strict.then_some(LOKI_MAX_CHUNK_AGE))?;
+        i64::try_from(age.as_nanos() / 2).ok().filter(|_| !limits.shard_streams.time_sharding_enabled)
+    }
+
     /// Returns the size at which an active segment is sealed early.
     ///
     /// The threshold is lower with replication. Segment boundaries differ between replicas, so a segment
@@ -178,5 +193,19 @@ mod tests {
         assert!(config.seal_threshold_bytes(false) < config.memory_budget as usize / 2);
         let round_tripped: Config = serde_json::from_str(&serde_json::to_string(&config).unwrap()).unwrap();
         assert_eq!(round_tripped, config);
+    }
+
+    #[test]
+    fn out_of_order_window_applies_only_on_request() {
+        let explicit = Config { max_chunk_age: Duration::from_nanos(10), ..Config::default() };
+        assert_eq!(Config::default().out_of_order_window(&Limits::default()), None);
+        assert_eq!(Config::default().out_of_order_window(&Limits::loki()), Some(3_600_000_000_000));
+        for mut limits in [Limits::default(), Limits::loki()] {
+            assert_eq!(explicit.out_of_order_window(&limits), Some(5));
+            limits.shard_streams.time_sharding_enabled = true;
+            assert_eq!(explicit.out_of_order_window(&limits), None);
+            limits.unordered_writes = false;
+            assert_eq!(explicit.out_of_order_window(&limits), Some(0));
+        }
     }
 }

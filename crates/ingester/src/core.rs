@@ -8,12 +8,13 @@
 //! the table version that shows this. The ingester releases segments from memory once the watermark covers
 //! them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
+use skald_cluster::Topology;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId, TenantLimits, Timestamp};
 use skald_rpc::Rejections;
 use skald_runtime::{Clock, LogThrottle};
@@ -35,6 +36,9 @@ use crate::wal::{Ack, EncodedRecord, Lsn, WalWatermark};
 use crate::write_through::WriteThroughQueue;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 
+/// Memory for the state of active streams. It covers about 130,000 streams.
+const ACTIVE_STREAMS_BYTES: usize = 8 << 20;
+
 /// State shared by pushes, queries and flushes.
 pub(crate) struct Core {
     pub(crate) config: Config,
@@ -53,6 +57,10 @@ pub(crate) struct Core {
     pub(crate) unusable_tables: UnusableTables,
     pub(crate) flush_error_throttle: LogThrottle,
     pub(crate) flush_limiter: FlushLimiter,
+    /// The cluster and this ingester's name in it. Unset for an ingester that receives all streams.
+    pub(crate) membership: OnceLock<(Arc<Topology>, String)>,
+    /// Bounds the state of the active streams of all tenants.
+    stream_memory: MemoryBudget,
     /// Decides which replica flushes a stream. `None` without replication.
     ranker: Option<Arc<dyn ReplicaRanker>>,
     tenants: RwLock<FxHashMap<TenantId, Arc<Tenant>>>,
@@ -117,6 +125,8 @@ impl Core {
             write_through: WriteThroughQueue::default(),
             unusable_tables: UnusableTables::default(),
             flush_error_throttle: LogThrottle::default(),
+            membership: OnceLock::new(),
+            stream_memory: MemoryBudget::new(ACTIVE_STREAMS_BYTES),
             ranker,
             tenants: RwLock::default(),
             sealed_bytes: AtomicUsize::new(0),
@@ -127,11 +137,20 @@ impl Core {
     }
 
     /// Reserves memory for a batch. Applies backpressure when the budget is exhausted: triggers flushes,
-    /// waits up to `memory_wait`, then rejects the push.
+    /// waits up to `memory_wait`, then rejects the push. A batch that exceeds the whole budget is rejected
+    /// as too large, because no retry could succeed.
     pub(crate) async fn reserve_memory(&self, batch: &Batch) -> Result<Reservation> {
         let bytes = memory_cost(batch);
         if let Some(reservation) = self.memory.try_reserve(bytes) {
             return Ok(reservation);
+        }
+        if bytes > self.memory.total() {
+            let message = format!(
+                "push needs {bytes} bytes of ingester memory, but the budget for entries is {} bytes; send smaller \
+                 pushes (setting ingester.memory_budget)",
+                self.memory.total()
+            );
+            return Err(Error::new(Kind::TooLarge, message));
         }
         self.reclaim_memory(bytes);
         let timeout = self.config.memory_wait;
@@ -154,11 +173,15 @@ impl Core {
     pub(crate) fn append(&self, id: &TenantId, push: AdmittedPush) -> Result<(Arc<Tenant>, PushOutcome)> {
         let now = self.clock.now();
         let limits = self.limits.for_tenant(id);
+        let stream_share = || match self.membership.get() {
+            Some((topology, name)) => topology.view().stream_share(name, limits.ingestion_tenant_shard_size),
+            None => 1.0,
+        };
         let context = PushContext {
             tenant: id,
             limits: &limits,
-            // As in Loki, an entry may lag the newest entry of its stream by half of `max_chunk_age`.
-            max_lag: (self.config.max_chunk_age.as_nanos() / 2) as i64,
+            max_lag: self.config.out_of_order_window(&limits),
+            max_streams: limits.local_stream_limit(stream_share),
             max_listed: self.config.max_returned_stream_errors,
             now,
             imported: push.stamp.imported,
@@ -423,7 +446,8 @@ impl Core {
             return tenant;
         }
         let mut tenants = self.tenants.write();
-        let create = || Arc::new(Tenant::new(id.clone(), self.clock.now(), self.is_replicated()));
+        let create =
+            || Arc::new(Tenant::new(id.clone(), self.clock.now(), self.is_replicated(), &self.stream_memory));
         tenants.entry(id.clone()).or_insert_with(create).clone()
     }
 

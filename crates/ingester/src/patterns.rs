@@ -142,7 +142,9 @@ impl Patterns {
     pub(crate) fn enqueue(&self, tenant: &TenantId, buffered: &Arc<BufferedBatch>) {
         let wrap =
             |_reservation| QueuedBatch { tenant: tenant.clone(), buffered: buffered.clone(), _reservation };
-        let queued = self.queue_memory.try_reserve(buffered.reserved_bytes()).map(wrap);
+        // Without the cap, a client that sends only large batches would get no patterns.
+        let bytes = buffered.reserved_bytes().min(MAX_QUEUED_BYTES);
+        let queued = self.queue_memory.try_reserve(bytes).map(wrap);
         if queued.is_none_or(|queued| self.queue.try_send(queued).is_err()) {
             let lines = buffered.batch.entries.refs.len() as u64;
             self.skipped_lines.fetch_add(lines, Ordering::Relaxed);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use prometheus::Registry;
+use skald_cluster::Topology;
 use skald_model::time::SECOND;
 use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TenantLimits};
 use skald_rpc::Rejections;
@@ -150,6 +151,11 @@ impl Ingester {
     /// *lineage*, the list of process starts that have written to its WAL.
     pub fn instance(&self) -> &Instance {
         &self.instance
+    }
+
+    /// Divides `max_global_streams_per_user` among the ingesters of `topology`. Only the first call has an effect.
+    pub fn set_topology(&self, topology: Arc<Topology>) {
+        self.core.membership.get_or_init(|| (topology, self.instance.id.clone()));
     }
 
     /// Returns the current health status.

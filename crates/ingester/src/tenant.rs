@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use skald_model::{Batch, Error, Result, TenantId, Timestamp};
+use skald_runtime::memory::MemoryBudget;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -84,14 +85,19 @@ pub(crate) struct ActiveSegment {
 }
 
 impl Tenant {
-    /// Creates a tenant without entries.
-    pub(crate) fn new(id: TenantId, now: Timestamp, is_replicated: bool) -> Self {
+    /// Creates a tenant without entries. Its active streams are charged to `stream_memory`.
+    pub(crate) fn new(
+        id: TenantId,
+        now: Timestamp,
+        is_replicated: bool,
+        stream_memory: &MemoryBudget,
+    ) -> Self {
         let state = TenantState {
             active: Segment::new(is_replicated),
             active_since: now,
             in_flight: InFlightPushes::default(),
             sealed: SealedSegments::new(is_replicated),
-            streams: ActiveStreams::default(),
+            streams: ActiveStreams::new(stream_memory),
             is_replicated,
             is_scheduled: false,
             next_flush_at: None,

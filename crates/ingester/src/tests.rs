@@ -478,7 +478,28 @@ async fn applies_backpressure_when_memory_is_full_and_recovers() {
     assert_eq!(node.visible("t").await.len() as i64, sent + 1);
     // This push alone exceeds the whole budget.
     let error = node.push("t", &[("a", &[(0, &"y".repeat(64 << 10), "")])]).await.unwrap_err();
-    assert_eq!(error.kind, Kind::LimitExceeded);
+    assert_eq!((error.kind, error.retry_after), (Kind::TooLarge, None));
+    node.crash().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flushes_make_room_for_any_number_of_streams() {
+    let (dir, table) = storage();
+    let config = Config {
+        memory_budget: 256 << 10,
+        memory_wait: Duration::from_secs(600),
+        ..config_without_patterns(dir.path())
+    };
+    let node = Node::start(config, &table).await;
+    let names: Vec<String> = (0..5200).map(|i| i.to_string()).collect();
+    let entries: &[TestEntry<'_>] = &[(START, "done", "")];
+    for names in names.chunks(200) {
+        let streams: Vec<_> = names.iter().map(|name| (name.as_str(), entries)).collect();
+        node.push("t", &streams).await.unwrap();
+    }
+    assert!(table.version(&tenant("t")) >= 0, "streams should be charged to the memory budget");
+    node.ingester.flush(None).await.unwrap();
+    assert_eq!(node.visible("t").await.len(), names.len());
     node.crash().await;
 }
 
@@ -505,7 +526,7 @@ async fn replay_flushes_when_wal_exceeds_memory_budget() {
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_rejection_persists_only_accepted_entries() {
     let (dir, table) = storage();
-    let limits = Limits { max_global_streams_per_user: 2, ..Limits::default() };
+    let limits = Limits { max_global_streams_per_user: 2, ..Limits::loki() };
     let node = Node::start_with_limits(config(dir.path()), &table, limits.clone()).await;
     // Just outside the out-of-order window of one hour.
     let old = START - 3601 * SECOND;

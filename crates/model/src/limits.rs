@@ -1,7 +1,8 @@
-//! Per-tenant limits with Loki's names and defaults.
+//! Per-tenant limits with Loki's names.
 
 mod otlp;
 mod policy;
+mod rate;
 mod removal;
 
 use std::collections::BTreeMap;
@@ -10,16 +11,18 @@ use serde::{Deserialize, Serialize};
 
 pub use self::otlp::{AttributeRule, OtlpAction, OtlpConfig, ResourceAttributes};
 pub use self::policy::{BlockedQuery, PolicySelector, RateStrategy, ShardStreams};
+pub use self::rate::{RateLimit, TokenBucket};
 pub use self::removal::{DeletionMode, StreamRetention};
 
 use crate::time::SECOND;
 
-/// The limits of one tenant. Field names, semantics and defaults follow Loki's `limits_config`. Unless noted
-/// otherwise, durations are in nanoseconds and sizes in bytes.
+/// The limits of one tenant. Field names and semantics follow Loki's `limits_config`, and so do the defaults
+/// that [`Limits::loki`] does not list. Unless noted otherwise, durations are in nanoseconds and sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Sustained ingestion rate in MiB per second. 0 rejects all pushes, as in Loki.
+    /// Sustained ingestion rate in MiB per second. Negative means unlimited. With 0, as in Loki, all
+    /// pushes are rejected once the burst is used up.
     pub ingestion_rate_mb: f64,
     /// Ingestion burst size in MiB.
     pub ingestion_burst_size_mb: f64,
@@ -85,7 +88,7 @@ pub struct Limits {
     pub policy_enforced_labels: BTreeMap<String, Vec<String>>,
     /// Which OpenTelemetry attributes become labels, become structured metadata, or are dropped.
     pub otlp_config: OtlpConfig,
-    /// Accepts out-of-order entries within the out-of-order window.
+    /// Accepts out-of-order entries, within the out-of-order window if there is one.
     pub unordered_writes: bool,
 
     /// Maximum number of entries that a log query may request.
@@ -158,23 +161,26 @@ pub struct Limits {
 
     /// Strict Loki compatibility. Rejects the queries that Loki rejects (match-all selectors, log queries
     /// with a trailing range) with Loki's messages, and reproduces Loki's bugs in query results. Also rounds
-    /// volumes to KiB per stream and block or segment, so small streams report zero bytes.
+    /// volumes to KiB per stream and block or segment, so small streams report zero bytes. Pushes get Loki's
+    /// out-of-order window, and are rejected if they exceed a burst size. In a configuration, it also selects
+    /// the defaults of [`Limits::loki`].
     pub loki_strict: bool,
 }
 
+const MIB: f64 = (1 << 20) as f64;
 const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            ingestion_rate_mb: 4.0,
+            ingestion_rate_mb: -1.0,
             ingestion_burst_size_mb: 6.0,
             ingestion_rate_strategy: RateStrategy::Global,
             ingestion_tenant_shard_size: 0,
             max_label_name_length: 1024,
-            max_label_value_length: 2048,
-            max_label_names_per_series: 15,
+            max_label_value_length: 16 << 10,
+            max_label_names_per_series: 128,
             reject_old_samples: true,
             reject_old_samples_max_age: 7 * 24 * HOUR,
             creation_grace_period: 10 * MINUTE,
@@ -183,11 +189,11 @@ impl Default for Limits {
             max_line_size_truncate_identifier: String::new(),
             increment_duplicate_timestamp: false,
             allow_structured_metadata: true,
-            max_structured_metadata_size: 64 << 10,
-            max_structured_metadata_entries_count: 128,
+            max_structured_metadata_size: 256 << 10,
+            max_structured_metadata_entries_count: 1024,
             max_streams_per_user: 0,
-            max_global_streams_per_user: 5000,
-            per_stream_rate_limit: 3 << 20,
+            max_global_streams_per_user: 0,
+            per_stream_rate_limit: 0,
             per_stream_rate_limit_burst: 15 << 20,
             discover_service_name: [
                 "service",
@@ -288,6 +294,52 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns the defaults of a tenant with `loki_strict`, which are Loki's.
+    pub fn loki() -> Self {
+        Self {
+            ingestion_rate_mb: 4.0,
+            per_stream_rate_limit: 3 << 20,
+            max_global_streams_per_user: 5000,
+            max_label_names_per_series: 15,
+            max_label_value_length: 2048,
+            max_structured_metadata_size: 64 << 10,
+            max_structured_metadata_entries_count: 128,
+            loki_strict: true,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the tenant's rate limit on each of `distributors`, or `None` if the rate is unlimited.
+    pub fn tenant_rate_limit(&self, distributors: usize) -> Option<RateLimit> {
+        let shares = match self.ingestion_rate_strategy {
+            RateStrategy::Local => 1,
+            RateStrategy::Global => distributors.max(1),
+        };
+        (self.ingestion_rate_mb >= 0.0).then(|| RateLimit {
+            bytes_per_second: self.ingestion_rate_mb * MIB / shares as f64,
+            burst_bytes: self.ingestion_burst_size_mb.max(0.0) * MIB,
+            allows_debt: !self.loki_strict,
+        })
+    }
+
+    /// Returns the rate limit of each stream, or `None` if the rate is unlimited.
+    pub fn stream_rate_limit(&self) -> Option<RateLimit> {
+        (self.per_stream_rate_limit > 0).then_some(RateLimit {
+            bytes_per_second: self.per_stream_rate_limit as f64,
+            burst_bytes: self.per_stream_rate_limit_burst as f64,
+            allows_debt: !self.loki_strict,
+        })
+    }
+
+    /// Returns the active stream limit of one ingester, or `None` if there is none. `share` returns the fraction
+    /// of the tenant's streams that the ingester receives.
+    pub fn local_stream_limit(&self, share: impl FnOnce() -> f64) -> Option<usize> {
+        let global = self.max_global_streams_per_user;
+        let global = (global > 0).then(|| (global as f64 * share()).ceil() as usize);
+        let local = Some(self.max_streams_per_user).filter(|limit| *limit > 0);
+        global.into_iter().chain(local).min()
+    }
+
     /// Returns the number of label names after which parsing a stream's labels stops. The margin over
     /// `max_label_names_per_series` lets the rejection message list the labels of a stream that is only
     /// moderately over the limit.
@@ -366,5 +418,28 @@ mod tests {
         let merged = a.strictest(&b).strictest(&c);
         assert_eq!((merged.max_query_series, merged.max_query_lookback, merged.query_timeout), (9, 5, 1));
         assert_eq!((merged.minimum_labels_number, merged.required_labels), (2, vec!["x".to_owned()]));
+    }
+
+    #[test]
+    fn rates_and_streams_are_unlimited_by_default() {
+        let limits = Limits::default();
+        assert_eq!((limits.tenant_rate_limit(1), limits.stream_rate_limit()), (None, None));
+        assert_eq!(limits.local_stream_limit(|| 1.0), None);
+    }
+
+    #[test]
+    fn divides_global_rate_among_distributors() {
+        let rate = |limits: &Limits| limits.tenant_rate_limit(4).unwrap().bytes_per_second;
+        assert_eq!(rate(&Limits::loki()), MIB);
+        assert_eq!(
+            rate(&Limits { ingestion_rate_strategy: RateStrategy::Local, ..Limits::loki() }),
+            4.0 * MIB
+        );
+    }
+
+    #[test]
+    fn divides_global_stream_limit_among_ingesters() {
+        assert_eq!(Limits::loki().local_stream_limit(|| 0.5), Some(2500));
+        assert_eq!(Limits { max_streams_per_user: 9, ..Limits::loki() }.local_stream_limit(|| 0.5), Some(9));
     }
 }

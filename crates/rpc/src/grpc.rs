@@ -129,6 +129,20 @@ impl Connection {
         Ok(Self { channel, peer: peer.into(), config: Arc::new(config.clone()), limits })
     }
 
+    /// Rejects a push that exceeds the message size limit. Tonic would abort the stream instead, which looks like
+    /// a failure of the peer and makes clients retry.
+    fn check_push_size(&self, message: &impl prost::Message) -> Result<()> {
+        let (bytes, limit) = (message.encoded_len(), self.limits.send);
+        if bytes <= limit {
+            return Ok(());
+        }
+        let message = format!(
+            "push of {bytes} bytes exceeds the gRPC message limit of {limit} bytes; send smaller pushes (setting \
+             server.grpc_server_max_recv_msg_size)"
+        );
+        Err(Error::new(Kind::TooLarge, message))
+    }
+
     /// Creates a request whose deadline is the query timeout.
     fn query_request<T>(&self, message: T) -> Request<T> {
         request_with_deadline(message, self.config.query_timeout)

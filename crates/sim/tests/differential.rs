@@ -98,11 +98,10 @@ impl<'a> Fixture<'a> {
             start: 7200 * SECOND,
             ingesters: ingesters.to_vec(),
             replication_factor: ingesters.len(),
-            // Only explicit flushes happen, and no generated entry is too far out of order.
+            // Only explicit flushes happen.
             memory_budget: 64 << 20,
             ingester: skald_ingester::Config {
                 flush_interval: Duration::from_secs(3600),
-                max_chunk_age: Duration::from_secs(7200),
                 ..defaults.ingester.clone()
             },
             fields: random.fields(),

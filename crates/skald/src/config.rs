@@ -200,13 +200,15 @@ impl Config {
         // A Loki configuration file points at the store that holds Loki's own data. In that case,
         // `separate_tables` below moves Skald's tables to a location of their own, unless the user has chosen
         // a storage prefix. If Loki's store is a local directory, `--data` provides that location.
-        let is_overridden = |pointer| layers.iter().any(|(layer, _)| layer.overrides(pointer));
+        let is_overridden = |pointer: &str| layers.iter().any(|(layer, _)| layer.overrides(pointer));
         let shares_loki_store =
             layers.iter().any(|(layer, _)| layer.shares_loki_store) && !is_overridden(layer::PREFIX_POINTER);
-        let uses_data_flag = sources.flags.iter().any(|flag| flag.name == "--data")
-            && !is_overridden("/common/storage/filesystem/chunks_directory");
+        let has_data_flag = sources.flags.iter().any(|flag| flag.name == "--data");
         let mut ignored = Vec::new();
-        let mut figment = Figment::from(Serialized::defaults(Config::default()));
+        let mut base = defaults.clone();
+        // `LimitsSection` fills in its own defaults, because they depend on which keys are set.
+        base["limits_config"] = Value::Object(serde_json::Map::new());
+        let mut figment = Figment::from(Serialized::defaults(base));
         for (layer, layer_ignored) in &layers {
             figment = figment.merge(layer);
             ignored.extend_from_slice(layer_ignored);
@@ -227,7 +229,18 @@ impl Config {
         }
         let memory_limit = limit.map(|(MemoryLimit::Configured(bytes) | MemoryLimit::Detected(bytes))| bytes);
         if shares_loki_store {
-            loki_file::separate_tables(&mut config.common, uses_data_flag);
+            let follows_data_flag = |pointer: &str| has_data_flag && !is_overridden(pointer);
+            let moves_tables = follows_data_flag("/common/storage/filesystem/chunks_directory");
+            loki_file::separate_tables(&mut config.common, moves_tables);
+            // The file's WAL directories are Loki's too. `derive_defaults` replaces the cleared paths.
+            for (pointer, dir) in [
+                ("/ingester/wal/dir", &mut config.ingester.wal.dir),
+                ("/ruler/wal/dir", &mut config.ruler.wal.dir),
+            ] {
+                if follows_data_flag(pointer) {
+                    *dir = PathBuf::new();
+                }
+            }
         }
         config.derive_defaults();
         config.validate()?;

@@ -182,7 +182,7 @@ fn log_startup(loaded: &LoadedConfig) {
             "the memory budgets exceed the memory limit; the process may be killed under load"
         );
     }
-    let limits = &config.limits_config.0;
+    let limits = &config.limits_config.limits;
     let has_retention =
         limits.retention_period > 0 || limits.retention_bytes > 0 || !limits.retention_stream.is_empty();
     if has_retention && !config.compactor.removal.retention_enabled {

@@ -56,9 +56,10 @@ fn detects_and_aggregates_log_levels() {
 
 #[test]
 fn reloads_tenant_limits_at_runtime() {
-    let overrides = "overrides: {small: {ingestion_rate_mb: 0.001, ingestion_burst_size_mb: 0.001}}";
+    let overrides =
+        "overrides: {small: {ingestion_rate_mb: 0.001, ingestion_burst_size_mb: 0.001, loki_strict: true}}";
     let (dir, server) = start("", overrides);
-    let line = "x".repeat(2000);
+    let line = "x".repeat(20_000);
     let push = |tenant: &str| {
         server.tenant_request(tenant, PUSH_PATH, Some(&push_body(&json!({"app": "x"}), &[(now(), &line)])))
     };
@@ -85,9 +86,39 @@ fn reloads_tenant_limits_at_runtime() {
     assert_eq!(push("small").0, 429);
     replace_file(&file, "overrides: {small: {per_stream_rate_limit: 10, per_stream_rate_limit_burst: 10}}");
     wait_until(&|| server.get("/runtime_config?mode=diff").1.contains("per_stream_rate_limit: 10"));
+    // Without `loki_strict`, a push above the burst size is accepted, and the next one pays for it.
+    assert_eq!(push("small").0, 204);
     let (status, text, _) = push("small");
     assert_eq!(status, 429);
     assert!(text.contains("Per stream rate limit exceeded (limit: 10 B/sec)"), "{text}");
+}
+
+#[test]
+fn defaults_accept_what_loki_strict_rejects() {
+    let (_dir, server) = start("", "overrides: {strict: {loki_strict: true}}");
+    let (t, hour) = (now(), 3_600_000_000_000);
+    let line = "x".repeat(200_000);
+    let large: Vec<_> = (0..40).map(|i| (t + i, line.as_str())).collect();
+    let file = |i| json!({"stream": {"app": "files", "filename": format!("{i}.log")}, "values": [[t.to_string(), "x"]]});
+    let pod: serde_json::Map<_, _> =
+        (0..40).map(|i| (format!("label_{i}"), json!("v".repeat(3000)))).collect();
+    for (body, strict_status) in [
+        (push_body(&json!({"app": "late"}), &[(t, "new"), (t - 100 * hour, "late")]), 400),
+        (push_body(&Value::Object(pod), &[(t, "x")]), 400),
+        (push_body(&json!({"app": "large"}), &large), 429),
+        (json!({"streams": (0..5200).map(file).collect::<Vec<_>>()}).to_string(), 429),
+    ] {
+        assert_eq!(server.tenant_request("strict", PUSH_PATH, Some(&body)).0, strict_status);
+        // The second push is a resend after a flush.
+        for _ in 0..2 {
+            let (status, text, _) = server.tenant_request("a", PUSH_PATH, Some(&body));
+            assert_eq!(status, 204, "{text}");
+            assert_eq!(server.tenant_request("a", "/flush", Some("")).0, 204);
+        }
+    }
+    let counts = instant_query(&server, "a", r#"sum by (app) (count_over_time({app=~".+"}[7d]))"#);
+    let expected = [("files", "5200"), ("large", "40"), ("late", "2")];
+    assert_eq!(counts, expected.map(|(app, n)| (format!(r#"{{"app":"{app}"}}"#), n.to_owned())));
 }
 
 #[test]

@@ -15,12 +15,6 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
 
 const TAIL_PATH: &str = "/loki/api/v1/tail?query=%7Bapp%3D%22test%22%7D";
-/// Rate limits high enough that no test reaches them.
-const UNLIMITED: [&str; 3] = [
-    "--set=limits_config.ingestion_rate_mb=10000",
-    "--set=limits_config.ingestion_burst_size_mb=10000",
-    "--set=limits_config.per_stream_rate_limit=10GB",
-];
 
 struct TailClient(WebSocket<TcpStream>);
 
@@ -145,7 +139,7 @@ fn sends_history_then_live_entries() {
 #[test]
 fn delivers_concurrent_pushes_exactly_once() {
     const LINES: usize = 400;
-    let (_dir, server) = Server::start_temp(&UNLIMITED);
+    let (_dir, server) = Server::start_temp(&[]);
     let (start_tx, start_rx) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
         let server = &server;
@@ -178,7 +172,7 @@ fn delivers_concurrent_pushes_exactly_once() {
 
 #[test]
 fn reports_dropped_entries_and_releases_permits_on_disconnect() {
-    let (_dir, server) = Server::start_temp(&UNLIMITED);
+    let (_dir, server) = Server::start_temp(&[]);
     // This client reads nothing until the ingester has dropped entries for it.
     let mut slow = TailClient::open(&server, TAIL_PATH);
     let line = "x".repeat(100_000);

@@ -113,7 +113,7 @@ fn config(receivers: &Receivers) -> String {
     format!(
         "ruler:\n  alertmanager_url: http://{}\n  evaluation_interval: 1s\n  poll_interval: 1s\n  resend_delay: 5s\n  \
          for_grace_period: 1s\n  remote_write:\n    enabled: true\n    clients:\n      prometheus:\n        url: http://{}/api/v1/write\n        \
-         queue_config: {{batch_send_deadline: 2s}}\nlimits_config:\n  ingestion_rate_mb: 100\n",
+         queue_config: {{batch_send_deadline: 2s}}\n",
         receivers.alertmanager, receivers.prometheus
     )
 }

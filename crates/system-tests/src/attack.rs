@@ -52,7 +52,6 @@ pub(crate) struct Attack {
 /// Enables multi-tenancy, so that the attacker and the bystander are separate tenants.
 const CONFIG: &str = "
 auth_enabled: true
-limits_config: {ingestion_rate_mb: 1000, ingestion_burst_size_mb: 1000}
 ";
 
 /// Maximum time from SIGTERM to process exit, regardless of in-flight work.

@@ -48,7 +48,6 @@ ingester:
   min_flush_bytes: 1KB
   max_flush_delay: 10s
   takeover_after: 4s
-  max_chunk_age: 240h
   flush_abandon_after: 10s
 compactor:
   compaction_interval: 2s
@@ -69,8 +68,6 @@ limits_config:
   discover_log_levels: false
   discover_service_name: []
   shard_streams: {enabled: false}
-  ingestion_rate_mb: 1000
-  ingestion_burst_size_mb: 1000
   max_entries_limit_per_query: 5000
 ";
 

@@ -56,10 +56,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("collector: seed {seed}, {} s, {} lines/s", args.seconds, args.rate);
     let directory = crate::temp_dir("skald-collector-")?;
-    let limits = format!(
-        "limits_config:\n  max_entries_limit_per_query: {QUERY_LIMIT}\n  per_stream_rate_limit: 1GB\n  \
-         per_stream_rate_limit_burst: 1GB\n"
-    );
+    let limits = format!("limits_config:\n  max_entries_limit_per_query: {QUERY_LIMIT}\n");
     let setup = Setup::new(&binary, &directory.path().join("store"), &limits)?;
     let agent = Agent::new(&collector, &directory.path().join("agent"), &setup.base_url())?;
     let run_start = clock::now();

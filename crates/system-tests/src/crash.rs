@@ -301,7 +301,6 @@ auth_enabled: false
   max_flush_delay: 6s
   segment_target_bytes: 256KB
   memory_budget: 64MB
-  max_chunk_age: 240h
   flush_abandon_after: 5s
   wal:
     segment_bytes: 256KB
@@ -321,10 +320,6 @@ limits_config:
   discover_log_levels: false
   discover_service_name: []
   shard_streams: {{enabled: false}}
-  ingestion_rate_mb: 1000
-  ingestion_burst_size_mb: 1000
-  per_stream_rate_limit: 1GB
-  per_stream_rate_limit_burst: 1GB
   max_entries_limit_per_query: 5000
 "
     )

@@ -46,7 +46,6 @@ const MAX_SHOWN: usize = 20;
 const CONFIG: &str = "
 auth_enabled: true
 distributor: {max_recv_msg_size: 1MB, max_decompressed_size: 8MB, max_inflight_bytes: 48MB}
-limits_config: {ingestion_rate_mb: 1000, ingestion_burst_size_mb: 1000}
 ";
 
 /// Options of `fuzz-requests`.

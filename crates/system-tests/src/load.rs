@@ -172,8 +172,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 
 fn config(rate_mb: u64) -> String {
     format!(
-        "limits_config: {{ingestion_rate_mb: {rate_mb}, ingestion_burst_size_mb: {}, per_stream_rate_limit: 1GB, \
-         per_stream_rate_limit_burst: 1GB}}\n{}",
+        "limits_config: {{ingestion_rate_mb: {rate_mb}, ingestion_burst_size_mb: {}}}\n{}",
         rate_mb * 2,
         budgets::config()
     )

@@ -56,8 +56,7 @@ type ReceivedLines = Vec<(u64, u64)>;
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let directory = crate::temp_dir("skald-tail-")?;
-    let limits = "limits_config: {per_stream_rate_limit: 1GB, per_stream_rate_limit_burst: 1GB}\n";
-    let setup = Setup::new(&binary, directory.path(), limits)?;
+    let setup = Setup::new(&binary, directory.path(), "")?;
     let server = setup.start()?;
     let client = setup.client();
     let mut readers =

@@ -175,11 +175,6 @@ pub(super) fn limits(options: &Options) -> String {
 const RAISED_LIMITS: &str = "\
 limits_config:
   reject_old_samples: false
-  ingestion_rate_mb: 10000
-  ingestion_burst_size_mb: 10000
-  per_stream_rate_limit: 10GB
-  per_stream_rate_limit_burst: 10GB
-  max_global_streams_per_user: 0
   max_line_size: 1MB
   max_query_series: 100000
   max_query_length: 0

@@ -329,7 +329,7 @@ pub fn deps(services: &Arc<MockServices>, config: Config, auth: Option<Arc<Auth>
         clock: Arc::new(ManualClock::new(NOW)),
         registry: Registry::new(),
         node: services.clone(),
-        limits: Arc::new(Arc::new(Limits { loki_strict: true, ..Limits::default() })),
+        limits: Arc::new(Arc::new(Limits::loki())),
         distributor: Some(services.clone()),
         frontend: Some(services.clone()),
         parquet_encoders: None,

@@ -80,6 +80,24 @@ async fn joining_and_leaving_ingesters_are_read_only() {
     }
 }
 
+#[tokio::test]
+async fn stream_share_follows_replication_zones_and_shuffle_shard() {
+    let share = |zones: [&str; 4], replication_factor, name, shard_size| {
+        let ingester = |name, state| member(name, state, &[Role::Ingester], true);
+        let active = ["a", "bb", "ccc", "dddd"].into_iter().zip(zones);
+        let mut members: Vec<_> = active
+            .map(|(name, zone)| MemberInfo { zone: zone.into(), ..ingester(name, State::Active) })
+            .collect();
+        members.push(MemberInfo { zone: zones[0].into(), ..ingester("leaving", State::Leaving) });
+        let mut builder =
+            ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, replication_factor);
+        builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default()).stream_share(name, shard_size)
+    };
+    assert_eq!([1, 3, 5].map(|replicas| share([""; 4], replicas, "a", 0)), [0.25, 0.75, 1.0]);
+    assert_eq!(share([""; 4], 1, "a", 2), 0.5);
+    assert_eq!(["a", "dddd"].map(|name| share(["x", "x", "y", "z"], 3, name, 0)), [0.5, 1.0]);
+}
+
 /// Query frontends may not have discovered a joining ingester yet, even if it is the only one.
 #[tokio::test]
 async fn sole_ingester_is_writable_only_when_active() {

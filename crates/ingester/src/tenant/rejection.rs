@@ -193,6 +193,7 @@ mod tests {
     use crate::test_util::{self, TestEntry, batch, tenant};
     use skald_model::time::SECOND;
     use skald_model::{Kind, Limits};
+    use skald_runtime::memory::MemoryBudget;
 
     const NEWEST: i64 = 1_768_608_000 * SECOND;
     const HOUR: i64 = 3600 * SECOND;
@@ -207,8 +208,17 @@ mod tests {
     ) -> (Vec<i64>, Option<Error>) {
         let fake = tenant("fake");
         let b = batch(&fake, streams);
-        let context =
-            PushContext { tenant: &fake, limits, max_lag: HOUR, max_listed: 2, now: 0, imported: false };
+        let max_lag = Some(if limits.unordered_writes { HOUR } else { 0 });
+        let max_streams = limits.local_stream_limit(|| 1.0);
+        let context = PushContext {
+            tenant: &fake,
+            limits,
+            max_lag,
+            max_streams,
+            max_listed: 2,
+            now: 0,
+            imported: false,
+        };
         let checked = active.check(&b, &context);
         let accepted = match &checked.rejected {
             Some(rejected) => rejected.accepted_batch(&b).unwrap_or_default(),
@@ -222,7 +232,8 @@ mod tests {
     fn too_far_behind_error_matches_loki() {
         let too_old = 1_768_604_300 * SECOND;
         let entries = [(NEWEST, "newest", ""), (too_old, "too far", ""), (NEWEST - HOUR, "just", "")];
-        let (accepted, error) = check(&mut ActiveStreams::default(), &Limits::default(), &[("x", &entries)]);
+        let (accepted, error) =
+            check(&mut ActiveStreams::new(&MemoryBudget::new(0)), &Limits::default(), &[("x", &entries)]);
         let error = error.unwrap();
         assert_eq!(accepted, [NEWEST, NEWEST - HOUR]);
         assert_eq!(error.kind, Kind::InvalidArgument);
@@ -236,7 +247,7 @@ mod tests {
 
     #[test]
     fn tracks_window_across_pushes_and_truncates_error() {
-        let mut active = ActiveStreams::default();
+        let mut active = ActiveStreams::new(&MemoryBudget::new(0));
         let limits = Limits::default();
         check(&mut active, &limits, &[("x", &[(NEWEST, "", "")]), ("y", &[(0, "", "")])]);
         let late: Vec<_> = (0..4).map(|i| (i, "", "")).collect();
@@ -251,7 +262,8 @@ mod tests {
     fn rejects_out_of_order_without_unordered_writes() {
         let limits = Limits { unordered_writes: false, ..Limits::default() };
         let entries = [(5, "", ""), (5, "b", ""), (4, "", "")];
-        let (accepted, error) = check(&mut ActiveStreams::default(), &limits, &[("x", &entries)]);
+        let (accepted, error) =
+            check(&mut ActiveStreams::new(&MemoryBudget::new(0)), &limits, &[("x", &entries)]);
         assert_eq!(accepted, [5, 5]);
         assert!(error.unwrap().message.contains("'entry out of order'"));
     }
@@ -259,7 +271,7 @@ mod tests {
     #[test]
     fn rejects_only_streams_over_limit() {
         let limits = Limits { max_global_streams_per_user: 1, ..Limits::default() };
-        let mut active = ActiveStreams::default();
+        let mut active = ActiveStreams::new(&MemoryBudget::new(0));
         let (accepted, error) = check(&mut active, &limits, &[("x", &[(1, "", "")]), ("y", &[(2, "", "")])]);
         let error = error.unwrap();
         assert_eq!((accepted, error.kind), (vec![1], Kind::LimitExceeded));
@@ -275,7 +287,7 @@ mod tests {
     fn rejects_entire_stream_over_rate_limit() {
         let limits =
             Limits { per_stream_rate_limit: 10, per_stream_rate_limit_burst: 20, ..Limits::default() };
-        let mut active = ActiveStreams::default();
+        let mut active = ActiveStreams::new(&MemoryBudget::new(0));
         let (accepted, error) =
             check(&mut active, &limits, &[("x", &[(1, "0123456789", "")]), ("y", &[(1, "0", "")])]);
         assert!(error.is_none() && accepted == [1, 1]);
@@ -301,15 +313,18 @@ mod tests {
         let limits = Limits { max_streams_per_user: 1, unordered_writes: false, ..Limits::default() };
         let streams: &[(&str, &[TestEntry<'_>])] =
             &[("x", &[(2, "", ""), (1, "", "")]), ("y", &[(3, "", "")])];
-        let (accepted, error) = check(&mut ActiveStreams::default(), &limits, streams);
+        let (accepted, error) = check(&mut ActiveStreams::new(&MemoryBudget::new(0)), &limits, streams);
         assert_eq!((accepted, error.unwrap().kind), (vec![2], Kind::LimitExceeded));
     }
 
     #[test]
     fn enforces_local_stream_limit() {
         let limits = Limits { max_streams_per_user: 1, max_global_streams_per_user: 9, ..Limits::default() };
-        let (accepted, error) =
-            check(&mut ActiveStreams::default(), &limits, &[("x", &[(1, "", "")]), ("y", &[(2, "", "")])]);
+        let (accepted, error) = check(
+            &mut ActiveStreams::new(&MemoryBudget::new(0)),
+            &limits,
+            &[("x", &[(1, "", "")]), ("y", &[(2, "", "")])],
+        );
         assert_eq!((accepted, error.unwrap().kind), (vec![1], Kind::LimitExceeded));
     }
 

@@ -1,23 +1,35 @@
 //! Active streams: enforces the out-of-order window, the active stream limit and the per-stream rate limit.
+//!
+//! The state of active streams has a memory budget. A new stream that does not fit is accepted but not tracked,
+//! so each of its pushes is checked like its first. Only the stream limit rejects streams, and it then bounds
+//! their state instead.
+
+use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use skald_model::time::SECOND;
-use skald_model::{Batch, BatchStream, Error, Limits, StreamId, TenantId, Timestamp};
+use skald_model::limits::TokenBucket;
+use skald_model::{Batch, BatchStream, EntryRef, Error, Limits, StreamId, TenantId, Timestamp};
+use skald_runtime::memory::{MemoryBudget, Reservation};
 
 use super::rejection::{RejectedEntries, RejectionMessage, RejectionReason};
 
+/// Memory per active stream, including the spare capacity of the hash table.
+const STREAM_BYTES: usize = 64;
+/// Number of streams that each tenant can track without the budget, which another tenant may have exhausted.
+const GUARANTEED_STREAMS: usize = 5000;
+
 /// A tenant's active streams, each with its newest timestamp and token bucket.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ActiveStreams {
     streams: FxHashMap<StreamId, ActiveStream>,
+    reservation: Reservation,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct ActiveStream {
     newest: Timestamp,
     last_push_at: Timestamp,
-    /// Bytes consumed from the token bucket as of `last_push_at`.
-    used_tokens: f64,
+    bucket: TokenBucket,
 }
 
 /// The tenant, limits and current time used to check a push.
@@ -25,7 +37,9 @@ pub(crate) struct PushContext<'a> {
     pub(crate) tenant: &'a TenantId,
     pub(crate) limits: &'a Limits,
     /// Out-of-order window: how far an entry may lag behind the newest one in its stream, in nanoseconds.
-    pub(crate) max_lag: i64,
+    pub(crate) max_lag: Option<i64>,
+    /// The tenant's active stream limit on this ingester.
+    pub(crate) max_streams: Option<usize>,
     /// Maximum number of rejected entries to list in an error; 0 means unlimited.
     pub(crate) max_listed: usize,
     pub(crate) now: Timestamp,
@@ -43,15 +57,20 @@ pub(crate) struct CheckedPush {
 }
 
 impl ActiveStreams {
+    pub(crate) fn new(memory: &MemoryBudget) -> Self {
+        Self { streams: FxHashMap::default(), reservation: memory.empty_reservation() }
+    }
+
     /// Checks the entries in order, and updates each stream's newest timestamp from the accepted ones.
     pub(crate) fn check(&mut self, batch: &Batch, context: &PushContext<'_>) -> CheckedPush {
         let mut checked = CheckedPush::default();
         if context.imported {
             return checked;
         }
-        let max_streams = max_streams(context.limits);
         for stream in &batch.streams {
-            let is_full = max_streams > 0 && self.streams.len() >= max_streams;
+            let count = self.streams.len();
+            let is_full = context.max_streams.is_some_and(|max| count >= max);
+            let mut new = ActiveStream::new(context.now);
             let active = match self.streams.entry(stream.id) {
                 std::collections::hash_map::Entry::Occupied(active) => active.into_mut(),
                 std::collections::hash_map::Entry::Vacant(_) if is_full => {
@@ -60,16 +79,38 @@ impl ActiveStreams {
                     continue;
                 }
                 std::collections::hash_map::Entry::Vacant(vacant) => {
-                    checked.new_streams += 1;
-                    let last_push_at = context.now;
-                    vacant.insert(ActiveStream { newest: Timestamp::MIN, last_push_at, used_tokens: 0.0 })
+                    if context.max_streams.is_some()
+                        || self.reservation.try_grow_to(reserved_bytes(count + 1))
+                    {
+                        checked.new_streams += 1;
+                        vacant.insert(new)
+                    } else {
+                        &mut new
+                    }
                 }
             };
             if let Some(error) = active.check(batch, stream, context, &mut checked.rejected) {
                 checked.rejected.get_or_insert_default().rejections.set_error(error);
             }
         }
+        if let Some(rejected) = &mut checked.rejected
+            && let Some(error) = rejected.rejections.to_error().filter(|error| error.retry_after.is_some())
+        {
+            let retry_after = error.retry_after.max(self.rate_limit_delay(batch, context));
+            rejected.rejections.set_error(Error { retry_after, ..error });
+        }
         checked
+    }
+
+    /// Returns the time until the rate limits admit all streams of `batch`. This includes the streams that were
+    /// just accepted, because a client resends them too, and they could otherwise take turns being rejected.
+    fn rate_limit_delay(&self, batch: &Batch, context: &PushContext<'_>) -> Option<Duration> {
+        let limit = context.limits.stream_rate_limit()?;
+        let delay = |stream: &BatchStream| {
+            let bytes = batch.stream_entries(stream).iter().map(entry_bytes).sum();
+            self.streams.get(&stream.id)?.bucket.retry_after(&limit, bytes, context.now)
+        };
+        batch.streams.iter().filter_map(delay).max()
     }
 
     /// Tracks the streams of a replayed batch without checking it again. Returns the number of new streams.
@@ -78,8 +119,12 @@ impl ActiveStreams {
         for stream in &batch.streams {
             let newest = batch.stream_entries(stream).iter().map(|e| e.timestamp).max();
             let Some(newest) = newest else { continue };
-            let initial = ActiveStream { newest, last_push_at: now, used_tokens: 0.0 };
-            let active = self.streams.entry(stream.id).or_insert(initial);
+            if !self.streams.contains_key(&stream.id)
+                && !self.reservation.try_grow_to(reserved_bytes(self.streams.len() + 1))
+            {
+                continue;
+            }
+            let active = self.streams.entry(stream.id).or_insert(ActiveStream::new(now));
             active.newest = active.newest.max(newest);
             active.last_push_at = now;
         }
@@ -89,6 +134,7 @@ impl ActiveStreams {
     /// Evicts streams that have received no push since `idle_since`.
     pub(crate) fn evict_idle(&mut self, idle_since: Timestamp) {
         self.streams.retain(|_, active| active.last_push_at >= idle_since);
+        self.reservation.shrink_to(reserved_bytes(self.streams.len()));
         if self.streams.capacity() > 1024 && self.streams.len() < self.streams.capacity() / 8 {
             self.streams.shrink_to_fit();
         }
@@ -101,6 +147,10 @@ impl ActiveStreams {
 }
 
 impl ActiveStream {
+    fn new(now: Timestamp) -> Self {
+        Self { newest: Timestamp::MIN, last_push_at: now, bucket: TokenBucket::default() }
+    }
+
     /// Checks one stream's entries. Adds those that are too old or rate limited to `rejected`, and returns
     /// their error.
     fn check(
@@ -113,7 +163,6 @@ impl ActiveStream {
         let entries = batch.stream_entries(stream);
         let first = stream.entries.start as usize;
         let unordered = context.limits.unordered_writes;
-        let max_lag = if unordered { context.max_lag } else { 0 };
         let mut message: Option<RejectionMessage<'_>> = None;
         let mut reject = |i: usize, reason: RejectionReason| {
             let rejected = rejected.get_or_insert_default();
@@ -127,10 +176,10 @@ impl ActiveStream {
         };
         let (mut newest, mut bytes) = (self.newest, 0u64);
         for (i, entry) in entries.iter().enumerate() {
-            let oldest = newest.saturating_sub(max_lag);
+            let oldest = context.max_lag.map_or(Timestamp::MIN, |lag| newest.saturating_sub(lag));
             if entry.timestamp >= oldest {
                 newest = newest.max(entry.timestamp);
-                bytes += u64::from(entry.line_len) + u64::from(entry.metadata_len);
+                bytes += entry_bytes(entry);
             } else {
                 reject(
                     i,
@@ -147,24 +196,86 @@ impl ActiveStream {
         message.map(RejectionMessage::into_error)
     }
 
-    /// Refills the token bucket, then consumes `bytes` tokens. Returns `false` and consumes nothing if too
-    /// few are available.
+    /// Consumes `bytes` tokens. Returns `false` and consumes nothing if too few are available.
     fn try_consume(&mut self, bytes: u64, context: &PushContext<'_>) -> bool {
-        let Limits { per_stream_rate_limit: rate, per_stream_rate_limit_burst: burst, .. } = *context.limits;
-        let elapsed = context.now.saturating_sub(self.last_push_at).max(0) as f64 / SECOND as f64;
-        self.used_tokens = (self.used_tokens - elapsed * rate as f64).max(0.0);
         self.last_push_at = context.now;
         // `bytes` is 0 if all entries were already rejected for another reason.
-        if rate > 0 && bytes > 0 && self.used_tokens + bytes as f64 > burst as f64 {
-            return false;
-        }
-        self.used_tokens += bytes as f64;
-        true
+        let limit = context.limits.stream_rate_limit().filter(|_| bytes > 0);
+        limit.is_none_or(|limit| self.bucket.try_acquire(&limit, bytes, context.now).is_ok())
     }
 }
 
-/// Returns the tenant's active stream limit; 0 means unlimited.
-fn max_streams(limits: &Limits) -> usize {
-    let configured = [limits.max_streams_per_user, limits.max_global_streams_per_user];
-    configured.into_iter().filter(|n| *n > 0).min().unwrap_or(0)
+fn entry_bytes(entry: &EntryRef) -> u64 {
+    u64::from(entry.line_len) + u64::from(entry.metadata_len)
+}
+
+/// Returns the reservation that a tenant needs for `streams` active streams.
+fn reserved_bytes(streams: usize) -> usize {
+    streams.saturating_sub(GUARANTEED_STREAMS) * STREAM_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::time::{DAY, SECOND};
+
+    use super::*;
+    use crate::test_util::{TestEntry, batch, tenant};
+
+    /// Checks a push at `now` without an out-of-order window or a stream limit.
+    fn check(
+        active: &mut ActiveStreams,
+        limits: &Limits,
+        now: Timestamp,
+        streams: &[(&str, &[TestEntry<'_>])],
+    ) -> Option<Error> {
+        let tenant = &tenant("t");
+        let context = PushContext {
+            tenant,
+            limits,
+            max_lag: None,
+            max_streams: None,
+            max_listed: 1,
+            now,
+            imported: false,
+        };
+        active
+            .check(&batch(tenant, streams), &context)
+            .rejected
+            .and_then(|rejected| rejected.rejections.to_error())
+    }
+
+    #[test]
+    fn accepts_any_lag_without_window() {
+        let mut active = ActiveStreams::new(&MemoryBudget::new(0));
+        let entries = [(DAY, "new", ""), (Timestamp::MIN, "late", "")];
+        assert!(check(&mut active, &Limits::default(), 0, &[("a", &entries)]).is_none());
+    }
+
+    #[test]
+    fn accepts_streams_beyond_memory_budget_without_tracking_them() {
+        let memory = MemoryBudget::new(10 * STREAM_BYTES);
+        let mut active = ActiveStreams::new(&memory);
+        for i in 0..GUARANTEED_STREAMS + 20 {
+            assert!(
+                check(&mut active, &Limits::default(), 0, &[(&i.to_string(), &[(0, "x", "")])]).is_none()
+            );
+        }
+        assert_eq!(active.len(), GUARANTEED_STREAMS + 10);
+        active.evict_idle(1);
+        assert_eq!(memory.used(), 0);
+    }
+
+    #[test]
+    fn resent_push_is_accepted_after_retry_delay() {
+        let limits =
+            Limits { per_stream_rate_limit: 1, per_stream_rate_limit_burst: 10, ..Limits::default() };
+        let mut active = ActiveStreams::new(&MemoryBudget::new(0));
+        assert!(check(&mut active, &limits, 0, &[("a", &[(0, "1234", "")])]).is_none());
+        // `a` lacks two tokens. `b` exceeds the burst, so it is accepted and then needs longer than `a`.
+        let push: &[(&str, &[TestEntry<'_>])] =
+            &[("a", &[(1, "12345678", "")]), ("b", &[(1, "12345678901", "")])];
+        let delay = check(&mut active, &limits, 0, push).unwrap().retry_after.unwrap();
+        assert_eq!(delay, Duration::from_secs(6));
+        assert!(check(&mut active, &limits, 6 * SECOND, push).is_none());
+    }
 }

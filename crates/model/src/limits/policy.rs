@@ -25,11 +25,18 @@ pub struct ShardStreams {
     pub logging_enabled: bool,
     /// Target rate per shard, in bytes per second.
     pub desired_rate: u64,
+    /// Lifts the out-of-order window. Loki splits streams by time to this end, which Skald does not need.
+    pub time_sharding_enabled: bool,
 }
 
 impl Default for ShardStreams {
     fn default() -> Self {
-        Self { enabled: false, logging_enabled: false, desired_rate: 1536 << 10 }
+        Self {
+            enabled: false,
+            logging_enabled: false,
+            desired_rate: 1536 << 10,
+            time_sharding_enabled: false,
+        }
     }
 }
 

@@ -39,6 +39,7 @@ impl Distributor for DistributorClient {
         let imported = push.imported;
         let push = Some(EncodedBatch::from_push(&push));
         let message = PushRequest { tenant: tenant.as_str().to_owned(), push, imported };
+        self.connection.check_push_size(&message)?;
         let mut client = self.client.clone();
         let request = request_with_deadline(message, deadline);
         let response = self.connection.call("push", deadline, client.push(request)).await?;

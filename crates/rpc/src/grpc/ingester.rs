@@ -58,6 +58,7 @@ impl Ingester for IngesterClient {
             batch: Some(EncodedBatch::from_batch(&batch)),
             write_through,
         };
+        self.connection.check_push_size(&message)?;
         let mut client = self.client.clone();
         let req = request_with_deadline(message, deadline);
         let response = self.connection.call("push", deadline, client.push(req)).await?.into_inner();

@@ -688,6 +688,18 @@ async fn oversized_message_error_names_setting() {
     assert!(error.message.contains("server.grpc_server_max_recv_msg_size"), "{error}");
 }
 
+#[tokio::test]
+async fn push_above_message_limit_is_too_large() {
+    let (mut connection, _server) = serve(Arc::new(FakeService::default()), &ClientConfig::default()).await;
+    connection.limits.send = 1;
+    let (stamp, batch) = (PushStamp::default(), Arc::new(batch()));
+    let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false };
+    let error = IngesterClient::new(connection.clone(), "i").push(push).await.unwrap_err();
+    assert_eq!(error.kind, Kind::TooLarge);
+    let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();
+    assert_eq!(error.kind, Kind::TooLarge);
+}
+
 #[test]
 fn deduplicates_label_sets_and_bounds_chunks() {
     let mut writer = EntryWriter::new(entries(5000));

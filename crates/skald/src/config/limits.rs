@@ -51,7 +51,12 @@ const SECTIONS: [&str; 2] = ["shard_streams", "otlp_config"];
 
 /// The default limits, for tenants without overrides.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct LimitsSection(pub(crate) Arc<Limits>);
+pub(crate) struct LimitsSection {
+    pub(crate) limits: Arc<Limits>,
+    /// The keys that the configuration sets, in the file format. The defaults of the other keys depend on them,
+    /// and on a tenant's overrides.
+    explicit: Map<String, Value>,
+}
 
 impl LimitsSection {
     /// Returns these limits with `overrides` applied. The overrides are in the file format.
@@ -59,7 +64,7 @@ impl LimitsSection {
     /// # Errors
     /// Fails if a value is invalid. The error names the limit.
     pub(crate) fn with_overrides(&self, overrides: &Map<String, Value>) -> Result<Limits, String> {
-        let mut map = to_config_map(&self.0);
+        let mut map = self.explicit.clone();
         for (key, value) in overrides {
             match map.get_mut(key) {
                 Some(section) if SECTIONS.contains(&key.as_str()) => merge(section, value),
@@ -72,14 +77,15 @@ impl LimitsSection {
 
 impl Serialize for LimitsSection {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        to_config_map(&self.0).serialize(serializer)
+        to_config_map(&self.limits).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for LimitsSection {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let map = Map::<String, Value>::deserialize(deserializer)?;
-        from_config_map(map).map(|l| Self(Arc::new(l))).map_err(serde::de::Error::custom)
+        let explicit = Map::<String, Value>::deserialize(deserializer)?;
+        let limits = from_config_map(explicit.clone()).map_err(serde::de::Error::custom)?;
+        Ok(Self { limits: Arc::new(limits), explicit })
     }
 }
 
@@ -155,6 +161,7 @@ fn parse_timestamp(text: &str) -> Result<Value, String> {
     nanos.map(Value::from).ok_or_else(|| format!("{text:?} is after the year 2262"))
 }
 
+/// Converts the keys that a configuration sets, and fills in the defaults of the others.
 fn from_config_map(mut map: Map<String, Value>) -> Result<Limits, String> {
     for key in DURATIONS {
         parse_in_place(&mut map, key, |text| units::parse_nanos(text).map(Value::from))?;
@@ -184,15 +191,45 @@ fn from_config_map(mut map: Map<String, Value>) -> Result<Limits, String> {
             _ => parse_in_place(&mut map, key, parse_timestamp)?,
         }
     }
-    let limits = deserialize_limits(map)?;
+    let mut limits = deserialize_limits(&map)?;
+    if !limits.loki_strict {
+        complete_rate_limits(&mut limits, |key| map.contains_key(key));
+    }
     validate(&limits)?;
     Ok(limits)
 }
 
-fn deserialize_limits(map: Map<String, Value>) -> Result<Limits, String> {
-    let defaults = serde_json::to_value(Limits::default()).map_err(|e| e.to_string())?;
+/// Derives a rate from its burst size, or the reverse, if only one of them is set. The derived value is never
+/// below Loki's default, and is large enough not to throttle what the explicit value allows.
+fn complete_rate_limits(limits: &mut Limits, is_set: impl Fn(&str) -> bool) {
+    let loki = Limits::loki();
+    match (is_set("ingestion_rate_mb"), is_set("ingestion_burst_size_mb")) {
+        (true, false) => {
+            limits.ingestion_burst_size_mb = loki.ingestion_burst_size_mb.max(2.0 * limits.ingestion_rate_mb);
+        }
+        (false, true) => {
+            limits.ingestion_rate_mb = loki.ingestion_rate_mb.max(limits.ingestion_burst_size_mb)
+        }
+        _ => {}
+    }
+    match (is_set("per_stream_rate_limit"), is_set("per_stream_rate_limit_burst")) {
+        (true, false) => {
+            limits.per_stream_rate_limit_burst =
+                loki.per_stream_rate_limit_burst.max(limits.per_stream_rate_limit.saturating_mul(2));
+        }
+        (false, true) => {
+            limits.per_stream_rate_limit = loki.per_stream_rate_limit.max(limits.per_stream_rate_limit_burst);
+        }
+        _ => {}
+    }
+}
+
+fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits, String> {
+    let is_strict = map.get("loki_strict").is_some_and(|strict| strict == true);
+    let defaults = if is_strict { Limits::loki() } else { Limits::default() };
+    let defaults = serde_json::to_value(defaults).map_err(|e| e.to_string())?;
     let mut merged = defaults.clone();
-    for (key, value) in &map {
+    for (key, value) in map {
         match merged.get_mut(key) {
             Some(section) if SECTIONS.contains(&key.as_str()) => merge(section, value),
             Some(slot) => *slot = value.clone(),
@@ -205,7 +242,7 @@ fn deserialize_limits(map: Map<String, Value>) -> Result<Limits, String> {
     // Deserialize the limits one at a time so that the error can name the invalid one.
     for (key, value) in map {
         let mut candidate = defaults.clone();
-        let Some(slot) = candidate.get_mut(&key) else { continue };
+        let Some(slot) = candidate.get_mut(key) else { continue };
         let default = std::mem::replace(slot, value.clone());
         if let Err(e) = Limits::deserialize(&candidate) {
             return Err(format!("invalid value {value} for {key}: {e}; expected a value like {default}"));
@@ -306,10 +343,11 @@ mod tests {
                 .unwrap();
         assert_eq!((limits.max_line_size, limits.query_timeout), (1 << 20, 300_000_000_000));
         assert_eq!(limits.max_query_length, 0);
-        let serialized = serde_json::to_value(LimitsSection(Arc::new(limits.clone()))).unwrap();
+        let section = LimitsSection { limits: Arc::new(limits.clone()), ..LimitsSection::default() };
+        let serialized = serde_json::to_value(section).unwrap();
         assert_eq!(serialized["query_timeout"], "5m");
         let parsed: LimitsSection = serde_json::from_value(serialized).unwrap();
-        assert_eq!(*parsed.0, limits);
+        assert_eq!(*parsed.limits, limits);
     }
 
     #[test]
@@ -378,5 +416,43 @@ mod tests {
         );
         let error = apply_overrides(&json!({"query_timeout": "soon"})).unwrap_err();
         assert!(error.contains("query_timeout") && error.contains("30s"), "{error}");
+    }
+
+    #[test]
+    fn loki_strict_selects_defaults_for_unset_keys_of_each_tenant() {
+        let tenant = |base: Value, overrides: Value| {
+            let base: LimitsSection = serde_json::from_value(base).unwrap();
+            base.with_overrides(overrides.as_object().unwrap()).unwrap()
+        };
+        let strict = || json!({"loki_strict": true});
+        assert_eq!(tenant(strict(), json!({})), Limits::loki());
+        assert_eq!(tenant(json!({}), strict()), Limits::loki());
+        assert_eq!(tenant(strict(), json!({"loki_strict": false})), Limits::default());
+        let explicit = || json!({"max_global_streams_per_user": 0, "ingestion_rate_mb": 50});
+        let expected = Limits { max_global_streams_per_user: 0, ingestion_rate_mb: 50.0, ..Limits::loki() };
+        assert_eq!(tenant(explicit(), strict()), expected);
+        assert_eq!(tenant(strict(), explicit()), expected);
+    }
+
+    #[test]
+    fn derives_missing_rate_or_burst() {
+        for (explicit, rate, burst) in [
+            (json!({"ingestion_rate_mb": 1}), 1.0, 6.0),
+            (json!({"ingestion_rate_mb": 50}), 50.0, 100.0),
+            (json!({"ingestion_burst_size_mb": 1}), 4.0, 1.0),
+            (json!({"ingestion_burst_size_mb": 50}), 50.0, 50.0),
+            (json!({"ingestion_rate_mb": 50, "ingestion_burst_size_mb": 1}), 50.0, 1.0),
+        ] {
+            let limits = apply_overrides(&explicit).unwrap();
+            assert_eq!(
+                (limits.ingestion_rate_mb, limits.ingestion_burst_size_mb),
+                (rate, burst),
+                "{explicit}"
+            );
+        }
+        let limits = apply_overrides(&json!({"per_stream_rate_limit": "50MB"})).unwrap();
+        assert_eq!(limits.per_stream_rate_limit_burst, 100 << 20);
+        let limits = apply_overrides(&json!({"per_stream_rate_limit_burst": "50MB"})).unwrap();
+        assert_eq!(limits.per_stream_rate_limit, 50 << 20);
     }
 }

@@ -135,7 +135,7 @@ impl FileSource for OverrideFiles {
         })?;
         self.invalid_tenants.set(invalid.len() as i64);
         // Disable retention: the ignored overrides may specify longer periods than the defaults.
-        let base = (*self.base.0).clone();
+        let base = (*self.base.limits).clone();
         let no_retention =
             Arc::new(Limits { retention_period: 0, retention_bytes: 0, retention_stream: vec![], ..base });
         for tenant in invalid.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
@@ -184,7 +184,7 @@ impl OverrideFiles {
 
 impl TenantLimits for Overrides {
     fn for_tenant(&self, tenant: &TenantId) -> Arc<Limits> {
-        self.0.current().limits.get(tenant).unwrap_or(&self.0.source().base.0).clone()
+        self.0.current().limits.get(tenant).unwrap_or(&self.0.source().base.limits).clone()
     }
 }
 
@@ -310,8 +310,7 @@ mod tests {
     fn invalid_tenant_at_startup_is_isolated_and_keeps_data() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("wrong.yaml");
-        let base =
-            LimitsSection(Arc::new(Limits { retention_period: 86_400_000_000_000, ..Limits::default() }));
+        let base = serde_json::from_str::<LimitsSection>(r#"{"retention_period": "24h"}"#).unwrap();
         for invalid in
             ["a/b: {}", "a: 1", "a: {query_timeout: x}", "a: {max_line_sise: 1}", "a: {blocked_queries: 7}"]
         {
@@ -319,7 +318,7 @@ mod tests {
             let config = RuntimeConfig { file: file.display().to_string(), ..RuntimeConfig::default() };
             let limits = Overrides::load(base.clone(), &config, &Registry::new()).unwrap();
             assert_eq!(limits.for_tenant(&tenant("b")).max_line_size, 2048, "{invalid}");
-            assert_eq!(limits.for_tenant(&tenant("c")).retention_period, base.0.retention_period);
+            assert_eq!(limits.for_tenant(&tenant("c")).retention_period, base.limits.retention_period);
             assert_eq!(limits.0.source().invalid_tenants.get(), 1, "{invalid}");
             assert!(limits.verify().is_err(), "{invalid}");
             if !invalid.starts_with("a/b") {

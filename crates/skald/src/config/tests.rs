@@ -84,7 +84,7 @@ fn loads_legacy_docker_compose_config() {
     assert!(config.ingester.wal.flush_on_shutdown);
     assert_eq!(config.ingester.max_chunk_age, Duration::from_secs(3600));
     assert_eq!(config.server.grpc_server_max_recv_msg_size, 100 << 20);
-    let limits = &config.limits_config.0;
+    let limits = &config.limits_config.limits;
     assert_eq!(limits.per_stream_rate_limit, 8 << 20);
     assert_eq!(limits.reject_old_samples_max_age, 168 * 3600 * 1_000_000_000);
     assert_eq!((limits.max_query_length, limits.ingestion_rate_mb), (0, 16.0));
@@ -103,7 +103,7 @@ fn loads_helm_chart_config() {
     assert_eq!((s3.bucketnames.as_str(), s3.endpoint.as_str()), ("chunks", "minio.loki.svc:9000"));
     // A number is coerced where a string is expected.
     assert_eq!(s3.access_key_id, "123456");
-    assert_eq!(config.limits_config.0.max_line_size, 512 << 10);
+    assert_eq!(config.limits_config.limits.max_line_size, 512 << 10);
     assert_eq!(config.ingester.wal.dir, PathBuf::from("/var/loki/wal"));
     assert!(!config.to_yaml().contains("supersecret"));
 }
@@ -295,7 +295,7 @@ fn flags_override_environment_and_file() {
     };
     let config = Config::load(&sources).unwrap().config;
     assert_eq!((config.server.http_listen_port, config.server.log_level.as_str()), (4, "warn"));
-    assert_eq!(config.limits_config.0.discover_service_name, ["app", "job"]);
+    assert_eq!(config.limits_config.limits.discover_service_name, ["app", "job"]);
     assert_eq!(config.common.storage.s3.access_key_id, "007");
     assert_eq!(config.no_auth_tenant, "42");
     assert!(config.auth_enabled);

@@ -117,9 +117,10 @@ impl Cluster {
             state: watch::Sender::new(State::Joining),
             was_ready: AtomicBool::new(false),
         });
+        // A client's limits mirror those of the servers that it calls.
         let limits = MessageLimits {
-            receive: config.server.grpc_server_max_recv_msg_size,
-            send: config.server.grpc_server_max_send_msg_size,
+            receive: config.server.grpc_server_max_send_msg_size,
+            send: config.server.grpc_server_max_recv_msg_size,
         };
         let view_builder =
             ViewBuilder::new(config.ingester_client.rpc.clone(), limits, tls, replication_factor);

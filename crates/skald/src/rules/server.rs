@@ -7,18 +7,13 @@ use anyhow::Result;
 use crate::config::{Config, Flag, Sources};
 use crate::node;
 
-/// Relaxes the limits, so that the server accepts old entries at any rate.
-const SETTINGS: [(&str, &str); 14] = [
+/// Relaxes the limits, so that the server accepts entries of any age.
+const SETTINGS: [(&str, &str); 9] = [
     ("target", "distributor,ingester,querier,query-frontend"),
     ("auth_enabled", "true"),
     ("server.http_listen_port", "0"),
     ("ingester.wal.enabled", "false"),
     ("limits_config.reject_old_samples", "false"),
-    ("limits_config.ingestion_rate_mb", "10000"),
-    ("limits_config.ingestion_burst_size_mb", "10000"),
-    ("limits_config.per_stream_rate_limit", "10GB"),
-    ("limits_config.per_stream_rate_limit_burst", "10GB"),
-    ("limits_config.max_global_streams_per_user", "0"),
     ("limits_config.creation_grace_period", "24h"),
     ("limits_config.max_query_series", "100000"),
     ("query_range.cache_results", "false"),

@@ -125,10 +125,10 @@ fn bad_content(random: &mut Random) -> Request {
             push_body(json!({random.pick(&names): "b"}), json!([timestamp, "x"]))
         }
         1 => push_body(json!({long(1025): "b"}), json!([timestamp, "x"])),
-        2 => push_body(json!({"a": long(2049)}), json!([timestamp, "x"])),
+        2 => push_body(json!({"a": long(16_385)}), json!([timestamp, "x"])),
         3 => {
             let many: serde_json::Map<_, _> =
-                (0..random.within(16..200)).map(|n| (format!("l{n}"), json!("x"))).collect();
+                (0..random.within(129..400)).map(|n| (format!("l{n}"), json!("x"))).collect();
             push_body(Value::Object(many), json!([timestamp, "x"]))
         }
         4 => {
@@ -144,10 +144,12 @@ fn bad_content(random: &mut Random) -> Request {
         7 => push_body(labels, json!([timestamp, long(random.within(262_145..600_000) as usize)])),
         8 => {
             let many: serde_json::Map<_, _> =
-                (0..random.within(129..2000)).map(|n| (format!("m{n}"), json!("x"))).collect();
+                (0..random.within(1025..3000)).map(|n| (format!("m{n}"), json!("x"))).collect();
             push_body(labels, json!([timestamp, "x", many]))
         }
-        _ => push_body(labels, json!([timestamp, "x", {"m": long(random.within(65_537..200_000) as usize)}])),
+        _ => {
+            push_body(labels, json!([timestamp, "x", {"m": long(random.within(262_145..600_000) as usize)}]))
+        }
     };
     json_push("content", body.to_string())
 }

@@ -77,3 +77,20 @@ fn check_fixture(file: &Path) -> Vec<String> {
     }
     failures
 }
+
+#[test]
+fn data_flag_moves_everything_that_skald_writes_out_of_loki_directories() {
+    let file = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/fixtures/loki/chart-single-binary-local-rules.yaml");
+    let flag = |name: &str, key: &str, value: &str| Flag {
+        name: name.into(),
+        key: Some(key.into()),
+        value: value.into(),
+    };
+    let flags =
+        vec![flag("--data", "common.path_prefix", "/own"), flag("--set", "ingester.wal.dir", "/fast")];
+    let config = Config::load(&Sources { files: vec![file], flags, ..Sources::default() }).unwrap().config;
+    assert_eq!(config.common.storage.directory().unwrap(), Path::new("/own/tables"));
+    assert_eq!(config.ruler.wal.dir, Path::new("/own/ruler-wal"));
+    assert_eq!(config.ingester.wal.dir, Path::new("/fast"));
+}

@@ -71,7 +71,9 @@ pub(super) async fn create(
     let (memory, clock, limits) =
         (context.query_memory.clone(), context.clock.clone(), context.limits.clone());
     let starting = Ingester::start(config, memory, clock, limits, &context.registry, open_table, ranker);
-    Ok(Box::pin(starting).await?)
+    let ingester = Box::pin(starting).await?;
+    ingester.set_topology(context.topology.clone());
+    Ok(ingester)
 }
 
 #[async_trait]
