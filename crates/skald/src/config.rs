@@ -302,6 +302,7 @@ impl Config {
             }
         }
         secrets::extract_credentials(&mut self.common.storage.s3);
+        secrets::extract_credentials(&mut self.ruler_storage.bucket.s3);
     }
 
     fn validate(&self) -> Result<(), Error> {

@@ -47,6 +47,7 @@ impl LokiKeys {
     /// Returns why `path` is ignored, or `None` if it is not an ignored Loki key. The longest matching
     /// pattern wins.
     fn ignore_reason(&self, path: &str) -> Option<IgnoreReason> {
+        let path = &*listed_path(path);
         let matches = |key: &str| match key.strip_suffix('*') {
             Some(prefix) => path.starts_with(prefix) || prefix.strip_suffix('.') == Some(path),
             None => key == path,
@@ -57,6 +58,7 @@ impl LokiKeys {
 
     /// Returns the error message if `path` or one of its parent sections is rejected.
     fn rejection_reason(&self, path: &str) -> Option<&'static str> {
+        let path = &*listed_path(path);
         let is_within =
             |key: &str| path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
         self.rejected.iter().find(|(key, _)| is_within(key)).map(|(_, reason)| *reason)
@@ -64,10 +66,16 @@ impl LokiKeys {
 
     /// Returns `true` if keys under `path` are listed individually, not just as `path.*`.
     fn has_children(&self, path: &str) -> bool {
+        let path = &*listed_path(path);
         let is_child =
             |key: &str| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('.') && rest != ".*");
         self.ignored.iter().any(|(key, _)| is_child(key))
     }
+}
+
+/// Returns the path under which `loki_keys.txt` lists a key. The rule store has the keys of `common.storage`.
+fn listed_path(path: &str) -> String {
+    path.strip_prefix("ruler_storage.").map_or_else(|| path.to_owned(), |key| format!("common.storage.{key}"))
 }
 
 /// Returns `true` if `value` is empty, zero or false. A section is off if its `enabled` key is, or if all its

@@ -50,7 +50,7 @@ const RULER_SETTINGS: [&str; 2] = ["ruler_alertmanager_config", "ruler_remote_wr
 const SECTIONS: [&str; 2] = ["shard_streams", "otlp_config"];
 
 /// The default limits, for tenants without overrides.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LimitsSection {
     pub(crate) limits: Arc<Limits>,
     /// The keys that the configuration sets, in the file format. The defaults of the other keys depend on them,
@@ -72,6 +72,13 @@ impl LimitsSection {
             }
         }
         from_config_map(map)
+    }
+}
+
+/// Sections are equal if their effective limits are.
+impl PartialEq for LimitsSection {
+    fn eq(&self, other: &Self) -> bool {
+        self.limits == other.limits
     }
 }
 

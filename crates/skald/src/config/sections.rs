@@ -614,7 +614,7 @@ pub(crate) struct RulerStorage {
     pub(crate) local: RuleFiles,
     /// A dedicated store for rules. Takes the same keys as `common.storage`.
     #[serde(flatten)]
-    bucket: Storage,
+    pub(super) bucket: Storage,
 }
 
 /// The `ruler_storage.local` section: read-only rule files that are managed externally.
