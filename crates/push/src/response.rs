@@ -94,6 +94,11 @@ impl PushResponse {
         Self { verdict: Verdict::Invalid, ..Self::unavailable(message) }
     }
 
+    /// Returns the reason why the push failed, or `None` if all entries were stored.
+    pub fn failure(&self) -> Option<&str> {
+        (self.verdict != Verdict::Stored).then_some(&self.message)
+    }
+
     pub(crate) fn from_error(error: &Error) -> Self {
         let is_interrupted = matches!(error, Error::IncompleteResponse { .. });
         let hint = if is_interrupted { SizeHint::Interrupted } else { SizeHint::None };

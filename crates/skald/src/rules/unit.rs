@@ -123,7 +123,10 @@ async fn push_input(session: &Session, test: &Test, tenant: &TenantId) -> Result
     let mut headers = HeaderMap::new();
     headers.insert("x-scope-orgid", HeaderValue::from_str(tenant.as_str())?);
     let client = session.client.push_client();
-    client.push_once(&batch.encode()?, headers).await.context("failed to push input lines")
+    match client.push_once(&batch.encode()?, headers).await.failure() {
+        Some(reason) => anyhow::bail!("failed to push input lines: {reason}"),
+        None => Ok(()),
+    }
 }
 
 /// Compares the firing alerts with the expected ones. Returns a failure message if they differ.
