@@ -159,6 +159,16 @@ impl Client {
         url
     }
 
+    /// Returns the connection settings.
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Returns `true` if this client's pushes are imports.
+    pub(crate) fn is_importer(&self) -> bool {
+        self.settings.headers.contains_key(IMPORT_HEADER)
+    }
+
     /// Returns the headers sent with every request.
     pub(crate) fn headers(&self) -> &HeaderMap {
         &self.settings.headers

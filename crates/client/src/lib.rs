@@ -126,7 +126,11 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
         Command::Push(args) => &args.connection,
         Command::Import(args) => &args.connection,
     };
-    let session = Session::new(connection)?;
+    let session = if matches!(command, Command::Push(_)) {
+        Session::for_push(connection)?
+    } else {
+        Session::new(connection)?
+    };
     let interrupt = session.interrupt.clone();
     let work = async {
         match command {
@@ -135,7 +139,7 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
             Command::Labels(args) => labels::run(args, session).await,
             Command::Series(args) => series::run(args, session).await,
             Command::Stats(args) => stats::run(args, session).await,
-            // These handle Ctrl-C themselves: `push` flushes its batch, and `import` reports how to resume.
+            // These handle Ctrl-C themselves: `push` sends or spools its input, and `import` reports how to resume.
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,
         }

@@ -1,28 +1,30 @@
 //! `skald push`: sends log lines from stdin or files to the server.
 //!
-//! A reader thread feeds a bounded channel, the main task builds batches, and up to `--parallel` requests are
-//! in flight. Every stage is bounded, so a slow server applies backpressure to the reader.
+//! A reader thread feeds a bounded channel, the main task builds batches, and a [`skald_push::Sender`] delivers
+//! them. Every stage is bounded. A slow server applies backpressure to the reader, but an outage never blocks
+//! or breaks a pipe.
 
 mod counts;
+mod delivery;
 mod entry;
 mod extent;
 mod input;
 mod limits;
+mod resume;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use skald_push::{Batch, PushClient, PushOutcome};
+use anyhow::Result;
+use skald_push::Batch;
 use skald_runtime::units::{parse_bytes, parse_duration};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Outcome;
 use crate::connection::Connection;
-use crate::reporter::format_count;
+use crate::reporter::{Reporter, format_count};
 use crate::session::Session;
 
-use counts::PushCounts;
+use delivery::{Delivery, DeliveryFlags, Summary};
 use entry::InputEntry;
 use extent::shell_quote;
 use input::{Input, InputFlags};
@@ -41,38 +43,62 @@ pub struct Args {
     /// Send a batch when its first entry has waited this long
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     batch_wait: Duration,
-    /// Maximum number of concurrent requests
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
-    parallel: u32,
+    #[command(flatten)]
+    delivery: DeliveryFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
 /// Pushes all input and prints a summary.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
-    let mut input = Input::open(&args.input, &session.client, &session.reporter).await?;
-    let client = args.input.push_client(&session.client, &session.reporter).await?;
-    let mut pusher = Pusher {
-        args,
-        batch: Batch::default(),
-        requests: InFlightRequests::new(client.push_client(), args.parallel as usize),
-        rate_limiter: args.rate.map(RateLimiter::new),
-        session,
+    let Session { client, reporter, interrupt, .. } = &session;
+    let mut input = match args.delivery.resume {
+        Some(_) => None,
+        None => Some(Input::open(&args.input, client, reporter).await?),
     };
-    let interrupted = match pusher.push_all(&mut input).await {
-        Ok(interrupted) => interrupted,
-        Err(error) => {
-            pusher.abort();
-            return Err(error);
-        }
+    let client = args.input.push_client(client, reporter).await?;
+    let is_pipe = input.as_ref().is_some_and(Input::is_pipe);
+    let delivery =
+        Delivery::start(&args.delivery, is_pipe, client.push_client(), reporter.clone(), interrupt.clone())?;
+    let rate_limiter = args.rate.map(RateLimiter::new);
+    let mut pusher = Pusher { args, batch: Batch::default(), delivery, rate_limiter, reporter };
+    let pushed = match &mut input {
+        Some(input) => pusher.push_all(input).await,
+        None => Ok(()),
     };
-    let counts = pusher.finish().await?;
-    input.print_summary(&query_flags(&args.connection));
-    Ok(match (interrupted, counts.is_complete() && input.is_complete()) {
-        (true, _) => Outcome::Interrupted,
-        (false, true) => Outcome::Success,
-        (false, false) => Outcome::Incomplete,
-    })
+    if pushed.is_ok() {
+        pusher.delivery.drain().await;
+    }
+    let Summary { counts, spool_dir, error } = pusher.delivery.finish().await?;
+    if counts.is_complete() {
+        reporter.info(&counts.to_string());
+    } else {
+        reporter.warn(&counts.to_string());
+    }
+    if let Some(input) = &input {
+        input.print_summary(&query_flags(&args.connection));
+    }
+    if counts.unsent() > 0 && !interrupt.is_cancelled() {
+        reporter.warn(&format!(
+            "error: gave up sending: {}",
+            error.as_deref().unwrap_or("no response from the server")
+        ));
+    } else {
+        pushed?;
+    }
+    if let Some(dir) = spool_dir {
+        reporter.warn(&resume::instructions(&dir, &args.connection, client.settings(), client.is_importer()));
+    }
+    Ok(
+        match (
+            interrupt.is_cancelled(),
+            counts.is_complete() && input.is_none_or(|input| input.is_complete()),
+        ) {
+            (true, _) => Outcome::Interrupted,
+            (false, true) => Outcome::Success,
+            (false, false) => Outcome::Incomplete,
+        },
+    )
 }
 
 /// Returns the flags that direct a query to the same server and tenant. Credentials are omitted.
@@ -85,22 +111,22 @@ fn query_flags(connection: &Connection) -> String {
 struct Pusher<'a> {
     args: &'a Args,
     batch: Batch,
-    requests: InFlightRequests,
+    delivery: Delivery,
     rate_limiter: Option<RateLimiter>,
-    session: Session,
+    reporter: &'a Reporter,
 }
 
 impl Pusher<'_> {
-    /// Batches and sends input until EOF or Ctrl-C. Returns `true` if interrupted.
-    async fn push_all(&mut self, input: &mut Input) -> Result<bool> {
-        let interrupt = self.session.interrupt.clone();
-        let mut is_interrupted = false;
+    /// Batches and sends input until EOF, or until shortly after a signal.
+    async fn push_all(&mut self, input: &mut Input) -> Result<()> {
+        let stop_reading = self.delivery.stop_reading.clone();
+        let mut is_closed = false;
         loop {
             let deadline = self.deadline();
             let entries = tokio::select! {
                 biased;
-                () = interrupt.cancelled(), if !is_interrupted => {
-                    is_interrupted = true;
+                () = stop_reading.cancelled(), if !is_closed => {
+                    is_closed = true;
                     input.close();
                     continue;
                 }
@@ -110,7 +136,7 @@ impl Pusher<'_> {
                 }
                 entries = input.next() => entries,
             };
-            let Some(entries) = entries else { return Ok(is_interrupted) };
+            let Some(entries) = entries else { return self.flush().await };
             self.push_entries(entries, input).await?;
         }
     }
@@ -129,8 +155,8 @@ impl Pusher<'_> {
                     self.flush().await?;
                 }
                 tokio::select! {
-                    // On Ctrl-C, drop entries that are still waiting for the rate limiter.
-                    () = self.session.interrupt.cancelled() => return Ok(()),
+                    // After a signal, the entries that were read must not wait for the rate limiter.
+                    () = self.delivery.stop_reading.cancelled() => {}
                     () = sleep_until(ready_at) => {}
                 }
             }
@@ -150,33 +176,7 @@ impl Pusher<'_> {
         if batch.is_empty() {
             return Ok(());
         }
-        self.requests.send(batch, &self.session).await
-    }
-
-    /// Flushes the last batch, waits for all responses and prints the summary.
-    async fn finish(mut self) -> Result<PushCounts> {
-        let result = match self.flush().await {
-            Ok(()) => self.requests.drain(&self.session).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
-            self.abort();
-            return Err(error);
-        }
-        self.print_summary();
-        Ok(self.requests.counts)
-    }
-
-    /// Cancels in-flight requests and prints the summary. Their entries count as unacknowledged.
-    fn abort(mut self) {
-        self.requests.abort();
-        self.requests.counts.record_failed(self.batch.entries());
-        self.print_summary();
-    }
-
-    fn print_summary(&self) {
-        self.session.reporter.clear_progress();
-        self.session.reporter.info(&self.requests.counts.to_string());
+        self.delivery.send(batch).await
     }
 
     fn show_progress(&self, input: &Input) {
@@ -184,70 +184,8 @@ impl Pusher<'_> {
         if self.args.input.tee {
             return;
         }
-        let counts = &self.requests.counts;
-        let message = || format!("{} entries", format_count(counts.acknowledged()));
-        self.session.reporter.draw_progress(input.fraction_read(), message);
-    }
-}
-
-/// Runs up to `max_concurrency` push requests and tallies their outcomes.
-struct InFlightRequests {
-    client: PushClient,
-    max_concurrency: usize,
-    tasks: JoinSet<(u64, PushOutcome)>,
-    /// Total number of entries in `tasks`.
-    pending_entries: u64,
-    counts: PushCounts,
-}
-
-impl InFlightRequests {
-    fn new(client: PushClient, max_concurrency: usize) -> Self {
-        let (tasks, counts) = (JoinSet::new(), PushCounts::default());
-        Self { client, max_concurrency, tasks, pending_entries: 0, counts }
-    }
-
-    async fn send(&mut self, batch: Batch, session: &Session) -> Result<()> {
-        while self.tasks.len() >= self.max_concurrency {
-            self.join_next(session).await?;
-        }
-        let (client, reporter) = (self.client.clone(), session.reporter.clone());
-        let batch = batch.encode()?;
-        self.pending_entries += batch.entries;
-        self.tasks.spawn(async move {
-            let outcome = client.push(&batch, |error, delay| reporter.on_retry(error, delay)).await;
-            (batch.entries, outcome)
-        });
-        Ok(())
-    }
-
-    fn abort(&mut self) {
-        self.counts.record_failed(std::mem::take(&mut self.pending_entries));
-        self.tasks.abort_all();
-    }
-
-    async fn drain(&mut self, session: &Session) -> Result<()> {
-        while !self.tasks.is_empty() {
-            self.join_next(session).await?;
-        }
-        Ok(())
-    }
-
-    /// Waits for one request to complete. Returns an error if later requests would fail too.
-    async fn join_next(&mut self, session: &Session) -> Result<()> {
-        let Some(joined) = self.tasks.join_next().await else { return Ok(()) };
-        let (entries, outcome) = joined.context("push task panicked or was cancelled")?;
-        self.pending_entries -= entries;
-        match outcome {
-            PushOutcome::Accepted => self.counts.record_accepted(entries),
-            PushOutcome::Rejected { status, reason } => {
-                self.counts.record_rejected(&session.reporter, entries, status, &reason);
-            }
-            PushOutcome::Failed(error) => {
-                self.counts.record_failed(entries);
-                return Err(error.into());
-            }
-        }
-        Ok(())
+        let message = || format!("{} entries", format_count(self.delivery.acknowledged()));
+        self.reporter.draw_progress(input.fraction_read(), message);
     }
 }
 

@@ -74,7 +74,7 @@ impl Reporter {
     }
 
     /// Records that a request will be retried after `delay`. Prints one message if the failures persist.
-    pub(crate) fn on_retry(&self, error: &skald_push::Error, delay: Duration) {
+    pub(crate) fn on_retry(&self, error: &impl ToString, delay: Duration) {
         if self.retries.lock().unwrap_or_else(PoisonError::into_inner).record_failure(Instant::now(), delay) {
             self.info(&format!("{}; retrying", strip_admin_advice(&error.to_string())));
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::connection::Connection;
 use crate::http::Client;
@@ -12,6 +13,9 @@ use crate::reporter::Reporter;
 
 /// How long a command may keep running after Ctrl-C before the process exits.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// The same for `push`, which limits its own steps so that it has time to spool what it has read.
+const PUSH_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// The execution context of one command.
 pub struct Session {
@@ -21,7 +25,7 @@ pub struct Session {
     pub(crate) reporter: Reporter,
     /// When the command started, in Unix nanoseconds. Relative times are resolved against it.
     pub now: Timestamp,
-    /// Cancelled by Ctrl-C.
+    /// Cancelled by Ctrl-C, and for `push` also by `SIGTERM`.
     pub(crate) interrupt: CancellationToken,
     /// Whether stdout is a terminal and `NO_COLOR` is unset or empty.
     pub(crate) use_color: bool,
@@ -33,12 +37,37 @@ impl Session {
     /// # Errors
     /// Returns an error if a setting is invalid, or if a token or TLS file cannot be read.
     pub fn new(args: &Connection) -> anyhow::Result<Self> {
+        Self::with_handler(args, handle_interrupts)
+    }
+
+    /// Like [`Session::new`], but also handles `SIGTERM`, and does not exit on a second signal.
+    pub(crate) fn for_push(args: &Connection) -> anyhow::Result<Self> {
+        let (mut terminate, mut ctrl_c) =
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        Self::with_handler(args, |interrupt| async move {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = ctrl_c.recv() => {}
+            }
+            interrupt.cancel();
+            tokio::time::sleep(PUSH_GRACE_PERIOD).await;
+            std::process::exit(i32::from(crate::EXIT_INTERRUPTED));
+        })
+    }
+
+    fn with_handler<F>(
+        args: &Connection,
+        handler: impl FnOnce(CancellationToken) -> F,
+    ) -> anyhow::Result<Self>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
         let reporter = Reporter::new(args.quiet);
         let client = Client::new(args.resolve(env_var)?, reporter.clone())?;
         let use_color = stdout().is_terminal() && env_var("NO_COLOR").is_none_or(|v| v.is_empty());
         let interrupt = CancellationToken::new();
         #[expect(clippy::disallowed_methods, reason = "the handler runs for the lifetime of the process")]
-        tokio::spawn(handle_interrupts(interrupt.clone()));
+        tokio::spawn(handler(interrupt.clone()));
         Ok(Self {
             client,
             out: BufWriter::with_capacity(64 << 10, stdout()),

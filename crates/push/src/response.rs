@@ -123,9 +123,8 @@ fn classify(status: u16, headers: &HeaderMap, body: &[u8]) -> Verdict {
         headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     let is_web_page = ["<!doctype", "<html"].iter().any(|tag| text.starts_with(tag))
         || has_html_type && text.starts_with('<');
-    if matches!(status, STATUS_INGESTION_BLOCKED | 400 | 422 | 429)
-        && let Ok(report) = serde_json::from_slice(body)
-    {
+    // The status of blocked ingestion is configurable, so a report can have any status.
+    if let Ok(report) = serde_json::from_slice(body) {
         return Verdict::Reported(report);
     }
     // The store quotes labels in braces, and a label value could contain any phrase.

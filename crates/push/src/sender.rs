@@ -208,6 +208,11 @@ impl Sender {
         Producer { submissions: self.submissions.clone(), name: name.into(), kind }
     }
 
+    /// Returns the number of unsent entries, summed over all destinations.
+    pub fn backlog_entries(&self) -> u64 {
+        *self.backlog.borrow()
+    }
+
     /// Completes when all accepted submissions have been sent or dropped, or when the worker has stopped.
     pub async fn drained(&self) {
         let _ = self.backlog.clone().wait_for(|entries| *entries == 0).await;

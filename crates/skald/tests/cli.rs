@@ -169,17 +169,15 @@ not json
     let diagnostics = stderr(&output);
     assert_eq!(output.status.code(), Some(1), "{diagnostics}");
     assert!(diagnostics.contains("standard input, line 2: invalid JSON entry"), "{diagnostics}");
-    assert_contains(&diagnostics, &["timestamp too old", "1 input lines were invalid"]);
-    assert_eq!(client_stdout(&server, &["query", r#"{app="demo"}"#, "-o", "raw"], ""), "good\n");
-
-    let unacknowledged =
-        run_client(&server, &["push", "--retries", "0", "--addr", "http://127.0.0.1:1"], "one\ntwo\n");
-    assert_eq!(unacknowledged.status.code(), Some(1));
-    assert!(
-        stderr(&unacknowledged)
-            .starts_with("pushed 0 entries in 0 requests; 2 entries were not acknowledged\nerror: "),
-        "{unacknowledged:?}"
+    assert_contains(
+        &diagnostics,
+        &[
+            "timestamp too old",
+            "pushed 1 entry in 1 request; 1 entry was rejected",
+            "1 input lines were invalid",
+        ],
     );
+    assert_eq!(client_stdout(&server, &["query", r#"{app="demo"}"#, "-o", "raw"], ""), "good\n");
 
     let invalid = run_client(&server, &["query", r#"{app="demo"#], "");
     assert_eq!(invalid.status.code(), Some(1));

@@ -2,51 +2,56 @@
 
 use std::fmt;
 
-use http::StatusCode;
+use skald_push::{DropReason, Dropped};
 
-use crate::reporter::{Reporter, format_count, format_quantity};
+use crate::reporter::{Reporter, format_quantity};
 
 /// Further errors are counted but not printed.
 const MAX_WARNINGS: u64 = 10;
 
-/// Entry counts by outcome. The `Display` output is the summary line.
+/// Entry counts by outcome, which add up to the submitted entries. The `Display` output is the summary line.
 #[derive(Debug, Default)]
 pub(super) struct PushCounts {
-    /// Entries in fully accepted requests.
+    submitted: u64,
     acknowledged: u64,
+    /// Requests that stored entries.
     requests: u64,
-    /// Entries in requests that were partially or fully rejected.
-    in_rejected_requests: u64,
-    /// How many of those entries the server reported as rejected. This is a lower bound.
     rejected: u64,
-    /// Entries in failed or aborted requests.
-    failed: u64,
+    /// Whether `rejected` includes entire batches, because the server did not say how much of them it stored.
+    is_rejected_upper_bound: bool,
+    /// Entries that were lost from the spool.
+    dropped: u64,
+    /// Entries that remain in the spool.
+    spooled: u64,
     warnings: u64,
 }
 
 impl PushCounts {
+    pub(super) fn record_submitted(&mut self, entries: u64) {
+        self.submitted += entries;
+    }
+
     pub(super) fn record_accepted(&mut self, entries: u64) {
         self.acknowledged += entries;
         self.requests += 1;
     }
 
-    /// Records a request that the server partially or fully rejected, and prints its error.
-    pub(super) fn record_rejected(
-        &mut self,
-        reporter: &Reporter,
-        entries: u64,
-        status: StatusCode,
-        message: &str,
-    ) {
-        self.requests += 1;
-        self.in_rejected_requests += entries;
-        self.rejected += parse_ignored_count(message).unwrap_or_default();
-        let warning = format!("server rejected entries in a batch of {entries} ({status}): {message}");
-        self.warn(reporter, &warning);
+    /// Records entries that will not be sent again, and prints the error.
+    pub(super) fn record_dropped(&mut self, reporter: &Reporter, dropped: &Dropped<'_>) {
+        if matches!(dropped.reason, DropReason::SpoolFull | DropReason::SpoolCorrupt) {
+            if self.dropped == 0 {
+                reporter.warn(&format!("dropping entries: {}", dropped.message));
+            }
+            self.dropped += dropped.entries;
+        } else {
+            self.rejected += dropped.entries;
+            self.is_rejected_upper_bound |= !dropped.is_exact;
+            self.warn(reporter, &format!("entries were rejected: {}", dropped.message));
+        }
     }
 
-    pub(super) fn record_failed(&mut self, entries: u64) {
-        self.failed += entries;
+    pub(super) fn record_spooled(&mut self, entries: u64) {
+        self.spooled += entries;
     }
 
     /// Returns the number of entries that are known to be stored.
@@ -54,12 +59,18 @@ impl PushCounts {
         self.acknowledged
     }
 
-    /// Returns `true` if every entry was stored.
-    pub(super) fn is_complete(&self) -> bool {
-        self.in_rejected_requests == 0 && self.failed == 0
+    /// Returns the number of entries that were still waiting to be sent, including spooled ones.
+    pub(super) fn unsent(&self) -> u64 {
+        self.submitted.saturating_sub(self.acknowledged + self.rejected + self.dropped)
     }
 
-    fn warn(&mut self, reporter: &Reporter, text: &str) {
+    /// Returns `true` if every entry was stored.
+    pub(super) fn is_complete(&self) -> bool {
+        self.acknowledged == self.submitted
+    }
+
+    /// Prints an error, unless too many have been printed.
+    pub(super) fn warn(&mut self, reporter: &Reporter, text: &str) {
         self.warnings += 1;
         if self.warnings <= MAX_WARNINGS {
             reporter.warn(text);
@@ -75,26 +86,18 @@ impl fmt::Display for PushCounts {
         let entries = format_quantity(self.acknowledged, "entry", "entries");
         let requests = format_quantity(self.requests, "request", "requests");
         write!(f, "pushed {entries} in {requests}")?;
-        if self.in_rejected_requests > 0 {
-            let amount = match self.rejected {
-                0 => "some or all".to_owned(),
-                rejected => format!("at least {}", format_count(rejected)),
-            };
-            let entries = format_count(self.in_rejected_requests);
-            write!(f, "; {amount} of {entries} other entries were rejected")?;
-        }
-        if self.failed > 0 {
-            write!(f, "; {} entries were not acknowledged", format_count(self.failed))?;
+        for (bound, count, outcome) in [
+            (if self.is_rejected_upper_bound { "up to " } else { "" }, self.rejected, "rejected"),
+            ("", self.dropped, "dropped"),
+            ("", self.spooled, "spooled"),
+            ("", self.unsent().saturating_sub(self.spooled), "not acknowledged"),
+        ] {
+            if count > 0 {
+                write!(f, "; {bound}{} {outcome}", format_quantity(count, "entry was", "entries were"))?;
+            }
         }
         Ok(())
     }
-}
-
-/// Sums the counts in all `total ignored: 3 out of 10` phrases of a Loki error, which has one per stream.
-fn parse_ignored_count(message: &str) -> Option<u64> {
-    let numbers =
-        message.split("total ignored: ").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok());
-    numbers.reduce(|a: u64, b: u64| a + b)
 }
 
 #[cfg(test)]
@@ -102,27 +105,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_ignored_count() {
-        let text = "entry with timestamp 1 ignored, reason: 'x', user 'fake', total ignored: 3 out of 10 for stream: {}";
-        assert_eq!(parse_ignored_count(text), Some(3));
-        assert_eq!(parse_ignored_count(&format!("{text}\n{text}")), Some(6));
-        assert_eq!(parse_ignored_count("max line size exceeded"), None);
-    }
-
-    #[test]
-    fn summary_covers_all_outcomes() {
+    fn summary_accounts_for_every_entry() {
         let reporter = Reporter::new(true);
         let mut counts = PushCounts::default();
+        counts.record_submitted(1000);
         counts.record_accepted(1000);
         assert!(counts.is_complete());
         assert_eq!(counts.to_string(), "pushed 1,000 entries in 1 request");
-        counts.record_rejected(&reporter, 10, StatusCode::BAD_REQUEST, "total ignored: 3 out of 10");
-        counts.record_failed(5);
+        counts.record_submitted(10);
+        for (reason, entries) in [(DropReason::Invalid, 1), (DropReason::SpoolFull, 2)] {
+            let dropped = Dropped { tenant: "", reason, entries, bytes: 0, is_exact: true, message: "no" };
+            counts.record_dropped(&reporter, &dropped);
+        }
+        counts.record_spooled(3);
         assert!(!counts.is_complete());
         assert_eq!(
             counts.to_string(),
-            "pushed 1,000 entries in 2 requests; at least 3 of 10 other entries were rejected; 5 entries were not \
-             acknowledged"
+            "pushed 1,000 entries in 1 request; 1 entry was rejected; 2 entries were dropped; 3 entries were spooled; \
+             4 entries were not acknowledged"
         );
     }
 }

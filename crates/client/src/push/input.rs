@@ -185,6 +185,11 @@ impl Input {
         }
     }
 
+    /// Returns `true` if any input is not a regular file, and therefore cannot be read again.
+    pub(super) fn is_pipe(&self) -> bool {
+        self.total_bytes.is_none()
+    }
+
     /// Returns the fraction of the input that was read, if its size is known.
     pub(super) fn fraction_read(&self) -> Option<f64> {
         self.total_bytes.map(|total| self.bytes_read.load(Ordering::Relaxed) as f64 / total.max(1) as f64)

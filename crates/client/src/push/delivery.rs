@@ -1,0 +1,272 @@
+//! The sending side of `skald push`: backpressure for files, a temporary spool for pipes, and giving up.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::future::BoxFuture;
+use http::HeaderMap;
+use skald_push::{
+    Batch, Destination, Event, InputKind, Producer, Push, PushClient, PushResponse, SendSettings, Sender,
+    Spool, Unsent,
+};
+use skald_runtime::CancellationToken;
+use skald_runtime::units::{parse_bytes, parse_duration};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::counts::PushCounts;
+use crate::reporter::Reporter;
+
+/// How long a pipe is still read after a signal. The signal usually reaches the writer too, whose last lines
+/// tell why and where it stopped.
+const READ_GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// How long the last entries are sent after a signal.
+const SEND_GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// How long backpressure delays each batch once reading has stopped. Only buffered input remains by then.
+const FINAL_BATCH_WAIT: Duration = Duration::from_millis(100);
+
+/// The flags that control sending.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct DeliveryFlags {
+    /// Maximum number of concurrent requests
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
+    parallel: u32,
+    /// Give up when the server has accepted nothing for this long; for a pipe, only after its end
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    retry_timeout: Duration,
+    /// Where to create the spool that buffers a pipe during an outage [default: the temporary directory]
+    #[arg(long, value_name = "DIR")]
+    spool_dir: Option<PathBuf>,
+    /// Size of the spool, beyond which the oldest entries are dropped; 0 disables it
+    #[arg(long, value_name = "SIZE", default_value = "1GB", value_parser = parse_bytes)]
+    spool_size: u64,
+    /// Send the spool that an earlier push left behind, instead of reading input
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["paths", "tee"])]
+    pub(super) resume: Option<PathBuf>,
+}
+
+/// Sends batches to one server.
+pub(super) struct Delivery {
+    server: Arc<Server>,
+    sender: Sender,
+    producer: Producer,
+    is_pipe: bool,
+    retry_timeout: Duration,
+    spool_dir: Option<PathBuf>,
+    /// Cancelled by a signal.
+    interrupt: CancellationToken,
+    /// Cancelled when no more input should be read after a signal.
+    pub(super) stop_reading: CancellationToken,
+    stop_worker: CancellationToken,
+    worker: JoinSet<std::io::Result<Unsent>>,
+    _signal_timer: JoinSet<()>,
+}
+
+/// The result of a [`Delivery`].
+pub(super) struct Summary {
+    pub(super) counts: PushCounts,
+    /// The directory that holds the spooled entries, if there are any.
+    pub(super) spool_dir: Option<PathBuf>,
+    /// The last error, if no request has succeeded since.
+    pub(super) error: Option<String>,
+}
+
+struct Server {
+    client: PushClient,
+    reporter: Reporter,
+    state: Mutex<State>,
+    /// Cancelled when more consecutive requests have failed than `--retries` allows.
+    retries_exhausted: CancellationToken,
+}
+
+struct State {
+    counts: PushCounts,
+    /// When entries were last sent or dropped.
+    progress_at: Instant,
+    /// Failed requests since then. Concurrent ones count once.
+    failures: u32,
+    error: Option<String>,
+}
+
+impl Delivery {
+    /// Starts the sender. Only a pipe gets a spool, because files can be pushed again.
+    ///
+    /// # Errors
+    /// Fails if `--resume` names a directory without spooled entries.
+    pub(super) fn start(
+        flags: &DeliveryFlags,
+        is_pipe: bool,
+        client: PushClient,
+        reporter: Reporter,
+        interrupt: CancellationToken,
+    ) -> Result<Self> {
+        if let Some(dir) = &flags.resume {
+            ensure!(Spool::exists(dir), "{} contains no spooled entries", dir.display());
+        }
+        let spool_dir = flags.resume.clone().or_else(|| {
+            let parent = flags.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
+            let dir = parent.join(format!("skald-push-{:016x}", skald_runtime::random()));
+            is_pipe.then(|| std::path::absolute(&dir).unwrap_or(dir))
+        });
+        let settings = SendSettings {
+            parallel_requests: flags.parallel as usize,
+            max_memory_bytes: u64::from(flags.parallel.max(16)) << 20,
+            spool_dir: spool_dir.clone(),
+            max_spool_bytes: flags.spool_size,
+            ..SendSettings::default()
+        };
+        let state =
+            State { counts: PushCounts::default(), progress_at: Instant::now(), failures: 0, error: None };
+        let server = Arc::new(Server {
+            client,
+            reporter,
+            state: Mutex::new(state),
+            retries_exhausted: CancellationToken::new(),
+        });
+        let (sender, worker) = Sender::open(vec![(server.clone(), settings)]);
+        server.state().counts.record_submitted(sender.backlog_entries());
+        let kind = if is_pipe { InputKind::Pipe } else { InputKind::Rereadable(Arc::default()) };
+        let (stop_reading, stop_worker) = (CancellationToken::new(), CancellationToken::new());
+        let read_grace_period = if is_pipe { READ_GRACE_PERIOD } else { Duration::ZERO };
+        Ok(Self {
+            server,
+            producer: sender.producer("", kind),
+            sender,
+            is_pipe,
+            retry_timeout: flags.retry_timeout,
+            spool_dir,
+            worker: JoinSet::from_iter([worker.run(stop_worker.clone())]),
+            _signal_timer: JoinSet::from_iter([forward_signal(
+                interrupt.clone(),
+                read_grace_period,
+                stop_reading.clone(),
+            )]),
+            interrupt,
+            stop_reading,
+            stop_worker,
+        })
+    }
+
+    /// Returns the number of entries that are known to be stored.
+    pub(super) fn acknowledged(&self) -> u64 {
+        self.server.state().counts.acknowledged()
+    }
+
+    /// Submits a batch, waiting under backpressure.
+    ///
+    /// # Errors
+    /// Fails if the batch is too large to encode, or if the server stalls while files are read.
+    pub(super) async fn send(&mut self, batch: Batch) -> Result<()> {
+        self.server.state().counts.record_submitted(batch.entries());
+        let push = Push { tenant: String::new(), bytes: batch.bytes() as u64, batch: batch.encode()? };
+        tokio::select! {
+            biased;
+            receipt = self.producer.submit(vec![vec![push]]) => ensure!(receipt.is_some() || self.is_pipe, "sender has stopped"),
+            () = delay_after(&self.stop_reading, FINAL_BATCH_WAIT) => {}
+            () = self.server.stalled(self.retry_timeout, true), if !self.is_pipe => bail!("server has stalled"),
+        }
+        Ok(())
+    }
+
+    /// Waits until all entries are sent, the server stalls, or the grace period after a signal ends.
+    pub(super) async fn drain(&self) {
+        tokio::select! {
+            biased;
+            () = self.sender.drained() => {}
+            () = delay_after(&self.interrupt, SEND_GRACE_PERIOD) => {}
+            () = self.server.stalled(self.retry_timeout, !self.is_pipe) => {}
+        }
+    }
+
+    /// Stops sending, and leaves a pipe's unsent entries in the spool.
+    ///
+    /// # Errors
+    /// Fails if the sender has panicked.
+    pub(super) async fn finish(mut self) -> Result<Summary> {
+        self.stop_worker.cancel();
+        let unsent = self.worker.join_next().await.context("sender is not running")???;
+        // This removes only an empty directory.
+        let spool_dir = self.spool_dir.filter(|dir| std::fs::remove_dir(dir).is_err() && unsent.spooled > 0);
+        let mut state = self.server.state();
+        state.counts.record_spooled(unsent.spooled);
+        Ok(Summary { counts: std::mem::take(&mut state.counts), spool_dir, error: state.error.take() })
+    }
+}
+
+/// Cancels `stop_reading` when `grace_period` has passed since the signal, or on another Ctrl-C.
+async fn forward_signal(
+    interrupt: CancellationToken,
+    grace_period: Duration,
+    stop_reading: CancellationToken,
+) {
+    interrupt.cancelled().await;
+    let _ = tokio::time::timeout(grace_period, tokio::signal::ctrl_c()).await;
+    stop_reading.cancel();
+}
+
+async fn delay_after(token: &CancellationToken, delay: Duration) {
+    token.cancelled().await;
+    sleep(delay).await;
+}
+
+impl Server {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Completes after `timeout` without progress, or optionally when the retries are exhausted.
+    async fn stalled(&self, timeout: Duration, limits_retries: bool) {
+        let mut since = Instant::now();
+        loop {
+            tokio::select! {
+                () = self.retries_exhausted.cancelled(), if limits_retries => return,
+                () = sleep_until(since + timeout) => {}
+            }
+            let progress_at = self.state().progress_at;
+            if progress_at <= since {
+                return;
+            }
+            since = progress_at;
+        }
+    }
+}
+
+impl Destination for Server {
+    fn send<'a>(&'a self, push: &'a Push) -> BoxFuture<'a, PushResponse> {
+        Box::pin(async move {
+            let failures = self.state().failures;
+            let response = self.client.push_once(&push.batch, HeaderMap::new()).await;
+            let mut state = self.state();
+            // A server that only throttles or limits sizes is working. Progress resets the count.
+            if !matches!(response.status, Some(413 | 429)) && state.failures == failures {
+                state.failures += 1;
+            }
+            response
+        })
+    }
+
+    fn observe(&self, event: Event<'_>) {
+        let mut state = self.state();
+        match event {
+            Event::Sent { entries, .. } => state.counts.record_accepted(entries),
+            Event::Dropped(dropped) => state.counts.record_dropped(&self.reporter, &dropped),
+            Event::Retrying { delay, message, .. } => {
+                self.reporter.on_retry(&message, delay);
+                state.error = Some(message.to_owned());
+                if state.failures > self.client.retry.max_retries {
+                    self.retries_exhausted.cancel();
+                }
+                return;
+            }
+            Event::SpoolFailed { dir, error } => {
+                return state.counts.warn(&self.reporter, &format!("{}: {error}", dir.display()));
+            }
+            Event::Backlog { .. } => return,
+        }
+        (state.progress_at, state.failures, state.error) = (Instant::now(), 0, None);
+    }
+}
