@@ -2,7 +2,7 @@
 //!
 //! The file is append-only JSON Lines: a header with the job (the arguments that identify the import) and its
 //! time range, then one record per completed slice of that range. A record torn by a crash is ignored, so its
-//! slice is copied again.
+//! slice is copied again. After a torn header, the import starts over.
 
 use std::collections::HashSet;
 use std::fs::{File, OpenOptions};
@@ -16,6 +16,9 @@ use skald_model::time::TimeRange;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::copy::CopyReport;
+
+/// Distinguishes a torn header from an unrelated file, which must not be overwritten.
+const HEADER_START: &str = r#"{"job":"#;
 
 /// An open state file and the slices that previous runs completed.
 #[derive(Debug)]
@@ -54,8 +57,9 @@ impl StateFile {
         let default_path =
             || PathBuf::from(format!("skald-import-{:08x}.state", xxh3_64(job.as_bytes()) as u32));
         let path = path.map_or_else(default_path, Path::to_owned);
-        let contents = match std::fs::read_to_string(&path) {
-            Ok(contents) => contents,
+        let contents = match std::fs::read(&path) {
+            // A torn write can end within a character.
+            Ok(contents) => String::from_utf8_lossy(&contents).into_owned(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
         };
@@ -65,6 +69,13 @@ impl StateFile {
                 (header.with_context(|| format!("invalid import state file {}", path.display()))?, false)
             }
             None => {
+                // A power failure can leave NUL bytes in place of the data.
+                let torn = contents.trim_end_matches('\0');
+                ensure!(
+                    torn.starts_with(HEADER_START) || HEADER_START.starts_with(torn),
+                    "invalid import state file {}",
+                    path.display()
+                );
                 let TimeRange { start, end } = resolve_range().await?;
                 (Header { job: job.clone(), start, end }, true)
             }
@@ -79,7 +90,10 @@ impl StateFile {
         let open = || {
             let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
             if is_new {
-                writeln!(file, "{}", serde_json::to_string(&header)?)?;
+                file.set_len(0)?;
+                file.write_all(format!("{}\n", serde_json::to_string(&header)?).as_bytes())?;
+                // Records are useless without the header, so it must reach the disk first.
+                file.sync_all()?;
             } else if !contents.ends_with('\n') {
                 writeln!(file)?;
             }
@@ -120,6 +134,21 @@ mod tests {
 
     async fn open(path: &Path, job: &str, range: TimeRange) -> Result<StateFile> {
         StateFile::open(Some(path), &[job.to_owned()], || async move { Ok(range) }).await
+    }
+
+    #[tokio::test]
+    async fn starts_over_after_torn_header() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, range) = (dir.path().join("s"), TimeRange::new(0, 9));
+        open(&path, "é", range).await.unwrap();
+        let header = std::fs::read(&path).unwrap();
+        for torn in (0..header.len()).map(|length| &header[..length]).chain([&[0; 30][..]]) {
+            std::fs::write(&path, torn).unwrap();
+            open(&path, "é", range).await.unwrap().mark_done(range, &CopyReport::default()).unwrap();
+            assert!(open(&path, "é", range).await.unwrap().is_done(range), "{torn:?}");
+        }
+        std::fs::write(&path, "notes").unwrap();
+        assert!(open(&path, "é", range).await.is_err());
     }
 
     #[tokio::test]
