@@ -84,6 +84,19 @@ impl Client {
         self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::WaitForServer).await
     }
 
+    /// Waits before the caller repeats a request that has failed `failures` times.
+    ///
+    /// # Errors
+    /// Returns `error` if it is permanent or the retries are exhausted.
+    pub(crate) async fn back_off(&self, failures: u32, error: Error) -> Result<(), Error> {
+        let Some(delay) = self.retry_policy(RetryMode::WaitForServer).next_delay(failures, &error) else {
+            return Err(error);
+        };
+        self.reporter.on_retry(&error, delay);
+        tokio::time::sleep(delay).await;
+        Ok(())
+    }
+
     /// Pushes a batch, retrying transient failures.
     pub(crate) async fn push(&self, batch: &EncodedBatch) -> PushOutcome {
         self.push_client().push(batch, |error, delay| self.reporter.on_retry(error, delay)).await

@@ -2,18 +2,21 @@
 //!
 //! The range is split into slices of up to an hour, which are copied concurrently. Each slice is read page by
 //! page, pushed, verified by counting its entries in the target, and then checkpointed in the state file.
-//! After any interruption, the next run resumes with the unfinished slices. The target deduplicates entries,
-//! so copying a slice again is idempotent.
+//! After any interruption, the next run resumes with the unfinished slices. Entries that the target already
+//! has are skipped, so copying a slice again is idempotent.
 
+mod bisect;
 mod copy;
+mod identity;
+mod page_size;
 mod progress;
+mod reader;
 mod selectors;
 mod slices;
 mod state;
 mod verify;
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result, ensure};
@@ -31,6 +34,7 @@ use crate::time;
 
 use copy::Copier;
 use progress::Progress;
+use reader::Reader;
 use slices::SliceQueue;
 use state::StateFile;
 
@@ -108,10 +112,9 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
 
     let copier = Copier {
         selector: args.selector.clone(),
-        max_lines: AtomicU64::new(u64::MAX),
         estimates: Mutex::default(),
-        source,
-        target,
+        source: Reader::new(source),
+        target: Reader::new(target),
     };
     // These arguments identify the import, so that a state file is resumed only by the same command.
     let job = [

@@ -30,6 +30,8 @@ pub(crate) struct Pager {
     end: Timestamp,
     /// Entries to request per page.
     page_size: u64,
+    /// The upper bound on entries per page, even to get past a timestamp with many entries.
+    max_page_size: u64,
     /// Entries left until the overall limit is reached.
     remaining: u64,
     boundary: Boundary,
@@ -64,6 +66,7 @@ impl Pager {
             start,
             end,
             page_size: page_size.max(1),
+            max_page_size: u64::MAX,
             remaining,
             boundary: Boundary::default(),
             server_limit: u64::MAX,
@@ -84,12 +87,13 @@ impl Pager {
             return Ok(None);
         }
         let seen = self.boundary.seen();
-        if seen >= self.server_limit {
+        let max_limit = self.server_limit.min(self.max_page_size);
+        if seen >= max_limit {
             let timestamp = self.boundary.timestamp.unwrap_or_default();
             return Err(TimestampOverflow { entries: seen, timestamp });
         }
         let limit = self.page_size.max(seen.saturating_mul(2)).min(self.remaining.saturating_add(seen));
-        Ok(Some(PageRequest { start: self.start, end: self.end, limit: limit.min(self.server_limit) }))
+        Ok(Some(PageRequest { start: self.start, end: self.end, limit: limit.min(max_limit) }))
     }
 
     /// Caps later requests at the server's `limit`. Returns `false` if the cap was already that low.
@@ -103,8 +107,8 @@ impl Pager {
         self.server_limit
     }
 
-    pub(crate) fn set_page_size(&mut self, page_size: u64) {
-        self.page_size = page_size.max(1);
+    pub(crate) fn set_max_page_size(&mut self, entries: u64) {
+        self.max_page_size = entries.max(1);
     }
 
     /// Consumes the response to `page` and advances. Returns the deduplicated entries in query order.

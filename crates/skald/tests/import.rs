@@ -6,7 +6,7 @@
 mod support;
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -207,6 +207,99 @@ fn resumes_import_after_kills() {
 fn restart_without_page_limit(source: Server, dir: &Path) -> Server {
     source.terminate();
     Server::start(&dir.join("data"), &["--config.file", &write_config(dir, "reject_old_samples: false")])
+}
+
+/// Returns the number of entries of the last hour that match `query`.
+fn count(server: &Server, query: &str) -> u64 {
+    let query = url_encode(&format!("sum(count_over_time({query}[1h]))"));
+    let response: Value =
+        serde_json::from_str(&server.get(&format!("/loki/api/v1/query?query={query}")).1).unwrap();
+    response["data"]["result"][0]["value"][1].as_str().map_or(0, |count| count.parse().unwrap())
+}
+
+#[test]
+fn does_not_duplicate_entries_written_to_both_servers() {
+    let ((dir, source), (_dir, target)) = (Server::start_temp(&[]), Server::start_temp(&[]));
+    let time = now() - 60 * SECOND;
+    let stream = |labels: Value, lines: &[&str], metadata: Value| {
+        let values: Vec<_> = lines.iter().map(|line| json!([time.to_string(), line, metadata])).collect();
+        json!({ "stream": labels, "values": values })
+    };
+    let level = |level: &str| json!({ "detected_level": level });
+    push(
+        &source,
+        &[
+            stream(
+                json!({ "app": "a", "job": "j", "__stream_shard__": "0" }),
+                &["both", "only 1"],
+                level("warn"),
+            ),
+            stream(
+                json!({ "app": "a", "job": "j", "__time_shard__": "1_2" }),
+                &["both", "only 2"],
+                json!({}),
+            ),
+            stream(json!({ "app": "b", "job": "j", "service_name": "j" }), &["both", "only 3"], json!({})),
+            stream(json!({ "app": "b", "job": "j", "service_name": "own" }), &["both"], json!({})),
+        ],
+    );
+    push(
+        &target,
+        &[
+            stream(json!({ "app": "a", "job": "j", "__stream_shard__": "5" }), &["both"], level("WARNING")),
+            stream(json!({ "app": "b", "job": "j" }), &["both"], json!({})),
+        ],
+    );
+    for skipped in ["skipped 2 lines", "skipped 6 lines"] {
+        let output =
+            import_command(&source, target.address(), dir.path(), &["--since", "10m"]).output().unwrap();
+        assert!(output.status.success() && stderr(&output).contains(skipped), "{}", stderr(&output));
+        assert_eq!(count(&target, r#"{job="j"}"#), 6);
+    }
+    assert_eq!(count(&target, r#"{job="j", __stream_shard__="", __time_shard__=""} |= "only""#), 3);
+    assert_eq!(count(&target, r#"{job="j"} |= "only 1" | detected_level="warn""#), 1);
+}
+
+/// Starts a proxy for GET requests that, like Loki, fails with status 504 instead of sending a large response.
+fn start_size_limiting_proxy(server: &Server, max_bytes: usize) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, server) = (listener.local_addr().unwrap(), server.address().to_owned());
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let head =
+                BufReader::new(&client).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            let head: String = head.map(|line| line + "\r\n").collect();
+            if head.is_empty() {
+                continue;
+            }
+            let (mut upstream, mut response) = (TcpStream::connect(&server).unwrap(), Vec::new());
+            upstream.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes()).unwrap();
+            upstream.read_to_end(&mut response).unwrap();
+            let timeout = b"HTTP/1.1 504 Gateway Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+            let _ = client.write_all(if response.len() > max_bytes { timeout } else { &response });
+        }
+    });
+    format!("http://{address}")
+}
+
+#[test]
+fn imports_from_source_that_limits_response_size() {
+    let ((dir, source), (_dir, target)) = (Server::start_temp(&[]), Server::start_temp(&[]));
+    let time = now() - 60 * SECOND;
+    // Small lines, then large ones, then more lines with one timestamp than fit in a response.
+    let small = (0..300).map(|i| (i, "x".repeat(1000)));
+    let large = (300..310).map(|i| (i, "x".repeat(30_000)));
+    let tied = (0..300).map(|i| (400, format!("{i} {}", "x".repeat(1000))));
+    let values: Vec<_> =
+        small.chain(large).chain(tied).map(|(i, line)| json!([(time + i).to_string(), line])).collect();
+    push(&source, &[json!({ "stream": { "app": "a" }, "values": values })]);
+    let (from, to) = (start_size_limiting_proxy(&source, 100_000), format!("http://{}", target.address()));
+    let output = skald(&["import", "--from", &from, "--addr", &to, "--since", "10m"])
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+    assert_eq!(count(&target, r#"{app="a"}"#), 610);
 }
 
 /// Blocks ingestion for `{app="y"}`.

@@ -43,6 +43,7 @@ struct Counts {
     lines: u64,
     bytes: u64,
     done_nanos: i64,
+    present: u64,
     missing: u64,
     warnings: usize,
     streams: HashSet<Arc<LabelMap>>,
@@ -77,8 +78,9 @@ impl Progress {
     pub(super) fn record_slice(&self, slice: TimeRange, report: &CopyReport) {
         let mut state = self.state();
         state.done_nanos += slice.end - slice.start;
+        state.present += report.present;
         state.missing += report.missing;
-        state.streams.extend(report.lines_by_stream.keys().cloned());
+        state.streams.extend(report.volumes.keys().cloned());
         let rejection = report.rejection.iter().map(|reason| format!("target rejected entries: {reason}"));
         let missing = (report.missing > 0 && report.rejection.is_none()).then(|| {
             format!(
@@ -113,6 +115,9 @@ impl Progress {
             format_seconds(elapsed.as_secs()),
             format_bytes((state.bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64),
         );
+        if state.present > 0 {
+            text += &format!("; skipped {} lines that the target already had", format_count(state.present));
+        }
         text += match (state.warnings, state.done_nanos >= self.total_nanos) {
             (0, true) => "; all verified in the target",
             (0, false) => "; import is incomplete",

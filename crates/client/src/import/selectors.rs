@@ -95,7 +95,7 @@ pub(super) fn split_by_weight<'a>(
 }
 
 /// Appends a regular expression that matches `value` literally.
-fn escape_regex(value: &str, out: &mut String) {
+pub(super) fn escape_regex(value: &str, out: &mut String) {
     for c in value.chars() {
         if c.is_ascii_punctuation() && c != '_' {
             out.push('\\');
@@ -104,9 +104,27 @@ fn escape_regex(value: &str, out: &mut String) {
     }
 }
 
-/// Returns a selector with one equality matcher per label. It also matches streams with additional labels.
-pub(super) fn equality_selector(stream: &LabelMap) -> Selector {
-    Selector { matchers: stream.iter().map(|(name, value)| matcher(name, MatchOp::Equal, value)).collect() }
+/// Returns a few selectors that together match `streams`, with any additional labels, and few others.
+pub(super) fn covering_selectors(streams: &[Arc<LabelMap>]) -> Vec<Selector> {
+    let cover = |(_, streams): Group<'_>| {
+        let mut remaining_bytes = MAX_REGEX_BYTES;
+        let matchers = streams[0].keys().filter_map(|name| {
+            let values: BTreeSet<_> = streams.iter().map(|stream| stream.get(name)).collect::<Option<_>>()?;
+            let mut regex = String::new();
+            for value in values {
+                escape_regex(value, &mut regex);
+                regex.push('|');
+            }
+            regex.pop();
+            let Some(rest) = remaining_bytes.checked_sub(regex.len()) else {
+                return Some(matcher(name, MatchOp::Match, ".+"));
+            };
+            remaining_bytes = rest;
+            Some(matcher(name, MatchOp::Match, &regex))
+        });
+        Selector { matchers: matchers.collect() }
+    };
+    partition(streams).into_iter().map(cover).collect()
 }
 
 /// Builds a matcher. Panics if `op` takes a regular expression and `value` is not a valid one.
@@ -144,6 +162,18 @@ mod tests {
         assert_eq!(groups.len(), 1);
         assert_eq!(Selector { matchers: groups[0].0.clone() }.to_string(), r#"{app=~".+"}"#);
         assert!(partition(&[]).is_empty());
+    }
+
+    #[test]
+    fn covers_streams_by_their_shared_labels() {
+        let long = "x".repeat(MAX_REGEX_BYTES);
+        let streams = [
+            stream(&[("app", "a.b"), ("pod", &long), ("zone", "z")]),
+            stream(&[("app", "c"), ("pod", "1")]),
+            stream(&[("job", "j")]),
+        ];
+        let selectors: Vec<_> = covering_selectors(&streams).iter().map(Selector::to_string).collect();
+        assert_eq!(selectors, [r#"{app=~"a\\.b|c", pod=~".+"}"#, r#"{job=~"j"}"#]);
     }
 
     #[test]

@@ -7,15 +7,13 @@ use anyhow::{Context as _, Result};
 use skald_model::time::{SECOND, TimeRange};
 use skald_model::{MatchOp, Matcher, Selector};
 
+use super::identity::{SERVICE_NAME, client_stream};
 use super::selectors::{matcher, split_by_weight};
 use crate::http::Client;
 use crate::response::{LabelMap, QueryResponse, QueryResult};
 
 /// Stays below the default `max_query_series` of 500.
 const MAX_STREAMS_PER_QUERY: u64 = 400;
-/// The target adds this label to streams that don't have it, so a count query must not require it to be
-/// absent.
-const ADDED_LABEL: &str = "service_name";
 
 /// A `count_over_time` query over streams that have the same label names.
 #[derive(Debug)]
@@ -26,13 +24,19 @@ struct CountQuery {
 }
 
 /// Returns how many copied entries of `slice` are missing from the target. Extra entries are ignored.
-pub(super) async fn count_missing(
+///
+/// `lines_by_stream` has no shard labels. The queries sum over those, and over a derived `service_name`.
+pub(super) async fn count_missing<'a>(
     target: &Client,
     slice: TimeRange,
-    copied: &HashMap<Arc<LabelMap>, u64>,
+    lines_by_stream: impl Iterator<Item = (&'a LabelMap, u64)>,
 ) -> Result<u64> {
+    let mut copied = HashMap::new();
+    for (stream, lines) in lines_by_stream {
+        *copied.entry(client_stream(stream)).or_default() += lines;
+    }
     let mut missing = 0;
-    for count_query in plan_queries(copied) {
+    for count_query in plan_queries(&copied) {
         // LogQL ranges are `(start, end]` and slices are `[start, end)`, so evaluate at `end - 1`.
         let seconds = (slice.end - slice.start) / SECOND;
         let query = format!(
@@ -70,7 +74,8 @@ fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
     for (names, streams) in by_names {
         // The query groups by `names`, so it would count a stream with additional labels as if it were one of
         // `streams`. The selector excludes such streams by requiring the other label names to be absent.
-        let absent = all_names.iter().filter(|name| !names.contains(name) && **name != ADDED_LABEL);
+        // The exception is `service_name`, which the target adds.
+        let absent = all_names.iter().filter(|name| !names.contains(name) && **name != SERVICE_NAME);
         let present = names.iter().map(|name| matcher(name, MatchOp::NotEqual, ""));
         let matchers: Vec<Matcher> =
             present.chain(absent.map(|name| matcher(name, MatchOp::Equal, ""))).collect();

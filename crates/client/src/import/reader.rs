@@ -1,0 +1,259 @@
+//! Reads all entries of a selector from a server, within its limits on the length and size of a response.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Context as _, Result};
+use http::HeaderMap;
+use skald_model::time::{Direction, MINUTE, TimeRange};
+use skald_model::{Selector, Timestamp};
+use skald_push::Error;
+
+use super::page_size::{MAX_ENTRIES, PageSize, TargetBytes};
+use super::{bisect, identity};
+use crate::http::{Client, RetryMode};
+use crate::pagination::Pager;
+use crate::query::fetch_next_page;
+use crate::response::{self, Entry, LabelMap, QueryResponse, QueryResult, SeriesResponse};
+
+/// No further filters are added to a query beyond this size, because proxies limit the length of URLs.
+const MAX_FILTER_BYTES: usize = 2000;
+
+/// A server, and what is known about its limits. Shared by all workers.
+#[derive(Debug)]
+pub(super) struct Reader {
+    pub(super) client: Client,
+    /// The server's `max_entries_limit_per_query`, once it has reported a lower one than [`MAX_ENTRIES`].
+    max_entries: AtomicU64,
+    target_bytes: TargetBytes,
+}
+
+impl Reader {
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, max_entries: AtomicU64::new(MAX_ENTRIES), target_bytes: TargetBytes::default() }
+    }
+
+    /// Returns the upper bound on the entries in one page.
+    pub(super) fn max_entries(&self) -> u64 {
+        self.max_entries.load(Ordering::Relaxed)
+    }
+
+    /// Starts a scan. `entry_bytes` is the expected size of an entry in a response, if known.
+    pub(super) fn scan(&self, selector: &Selector, range: TimeRange, entry_bytes: Option<u64>) -> Scan<'_> {
+        Scan {
+            reader: self,
+            selector: selector.to_string(),
+            end: range.end,
+            // Reading forward preserves the order of entries with equal timestamps.
+            pager: self.pager(Direction::Forward, range),
+            page_size: PageSize::new(&self.target_bytes, entry_bytes),
+            ties: Vec::new(),
+            dedup: Deduplicator::default(),
+            truncated: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the timestamp of the first entry of `range` in `direction`.
+    pub(super) async fn first_timestamp(
+        &self,
+        selector: &Selector,
+        range: TimeRange,
+        direction: Direction,
+    ) -> Result<Option<Timestamp>> {
+        // The page size and the overall limit are both 1.
+        let mut pager = Pager::new(direction, range.start, range.end, 1, 1);
+        let entries = self
+            .fetch(&mut pager, &selector.to_string(), &mut PageSize::new(&self.target_bytes, None))
+            .await?;
+        Ok(entries.and_then(|entries| Some(entries.first()?.timestamp)))
+    }
+
+    /// Lists the streams of `range` without their shard labels. Halves the range if the response is too large.
+    pub(super) async fn list_streams(
+        &self,
+        range: TimeRange,
+        selector: Option<&Selector>,
+    ) -> Result<Vec<Arc<LabelMap>>> {
+        let (mut ranges, mut streams, mut failures) = (vec![range], BTreeSet::new(), 0);
+        while let Some(range) = ranges.pop() {
+            let mut parameters = vec![("start", range.start.to_string()), ("end", range.end.to_string())];
+            parameters.extend(selector.map(|selector| ("match[]", selector.to_string())));
+            let request = self.client.get_with_headers(
+                "/loki/api/v1/series",
+                &parameters,
+                HeaderMap::new(),
+                RetryMode::Never,
+            );
+            match request.await {
+                Ok(body) => {
+                    let series: SeriesResponse = serde_json::from_slice(&body)
+                        .context("unexpected response: expected a Loki series response")?;
+                    streams
+                        .extend(series.data.into_iter().map(|stream| identity::unsharded(Arc::new(stream))));
+                    failures = 0;
+                }
+                Err(error) if may_be_too_large(&error) && range.end - range.start > MINUTE => {
+                    let middle = range.start.midpoint(range.end);
+                    ranges.extend([TimeRange::new(middle, range.end), TimeRange::new(range.start, middle)]);
+                }
+                Err(error) => {
+                    failures += 1;
+                    self.client.back_off(failures, error).await?;
+                    ranges.push(range);
+                }
+            }
+        }
+        Ok(streams.into_iter().collect())
+    }
+
+    fn pager(&self, direction: Direction, range: TimeRange) -> Pager {
+        // `fetch` lowers the page size. The last argument is the overall limit, and 0 means unlimited.
+        Pager::new(direction, range.start, range.end, MAX_ENTRIES, 0)
+    }
+
+    /// Fetches the next page. Returns `None` after the last page, and if the pager cannot advance.
+    async fn fetch(
+        &self,
+        pager: &mut Pager,
+        query: &str,
+        page_size: &mut PageSize<'_>,
+    ) -> Result<Option<Vec<Entry>>> {
+        let mut failures = 0;
+        loop {
+            pager.lower_server_limit(self.max_entries());
+            pager.set_max_page_size(page_size.entries());
+            let result = fetch_next_page(&self.client, pager, query, &[], RetryMode::Never).await;
+            self.max_entries.fetch_min(pager.server_limit(), Ordering::Relaxed);
+            let error = match result {
+                Ok(Some((page, body))) => {
+                    let entries = parse_entries(&body)?;
+                    page_size.record_response(entries.len() as u64, body.len() as u64);
+                    return Ok(Some(pager.accept(page, entries)));
+                }
+                Ok(None) => return Ok(None),
+                Err(error) => error,
+            };
+            let Ok(Some(page)) = pager.next_request() else { return Ok(None) };
+            let error = error.downcast::<Error>()?;
+            if !(may_be_too_large(&error) && page_size.record_failure(page.limit)) {
+                failures += 1;
+                self.client.back_off(failures, error).await?;
+            }
+        }
+    }
+}
+
+fn parse_entries(body: &[u8]) -> Result<Vec<Entry>> {
+    let response: QueryResponse =
+        serde_json::from_slice(body).context("unexpected response: expected a Loki query response")?;
+    let QueryResult::Streams(streams) = response.data else {
+        anyhow::bail!("unexpected result type: expected streams")
+    };
+    Ok(response::flatten_streams(streams))
+}
+
+/// Loki reports a response over its gRPC message size with status 500, or lets the request time out.
+fn may_be_too_large(error: &Error) -> bool {
+    let text = error.to_string();
+    matches!(error, Error::IncompleteResponse { .. })
+        || error.status().is_some_and(|status| matches!(status.as_u16(), 413 | 500 | 504))
+        || ["ResourceExhausted", "larger than"].iter().any(|phrase| text.contains(phrase))
+}
+
+/// Yields each entry of a selector once, in timestamp order and without shard labels.
+#[derive(Debug)]
+pub(super) struct Scan<'a> {
+    reader: &'a Reader,
+    selector: String,
+    end: Timestamp,
+    pager: Pager,
+    page_size: PageSize<'a>,
+    /// The queries that remain for a timestamp with more entries than fit in one response.
+    ties: Vec<TieQuery>,
+    dedup: Deduplicator,
+    /// The timestamps whose entries could not all be read.
+    pub(super) truncated: BTreeSet<Timestamp>,
+}
+
+/// A query for some of the entries of one timestamp.
+#[derive(Debug)]
+struct TieQuery {
+    timestamp: Timestamp,
+    filters: String,
+}
+
+impl Scan<'_> {
+    /// Returns the next entries, which may be none, or `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
+        let mut entries = if let Some(tie) = self.ties.pop() {
+            self.fetch_ties(tie).await?
+        } else if let Some(entries) =
+            self.reader.fetch(&mut self.pager, &self.selector, &mut self.page_size).await?
+        {
+            entries
+        } else if let Err(overflow) = self.pager.next_request() {
+            self.ties.push(TieQuery { timestamp: overflow.timestamp, filters: String::new() });
+            self.pager =
+                self.reader.pager(Direction::Forward, TimeRange::new(overflow.timestamp + 1, self.end));
+            Vec::new()
+        } else {
+            return Ok(None);
+        };
+        entries.retain_mut(|entry| {
+            entry.labels = identity::unsharded(entry.labels.clone());
+            self.dedup.insert(entry)
+        });
+        Ok(Some(entries))
+    }
+
+    /// Returns `true` if no entries remain.
+    pub(super) fn is_finished(&self) -> bool {
+        self.ties.is_empty() && matches!(self.pager.next_request(), Ok(None))
+    }
+
+    /// Runs `tie`. If its response is full, queues queries that cover the same entries.
+    async fn fetch_ties(&mut self, tie: TieQuery) -> Result<Vec<Entry>> {
+        let mut pager =
+            self.reader.pager(Direction::Forward, TimeRange::inclusive(tie.timestamp, tie.timestamp));
+        let query = format!("{}{}", self.selector, tie.filters);
+        let entries = self.reader.fetch(&mut pager, &query, &mut self.page_size).await?.unwrap_or_default();
+        if matches!(pager.next_request(), Ok(None)) {
+            return Ok(entries);
+        }
+        let next_limit = self.page_size.entries().min(self.reader.max_entries());
+        if next_limit >= 2 * entries.len() as u64 {
+            self.ties.push(tie);
+            return Ok(entries);
+        }
+        // A server that ignores a filter would get the same one again, and double the queries each time.
+        let is_useful = |halves: &[String; 2]| {
+            tie.filters.len() < MAX_FILTER_BYTES && halves.iter().all(|half| !tie.filters.contains(half))
+        };
+        match bisect::filters(&entries).filter(is_useful) {
+            Some(halves) => self
+                .ties
+                .extend(halves.map(|half| TieQuery { filters: format!("{} {half}", tie.filters), ..tie })),
+            None => drop(self.truncated.insert(tie.timestamp)),
+        }
+        Ok(entries)
+    }
+}
+
+/// Deduplicates entries that arrive in timestamp order. Tracks only the most recent timestamp.
+#[derive(Debug, Default)]
+struct Deduplicator {
+    timestamp: Option<Timestamp>,
+    fingerprints: HashSet<u128>,
+}
+
+impl Deduplicator {
+    /// Records `entry`. Returns `false` if it is a duplicate.
+    fn insert(&mut self, entry: &Entry) -> bool {
+        if self.timestamp != Some(entry.timestamp) {
+            self.timestamp = Some(entry.timestamp);
+            self.fingerprints.clear();
+        }
+        self.fingerprints.insert(identity::fingerprint(entry))
+    }
+}
