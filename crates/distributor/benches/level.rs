@@ -61,7 +61,7 @@ fn generate_lines(kind: &str, n: usize) -> Vec<String> {
                     "2026-01-15 00:{:02}:{:02},123 {} [worker-{}] com.example.Checkout: order {i} was accepted by the warehouse",
                     i / 60 % 60, i % 60, level.to_uppercase(), i % 16
                 ),
-                // Access logs have no level, so the whole line is scanned.
+                // Access logs have no level, so the whole header is scanned.
                 _ => format!(
                     r#"10.{}.{}.7 - - [15/Jan/2026:00:{:02}:{:02} +0000] "GET /api/v1/transfer/{i}/carts HTTP/1.1" 200 {} "-" "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0""#,
                     i % 256, i / 256 % 256, i / 60 % 60, i % 60, i % 99991

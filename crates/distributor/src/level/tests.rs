@@ -1,88 +1,180 @@
 //! Tests for log level detection.
 
+use proptest::prelude::*;
 use skald_model::Labels;
 
 use super::*;
 
+fn default_detector() -> LevelDetector {
+    LevelDetector::new(&Limits::default())
+}
+
+fn strict_detector() -> LevelDetector {
+    LevelDetector::new(&Limits { loki_strict: true, ..Limits::default() })
+}
+
+/// Returns the lines of `lines.txt` and their levels.
+fn examples() -> Vec<(String, &'static str)> {
+    let (mut examples, mut level) = (vec![], "");
+    for line in include_str!("lines.txt").lines().filter(|line| !line.is_empty() && !line.starts_with("# ")) {
+        if let Some(heading) = line.strip_prefix("== ") {
+            level = heading;
+        } else if line.starts_with("{\"") {
+            examples.push((line.to_owned(), level));
+        } else {
+            let line =
+                line.replace(r"\e", "\x1b").replace(r"\n", "\n").replace(r"\r", "\r").replace(r"\t", "\t");
+            examples.push((line, level));
+        }
+    }
+    examples
+}
+
 #[track_caller]
-fn assert_level(line: &str, expected: &str) {
-    let level = LevelDetector::new(&Limits::default()).detect_in_line(line.as_bytes());
-    assert_eq!(level.as_str(), expected, "{line}");
+fn assert_levels(detector: &LevelDetector, examples: impl IntoIterator<Item = (String, &'static str)>) {
+    let mismatches: Vec<String> = examples
+        .into_iter()
+        .filter_map(|(line, expected)| {
+            let actual = detector.detect_in_line(line.as_bytes()).as_str();
+            (actual != expected).then(|| format!("{actual} instead of {expected}: {line:?}"))
+        })
+        .collect();
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
+fn metadata_level(detector: &LevelDetector, pairs: &[(&str, &str)]) -> Option<&'static str> {
+    detector.detect_in_metadata(Labels::from_pairs(pairs.iter().copied()).as_ref()).map(Level::as_str)
 }
 
 #[test]
-fn detects_json_field() {
-    assert_level(r#"{"ts":1,"level":"WARNING","msg":"error"}"#, "warn");
-    assert_level(r#" { "msg" : "x" , "severity" : "Critical" } "#, "critical");
-    assert_level(r#"{"a":{"b":1},"lvl":"dbg"}"#, "debug");
-    assert_level(r#"{"log":{"level":"fatal"}}"#, "fatal");
-    assert_level(r#"{"log.level":"trace"}"#, "trace");
-    assert_level(r#"{"msg":"the \"level\": \"fatal\" is not it","SeverityText":"inf"}"#, "info");
-    assert_level(r#"{"names":["level"],"level":"error"}"#, "error");
-    assert_level(r#"{"a":"{{{","level":"error"}"#, "error");
+fn detects_levels_of_example_lines() {
+    assert_levels(&default_detector(), examples());
+}
+
+#[test]
+fn launcher_prefix_does_not_change_level() {
+    let prefixes = ["[rank7]: ", " 12: ", "[1,7]<stderr>:", "(worker pid=77) ", "trainer-1  | "];
+    // A syslog priority is valid only at the start of a line.
+    let examples = examples().into_iter().filter(|(line, _)| !line.starts_with(['<', '\n', '\x1b']));
+    let prefixed =
+        examples.flat_map(|(line, level)| prefixes.map(|prefix| (format!("{prefix}{line}"), level)));
+    assert_levels(&default_detector(), prefixed);
+}
+
+#[test]
+fn runtime_prefix_does_not_hide_level() {
+    let prefixes = ["2026-03-12T10:11:12.123456789Z stderr F ", "Mar 12 10:11:12 node app[77]: "];
+    let examples = examples()
+        .into_iter()
+        .filter(|(line, level)| *level != "unknown" && !line.starts_with(['<', '\n', '\x1b']));
+    let prefixed =
+        examples.flat_map(|(line, level)| prefixes.map(|prefix| (format!("{prefix}{line}"), level)));
+    assert_levels(&default_detector(), prefixed);
+}
+
+#[test]
+fn searches_fields_but_not_text_beyond_header() {
+    let padding = "x".repeat(5000);
+    let examples = [
+        (format!("data={padding} level=warn"), "warn"),
+        (format!(r#"10:11:12 {{"data":"{padding}","level":"warn"}}"#), "warn"),
+        (format!("{padding} ERROR x"), "unknown"),
+        (String::new(), "unknown"),
+    ];
+    assert_levels(&default_detector(), examples);
 }
 
 #[test]
 fn respects_json_max_depth() {
-    // The default maximum depth is 2. A level field that is nested deeper, or inside an array, is ignored. If
-    // no other field qualifies, the first level keyword anywhere in the line decides.
-    assert_level(r#"{"a":{"level":"warn"}}"#, "warn");
-    assert_level(r#"{"a":{"b":{"level":"x"}},"level":"debug"}"#, "debug");
-    assert_level(r#"{"a":{"b":{"level":"x","c":"fatal"}},"d":[{"level":"y"}]}"#, "fatal");
     let unlimited = Limits { log_level_from_json_max_depth: 0, ..Limits::default() };
-    let line = br#"{"msg":"info","a":{"b":{"c":{"level":"warn"}}}}"#;
+    let line = br#"{"a":{"b":{"c":{"level":"warn"}}}}"#;
     assert_eq!(LevelDetector::new(&unlimited).detect_in_line(line), Level::Warn);
-    assert_eq!(LevelDetector::new(&Limits::default()).detect_in_line(line), Level::Info);
-}
-
-#[test]
-fn detects_logfmt_field() {
-    assert_level(r#"ts=1 level=warn msg="an error occurred""#, "warn");
-    assert_level(r#"level="DEBUG" x=1"#, "debug");
-    assert_level(r#"msg="level=fatal is not it" level=info"#, "info");
-    assert_level(r#"xlevel=fatal severity=error"#, "error");
-    assert_level("msg=hello level=", "unknown");
-    assert_level("caller=x.go level=notice msg=\"error\"", "error");
-}
-
-#[test]
-fn detects_first_keyword() {
-    assert_level("2026-01-02 03:04:05 [ERROR] disk full, info follows", "error");
-    assert_level("INFO: no error found", "info");
-    assert_level("Error: x", "error");
-    assert_level("E0102 traces/warnings and errors, reinforced forward software", "unknown");
-    assert_level("dinfo infos _info info_ 1info", "unknown");
-    assert_level("<err>", "error");
-    assert_level("GET /index.html 200", "unknown");
-    assert_level("", "unknown");
-    assert_level("warning", "warn");
-    assert_level(&format!("{} fatal", "x ".repeat(500)), "fatal");
+    assert_eq!(default_detector().detect_in_line(line), Level::Unknown);
 }
 
 #[test]
 fn detects_level_in_labels_and_metadata() {
-    let detector = LevelDetector::new(&Limits::default());
-    let detect = |pairs: &[(&str, &str)]| {
-        detector.detect_in_metadata(Labels::from_pairs(pairs.iter().copied()).as_ref()).map(Level::as_str)
-    };
-    assert_eq!(detect(&[]), None);
+    let detector = default_detector();
+    let detect = |pairs: &[(&str, &str)]| metadata_level(&detector, pairs);
     assert_eq!(detect(&[("trace_id", "error")]), None);
     assert_eq!(detect(&[("level", "Warning"), ("severity_number", "9")]), Some("warn"));
+    assert_eq!(detect(&[("level", "debug"), ("log_level", "ERR")]), Some("debug"));
     assert_eq!(detect(&[("log_level", "ERR")]), Some("error"));
-    assert_eq!(detect(&[("severity_number", "17")]), Some("error"));
-    assert_eq!(detect(&[("severity_number", "0")]), Some("unknown"));
-    assert_eq!(detect(&[("level", "loud")]), Some("unknown"));
-    assert_eq!(detector.detect_in_labels(Labels::from_pairs([("lvl", "INFO")]).as_ref()), Some(Level::Info));
+    assert_eq!(detect(&[("level", "30"), ("levelname", "WARNING")]), Some("warn"));
+    assert_eq!(detect(&[("severity_text", "SEVERE")]), Some("error"));
+    assert_eq!(detect(&[("severity_text", "ERROR2")]), Some("error"));
+    for name in ["crit", "alert", "emerg", "emergency"] {
+        let labels = Labels::from_pairs([("level", name)]);
+        assert_eq!(detector.detect_in_labels(labels.as_ref()), Some(Level::Critical));
+    }
+}
+
+#[test]
+fn skips_fields_that_hold_no_level() {
+    let detector = default_detector();
+    let detect = |pairs: &[(&str, &str)]| metadata_level(&detector, pairs);
+    assert_eq!(detect(&[("severity_text", "SCHWERWIEGEND"), ("severity_number", "17")]), Some("error"));
+    assert_eq!(detect(&[("level", "loud"), ("severity", "warn")]), Some("warn"));
+    assert_eq!(detect(&[("level", "loud")]), None);
+    assert_eq!(detect(&[("severity_number", "0")]), None);
+    assert_eq!(detect(&[("severity_number", "x")]), None);
 }
 
 #[test]
 fn uses_configured_field_names() {
-    let limits = Limits { log_level_fields: vec!["prio".into()], ..Limits::default() };
-    let detector = LevelDetector::new(&limits);
-    assert_eq!(detector.detect_in_line(br#"{"level":"x","prio":"fatal"}"#), Level::Fatal);
-    let none = LevelDetector::new(&Limits { log_level_fields: vec![], ..Limits::default() });
-    assert_eq!(none.detect_in_line(b"level=fatal warn"), Level::Fatal);
+    let with_fields =
+        |log_level_fields| LevelDetector::new(&Limits { log_level_fields, ..Limits::default() });
+    let line = br#"{"level":"info","prio":"fatal"}"#;
+    assert_eq!(with_fields(vec!["prio".into()]).detect_in_line(line), Level::Fatal);
+    assert_eq!(with_fields(vec![]).detect_in_line(line), Level::Unknown);
     let many = (0..500).map(|i| format!("field_{i}")).chain(["prio".into()]).collect();
-    let many = LevelDetector::new(&Limits { log_level_fields: many, ..Limits::default() });
-    assert_eq!(many.detect_in_line(b"prio=fatal"), Level::Fatal);
+    assert_eq!(with_fields(many).detect_in_line(b"prio=fatal"), Level::Fatal);
+}
+
+#[test]
+fn strict_mode_takes_first_keyword() {
+    let examples = [
+        ("I0312 10:11:12.123456 1 a.go:9] going on after error in cache", "error"),
+        ("E0312 10:11:12.123456 1 a.go:9] cannot list pods", "unknown"),
+        ("infos criticals [Warn] error", "warn"),
+        ("an error occurred level=wrn", "warn"),
+        ("level=notice msg=\"error\"", "error"),
+        (r#"{"msg":"error","level":"dbg"}"#, "debug"),
+        (r#"{"level":50}"#, "unknown"),
+    ];
+    assert_levels(&strict_detector(), examples.map(|(line, level)| (line.to_owned(), level)));
+}
+
+#[test]
+fn strict_mode_stops_at_first_source() {
+    let detector = strict_detector();
+    let foreign = [("severity_text", "SEVERE"), ("severity_number", "17")];
+    assert_eq!(metadata_level(&detector, &foreign), Some("unknown"));
+    assert_eq!(metadata_level(&detector, &[("severity_number", "17")]), Some("error"));
+    assert_eq!(metadata_level(&detector, &[("severity_number", "0")]), Some("unknown"));
+    assert_eq!(metadata_level(&detector, &[("levelname", "ERROR")]), None);
+}
+
+#[test]
+fn accepts_any_fragment_of_a_line() {
+    let detectors = [default_detector(), strict_detector()];
+    for (line, _) in examples() {
+        for cut in 0..=line.len() {
+            let (start, end) = line.as_bytes().split_at(cut);
+            for detector in &detectors {
+                detector.detect_in_line(start);
+                detector.detect_in_line(end);
+            }
+        }
+    }
+}
+
+#[test]
+fn message_never_overrides_own_level() {
+    let detector = default_detector();
+    let headers = vec!["I0312 10:11:12.123456 1 a.go:9] ", "10:11:12 INFO ", "[info] ", "level=info "];
+    let message = r#"(ERROR|error:|level=fatal|\{"level":"warn"\}|ValueError:|\x1b\[31m|[ -~]| ){0,40}"#;
+    proptest!(|(header in prop::sample::select(headers), message in message)| {
+        prop_assert_eq!(detector.detect_in_line(format!("{header}x {message}").as_bytes()), Level::Info);
+    });
 }

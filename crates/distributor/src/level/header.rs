@@ -1,0 +1,431 @@
+//! Finds the level in the header of a line.
+//!
+//! The *header* is what loggers and launchers put before the message: timestamps, ranks, hosts, process IDs
+//! and logger names, in any order. It ends where prose or a quoted string begins. The first token in it that
+//! declares a level decides, so the words of the message never do.
+//!
+//! A token declares a level if it is
+//!
+//! - a level name that stands out from its context ([`Header::level_name`]),
+//! - a level letter or a syslog priority in its usual position,
+//! - the start of a runtime's report of an exception or a crash, or
+//! - the start of JSON or logfmt that has a level field.
+
+use super::Level;
+use super::fields::LevelFields;
+use super::names::{self, Emphasis, Name, Scale};
+use super::tokens::{Shape, Token, Tokens, is_json_object, strip_ansi};
+
+/// Maximum length of a header. A Python warning starts with a path, which can take half of it.
+const MAX_HEADER_BYTES: usize = 512;
+const MAX_HEADER_TOKENS: usize = 24;
+/// Maximum number of consecutive plain words in a header, as in `Tue Mar` or `node1 scheduler main`.
+const MAX_PLAIN_WORDS: usize = 2;
+
+/// Returns the level that `line` declares.
+pub(super) fn find_level(line: &[u8], fields: &LevelFields) -> Option<Level> {
+    let line = line.trim_ascii_start();
+    if is_json_object(line) {
+        return find_in_json(line, fields);
+    }
+    if memchr::memchr(0x1b, prefix(line)).is_none() {
+        return Header::default().scan(line, fields);
+    }
+    let mut buffer = [0; MAX_HEADER_BYTES];
+    let header = Header { is_colored: line[0] == 0x1b, ..Header::default() };
+    header.scan(strip_ansi(line, &mut buffer).trim_ascii_start(), fields)
+}
+
+/// Returns the level in the fields of a JSON object, or else in the header of its message.
+fn find_in_json(object: &[u8], fields: &LevelFields) -> Option<Level> {
+    fields.find_in_json(object).or_else(|| {
+        // Serilog's compact format omits the level `Information`.
+        if object.starts_with(br#"{"@t":"#) {
+            return Some(Level::Info);
+        }
+        // Without its quotes, the message cannot contain another object, which bounds the recursion.
+        let message = prefix(fields.json_message(object)?);
+        Header::default().scan(&message[..memchr::memchr(b'"', message).unwrap_or(message.len())], fields)
+    })
+}
+
+fn prefix(line: &[u8]) -> &[u8] {
+    &line[..line.len().min(MAX_HEADER_BYTES)]
+}
+
+/// What is known about the tokens before the current one.
+#[derive(Default)]
+struct Header<'a> {
+    previous: Option<Token<'a>>,
+    /// The number of plain words that directly precede the current token, separated by single spaces.
+    plain_words: usize,
+    has_timestamp: bool,
+    /// Whether the first token is colored.
+    is_colored: bool,
+}
+
+impl<'a> Header<'a> {
+    fn scan(mut self, line: &'a [u8], fields: &LevelFields) -> Option<Level> {
+        // A level field may lie beyond the header's length limit.
+        let header = prefix(line);
+        let line_from = |rest_len: usize| &line[header.len() - rest_len..];
+        let mut tokens = Tokens::new(header);
+        let mut searched_pairs = false;
+        for _ in 0..MAX_HEADER_TOKENS {
+            let Some(mut token) = tokens.next() else {
+                let object = tokens.json_object().filter(|_| self.plain_words <= 1)?;
+                return find_in_json(line_from(object.len()), fields);
+            };
+            if token.gap != b" " {
+                self.plain_words = 0;
+            }
+            if self.ends_cri_prefix(&token) {
+                self = Header::default();
+                continue;
+            }
+            if tokens.skip_value() {
+                // After a timestamp, one word can be a host. Otherwise the pair is part of a sentence.
+                if !searched_pairs && self.plain_words <= usize::from(self.has_timestamp) {
+                    searched_pairs = true;
+                    let pairs = line_from(token.text.len() + token.rest.len());
+                    if let Some(level) = fields.find_in_logfmt(pairs) {
+                        return Some(level);
+                    }
+                }
+                token.shape = Shape::Other;
+            } else if let Some(level) = self.declared_level(&token) {
+                return Some(level);
+            }
+            if is_plain_word(&token) {
+                self.plain_words += 1;
+                if self.plain_words > MAX_PLAIN_WORDS || is_function_word(&token) {
+                    return None;
+                }
+            } else {
+                self.plain_words = 0;
+            }
+            self.has_timestamp |= token.shape == Shape::Timestamp;
+            self.previous = Some(token);
+        }
+        None
+    }
+
+    #[inline]
+    fn declared_level(&self, token: &Token<'_>) -> Option<Level> {
+        match token.shape {
+            Shape::Timestamp => None,
+            Shape::Number => self.syslog_priority(token),
+            Shape::Uppercase if token.text.len() == 1 => self.level_letter(token),
+            Shape::Uppercase => self.level_name(token),
+            Shape::Lowercase | Shape::MixedCase => self.level_name(token).or_else(|| self.report(token)),
+            Shape::Other => {
+                glog_level(token).or_else(|| self.report(token)).or_else(|| self.joined_name(token))
+            }
+        }
+    }
+
+    /// Returns `true` for the tag in a container runtime's `TIME stdout F `, after which the line starts anew.
+    fn ends_cri_prefix(&self, token: &Token<'_>) -> bool {
+        matches!(token.text, b"F" | b"P")
+            && self.adjacent(token).is_some_and(|stream| matches!(stream.text, b"stdout" | b"stderr"))
+    }
+
+    /// Returns the previous token if only a space separates it from `token`.
+    fn adjacent(&self, token: &Token<'_>) -> Option<&Token<'a>> {
+        self.previous.as_ref().filter(|_| token.gap == b" ")
+    }
+
+    /// Accepts a level name. The less emphasis it has, the more its position must suggest a level.
+    fn level_name(&self, token: &Token<'_>) -> Option<Level> {
+        let name = Name::parse(token.text)?;
+        let emphasis = self.emphasis(token);
+        if emphasis < name.min_emphasis {
+            return None;
+        }
+        let adjacent = self.adjacent(token).map(|previous| previous.shape);
+        let follows_word = matches!(adjacent, Some(Shape::Lowercase | Shape::Uppercase | Shape::MixedCase));
+        // `status: ERROR`, `BUILD SUCCESS`
+        let is_value = is_line_end(token.rest) && (follows_word || token.gap.contains(&b':'));
+        let accepted = match emphasis {
+            _ if is_value => false,
+            // `NCCL INFO` and `npm WARN`, but not `Using DEBUG build`.
+            Emphasis::Uppercase if name.min_emphasis < Emphasis::Brackets => {
+                let fits = match self.plain_words {
+                    0 => true,
+                    1 if adjacent == Some(Shape::Lowercase) => true,
+                    _ => self.has_timestamp || is_separator(token.rest),
+                };
+                fits && (self.has_timestamp || !is_key(token.rest, is_literal))
+            }
+            // `CONFIG: text` and `10:11:12 FINE text`, but not `LOG FILE` or `SUCCESS: true`.
+            Emphasis::Uppercase => {
+                let is_set_apart =
+                    self.has_timestamp || is_separator(token.rest) || !token.rest.starts_with(b" ");
+                is_set_apart && !follows_word && !is_key(token.rest, is_literal)
+            }
+            Emphasis::Brackets => true,
+            // `CUDA error: text`, but not `parse error: text`, `GPU info: text` or `error: 0.01`.
+            Emphasis::Separator => {
+                let fits = if is_problem(name.level) {
+                    self.plain_words == 0
+                } else {
+                    // `trace:` alone starts a YAML section.
+                    !follows_word && !is_line_end(&token.rest[1..])
+                };
+                fits && !is_key(token.rest, is_literal) && !starts_with_fraction(&token.rest[1..])
+            }
+            Emphasis::None => !follows_word && self.is_bare_level(token, name.level),
+        };
+        accepted.then_some(name.level)
+    }
+
+    fn emphasis(&self, token: &Token<'_>) -> Emphasis {
+        if token.shape == Shape::Uppercase {
+            return Emphasis::Uppercase;
+        }
+        // `counts[error]`
+        let is_index =
+            token.gap.len() == 1 && token.gap != b"|" && self.previous.is_some_and(|p| is_word(&p));
+        match (token.gap.trim_ascii_end().last(), token.rest.trim_ascii_start()) {
+            (Some(b'[' | b'<' | b'|'), [b']' | b'>' | b'|', ..]) if !is_index => Emphasis::Brackets,
+            // The last field in brackets, as in Apache's `[core:error]`.
+            (Some(b':'), [b']', ..]) if self.has_timestamp && token.gap.ends_with(b":") => Emphasis::Brackets,
+            // A key in brackets, as in `[trace: 4bf92f]`.
+            (Some(b'[' | b'(' | b'{'), _) => Emphasis::None,
+            _ if is_separator(token.rest) => Emphasis::Separator,
+            _ => Emphasis::None,
+        }
+    }
+
+    /// Decides on a name without emphasis that does not follow a word.
+    fn is_bare_level(&self, token: &Token<'_>, level: Level) -> bool {
+        let Some(message) = token.rest.strip_prefix(b" ") else { return false };
+        let previous = self.previous.map(|previous| previous.shape);
+        // `1 error`, `(debug build)`, `error 0.01`
+        if (previous == Some(Shape::Number) && token.gap == b" ")
+            || matches!(token.gap.last(), Some(b'[' | b'(' | b'{' | b','))
+            || starts_with_fraction(message)
+        {
+            return false;
+        }
+        let is_column = self.has_timestamp && !token.gap.contains(&b':') && !token.gap.contains(&b',');
+        if is_column || (self.is_colored && previous.is_none()) || token.text == b"warn" {
+            return true;
+        }
+        // The name opens the message. It is a level unless it is the start of a noun phrase: `error rate`.
+        match first_word(message) {
+            [b'A'..=b'Z' | b'0'..=b'9', ..] => is_problem(level) || token.shape == Shape::Lowercase,
+            b"in"
+            | b"on"
+            | b"at"
+            | b"from"
+            | b"while"
+            | b"when"
+            | b"response"
+            | b"error"
+            | b"error:"
+            | [.., b'i', b'n', b'g']
+            | [_, _, _, .., b'e', b'd'] => is_problem(level) && level != Level::Warn,
+            _ => false,
+        }
+    }
+
+    /// Accepts a name that is joined to another field of a timestamped header: `production.ERROR:`,
+    /// `[main/INFO]`, `10:11:12-root-INFO-text`, or a syslog selector such as `daemon.err`.
+    fn joined_name(&self, token: &Token<'_>) -> Option<Level> {
+        if !self.has_timestamp || self.plain_words > 1 || !token.text[0].is_ascii_alphabetic() {
+            return None;
+        }
+        let mut parts = token.text.split(|b| matches!(b, b'.' | b'/' | b'-'));
+        if token.gap.is_empty() || token.rest.starts_with(b":") || token.rest.starts_with(b"]") {
+            let is_uppercase = |part: &&[u8]| part.iter().all(u8::is_ascii_uppercase);
+            let name = parts.take(3).filter(is_uppercase).find_map(Name::parse)?;
+            return (name.min_emphasis < Emphasis::Brackets).then_some(name.level);
+        }
+        match parts.next()? {
+            b"kern"
+            | b"user"
+            | b"daemon"
+            | b"auth"
+            | b"authpriv"
+            | b"cron"
+            | b"syslog"
+            | b"mail"
+            | [b'l', b'o', b'c', b'a', b'l', b'0'..=b'7'] => {
+                Some(Name::parse(parts.next()?).filter(|_| parts.next().is_none())?.level)
+            }
+            _ => None,
+        }
+    }
+
+    /// Accepts `<PRI>` at the start of a line, which is 8 times the facility plus the severity (RFC 5424).
+    fn syslog_priority(&self, token: &Token<'_>) -> Option<Level> {
+        if self.previous.is_some() || token.gap != b"<" || !token.rest.starts_with(b">") {
+            return None;
+        }
+        let priority: u8 = std::str::from_utf8(token.text).ok()?.parse().ok().filter(|p| *p < 192)?;
+        Scale::Syslog.level(i64::from(priority % 8))
+    }
+
+    /// Accepts a single letter before a source location, a tag or a time: `[W socket.cpp:464]`,
+    /// `10:11:12: W tensorflow/a.cc:64]`, `[NeMo I 2024-03-12`. Also accepts `[W]` and Telegraf's `W!`.
+    fn level_letter(&self, token: &Token<'_>) -> Option<Level> {
+        let level = names::parse_letter(token.text[0])?;
+        let opens_bracket = token.gap.ends_with(b"[") && (token.gap.len() > 1 || self.previous.is_none());
+        let follows_time_or_id = self.has_timestamp
+            && self
+                .previous
+                .is_some_and(|previous| matches!(previous.shape, Shape::Timestamp | Shape::Number));
+        let accepted = match token.rest {
+            _ if self.plain_words > 0 => false,
+            [b']', b' ' | b'[', ..] => {
+                opens_bracket && matches!(level, Level::Info | Level::Warn | Level::Error)
+            }
+            [b'!', b' ', ..] => self.has_timestamp,
+            [b' ', next @ ..] => Tokens::new(next).next().is_some_and(|next| match next.shape {
+                Shape::Timestamp => true,
+                Shape::Number => opens_bracket && next.text.len() == "240312".len(),
+                _ => (opens_bracket || follows_time_or_id) && next.rest.trim_ascii_start().starts_with(b":"),
+            }),
+            _ => false,
+        };
+        accepted.then_some(level)
+    }
+
+    /// Accepts the start of a runtime's report: an exception or warning class, or a fixed phrase.
+    fn report(&self, token: &Token<'_>) -> Option<Level> {
+        // `except ValueError:`
+        if self.plain_words > 0 {
+            return None;
+        }
+        let continues = |phrase: &str| token.rest.starts_with(phrase.as_bytes());
+        let (is_report, level) = match token.text {
+            b"Traceback" => (continues(" (most recent call last)"), Level::Error),
+            b"During" => (continues(" handling of the above exception"), Level::Error),
+            b"The" => (continues(" above exception was the direct cause"), Level::Error),
+            b"Exception" if continues(" ") => (continues(" in ") || continues(" ignored "), Level::Error),
+            b"Caused" => (continues(" by: "), Level::Error),
+            b"Uncaught" | b"Unhandled" => (continues(" "), Level::Error),
+            b"thread" => (
+                continues(" '") && memchr::memmem::find(token.rest, b" panicked at ").is_some(),
+                Level::Fatal,
+            ),
+            b"terminate" => (continues(" called "), Level::Fatal),
+            b"Segmentation" => (continues(" fault"), Level::Fatal),
+            // `reason: CreateContainerError`
+            _ if token.gap == b": "
+                && is_line_end(token.rest)
+                && self.previous.as_ref().is_some_and(is_word) =>
+            {
+                return None;
+            }
+            _ => return exception_level(token),
+        };
+        is_report.then_some(level)
+    }
+}
+
+/// Accepts glog's `Lmmdd hh:mm:ss`. PyTorch omits the month's leading zero, and newer glog adds the year.
+fn glog_level(token: &Token<'_>) -> Option<Level> {
+    let ([letter, date @ ..], [b' ', b'0'..=b'9', b'0'..=b'9', b':', ..]) = (token.text, token.rest) else {
+        return None;
+    };
+    let is_date = matches!(date.len(), 3 | 4 | 8) && date.iter().all(u8::is_ascii_digit);
+    names::parse_letter(*letter).filter(|_| is_date)
+}
+
+/// Accepts a class name such as `ValueError` or `java.io.IOException`, before a colon or alone.
+fn exception_level(token: &Token<'_>) -> Option<Level> {
+    let level = match token.text {
+        b"KeyboardInterrupt" | b"StopIteration" => Level::Error,
+        class if class.ends_with(b"Error") || class.ends_with(b"Exception") => Level::Error,
+        class if class.ends_with(b"Warning") => Level::Warn,
+        _ => return None,
+    };
+    let class = token.text.rsplit(|b| *b == b'.').next()?;
+    let accepted = match token.rest {
+        // `KeyError: 3` is an exception, but `MeanSquaredError: 0.3` is a metric.
+        [b':', message @ ..] => !starts_with_fraction(message) && !is_key(token.rest, is_null),
+        rest => is_line_end(rest),
+    };
+    // `Error` and `Warning` alone are level names, and `lastError` is a field.
+    let is_class = !matches!(token.text, b"Error" | b"Warning")
+        && (class[0].is_ascii_uppercase() || class.len() < token.text.len());
+    (accepted && is_class && !token.text.contains(&b'/')).then_some(level)
+}
+
+fn is_problem(level: Level) -> bool {
+    matches!(level, Level::Warn | Level::Error | Level::Critical | Level::Fatal)
+}
+
+fn is_word(token: &Token<'_>) -> bool {
+    matches!(token.shape, Shape::Lowercase | Shape::Uppercase | Shape::MixedCase)
+}
+
+/// Returns `true` for a word that could be part of a sentence: lowercase or capitalized, before a space.
+#[inline]
+fn is_plain_word(token: &Token<'_>) -> bool {
+    let is_plain = match token.shape {
+        Shape::Lowercase => true,
+        Shape::MixedCase => token.text[1..].iter().all(u8::is_ascii_lowercase),
+        Shape::Uppercase => token.text == b"NO",
+        _ => false,
+    };
+    is_plain && token.rest.starts_with(b" ")
+}
+
+/// Returns `true` for English words that are common in prose and never name a host or a logger.
+fn is_function_word(token: &Token<'_>) -> bool {
+    const WORDS: [&str; 16] = [
+        "a", "an", "as", "at", "for", "from", "in", "is", "no", "not", "of", "on", "the", "to", "was", "with",
+    ];
+    token.text.len() <= 4 && WORDS.iter().any(|word| token.text.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Returns `true` if `rest` starts with something that separates a level from the message.
+fn is_separator(rest: &[u8]) -> bool {
+    match rest {
+        // A C++ or Rust path.
+        [b':', b':', ..] => false,
+        // The last pattern is a diagnostic code: `error[E0308]`.
+        [b':' | b'\t', ..] | [b' ', b' ' | b'-' | b'|' | b':', ..] | [b'[', b'E', b'0'..=b'9', ..] => true,
+        _ => false,
+    }
+}
+
+fn is_line_end(rest: &[u8]) -> bool {
+    matches!(rest, [] | [b'\r' | b'\n', ..])
+}
+
+/// Returns `true` if `rest` is a colon and one value that `is_value` accepts, so the token before it is a key.
+fn is_key(rest: &[u8], is_value: fn(&[u8]) -> bool) -> bool {
+    let Some(rest) = rest.trim_ascii_start().strip_prefix(b":").map(<[u8]>::trim_ascii_start) else {
+        return false;
+    };
+    let value = first_word(rest);
+    matches!(rest[value.len()..].trim_ascii_start(), [] | [b',', ..]) && is_value(value)
+}
+
+fn is_literal(word: &[u8]) -> bool {
+    let booleans: [&[u8]; 4] = [b"true", b"false", b"on", b"off"];
+    is_null(word) || is_number(word) || booleans.iter().any(|boolean| word.eq_ignore_ascii_case(boolean))
+}
+
+fn is_null(word: &[u8]) -> bool {
+    matches!(word, b"nil" | b"<nil>" | b"null" | b"None" | b"none")
+}
+
+fn is_number(word: &[u8]) -> bool {
+    let word = word.strip_suffix(b"%").unwrap_or(word);
+    std::str::from_utf8(word).is_ok_and(|word| word.parse::<f64>().is_ok())
+}
+
+/// Returns `true` if `text` starts with a measurement, such as `0.01` or `1e-4`, rather than an error code.
+fn starts_with_fraction(text: &[u8]) -> bool {
+    let word = first_word(text.trim_ascii_start());
+    word.iter().any(|b| matches!(b, b'.' | b'%' | b'-')) && is_number(word)
+}
+
+fn first_word(text: &[u8]) -> &[u8] {
+    &text[..text.iter().position(|b| b.is_ascii_whitespace() || *b == b',').unwrap_or(text.len())]
+}
