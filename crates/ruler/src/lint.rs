@@ -1,5 +1,7 @@
 //! Lints for rules that are valid but probably do not do what their author intended.
 
+mod never_fires;
+
 use std::collections::BTreeSet;
 
 use skald_logql::ast::{Binary, LineOp, LineOperand, RangeAggregation, Stage, VectorAggregation};
@@ -70,7 +72,7 @@ fn lint_rule(rule: &Rule, interval: i64) -> Vec<String> {
         Ok::<_, std::convert::Infallible>(())
     });
     if rule.is_alerting() {
-        messages.extend(lint_condition(&metric));
+        messages.extend(never_fires::lint(&metric).or_else(|| lint_condition(&metric)));
         messages.extend(lint_template_labels(rule, &metric));
     }
     messages
@@ -256,6 +258,58 @@ mod tests {
         assert_lints(r#"absent_over_time({a="b"}[5m])"#, "", &[]);
         let short_range = r#"sum(rate({a="b"}[10s])) > 1"#;
         assert_lints(short_range, "", &["10s is shorter than the evaluation interval 1m"]);
+    }
+
+    /// Expands `COUNT` and `RATE` to sums over five minutes of `LOGS`.
+    fn expand(expr: &str) -> String {
+        let expr = expr.replace("COUNT", "sum(count_over_time(LOGS))").replace("RATE", "sum(rate(LOGS))");
+        expr.replace("LOGS", r#"{a="b"}[5m]"#)
+    }
+
+    #[test]
+    fn lints_comparisons_that_wait_for_zero() {
+        for expr in [
+            "RATE == 0",
+            "RATE <= 0",
+            "0 == RATE",
+            "RATE < 0.001",
+            "RATE * 60 == 0",
+            "COUNT < 1",
+            "1 > COUNT",
+            "0 >= COUNT",
+            "COUNT == vector(0)",
+            "COUNT / COUNT == 0",
+            "RATE > 5 and COUNT == 0",
+            "COUNT == 0 or vector(1) and COUNT < 1",
+            "count_over_time(LOGS) == 0",
+            "count(rate(LOGS)) < 1",
+            "sum by (app) (bytes_rate(LOGS)) == 0",
+            "max without (pod) (bytes_over_time(LOGS)) <= 0",
+        ] {
+            assert_lints(&expand(expr), "", &["absent_over_time"]);
+        }
+    }
+
+    #[test]
+    fn accepts_low_thresholds_that_can_be_reached() {
+        for expr in [
+            "RATE < 1",
+            "COUNT <= 1",
+            "COUNT < 2",
+            "0 < COUNT",
+            "COUNT != 0",
+            "COUNT / 10 < 1",
+            "COUNT / COUNT < 0.5",
+            "COUNT - COUNT == 0",
+            "(COUNT or vector(0)) == 0",
+            "(RATE or RATE * 0) <= 0",
+            "COUNT == 0 or absent_over_time(LOGS)",
+            "RATE > 5 unless COUNT == 0",
+            "stddev(rate(LOGS)) == 0",
+            r#"sum(rate({a="b"} | unwrap n [5m])) == 0"#,
+        ] {
+            assert_lints(&expand(expr), "", &[]);
+        }
     }
 
     #[test]

@@ -1,0 +1,83 @@
+//! Finds alerts that wait for a count or a rate to drop to zero.
+//!
+//! A range without lines yields no series rather than the value 0. Every series of a count or a rate
+//! therefore has a positive lower bound, and a comparison that requires a smaller value never has a result.
+
+use skald_logql::MetricExpr;
+use skald_logql::ast::{Binary, BinaryOp};
+use skald_model::time::SECOND;
+
+/// Reports an alerting query that never has a result.
+pub(super) fn lint(metric: &MetricExpr) -> Option<String> {
+    is_always_empty(metric).then(|| {
+        "the alert never fires: a range without lines returns no series rather than 0; use \
+         `absent_over_time(… [5m])`, or supply the zero with `(sum(…) or vector(0))`"
+            .to_owned()
+    })
+}
+
+fn is_always_empty(metric: &MetricExpr) -> bool {
+    match metric {
+        MetricExpr::Binary(binary) => match binary.op {
+            BinaryOp::Or => is_always_empty(&binary.left) && is_always_empty(&binary.right),
+            BinaryOp::Unless => is_always_empty(&binary.left),
+            _ => is_unsatisfiable(binary) || is_always_empty(&binary.left) || is_always_empty(&binary.right),
+        },
+        MetricExpr::Vector(vector) => is_always_empty(&vector.inner),
+        MetricExpr::LabelReplace(replace) => is_always_empty(&replace.inner),
+        MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => false,
+    }
+}
+
+/// Returns `true` for a comparison with a constant that no value of the other operand satisfies.
+fn is_unsatisfiable(binary: &Binary) -> bool {
+    use BinaryOp::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
+    let (operand, threshold) = match (constant(&binary.left), binary.op, constant(&binary.right)) {
+        (None, Equal | Less | LessOrEqual, Some(threshold)) => (&binary.left, threshold),
+        (Some(threshold), Equal | Greater | GreaterOrEqual, None) => (&binary.right, threshold),
+        _ => return false,
+    };
+    let is_strict = matches!(binary.op, Less | Greater);
+    !binary.returns_bool
+        && lower_bound(operand).is_some_and(|bound| bound > threshold || (is_strict && bound == threshold))
+}
+
+fn constant(metric: &MetricExpr) -> Option<f64> {
+    match metric {
+        MetricExpr::Literal(value) | MetricExpr::VectorLiteral(value) => Some(*value),
+        _ => None,
+    }
+}
+
+/// Returns a positive lower bound on the values of all series, or `None` if there may be none.
+fn lower_bound(metric: &MetricExpr) -> Option<f64> {
+    match metric {
+        MetricExpr::Literal(value) | MetricExpr::VectorLiteral(value) => (*value > 0.0).then_some(*value),
+        MetricExpr::Range(range) if range.unwrap.is_some() => None,
+        // The bytes are 0 if all lines in the range are empty, which is not what such an alert waits for.
+        MetricExpr::Range(range) => match range.function.name {
+            "count_over_time" | "bytes_over_time" => Some(1.0),
+            "rate" | "bytes_rate" => Some(SECOND as f64 / range.interval as f64),
+            _ => None,
+        },
+        MetricExpr::Vector(vector) => match vector.function.name {
+            "count" => Some(1.0),
+            "stddev" | "stdvar" => None,
+            _ => lower_bound(&vector.inner),
+        },
+        MetricExpr::LabelReplace(replace) => lower_bound(&replace.inner),
+        MetricExpr::Binary(binary) => {
+            let (left, right) = (lower_bound(&binary.left)?, lower_bound(&binary.right));
+            match binary.op {
+                BinaryOp::And | BinaryOp::Unless => Some(left),
+                BinaryOp::Or => Some(left.min(right?)),
+                BinaryOp::Add => Some(left + right?),
+                BinaryOp::Mul => Some(left * right?),
+                BinaryOp::Div if constant(&binary.right).is_some() => Some(left / right?),
+                // A ratio can be arbitrarily small, but not 0.
+                BinaryOp::Div => right.map(|_| f64::MIN_POSITIVE),
+                _ => None,
+            }
+        }
+    }
+}
