@@ -7,6 +7,8 @@
 
 mod batch;
 mod checkpoint;
+mod progress;
+mod timestamps;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,11 +22,19 @@ pub(crate) use batch::{BatchConfig, ClientLabels};
 pub(crate) use checkpoint::{Checkpoint, CheckpointUpdate, FeedState};
 
 use crate::metrics::Metrics;
-use crate::pipeline::{Buffers, Context, Entry, LabelSet, NameInterner, Origin, Pipeline, RateLimiter};
+use crate::pipeline::{
+    Buffers, Context, Entry, EntryTime, Extent, LabelSet, NameInterner, Origin, Pipeline, RateLimiter,
+    Release, TimeSource,
+};
 use batch::Batch;
+use progress::{BufferedRange, FileProgress};
+use timestamps::Timestamps;
 
 /// Number of queued deliveries at which the feed applies backpressure to the source.
 const MAX_READY_DELIVERIES: usize = 2;
+
+/// Memory budget for the entries that the stages of one job buffer. Above it, the largest are flushed early.
+const MAX_BUFFERED_BYTES: usize = 16 << 20;
 
 /// Batches that are acknowledged together.
 #[derive(Default)]
@@ -52,15 +62,6 @@ impl Delivery {
     }
 }
 
-/// The progress of a registered file.
-struct FileProgress {
-    checkpoint: Arc<Checkpoint>,
-    /// The position up to which lines have entered the pipeline.
-    consumed: u64,
-    /// The position that the checkpoint reaches once all batches sealed so far have been acknowledged.
-    batched: u64,
-}
-
 /// Turns the lines of one job into deliveries. The job's source writes to it through a [`LineWriter`].
 pub(crate) struct Feed {
     pipeline: Pipeline,
@@ -70,7 +71,10 @@ pub(crate) struct Feed {
     /// The line rate limiter shared by all jobs, and whether it drops excess lines instead of throttling.
     line_limit: Option<(Arc<Mutex<RateLimiter>>, bool)>,
     files: FxHashMap<u32, FileProgress>,
-    /// IDs of the files whose `consumed` position is ahead of `batched`.
+    /// The timestamp state for lines that belong to no registered file.
+    untracked: Timestamps,
+    clock: TimeoutClock,
+    /// IDs of the files whose checkpoint may have to be updated.
     advanced_files: Vec<u32>,
     ready: VecDeque<Delivery>,
     buffers: Buffers,
@@ -95,6 +99,8 @@ impl Feed {
             metrics,
             line_limit,
             files: FxHashMap::default(),
+            untracked: Timestamps::unshifted(),
+            clock: TimeoutClock::default(),
             advanced_files: vec![],
             ready: VecDeque::new(),
             buffers: Buffers::default(),
@@ -114,8 +120,16 @@ impl Feed {
 
     /// Starts tracking a file's progress from its checkpoint.
     pub(crate) fn register_file(&mut self, file_id: u32, checkpoint: Arc<Checkpoint>) {
-        let position = checkpoint.position();
-        self.files.insert(file_id, FileProgress { checkpoint, consumed: position, batched: position });
+        let file = FileProgress::new(checkpoint);
+        self.pipeline.restore_started_streams(&file.started_streams);
+        self.files.insert(file_id, file);
+    }
+
+    /// Like [`Feed::register_file`], for a source that does not persist its [`FeedState`].
+    pub(crate) fn register_source(&mut self, file_id: u32, checkpoint: Arc<Checkpoint>) {
+        let mut file = FileProgress::new(checkpoint);
+        file.timestamps = Timestamps::unshifted();
+        self.files.insert(file_id, file);
     }
 
     /// Stops tracking a file. Deliveries in flight still advance its checkpoint.
@@ -135,6 +149,7 @@ impl Feed {
         labels: &Arc<LabelSet>,
         now: Timestamp,
     ) -> LineWriter<'f, 's> {
+        self.clock.advance(now);
         let entry = Entry::new(source, labels.clone(), std::mem::take(&mut self.buffers));
         LineWriter { feed: self, entry: Some(entry), now }
     }
@@ -161,18 +176,19 @@ impl Feed {
 
     /// Flushes buffered entries whose timeout has expired, and seals the batch if its deadline has passed.
     pub(crate) fn tick(&mut self, now: Timestamp) {
-        if self.pipeline.next_flush_deadline().is_some_and(|time| time <= now) {
-            self.flush_pipeline(Some(now), now);
+        self.clock.advance(now);
+        if self.pipeline.next_deadline().is_some_and(|deadline| deadline <= self.clock.elapsed) {
+            while self.flush_pipeline(Release::Expired(self.clock.elapsed), now) {}
         }
         if self.batch.deadline().is_some_and(|time| time <= now) && !self.is_full() {
             self.seal_batch();
         }
+        self.clock.is_paused = self.is_full() || self.throttled_until > now;
     }
 
-    /// Flushes everything after the wall clock was set back, because pending deadlines are now too far away.
+    /// Seals the batch after the wall clock was set back, because its deadline is now too far away.
     pub(crate) fn on_clock_rollback(&mut self, now: Timestamp) {
         self.throttled_until = self.throttled_until.min(now);
-        self.flush_pipeline(None, now);
         if !self.is_full() {
             self.seal_batch();
         }
@@ -181,59 +197,131 @@ impl Feed {
     /// Returns the earliest deadline that [`Feed::tick`] acts on.
     pub(crate) fn next_tick(&self) -> Option<Timestamp> {
         let batch = self.batch.deadline().filter(|_| !self.is_full());
-        self.pipeline.next_flush_deadline().into_iter().chain(batch).min()
+        let flush = self.pipeline.next_deadline().map(|deadline| self.clock.wall_time(deadline));
+        flush.into_iter().chain(batch).min()
     }
 
-    /// Flushes all buffered entries and seals the batch.
+    /// Flushes the buffered entries and seals the batch.
     pub(crate) fn finish(&mut self, now: Timestamp) {
-        self.flush_pipeline(None, now);
+        while self.flush_pipeline(Release::Final, now) {}
         self.seal_batch();
     }
 
-    /// Moves the buffered entries that are due by `until` into the batch. `None` forces a final flush.
-    fn flush_pipeline(&mut self, until: Option<Timestamp>, now: Timestamp) {
-        let no_labels = Arc::new(LabelSet::default());
-        let mut entry = Entry::new(&[], no_labels, std::mem::take(&mut self.buffers));
-        let mut ctx = Context { now, metrics: &self.metrics.lines, flushed: vec![], throttled_until: 0 };
-        let batch = &mut self.batch;
-        self.pipeline.flush(until, &mut entry, &mut ctx, &mut |entry, ctx| batch.add(entry, ctx.now));
-        self.buffers = entry.into_buffers();
+    /// Moves some of the buffered entries that `release` selects into the batch. Returns `false` if there are
+    /// none left.
+    fn flush_pipeline(&mut self, release: Release, now: Timestamp) -> bool {
+        let mut entry = Entry::new(&[], Arc::default(), Buffers::default());
+        let mut has_flushed = false;
+        self.with_pipeline(now, |pipeline, ctx, emit| {
+            has_flushed = pipeline.flush(release, &mut entry, ctx, emit)
+        });
+        if has_flushed {
+            // Checkpoints can advance even if a later stage has dropped the entries.
+            self.batch.start_timer(now);
+        }
+        has_flushed
     }
 
-    /// Records that the lines of a file have been consumed up to `next_position`.
-    fn record_consumed(&mut self, file_id: u32, next_position: u64, now: Timestamp) {
-        let Some(file) = self.files.get_mut(&file_id) else { return };
-        if next_position > file.consumed && file.consumed == file.batched {
-            self.advanced_files.push(file_id);
+    /// Calls `run` with the pipeline and a function that adds entries to the batch. Seals the batch if full.
+    fn with_pipeline(
+        &mut self,
+        now: Timestamp,
+        run: impl FnOnce(&mut Pipeline, &mut Context<'_>, &mut dyn FnMut(&Entry<'_>, &mut Context<'_>)),
+    ) {
+        let Self { pipeline, batch, files, untracked, .. } = self;
+        let mut ctx = Context::new(now, self.clock.elapsed, &self.metrics.lines);
+        run(pipeline, &mut ctx, &mut |entry, ctx| {
+            let file = files.get_mut(&entry.extent.file());
+            batch.add(entry, file.map_or(&mut *untracked, |file| &mut file.timestamps), ctx);
+        });
+        for (file_id, hash) in ctx.started_streams {
+            files.get_mut(&file_id).into_iter().for_each(|file| file.add_started_stream(hash));
         }
-        file.consumed = file.consumed.max(next_position);
+        self.throttled_until = self.throttled_until.max(ctx.throttled_until);
+        if self.batch.is_full() {
+            self.seal_batch();
+        }
+    }
+
+    /// Runs a line through the pipeline, unless it is already acknowledged or the rate limit drops it.
+    fn push(&mut self, entry: &mut Entry<'_>, origin: Origin, next_position: u64, now: Timestamp) {
         self.batch.start_timer(now);
+        let mut restored_time = None;
+        if let Some(file) = self.files.get_mut(&origin.file) {
+            if !std::mem::replace(&mut file.is_listed, true) {
+                self.advanced_files.push(origin.file);
+            }
+            let Some(offsets) = file.consume(&(origin.start..next_position)) else { return };
+            (entry.extent.offsets, restored_time) = (offsets, file.timestamps.restored());
+        }
+        if !self.apply_rate_limit(now) {
+            return;
+        }
+        self.with_pipeline(now, |pipeline, ctx, emit| {
+            ctx.restored_time = restored_time;
+            pipeline.run(entry, ctx, emit);
+        });
+        while self.pipeline.buffered_bytes() > MAX_BUFFERED_BYTES
+            && self.flush_pipeline(Release::Largest, now)
+        {}
+    }
+
+    /// Applies the global line rate limit. Returns `false` if the line must be dropped.
+    fn apply_rate_limit(&mut self, now: Timestamp) -> bool {
+        let Some((limit, drop_excess)) = &self.line_limit else { return true };
+        if !drop_excess {
+            self.throttled_until = self.throttled_until.max(limit.lock().reserve(now));
+            return true;
+        }
+        let is_allowed = limit.lock().try_acquire(now);
+        if !is_allowed {
+            self.metrics.lines.record_dropped("global_rate_limiter_drop");
+        }
+        is_allowed
     }
 
     /// Seals the batch and queues it as a delivery, unless it has neither entries nor checkpoints.
     fn seal_batch(&mut self) {
-        // Per file, the start of the first line that a stage still buffers. The checkpoint must not pass it.
-        let mut first_buffered: FxHashMap<u32, u64> = FxHashMap::default();
-        self.pipeline.for_each_buffered(&mut |Origin { file, start }| {
-            let first = first_buffered.entry(file).or_insert(start);
-            *first = start.min(*first);
+        let mut buffered: FxHashMap<u32, Vec<BufferedRange>> = FxHashMap::default();
+        self.pipeline.for_each_buffered(&mut |extent| {
+            let mut offsets = extent.offsets;
+            for (file_id, range) in extent.ranges() {
+                buffered.entry(*file_id).or_default().push((range.clone(), std::mem::take(&mut offsets)));
+            }
         });
         let mut checkpoints = vec![];
         self.advanced_files.retain(|file_id| {
             let Some(file) = self.files.get_mut(file_id) else { return false };
-            let position =
-                first_buffered.get(file_id).map_or(file.consumed, |first| file.consumed.min(*first));
-            if position != file.batched {
-                file.batched = position;
-                let (checkpoint, state) = (file.checkpoint.clone(), FeedState::default());
-                checkpoints.push(CheckpointUpdate { checkpoint, position, state });
-            }
-            file.batched != file.consumed
+            checkpoints.extend(file.next_update(buffered.get(file_id).cloned().unwrap_or_default()));
+            file.is_listed = !file.is_batched();
+            file.is_listed
         });
         let (pushes, has_generated_timestamps) = self.batch.seal();
         if !checkpoints.is_empty() || pushes.iter().any(|pushes| !pushes.is_empty()) {
             self.ready.push_back(Delivery { pushes, checkpoints, has_generated_timestamps });
         }
+    }
+}
+
+/// The clock for the timeouts of buffered entries. See [`Context::clock`].
+#[derive(Default)]
+struct TimeoutClock {
+    elapsed: i64,
+    /// The wall time of the last update.
+    updated_at: Option<Timestamp>,
+    is_paused: bool,
+}
+
+impl TimeoutClock {
+    fn advance(&mut self, now: Timestamp) {
+        if let Some(previous) = self.updated_at.replace(now).filter(|_| !self.is_paused) {
+            self.elapsed += now.saturating_sub(previous).max(0);
+        }
+    }
+
+    /// Returns the wall time at which the clock reaches `deadline`, unless it is paused.
+    fn wall_time(&self, deadline: i64) -> Timestamp {
+        self.updated_at.unwrap_or(0).saturating_add(deadline - self.elapsed)
     }
 }
 
@@ -259,47 +347,28 @@ impl LineWriter<'_, '_> {
     ) -> bool {
         let Self { feed, entry, now } = self;
         let Some(entry) = entry else { return false };
-        let (metrics, throttled_until) = (&feed.metrics.lines, feed.throttled_until);
-        let mut ctx = Context { now: *now, metrics, flushed: vec![], throttled_until };
-        let limit = feed.line_limit.as_ref();
-        if limit.is_none_or(|(limit, drop_excess)| apply_rate_limit(limit, *drop_excess, &mut ctx)) {
-            entry.start_line(from, to, timestamp, origin);
-            let batch = &mut feed.batch;
-            feed.pipeline.run(entry, &mut ctx, &mut |entry, ctx| batch.add(entry, ctx.now));
-        }
-        feed.throttled_until = ctx.throttled_until;
-        feed.record_consumed(origin.file, next_position, *now);
-        if feed.batch.is_full() {
-            feed.seal_batch();
-        }
+        let time = EntryTime::new(timestamp, TimeSource::Generated);
+        entry.start_line(from, to, time, Extent::new(origin, next_position));
+        feed.push(entry, origin, next_position, *now);
         !feed.is_full() && feed.throttled_until <= *now
     }
 
     /// Pushes the entire buffer as one line with structured metadata. The line ends at `next_position`.
     pub(crate) fn push_with_metadata(
         &mut self,
-        timestamp: Option<Timestamp>,
+        time: EntryTime,
         metadata: &[(String, String)],
         origin: Origin,
         next_position: u64,
     ) {
         let Self { feed, entry, now } = self;
         let Some(entry) = entry else { return };
-        let (metrics, throttled_until) = (&feed.metrics.lines, feed.throttled_until);
-        let mut ctx = Context { now: *now, metrics, flushed: vec![], throttled_until };
-        entry.start_line(0, entry.source_len(), timestamp.unwrap_or(*now), origin);
-        entry.has_generated_timestamp = timestamp.is_none();
+        entry.start_line(0, entry.source_len(), time, Extent::new(origin, next_position));
         for (name, value) in metadata {
             let (name, value) = (feed.names.intern(name), entry.alloc(value.as_bytes()));
             entry.add_metadata(name, value);
         }
-        let batch = &mut feed.batch;
-        feed.pipeline.run(entry, &mut ctx, &mut |entry, ctx| batch.add(entry, ctx.now));
-        feed.throttled_until = ctx.throttled_until;
-        feed.record_consumed(origin.file, next_position, *now);
-        if feed.batch.is_full() {
-            feed.seal_batch();
-        }
+        feed.push(entry, origin, next_position, *now);
     }
 }
 
@@ -311,16 +380,7 @@ impl Drop for LineWriter<'_, '_> {
     }
 }
 
-/// Applies the global line rate limit. Returns `false` if the line must be dropped.
-fn apply_rate_limit(limit: &Mutex<RateLimiter>, drop_excess: bool, ctx: &mut Context<'_>) -> bool {
-    let mut limit = limit.lock();
-    if !drop_excess {
-        ctx.throttled_until = ctx.throttled_until.max(limit.reserve(ctx.now));
-        return true;
-    }
-    let is_allowed = limit.try_acquire(ctx.now);
-    if !is_allowed {
-        ctx.metrics.record_dropped("global_rate_limiter_drop");
-    }
-    is_allowed
-}
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;

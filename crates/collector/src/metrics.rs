@@ -43,6 +43,7 @@ pub(crate) struct Metrics {
 pub(crate) struct LineMetrics {
     dropped: IntCounterVec,
     dropped_by_label: IntCounterVec,
+    pub(crate) split: IntCounter,
 }
 
 /// Push metrics, labeled by client host.
@@ -104,6 +105,10 @@ impl Metrics {
                     "logentry_dropped_lines_by_label_total",
                     "Lines dropped by a per-label rate limit.",
                     &["label_name", "label_value"],
+                )?,
+                split: counter(
+                    "skald_collector_split_entries_total",
+                    "Entries that were split because of their size.",
                 )?,
             },
             files: FileMetrics::new(factory.gauge("promtail_files_active_total", "Files being tailed.")?),

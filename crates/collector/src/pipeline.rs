@@ -7,31 +7,40 @@
 //! Stages exchange values through the *extracted map*, a per-entry key-value map that parsing stages fill and
 //! later stages read.
 
+mod block;
+mod buffer;
 mod capture;
 mod cri;
 mod entry;
+mod extent;
 mod filter;
+mod fragments;
 mod geoip;
 mod inspect;
 mod json;
 mod labels;
+mod launcher;
 mod metrics;
 mod multiline;
+mod progress;
 mod stage;
 mod template;
 mod timestamp;
-mod training;
+mod traceback;
 
 use rustc_hash::FxHashSet;
 use serde_yaml_ng::Value as Yaml;
-use skald_model::Timestamp;
 
-pub(crate) use entry::{BufferedEntry, Buffers, Entry, LabelSet, NameInterner, Origin};
+pub(crate) use buffer::Release;
+pub(crate) use entry::{Buffers, Entry, EntryTime, LabelSet, NameId, NameInterner, TimeSource};
+pub(crate) use extent::{Extent, Offsets, Origin};
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
 pub(crate) use stage::Context;
 
 use crate::metrics::Metrics;
+use buffer::BufferView;
+use entry::BufferedEntry;
 use inspect::InspectedStage;
 use stage::{Flow, Stage};
 
@@ -39,7 +48,11 @@ use stage::{Flow, Stage};
 const MAX_DEPTH: usize = 50;
 
 /// A compiled pipeline.
-pub(crate) struct Pipeline(Vec<Box<dyn Stage>>);
+pub(crate) struct Pipeline {
+    stages: Vec<Box<dyn Stage>>,
+    /// The indexes of the stages that have a buffer.
+    buffering: Vec<usize>,
+}
 
 impl Pipeline {
     /// Compiles the stages of a scrape config. If `inspect` is set, each stage prints its changes to stderr.
@@ -59,7 +72,9 @@ impl Pipeline {
         if inputs_known {
             compiler.stages.iter_mut().for_each(|stage| stage.prune_outputs(&needed));
         }
-        Ok(Self(compiler.stages))
+        let stages = compiler.stages;
+        let buffering = (0..stages.len()).filter(|index| stages[*index].buffer().is_some()).collect();
+        Ok(Self { stages, buffering })
     }
 
     /// Runs an entry through the stages. Calls `emit` for each resulting entry, including buffered entries
@@ -81,12 +96,12 @@ impl Pipeline {
         emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
         let mut index = first;
-        while let Some(stage) = self.0.get_mut(index) {
+        while let Some(stage) = self.stages.get_mut(index) {
             let flow = stage.run(entry, ctx);
             if !ctx.flushed.is_empty() {
-                // The stage has released entries that it was holding. A stage does this only when it also
-                // takes the current entry into its buffer, so `entry` is free to be reused for them.
-                let flushed = std::mem::take(&mut ctx.flushed);
+                // The released entries come first, and reuse `entry`.
+                let mut flushed = std::mem::take(&mut ctx.flushed);
+                flushed.extend((flow == Flow::Next).then(|| entry.to_buffered()));
                 self.resume(index + 1, &flushed, entry, ctx, emit);
                 return;
             }
@@ -114,28 +129,49 @@ impl Pipeline {
         }
     }
 
-    /// Flushes the buffered entries whose deadline has passed. `None` forces a final flush.
+    /// Flushes some of the buffered entries that `release` selects. Returns `false` if there are none left.
     pub(crate) fn flush(
         &mut self,
-        now: Option<Timestamp>,
+        release: Release,
         entry: &mut Entry<'_>,
         ctx: &mut Context<'_>,
         emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
-    ) {
-        for index in 0..self.0.len() {
-            let flushed = self.0[index].flush(now);
-            self.resume(index + 1, &flushed, entry, ctx, emit);
+    ) -> bool {
+        let largest = self.buffers().max_by_key(|(_, buffer)| buffer.bytes()).map(|(index, _)| index);
+        for index in
+            (0..self.stages.len()).filter(|index| release != Release::Largest || largest == Some(*index))
+        {
+            let flushed = self.stages[index].release(release);
+            if !flushed.is_empty() {
+                self.resume(index + 1, &flushed, entry, ctx, emit);
+                return true;
+            }
         }
+        false
     }
 
-    /// Returns the earliest deadline of any buffered entry.
-    pub(crate) fn next_flush_deadline(&self) -> Option<Timestamp> {
-        self.0.iter().filter_map(|stage| stage.next_flush_deadline()).min()
+    /// Returns the earliest deadline of any buffered entry, as a value of [`Context::clock`].
+    pub(crate) fn next_deadline(&self) -> Option<i64> {
+        self.buffers().filter_map(|(_, buffer)| buffer.next_deadline()).min()
     }
 
-    /// Calls `visit` with the origin of each buffered entry.
-    pub(crate) fn for_each_buffered(&self, visit: &mut dyn FnMut(Origin)) {
-        self.0.iter().for_each(|stage| stage.for_each_buffered(&mut |entry| visit(entry.origin)));
+    /// Returns the approximate memory use of all buffered entries.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.buffers().map(|(_, buffer)| buffer.bytes()).sum()
+    }
+
+    /// Calls `visit` with the extent of each buffered entry.
+    pub(crate) fn for_each_buffered(&self, visit: &mut dyn FnMut(&Extent)) {
+        self.buffers().for_each(|(_, buffer)| buffer.for_each_entry(&mut |entry| visit(&entry.extent)));
+    }
+
+    /// Restores the [`Context::started_streams`] of a file.
+    pub(crate) fn restore_started_streams(&mut self, hashes: &[u64]) {
+        self.stages.iter_mut().for_each(|stage| stage.restore_started_streams(hashes));
+    }
+
+    fn buffers(&self) -> impl Iterator<Item = (usize, &dyn BufferView)> {
+        self.buffering.iter().filter_map(|index| Some((*index, self.stages[*index].buffer()?)))
     }
 }
 
@@ -168,7 +204,10 @@ impl Compiler<'_> {
     fn add(&mut self, name: &str, value: Yaml, depth: usize) -> Result<(), String> {
         let names = self.names;
         let stage: Box<dyn Stage> = match name {
-            "docker" => return self.add_all(&docker_stages(), depth + 1),
+            "docker" => {
+                self.add_all(&docker_stages(), depth + 1)?;
+                Box::new(cri::DockerJoinStage::new(names))
+            }
             "pipeline" => {
                 let stages: Vec<Yaml> = stage::parse_config(value)?;
                 return self.add_all(&stages, depth + 1);
@@ -194,14 +233,15 @@ impl Compiler<'_> {
             }
             "tenant" => Box::new(labels::TenantStage::new(value, names)?),
             "pack" => Box::new(labels::PackStage::new(value, names)?),
-            "decolorize" => Box::new(labels::DecolorizeStage),
+            "decolorize" => Box::new(labels::DecolorizeStage::new()?),
             "eventlogmessage" => Box::new(labels::EventLogMessageStage::new(value, names)?),
             "metrics" => Box::new(metrics::MetricsStage::new(value, names, &self.metrics.custom)?),
-            "multiline" => Box::new(multiline::MultilineStage::new(value)?),
+            "multiline" => Box::new(multiline::MultilineStage::new(value, names)?),
             "drop" => Box::new(filter::DropStage::new(value, names)?),
             "limit" => Box::new(filter::LimitStage::new(value, names)?),
-            "progress" => Box::new(training::ProgressStage),
-            "launcher" => Box::new(training::LauncherStage::new(value, names)?),
+            "progress" => Box::new(progress::ProgressStage::new()),
+            "launcher" => Box::new(launcher::LauncherStage::new(value, names)?),
+            "traceback" => Box::new(traceback::TracebackStage::new(value, names)?),
             "sampling" => Box::new(filter::SamplingStage::new(value)?),
             "geoip" => Box::new(geoip::GeoipStage::new(value, names)?),
             other => return Err(format!("unknown stage type: {other}")),
@@ -232,7 +272,7 @@ impl Compiler<'_> {
     }
 }
 
-/// Returns the stages that the `docker` stage expands to.
+/// Returns the stages that parse Docker's JSON format.
 fn docker_stages() -> Vec<Yaml> {
     const STAGES: &str = "
         - json: {expressions: {output: log, stream: stream, timestamp: time}}

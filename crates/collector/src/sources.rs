@@ -27,7 +27,7 @@ pub(crate) use push_message::PushRequest;
 
 use crate::feed::{Checkpoint, Feed};
 use crate::job::{PollResult, Source};
-use crate::pipeline::{LabelSet, Origin};
+use crate::pipeline::{EntryTime, LabelSet, Origin, TimeSource};
 use spool::{ReceiverSpool, SpoolReader};
 
 /// Number of batches queued in memory before senders get backpressure.
@@ -55,6 +55,8 @@ pub(crate) struct LineBatch {
     pub(crate) lines: Vec<IncomingLine>,
     /// Set if the source tracks acknowledgments.
     pub(crate) ack: Option<AckPosition>,
+    /// Where the timestamps of the lines come from, if they have any.
+    pub(crate) time_source: TimeSource,
 }
 
 /// The position of a batch within its source. The positions of a source never decrease.
@@ -176,7 +178,10 @@ impl Inbox {
             // Only the last line advances the position past the batch.
             let next_position = origin.start + u64::from(index + 1 == batch.lines.len());
             let mut writer = feed.line_writer(&line.text, &labels, now);
-            writer.push_with_metadata(line.timestamp, &line.metadata, origin, next_position);
+            let generated = EntryTime::new(now, TimeSource::Generated);
+            let time =
+                line.timestamp.map_or(generated, |timestamp| EntryTime::new(timestamp, batch.time_source));
+            writer.push_with_metadata(time, &line.metadata, origin, next_position);
         }
         true
     }
@@ -192,7 +197,7 @@ impl Inbox {
         ended.for_each(|(_, (id, _))| feed.unregister_file(id));
         // ID 0 is for lines without a source.
         self.last_source_id = self.last_source_id.wrapping_add(1).max(1);
-        feed.register_file(self.last_source_id, checkpoint.clone());
+        feed.register_source(self.last_source_id, checkpoint.clone());
         self.source_ids.insert(address, (self.last_source_id, Arc::downgrade(checkpoint)));
         self.last_source_id
     }

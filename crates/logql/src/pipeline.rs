@@ -35,6 +35,7 @@ use skald_model::{
 use columnar::RowFields;
 pub use columnar::{ColumnFilter, Unsupported};
 pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, unsupported_stage};
+pub use compile::ANSI_ESCAPE_PATTERN;
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
 pub use field_reader::field_readers;
 pub(crate) use filter::Filter;

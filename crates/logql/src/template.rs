@@ -213,7 +213,14 @@ fn compile_regex(call: &mut Call<'_>, pattern: &str) -> Result<Regex, String> {
 }
 
 /// Compiles a regex, and rejects it if searching `haystack` could take minutes.
-fn compile_regex_for_haystack(call: &mut Call<'_>, pattern: &str, haystack: &[u8]) -> Result<Regex, String> {
+///
+/// # Errors
+/// Fails if the pattern is invalid, too complex, or exceeds the template's budget.
+pub fn compile_regex_for_haystack(
+    call: &mut Call<'_>,
+    pattern: &str,
+    haystack: &[u8],
+) -> Result<Regex, String> {
     let regex = compile_regex(call, pattern)?;
     if !regex.can_capture_quickly(haystack) {
         return Err(format!("regular expression is too complex for an input of {} bytes", haystack.len()));

@@ -1,5 +1,6 @@
 //! Batching: groups entries by stream and encodes them in the wire format as they arrive.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -7,11 +8,14 @@ use prometheus::IntCounterVec;
 use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
 use skald_model::labels::write_go_quoted;
+use skald_model::lines::{self, MAX_LINE_BYTES};
 use skald_push::{Compressor, EncodedEntries};
+use smallvec::SmallVec;
 
 use super::Push;
+use super::timestamps::{StreamTimestamps, Timestamps};
 use crate::metrics::ClientMetrics;
-use crate::pipeline::{Entry, NameInterner, TENANT_LABEL};
+use crate::pipeline::{Context, Entry, NameId, NameInterner, TENANT_LABEL, TimeSource};
 
 /// Sealing a batch clears the stream cache if it exceeds this size and less than an eighth of it was used.
 const MIN_CACHED_STREAMS: usize = 1_000;
@@ -50,6 +54,8 @@ pub(crate) struct BatchConfig {
 pub(super) struct Batch {
     config: Arc<BatchConfig>,
     names: NameInterner,
+    /// Caches the names of structured metadata, because resolving one takes a lock.
+    metadata_names: FxHashMap<NameId, Arc<str>>,
     metrics: ClientMetrics,
     streams: Vec<Stream>,
     /// Stream indexes by label key, a cheap byte encoding of an entry's labels that
@@ -79,6 +85,7 @@ struct Stream {
     entries: EncodedEntries,
     entry_count: u64,
     bytes: u64,
+    timestamps: StreamTimestamps,
 }
 
 impl Batch {
@@ -86,6 +93,7 @@ impl Batch {
         Self {
             config,
             names,
+            metadata_names: FxHashMap::default(),
             metrics,
             streams: vec![],
             by_key: FxHashMap::default(),
@@ -122,9 +130,9 @@ impl Batch {
             || self.label_bytes >= self.config.max_bytes.saturating_mul(4).max(1 << 20)
     }
 
-    /// Adds an entry, enforcing the line length and stream limits.
-    pub(super) fn add(&mut self, entry: &Entry<'_>, now: Timestamp) {
-        self.start_timer(now);
+    /// Adds an entry, enforcing the line length and stream limits. `timestamps` is the state of its file.
+    pub(super) fn add(&mut self, entry: &Entry<'_>, timestamps: &mut Timestamps, ctx: &Context<'_>) {
+        self.start_timer(ctx.now);
         let mut line = entry.line();
         let max_line = self.config.max_line_bytes;
         if max_line > 0 && line.len() > max_line {
@@ -144,26 +152,38 @@ impl Batch {
             self.label_bytes +=
                 stream.client_labels.iter().map(|(_, formatted)| formatted.len() as u64).sum::<u64>();
         }
-        let mut bytes = line.len();
-        if entry.metadata().len() == 0 {
-            stream.entries.add::<&[u8]>(entry.timestamp, line, &[]);
-        } else {
-            let metadata: Vec<_> =
-                entry.metadata().map(|(name, value)| (self.names.resolve(name), value)).collect();
-            // If a name is repeated, its first value wins.
-            let mut pairs: Vec<(&[u8], &[u8])> = vec![];
-            for (name, value) in &metadata {
-                if !pairs.iter().any(|(other, _)| *other == name.as_bytes()) {
-                    pairs.push((name.as_bytes(), value));
-                }
-            }
-            bytes += pairs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
-            stream.entries.add(entry.timestamp, line, &pairs);
+        for (name, _) in entry.metadata() {
+            self.metadata_names.entry(name).or_insert_with(|| self.names.resolve(name));
         }
-        stream.entry_count += 1;
-        stream.bytes += bytes as u64;
-        self.bytes += bytes as u64;
-        self.has_generated_timestamps |= entry.has_generated_timestamp;
+        let mut metadata = SmallVec::<[(&[u8], &[u8]); 8]>::new();
+        for (name, value) in entry.metadata() {
+            let name = self.metadata_names[&name].as_bytes();
+            // If a name is repeated, its first value wins.
+            if !metadata.iter().any(|(other, _)| *other == name) {
+                metadata.push((name, value));
+            }
+        }
+        let metadata_bytes: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let mut add = |text: &[u8], piece: Option<u32>| {
+            stream.entries.add(
+                timestamps.assign(entry, text, piece, &mut stream.timestamps),
+                text,
+                &metadata,
+            );
+            stream.entry_count += 1;
+            stream.bytes += (text.len() + metadata_bytes) as u64;
+            self.bytes += (text.len() + metadata_bytes) as u64;
+        };
+        // A larger `max_line_size` shows that the server accepts such lines.
+        let max_piece = max_line.max(MAX_LINE_BYTES);
+        match oversized_text(line, max_piece) {
+            None => add(line, None),
+            Some(text) => {
+                ctx.metrics.split.inc();
+                lines::split(&text, max_piece).zip(0..).for_each(|(text, piece)| add(text, Some(piece)));
+            }
+        }
+        self.has_generated_timestamps |= entry.time.source == TimeSource::Generated;
     }
 
     fn count_dropped(&self, reason: &str, size: usize) {
@@ -213,7 +233,13 @@ impl Batch {
         let client_labels =
             clients.iter().map(|client| format_for_client(client, &labels, *keep_internal_labels)).collect();
         let entries = EncodedEntries::default();
-        self.streams.push(Stream { client_labels, entries, entry_count: 0, bytes: 0 });
+        self.streams.push(Stream {
+            client_labels,
+            entries,
+            entry_count: 0,
+            bytes: 0,
+            timestamps: StreamTimestamps::new(&labels),
+        });
         self.by_labels.insert(labels, self.streams.len() - 1);
         Some(self.streams.len() - 1)
     }
@@ -265,6 +291,25 @@ impl Batch {
         };
         tenants.into_iter().filter_map(push).collect()
     }
+}
+
+/// Returns the text that the server would store for `line`, if that exceeds `max_bytes`. The server replaces
+/// each invalid byte with the three bytes of U+FFFD.
+fn oversized_text(line: &[u8], max_bytes: usize) -> Option<Cow<'_, [u8]>> {
+    const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
+    if line.len() <= max_bytes / REPLACEMENT.len() {
+        return None;
+    }
+    let mut text = Cow::Borrowed(line);
+    if str::from_utf8(line).is_err() {
+        let mut repaired = vec![];
+        for chunk in line.utf8_chunks() {
+            repaired.extend_from_slice(chunk.valid().as_bytes());
+            chunk.invalid().iter().for_each(|_| repaired.extend_from_slice(REPLACEMENT));
+        }
+        text = Cow::Owned(repaired);
+    }
+    (text.len() > max_bytes).then_some(text)
 }
 
 /// Returns the tenant and the formatted labels that `client` sends for a stream.

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::timestamps::LoggedTimestamps;
 use crate::dirty::DirtyFlag;
+use crate::pipeline::Offsets;
 
 /// The position up to which a file or other source has been acknowledged.
 #[derive(Debug, Default)]
@@ -36,9 +38,26 @@ pub(super) struct SavedState {
     /// The sorted ranges beyond the position whose lines are acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) acknowledged: Vec<Range<u64>>,
+    /// The sorted positions of the lines whose beginning is acknowledged, and where the rest starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) divided: Vec<(u64, Offsets)>,
+    /// Hashes of the streams in which a `multiline` stage has seen a first line.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) started_streams: Vec<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) timestamps: Option<LoggedTimestamps>,
 }
 
 impl FeedState {
+    pub(super) fn new(state: SavedState) -> Self {
+        let is_empty = state == SavedState { position: state.position, ..SavedState::default() };
+        Self((!is_empty).then(|| Arc::new(state)))
+    }
+
+    pub(super) fn saved(&self) -> Option<&SavedState> {
+        self.0.as_deref()
+    }
+
     /// Returns `true` if there is nothing to persist, which is the usual case for plain files.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()

@@ -12,6 +12,7 @@ use serde_yaml_ng::Value as Yaml;
 use skald_model::regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value, ValueRef};
+use super::json::repair_surrogates;
 use super::stage::{Context, Flow, Stage, parse_config};
 use super::template::StageTemplate;
 
@@ -132,27 +133,27 @@ impl ReplaceStage {
     }
 
     /// Returns `text` with all capture groups replaced, or `None` if nothing matches or the template fails.
-    /// Appends the replacement of each named group to `named`.
+    /// Appends the replacement of each named group of the first match to `named`.
     fn replace(&self, entry: &Entry<'_>, text: &[u8], named: &mut Vec<(NameId, Vec<u8>)>) -> Option<Vec<u8>> {
         let mut out = vec![];
         let mut written = 0;
         let mut replacement = vec![];
         let mut matched = false;
         for captures in self.regex.engine().captures_iter(text) {
-            matched = true;
+            let is_first_match = !std::mem::replace(&mut matched, true);
             for (group, name) in self.groups.iter().enumerate() {
                 let Some(span) = captures.get_group(group + 1) else { continue };
                 let old = &text[span.start..span.end];
                 replacement.clear();
                 self.template.execute(entry, Some(ValueRef::Text(old)), &mut replacement).ok()?;
                 // Skip groups nested in one that was already replaced.
-                if span.start >= written && !old.is_empty() {
+                if span.start >= written {
                     out.extend_from_slice(&text[written..span.start]);
                     out.extend_from_slice(&replacement);
                     written = span.end;
                 }
-                if let Some(name) = name {
-                    named.push((*name, replacement.clone()));
+                if let Some(name) = name.filter(|_| is_first_match) {
+                    named.push((name, replacement.clone()));
                 }
             }
         }
@@ -224,7 +225,9 @@ impl Stage for LogfmtStage {
             let value = input.slice(pair.value.0, pair.value.1);
             let value = if pair.is_escaped {
                 let quoted = format!("\"{}\"", String::from_utf8_lossy(entry.bytes(value)));
-                let Ok(unescaped) = serde_json::from_str::<String>(&quoted) else { break };
+                let Ok(unescaped) = serde_json::from_str::<String>(&repair_surrogates(&quoted)) else {
+                    break;
+                };
                 entry.alloc(unescaped.as_bytes())
             } else {
                 value

@@ -1,23 +1,23 @@
-//! The `cri` stage, which parses the CRI log format: `TIME stdout|stderr FLAGS CONTENT`.
+//! The stages for the log formats of container runtimes.
 //!
-//! The container runtime splits a long line into fragments. All but the last have the flag `P` (partial).
+//! The CRI format is `TIME stdout|stderr FLAGS CONTENT`. The runtime splits a long line into fragments, and
+//! all but the last have the flag `P` (partial). Docker writes JSON, and only the last fragment ends with a
+//! line feed.
 
 use memchr::memchr;
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
-use skald_model::{Timestamp, rfc3339};
+use skald_model::rfc3339;
 
-use super::entry::{BufferedEntry, Entry, NameId, NameInterner, Value};
+use super::buffer::{BufferView, Release};
+use super::entry::{BufferedEntry, Entry, NameId, NameInterner, Value, ValueRef};
+use super::fragments::Joiner;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 use super::timestamp::LastTimestamps;
 
-/// A partial line is flushed this long after its last fragment. A container that is killed mid-line never
-/// writes the final fragment.
-const PARTIAL_LINE_TIMEOUT_NANOS: i64 = 60_000_000_000;
-
-/// Joined lines are truncated to this size, even if no limit is configured.
-const MAX_JOINED_BYTES: usize = 16 << 20;
+/// The size at which Docker splits lines.
+const DOCKER_FRAGMENT_BYTES: usize = 16 << 10;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -36,68 +36,33 @@ pub(super) struct CriStage {
     /// The last timestamp of each label set. A line without a valid timestamp is *fudged*, as Promtail calls
     /// it: it gets that timestamp plus 1 ns.
     last_timestamps: LastTimestamps,
-    /// Buffered partial lines, by label set.
-    partial_lines: FxHashMap<Box<[u8]>, PartialLine>,
-    max_partial_lines: usize,
-    /// The configured length at which joined lines are truncated.
-    max_bytes: Option<usize>,
-    label_key: Vec<u8>,
+    joiner: Joiner,
 }
 
-/// The fragments of a line received so far.
-struct PartialLine {
-    entry: BufferedEntry,
-    /// When to flush the line if its final fragment has not arrived.
-    deadline: Timestamp,
+/// The last step of the `docker` stage: joins partial lines, which Promtail does not do.
+pub(super) struct DockerJoinStage {
+    /// The key of the `log` field in the extracted map.
+    output: NameId,
+    joiner: Joiner,
 }
 
 impl CriStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
         let config: CriConfig = parse_config(value)?;
-        let max_partial_lines =
-            config.max_partial_lines.map_or(Ok(100), |text| text.parse("max_partial_lines"))?;
+        let mut joiner = Joiner::new();
+        if let Some(text) = config.max_partial_lines {
+            joiner.max_lines =
+                Some(text.parse("max_partial_lines")?).filter(|max| *max > 0).unwrap_or(usize::MAX);
+        }
         let size: usize = config.max_partial_line_size.parse("max_partial_line_size")?;
-        let truncate = config.max_partial_line_size_truncate.is_true() && size > 0;
+        joiner.truncate_at = (config.max_partial_line_size_truncate.is_true() && size > 0).then_some(size);
         let extracted = ["time", "stream", "flags", "content"].iter().enumerate();
         Ok(Self {
             stream: names.intern("stream"),
             extracted: extracted.map(|(index, name)| (names.intern(name), index)).collect(),
             last_timestamps: LastTimestamps::default(),
-            partial_lines: FxHashMap::default(),
-            max_partial_lines,
-            max_bytes: truncate.then_some(size),
-            label_key: vec![],
+            joiner,
         })
-    }
-
-    /// Appends a fragment to the buffered partial line. Returns `true` if the line is complete.
-    fn join(&mut self, entry: &mut Entry<'_>, is_partial: bool, ctx: &mut Context<'_>) -> bool {
-        entry.write_label_key(&mut self.label_key);
-        let max_bytes = self.max_bytes.unwrap_or(usize::MAX).min(MAX_JOINED_BYTES);
-        let deadline = ctx.now.saturating_add(PARTIAL_LINE_TIMEOUT_NANOS);
-        if !is_partial {
-            let Some(mut buffered) = self.partial_lines.remove(&self.label_key[..]) else { return true };
-            buffered.entry.line.extend_from_slice(entry.line());
-            buffered.entry.line.truncate(max_bytes);
-            let line = entry.alloc(&buffered.entry.line);
-            entry.set_line(line);
-            return true;
-        }
-        match self.partial_lines.get_mut(self.label_key.as_slice()) {
-            Some(buffered) => {
-                buffered.entry.line.extend_from_slice(entry.line());
-                buffered.entry.line.truncate(max_bytes);
-                buffered.deadline = deadline;
-            }
-            None => {
-                if self.partial_lines.len() >= self.max_partial_lines {
-                    ctx.flushed.extend(self.partial_lines.drain().map(|(_, buffered)| buffered.entry));
-                }
-                let partial = PartialLine { entry: entry.to_buffered(), deadline };
-                self.partial_lines.insert(self.label_key.as_slice().into(), partial);
-            }
-        }
-        false
     }
 }
 
@@ -119,7 +84,7 @@ impl Stage for CriStage {
         let line = entry.line_span();
         let bytes = entry.line();
         let Some([time, stream, flags]) = field_ends(bytes) else {
-            self.last_timestamps.fudge(entry);
+            self.last_timestamps.fudge(entry, None);
             return Flow::Next;
         };
         let is_partial = &bytes[stream + 1..flags] == b"P";
@@ -131,31 +96,48 @@ impl Stage for CriStage {
         entry.set_label(self.stream, Some(line.slice(time + 1, stream)));
         match timestamp {
             Some(timestamp) => self.last_timestamps.set(entry, timestamp),
-            None => self.last_timestamps.fudge(entry),
+            None => self.last_timestamps.fudge(entry, None),
         }
         entry.set_line(line.slice(flags + 1, ranges[3].1));
-        if !is_partial && self.partial_lines.is_empty() {
-            return Flow::Next;
-        }
-        if self.join(entry, is_partial, ctx) { Flow::Next } else { Flow::Stop }
+        self.joiner.join(entry, is_partial, ctx)
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
         self.extracted.retain(|(name, _)| needed.contains(name));
     }
 
-    fn for_each_buffered(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
-        self.partial_lines.values().for_each(|partial| visit(&partial.entry));
+    fn buffer(&self) -> Option<&dyn BufferView> {
+        Some(self.joiner.buffer())
     }
 
-    fn flush(&mut self, now: Option<Timestamp>) -> Vec<BufferedEntry> {
-        // Do not flush on shutdown: a restart rereads the fragments from the file, with the rest of the line.
-        let Some(now) = now else { return vec![] };
-        let expired = self.partial_lines.extract_if(|_, partial| partial.deadline <= now);
-        expired.map(|(_, partial)| partial.entry).collect()
+    fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.joiner.release(release)
+    }
+}
+
+impl DockerJoinStage {
+    pub(super) fn new(names: &NameInterner) -> Self {
+        Self { output: names.intern("output"), joiner: Joiner::new() }
+    }
+}
+
+impl Stage for DockerJoinStage {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
+        let Some(ValueRef::Text(log)) = entry.value(self.output) else { return Flow::Next };
+        // A shorter line without a line feed is the last output of a container.
+        let is_partial = log.len() >= DOCKER_FRAGMENT_BYTES && !log.ends_with(b"\n");
+        if is_partial {
+            // Do not buffer a second copy of the text.
+            entry.set_value(self.output, None);
+        }
+        self.joiner.join(entry, is_partial, ctx)
     }
 
-    fn next_flush_deadline(&self) -> Option<Timestamp> {
-        self.partial_lines.values().map(|partial| partial.deadline).min()
+    fn buffer(&self) -> Option<&dyn BufferView> {
+        Some(self.joiner.buffer())
+    }
+
+    fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.joiner.release(release)
     }
 }

@@ -11,6 +11,9 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use skald_model::Timestamp;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::extent::Extent;
 
 /// An interned label name or extracted map key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -54,6 +57,8 @@ impl NameInterner {
 pub(crate) struct LabelSet {
     /// Identifies the label set within its job.
     id: u32,
+    /// A hash of the labels, which is the same after a restart.
+    hash: u64,
     pairs: Vec<(NameId, Box<[u8]>)>,
 }
 
@@ -63,9 +68,13 @@ impl LabelSet {
         names: &NameInterner,
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Self {
-        let pairs =
-            pairs.into_iter().map(|(name, value)| (names.intern(name), value.as_bytes().into())).collect();
-        Self { id, pairs }
+        let mut hash = 0;
+        let intern = |(name, value): (&str, &str)| {
+            hash ^= xxh3_64_with_seed(value.as_bytes(), xxh3_64(name.as_bytes()));
+            (names.intern(name), value.as_bytes().into())
+        };
+        let pairs = pairs.into_iter().map(intern).collect();
+        Self { id, hash, pairs }
     }
 
     fn get(&self, name: NameId) -> Option<&[u8]> {
@@ -73,14 +82,46 @@ impl LabelSet {
     }
 }
 
-/// The source location of a line. A file's position must not pass the line until it is sent or dropped.
+/// The timestamp of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EntryTime {
+    pub(crate) base: Timestamp,
+    /// Nanoseconds after `base`. A line without a timestamp is one step after the previous line.
+    pub(crate) step: u32,
+    pub(crate) source: TimeSource,
+    /// How long after `base` a timeout released the entry to the next stage, in nanoseconds.
+    pub(super) delay: i64,
+}
+
+/// Where a timestamp comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Origin {
-    /// The ID under which the file or other source is registered with the job's feed, or 0 if its position is
-    /// not tracked.
-    pub(crate) file: u32,
-    /// The position at which the line starts.
-    pub(crate) start: u64,
+pub(crate) enum TimeSource {
+    /// The time of reading.
+    Generated,
+    /// The log itself.
+    #[default]
+    Logged,
+    /// The receiver spool, which has already given equal lines distinct timestamps.
+    Distinct,
+    /// A sender that may send the entry again, and relies on deduplication.
+    Upstream,
+}
+
+impl EntryTime {
+    pub(crate) fn new(base: Timestamp, source: TimeSource) -> Self {
+        Self { base, step: 0, source, delay: 0 }
+    }
+
+    pub(crate) fn timestamp(self) -> Timestamp {
+        self.base.saturating_add(i64::from(self.step))
+    }
+
+    /// Returns `true` if the log shows that `later` arrived more than `nanos` after this time.
+    pub(super) fn is_older_by(self, nanos: i64, later: Self) -> bool {
+        self.source != TimeSource::Generated
+            && later.source != TimeSource::Generated
+            && later.base.saturating_sub(self.base).saturating_add(later.delay - self.delay) > nanos
+    }
 }
 
 /// A byte range in the source buffer or in the arena.
@@ -107,9 +148,8 @@ pub(crate) enum Value {
     Null,
     Bool(bool),
     Number(f64),
+    /// A string, or a JSON object or array in compact form.
     Text(Span),
-    /// A JSON object or array in compact form.
-    Json(Span),
 }
 
 /// A [`Value`] with its span resolved to bytes.
@@ -119,7 +159,6 @@ pub(crate) enum ValueRef<'e> {
     Bool(bool),
     Number(f64),
     Text(&'e [u8]),
-    Json(&'e [u8]),
 }
 
 /// A map slot that is valid only while `generation` equals that of the current line.
@@ -128,6 +167,9 @@ struct Slot<T> {
     generation: u64,
     value: Option<T>,
 }
+
+/// Maximum capacity that the arena retains after a long line.
+const MAX_RETAINED_ARENA_BYTES: usize = 512 << 10;
 
 /// Buffers that are reused from line to line to avoid allocation.
 #[derive(Debug, Default)]
@@ -156,21 +198,26 @@ pub(crate) struct Entry<'s> {
     base: Arc<LabelSet>,
     line: Span,
     buffers: Buffers,
-    pub(crate) timestamp: Timestamp,
-    /// Whether `timestamp` is the time of reading instead of a timestamp taken from the log.
-    pub(crate) has_generated_timestamp: bool,
-    pub(crate) origin: Origin,
+    pub(crate) time: EntryTime,
+    pub(crate) extent: Extent,
+    /// Whether a `progress` stage has processed the line, so that its offset in the extent is used up.
+    pub(super) is_segment: bool,
+    /// Whether a carriage return and more text follow the entry in its line.
+    pub(super) is_overwritten: bool,
 }
 
 impl<'s> Entry<'s> {
     /// Creates an entry for the lines in `source`. Call [`Entry::start_line`] for each line.
     pub(crate) fn new(source: &'s [u8], target: Arc<LabelSet>, buffers: Buffers) -> Self {
-        let (line, base, origin) = (Span::default(), target.clone(), Origin::default());
-        Self { source, target, base, line, buffers, timestamp: 0, has_generated_timestamp: true, origin }
+        let (line, base, extent) = (Span::default(), target.clone(), Extent::default());
+        let time = EntryTime::new(0, TimeSource::Generated);
+        Self { source, target, base, line, buffers, time, extent, is_segment: false, is_overwritten: false }
     }
 
     /// Returns the buffers for reuse.
-    pub(crate) fn into_buffers(self) -> Buffers {
+    pub(crate) fn into_buffers(mut self) -> Buffers {
+        self.buffers.arena.clear();
+        self.buffers.arena.shrink_to(MAX_RETAINED_ARENA_BYTES);
         self.buffers
     }
 
@@ -180,15 +227,20 @@ impl<'s> Entry<'s> {
     }
 
     /// Resets the entry to the line at `source[from..to]`.
-    pub(crate) fn start_line(&mut self, from: usize, to: usize, timestamp: Timestamp, origin: Origin) {
+    pub(crate) fn start_line(&mut self, from: usize, to: usize, time: EntryTime, extent: Extent) {
         self.clear();
         if !Arc::ptr_eq(&self.base, &self.target) {
             self.base = self.target.clone();
         }
         self.line = Span { start: from as u32, len: (to - from) as u32 };
-        self.timestamp = timestamp;
-        self.has_generated_timestamp = true;
-        self.origin = origin;
+        (self.time, self.extent, self.is_segment, self.is_overwritten) = (time, extent, false, false);
+    }
+
+    /// Sets a timestamp that was taken from the log.
+    pub(super) fn set_logged_time(&mut self, base: Timestamp, step: u32) {
+        let source =
+            if self.time.source == TimeSource::Upstream { TimeSource::Upstream } else { TimeSource::Logged };
+        self.time = EntryTime { base, step, source, delay: 0 };
     }
 
     fn clear(&mut self) {
@@ -246,7 +298,6 @@ impl<'s> Entry<'s> {
             Value::Bool(b) => ValueRef::Bool(b),
             Value::Number(n) => ValueRef::Number(n),
             Value::Text(span) => ValueRef::Text(self.bytes(span)),
-            Value::Json(span) => ValueRef::Json(self.bytes(span)),
         }
     }
 
@@ -261,7 +312,7 @@ impl<'s> Entry<'s> {
         };
         match value {
             Value::Null => None,
-            Value::Text(span) | Value::Json(span) => Some(span),
+            Value::Text(span) => Some(span),
             Value::Bool(b) => Some(self.alloc(if b { b"true" } else { b"false" })),
             Value::Number(number) => Some(self.alloc(format_number(number).as_bytes())),
         }
@@ -328,6 +379,36 @@ impl<'s> Entry<'s> {
         }
     }
 
+    /// Returns a hash of the target's labels, which is the same after a restart.
+    pub(crate) fn target_hash(&self) -> u64 {
+        self.base.hash
+    }
+
+    /// Returns a hash of the labels and of one metadata value, which is the same after a restart.
+    pub(super) fn stream_hash(&self, seed: u64, metadata: NameId) -> u64 {
+        let changes = self.buffers.changed_labels.iter().map(|name| self.label(*name));
+        let values = changes.chain([self.metadata_value(metadata)]);
+        values.fold(seed ^ self.base.hash, |hash, value| xxh3_64_with_seed(value.unwrap_or_default(), hash))
+    }
+
+    /// Copies the current labels into the extracted map, as Promtail does at the start of a nested pipeline.
+    pub(super) fn extract_labels(&mut self) {
+        for index in 0..self.buffers.extracted.len() {
+            let name = self.buffers.extracted[index];
+            if self.base.get(name).is_some() && self.label(name).is_some() {
+                let base = self.base.clone();
+                let value = base.get(name).map(|value| Value::Text(self.alloc(value)));
+                self.set_value(name, value);
+            }
+        }
+        for index in 0..self.buffers.changed_labels.len() {
+            let name = self.buffers.changed_labels[index];
+            if let Some(span) = self.buffers.labels[name.0 as usize].value {
+                self.set_value(name, Some(Value::Text(span)));
+            }
+        }
+    }
+
     /// Returns the values that stages have set in the extracted map.
     pub(crate) fn extracted(&self) -> impl Iterator<Item = (NameId, ValueRef<'_>)> {
         self.buffers.extracted.iter().filter_map(|name| Some((*name, self.value(*name)?)))
@@ -343,6 +424,11 @@ impl<'s> Entry<'s> {
         self.buffers.metadata.iter().map(|(name, value)| (*name, self.bytes(*value)))
     }
 
+    /// Returns the first structured metadata value with the given name.
+    pub(super) fn metadata_value(&self, name: NameId) -> Option<&[u8]> {
+        self.metadata().find(|(other, _)| *other == name).map(|(_, value)| value)
+    }
+
     // --- Buffering
 
     /// Returns an owned copy that a stage can buffer across lines.
@@ -350,11 +436,18 @@ impl<'s> Entry<'s> {
         let to_vec = |span: Span| self.bytes(span).to_vec();
         let labels = self.buffers.changed_labels.iter();
         let values = self.buffers.extracted.iter();
+        let texts =
+            self.extracted().map(|(_, value)| if let ValueRef::Text(text) = value { text } else { &[] });
+        let texts = texts
+            .chain(labels.clone().filter_map(|name| self.label(*name)))
+            .chain(self.metadata().map(|(_, value)| value));
         BufferedEntry {
+            field_bytes: texts.map(|text| 64 + text.len()).sum(),
             line: self.line().to_vec(),
-            timestamp: self.timestamp,
-            has_generated_timestamp: self.has_generated_timestamp,
-            origin: self.origin,
+            time: self.time,
+            extent: self.extent.clone(),
+            is_segment: self.is_segment,
+            is_overwritten: self.is_overwritten,
             base: self.base.clone(),
             labels: labels.map(|name| (*name, self.label(*name).map(<[u8]>::to_vec))).collect(),
             values: values.map(|name| (*name, self.value(*name).map(OwnedValue::from_ref))).collect(),
@@ -367,9 +460,9 @@ impl<'s> Entry<'s> {
         self.clear();
         self.base = buffered.base.clone();
         self.line = self.alloc(&buffered.line);
-        self.timestamp = buffered.timestamp;
-        self.has_generated_timestamp = buffered.has_generated_timestamp;
-        self.origin = buffered.origin;
+        (self.time, self.extent, self.is_segment) =
+            (buffered.time, buffered.extent.clone(), buffered.is_segment);
+        self.is_overwritten = buffered.is_overwritten;
         for (name, value) in &buffered.labels {
             let value = value.as_ref().map(|value| self.alloc(value));
             self.set_label(*name, value);
@@ -378,7 +471,6 @@ impl<'s> Entry<'s> {
             let value = value.as_ref().map(|value| match value {
                 OwnedValue::Scalar(value) => *value,
                 OwnedValue::Text(text) => Value::Text(self.alloc(text)),
-                OwnedValue::Json(text) => Value::Json(self.alloc(text)),
             });
             self.set_value(*name, value);
         }
@@ -393,20 +485,22 @@ impl<'s> Entry<'s> {
 #[derive(Clone, Debug)]
 pub(crate) struct BufferedEntry {
     pub(crate) line: Vec<u8>,
-    pub(crate) timestamp: Timestamp,
-    has_generated_timestamp: bool,
-    pub(crate) origin: Origin,
+    pub(crate) time: EntryTime,
+    pub(crate) extent: Extent,
+    is_segment: bool,
+    pub(super) is_overwritten: bool,
     base: Arc<LabelSet>,
     labels: Vec<(NameId, Option<Vec<u8>>)>,
     values: Vec<(NameId, Option<OwnedValue>)>,
     metadata: Vec<(NameId, Vec<u8>)>,
+    /// The approximate size of `labels`, `values` and `metadata`.
+    field_bytes: usize,
 }
 
 impl BufferedEntry {
-    /// Discards the structured metadata.
-    pub(crate) fn without_metadata(mut self) -> Self {
-        self.metadata.clear();
-        self
+    /// Returns the approximate memory use in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.line.capacity() + size_of_val(self.extent.ranges()) + self.field_bytes
     }
 }
 
@@ -414,7 +508,6 @@ impl BufferedEntry {
 enum OwnedValue {
     Scalar(Value),
     Text(Vec<u8>),
-    Json(Vec<u8>),
 }
 
 impl OwnedValue {
@@ -424,7 +517,6 @@ impl OwnedValue {
             ValueRef::Bool(b) => Self::Scalar(Value::Bool(b)),
             ValueRef::Number(n) => Self::Scalar(Value::Number(n)),
             ValueRef::Text(text) => Self::Text(text.to_vec()),
-            ValueRef::Json(text) => Self::Json(text.to_vec()),
         }
     }
 }
@@ -449,7 +541,7 @@ fn set_slot<T: Copy>(
 
 /// Formats a number as the shortest decimal that round-trips, without an exponent.
 pub(crate) fn format_number(number: f64) -> String {
-    if number == 0.0 { "0".into() } else { number.to_string() }
+    number.to_string()
 }
 
 #[cfg(test)]
@@ -460,7 +552,7 @@ mod tests {
     fn sample_entry(names: &NameInterner) -> Entry<'static> {
         let base = LabelSet::new(1, names, [("job", "app"), ("zone", "z")]);
         let mut entry = Entry::new(b"one two", Arc::new(base), Buffers::default());
-        entry.start_line(0, 3, 5, Origin { file: 1, start: 0 });
+        entry.start_line(0, 3, EntryTime::new(5, TimeSource::Logged), Extent::default());
         entry
     }
 
@@ -485,7 +577,7 @@ mod tests {
         assert_eq!(entry.bytes(text), b"1000000000000000000000");
         assert_eq!(entry.value(zone), Some(ValueRef::Text(b"z")));
 
-        entry.start_line(4, 7, 6, Origin::default());
+        entry.start_line(4, 7, EntryTime::new(6, TimeSource::Logged), Extent::default());
         assert_eq!(entry.line(), b"two");
         assert_eq!(sorted_labels(&names, &entry), ["job=app", "zone=z"]);
         assert_eq!(entry.value(job), Some(ValueRef::Text(b"app")));
@@ -499,17 +591,17 @@ mod tests {
         let line = entry.line_span();
         entry.set_label(zone, None);
         entry.set_label(word, Some(line));
-        entry.set_value(word, Some(Value::Json(line)));
+        entry.set_value(word, Some(Value::Text(line)));
         entry.add_metadata(word, line);
         let mut key = vec![];
         entry.write_label_key(&mut key);
         let buffered = entry.to_buffered();
-        entry.start_line(4, 7, 6, Origin::default());
+        entry.start_line(4, 7, EntryTime::new(6, TimeSource::Logged), Extent::default());
         entry.restore(&buffered);
         let mut restored = vec![];
         entry.write_label_key(&mut restored);
-        assert_eq!((key, entry.line(), entry.timestamp), (restored, &b"one"[..], 5));
-        assert_eq!(entry.value(word), Some(ValueRef::Json(b"one")));
+        assert_eq!((key, entry.line(), entry.time.base), (restored, &b"one"[..], 5));
+        assert_eq!(entry.value(word), Some(ValueRef::Text(b"one")));
         assert_eq!(entry.metadata().next(), Some((word, &b"one"[..])));
     }
 }

@@ -90,28 +90,27 @@ impl DropStage {
         if self.longer_than.is_some_and(|bytes| entry.line().len() <= bytes) {
             return false;
         }
-        if self.older_than.is_some_and(|age| entry.timestamp >= now.saturating_sub(age)) {
+        if self.older_than.is_some_and(|age| entry.time.timestamp() >= now.saturating_sub(age)) {
             return false;
         }
         if self.sources.is_empty() {
             return self.regex.as_ref().is_none_or(|regex| regex.is_match(entry.line()));
         }
+        if self.regex.is_none() && self.value.is_none() {
+            return self.sources.iter().all(|source| entry.value(*source).is_some());
+        }
         self.joined.clear();
-        let mut has_source = false;
+        let mut separator = "";
         for source in &self.sources {
-            if entry.value(*source).is_none() {
-                continue;
-            }
-            if has_source {
-                self.joined.extend_from_slice(self.separator.as_bytes());
-            }
-            has_source = true;
-            if let Some(text) = entry.value_span(*source) {
+            if entry.value(*source).is_some() {
+                // A null has no text to compare.
+                let Some(text) = entry.value_span(*source) else { return false };
+                self.joined.extend_from_slice(separator.as_bytes());
                 self.joined.extend_from_slice(entry.bytes(text));
+                separator = &self.separator;
             }
         }
-        has_source
-            && self.regex.as_ref().is_none_or(|regex| regex.is_match(&self.joined))
+        self.regex.as_ref().is_none_or(|regex| regex.is_match(&self.joined))
             && self.value.as_ref().is_none_or(|value| value.as_bytes() == self.joined)
     }
 }
@@ -345,7 +344,10 @@ impl MatchStage {
 impl Stage for MatchStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         match (self.matches(entry), &self.drop_reason_label) {
-            (true, None) => Flow::Next,
+            (true, None) => {
+                entry.extract_labels();
+                Flow::Next
+            }
             (false, _) => Flow::Skip(self.nested_stages),
             (true, Some(reason)) => {
                 ctx.metrics.record_dropped(reason);

@@ -5,8 +5,8 @@ use std::io::IsTerminal as _;
 
 use rustc_hash::FxHashSet;
 use skald_gotext::{Time, layout};
-use skald_model::Timestamp;
 
+use super::buffer::{BufferView, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner, ValueRef};
 use super::stage::{Context, Flow, Stage};
 
@@ -36,23 +36,23 @@ impl Stage for InspectedStage {
         self.stage.prune_outputs(needed);
     }
 
-    fn flush(&mut self, now: Option<Timestamp>) -> Vec<BufferedEntry> {
-        self.stage.flush(now)
+    fn buffer(&self) -> Option<&dyn BufferView> {
+        self.stage.buffer()
     }
 
-    fn next_flush_deadline(&self) -> Option<Timestamp> {
-        self.stage.next_flush_deadline()
+    fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.stage.release(release)
     }
 
-    fn for_each_buffered(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
-        self.stage.for_each_buffered(visit);
+    fn restore_started_streams(&mut self, hashes: &[u64]) {
+        self.stage.restore_started_streams(hashes);
     }
 }
 
 /// Returns the line, timestamp, labels, extracted values and structured metadata, keyed by display name.
 fn snapshot(entry: &Entry<'_>, names: &NameInterner) -> BTreeMap<String, String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let time = Time::from_nanos(i128::from(entry.timestamp));
+    let time = Time::from_nanos(i128::from(entry.time.timestamp()));
     let mut fields = BTreeMap::from([
         ("line".to_owned(), text(entry.line())),
         ("time".to_owned(), layout::format(&time, "2006-01-02T15:04:05.999999999Z07:00")),
@@ -64,7 +64,7 @@ fn snapshot(entry: &Entry<'_>, names: &NameInterner) -> BTreeMap<String, String>
             ValueRef::Null => "null".to_owned(),
             ValueRef::Bool(b) => b.to_string(),
             ValueRef::Number(n) => n.to_string(),
-            ValueRef::Text(bytes) | ValueRef::Json(bytes) => text(bytes),
+            ValueRef::Text(bytes) => text(bytes),
         };
         fields.insert(format!("value {}", names.resolve(name)), value);
     }

@@ -4,6 +4,7 @@
 //! expressions are evaluated on a parsed tree. The results go into the entry's *extracted map*, from which
 //! later stages read their inputs.
 
+use std::borrow::Cow;
 use std::{fmt, io};
 
 use rustc_hash::FxHashSet;
@@ -46,7 +47,6 @@ enum ExtractedValue {
     Bool(bool),
     Number(f64),
     Text(String),
-    Json(String),
 }
 
 impl JsonStage {
@@ -99,14 +99,17 @@ impl Stage for JsonStage {
         let text = match self.source {
             None => entry.line(),
             Some(source) => match entry.value(source) {
-                Some(ValueRef::Text(text) | ValueRef::Json(text)) => text,
+                Some(ValueRef::Text(text)) => text,
                 // A missing or non-string source does not count as malformed.
                 Some(ValueRef::Null | ValueRef::Bool(_) | ValueRef::Number(_)) | None => return Flow::Next,
             },
         };
-        // If invalid UTF-8 may be the cause of a failure, retry with replacement characters.
-        let is_json = self.extract(text)
-            || str::from_utf8(text).is_err() && self.extract(String::from_utf8_lossy(text).as_bytes());
+        // Go replaces invalid UTF-8 and unpaired surrogates, which `serde_json` rejects.
+        let is_json = self.extract(text) || {
+            let lossy = String::from_utf8_lossy(text);
+            let repaired = repair_surrogates(&lossy);
+            repaired.as_bytes() != text && self.extract(repaired.as_bytes())
+        };
         if !is_json {
             return if self.drop_malformed { Flow::Stop } else { Flow::Next };
         }
@@ -116,7 +119,6 @@ impl Stage for JsonStage {
                 ExtractedValue::Bool(b) => Value::Bool(b),
                 ExtractedValue::Number(n) => Value::Number(n),
                 ExtractedValue::Text(text) => Value::Text(entry.alloc(text.as_bytes())),
-                ExtractedValue::Json(text) => Value::Json(entry.alloc(text.as_bytes())),
             };
             entry.set_value(name, Some(value));
         }
@@ -310,7 +312,7 @@ impl ExtractedValue {
             Json::Bool(b) => Self::Bool(b),
             Json::Number(n) => Self::Number(n.as_f64().unwrap_or_default()),
             Json::String(text) => Self::Text(text),
-            Json::Array(_) | Json::Object(_) => Self::Json(to_go_json(&value)),
+            Json::Array(_) | Json::Object(_) => Self::Text(to_go_json(&value)),
         }
     }
 }
@@ -337,7 +339,37 @@ impl serde_json::ser::Formatter for GoFormatter {
         }
         w.write_all(rest.as_bytes())
     }
-    fn write_f64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: f64) -> io::Result<()> {
-        write!(w, "{number}")
+    // Go holds every number as a float.
+    fn write_i64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: i64) -> io::Result<()> {
+        self.write_f64(w, number as f64)
     }
+    fn write_u64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: u64) -> io::Result<()> {
+        self.write_f64(w, number as f64)
+    }
+    fn write_f64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: f64) -> io::Result<()> {
+        if number == 0.0 || (1e-6..1e21).contains(&number.abs()) {
+            write!(w, "{number}")
+        } else {
+            w.write_all(skald_gotext::units::format_float_short(number).as_bytes())
+        }
+    }
+}
+
+/// Replaces each `\u` escape of an unpaired UTF-16 surrogate with that of U+FFFD.
+pub(super) fn repair_surrogates(json: &str) -> Cow<'_, str> {
+    let unit =
+        |offset: usize| u16::from_str_radix(json.get(offset..offset + 6)?.strip_prefix("\\u")?, 16).ok();
+    let (mut repaired, mut next) = (Cow::Borrowed(json), 0);
+    for offset in memchr::memchr_iter(b'\\', json.as_bytes()) {
+        if offset < next {
+            continue;
+        }
+        next = offset + 2;
+        match unit(offset) {
+            Some(0xd800..0xdc00) if matches!(unit(offset + 6), Some(0xdc00..0xe000)) => next = offset + 12,
+            Some(0xd800..0xe000) => repaired.to_mut().replace_range(offset..offset + 6, "\\ufffd"),
+            _ => {}
+        }
+    }
+    repaired
 }

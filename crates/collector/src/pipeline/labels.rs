@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
+use skald_logql::pipeline::ANSI_ESCAPE_PATTERN;
 use skald_model::label_text::is_label_name;
+use skald_model::regex::{Mode, Regex};
 
-use super::entry::{Entry, NameId, NameInterner, Span, ValueRef, format_number};
+use super::entry::{Entry, EntryTime, NameId, NameInterner, Span, TimeSource, ValueRef, format_number};
 use super::json;
 use super::stage::{Context, Flow, Stage, parse_config};
 
@@ -40,6 +42,11 @@ fn visit_sources(sources: &[(NameId, NameId)], visit: &mut dyn FnMut(NameId)) ->
     true
 }
 
+/// Returns an extracted value, unless it is not UTF-8 and therefore not a valid label value.
+fn text_value(entry: &mut Entry<'_>, name: NameId) -> Option<Span> {
+    entry.value_span(name).filter(|value| str::from_utf8(entry.bytes(*value)).is_ok())
+}
+
 /// The `labels` stage: sets labels from the extracted map.
 pub(super) struct LabelsStage(Sources);
 
@@ -52,7 +59,7 @@ impl LabelsStage {
 impl Stage for LabelsStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         for (label, source) in &self.0 {
-            if let Some(value) = entry.value_span(*source) {
+            if let Some(value) = text_value(entry, *source) {
                 entry.set_label(*label, Some(value));
             }
         }
@@ -291,24 +298,18 @@ impl Stage for PackStage {
             |entry: &Entry<'_>, span: Span| json::to_go_json(&String::from_utf8_lossy(entry.bytes(span)));
         let mut out = "{".to_owned();
         for (key, name) in &self.names {
-            let label = entry.label(*name).map(<[u8]>::to_vec);
-            let value = match &label {
-                Some(label) => Some(entry.alloc(label)),
-                None => entry.value_span(*name),
-            };
-            if let Some(value) = value {
+            if let Some(value) = entry.value_span(*name) {
                 out.push_str(&format!("{}:{},", json::to_go_json(key), to_json(entry, value)));
-            }
-            if label.is_some() {
-                entry.set_label(*name, None);
+                if entry.label(*name).is_some() {
+                    entry.set_label(*name, None);
+                }
             }
         }
         out.push_str(&format!("\"_entry\":{}}}", to_json(entry, entry.line_span())));
         let line = entry.alloc(out.as_bytes());
         entry.set_line(line);
         if self.ingest_timestamp {
-            entry.timestamp = ctx.now;
-            entry.has_generated_timestamp = true;
+            entry.time = EntryTime::new(ctx.now, TimeSource::Generated);
         }
         Flow::Next
     }
@@ -320,32 +321,24 @@ impl Stage for PackStage {
 }
 
 /// The `decolorize` stage: strips ANSI escape sequences from the line.
-pub(super) struct DecolorizeStage;
+pub(super) struct DecolorizeStage(Regex);
+
+impl DecolorizeStage {
+    pub(super) fn new() -> Result<Self, String> {
+        Regex::new(ANSI_ESCAPE_PATTERN, Mode::Search).map(Self)
+    }
+}
 
 impl Stage for DecolorizeStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         let line = entry.line();
-        if memchr::memchr(0x1b, line).is_none() {
-            return Flow::Next;
+        // A sequence starts with ESC or with U+009B.
+        if memchr::memchr2(0x1b, 0x9b, line).is_some() {
+            let texts: Vec<_> = self.0.engine().split(line).map(|span| &line[span.range()]).collect();
+            let text = texts.concat();
+            let line = entry.alloc(&text);
+            entry.set_line(line);
         }
-        let mut out = Vec::with_capacity(line.len());
-        let mut offset = 0;
-        while offset < line.len() {
-            // A sequence is `ESC [`, parameters of digits and `;`, and a final letter.
-            let end = line[offset..].strip_prefix(b"\x1b[").and_then(|rest| {
-                let parameters = rest.iter().take_while(|b| b.is_ascii_digit() || **b == b';').count();
-                rest.get(parameters).filter(|b| b.is_ascii_alphabetic()).map(|_| offset + parameters + 3)
-            });
-            match end {
-                Some(end) => offset = end,
-                None => {
-                    out.push(line[offset]);
-                    offset += 1;
-                }
-            }
-        }
-        let line = entry.alloc(&out);
-        entry.set_line(line);
         Flow::Next
     }
 }

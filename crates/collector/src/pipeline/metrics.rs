@@ -134,7 +134,7 @@ fn to_number(value: ValueRef<'_>) -> Option<f64> {
             let seconds = || units::parse_go_duration(text).ok().map(|nanos| nanos as f64 / 1e9);
             text.parse().ok().or_else(seconds)
         }
-        ValueRef::Null | ValueRef::Json(_) => None,
+        ValueRef::Null => None,
     }
 }
 
@@ -147,7 +147,7 @@ impl MetricRule {
         let value = entry.value(self.source)?;
         if let Some(expected) = &self.value {
             let equal = match value {
-                ValueRef::Text(text) | ValueRef::Json(text) => text == expected.as_bytes(),
+                ValueRef::Text(text) => text == expected.as_bytes(),
                 ValueRef::Number(n) => format_number(n) == *expected,
                 ValueRef::Bool(b) => b.to_string() == *expected,
                 ValueRef::Null => false,

@@ -1,17 +1,25 @@
 //! The `multiline` stage, which merges consecutive lines, such as a stack trace, into one entry.
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
-use skald_gotext::units;
-use skald_model::Timestamp;
 use skald_model::regex::{Mode, Regex};
+use skald_model::time::SECOND;
 
-use super::entry::{BufferedEntry, Entry};
+use super::block::{Block, parse_max_wait};
+use super::buffer::{Buffer, BufferView, Release};
+use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
+use super::launcher::RANK;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
-/// A block is flushed when it reaches this size, and the next line starts a new block.
-const MAX_BLOCK_BYTES: usize = 16 << 20;
+/// Interval at which the first lines of idle streams are evicted.
+const EVICTION_INTERVAL: i64 = 600 * SECOND;
+
+/// All first lines are evicted when they exceed this size.
+const MAX_FIRST_LINES_BYTES: usize = 4 << 20;
+
+/// The set of started streams is cleared at this size. Active streams then add themselves again.
+const MAX_STARTED_STREAMS: usize = 100_000;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -21,102 +29,158 @@ struct MultilineConfig {
     max_wait_time: Option<WeakString>,
 }
 
-/// Merges lines into blocks. A line that matches the `firstline` regex starts a new block.
+/// Merges the lines of each stream and rank into blocks. A line that matches `firstline` starts a new block.
 pub(super) struct MultilineStage {
     first_line: Regex,
     max_lines: usize,
-    max_wait_nanos: i64,
-    /// The block (group of merged lines) of each label set, by the key from [`Entry::write_label_key`].
-    blocks: FxHashMap<Box<[u8]>, Block>,
-    label_key: Vec<u8>,
+    max_wait: i64,
+    rank: NameId,
+    /// The state of a block is its number of lines.
+    blocks: Buffer<Block<usize>>,
+    first_lines: FirstLines,
+    /// Hashes of the streams that have had a first line. The lines of other streams pass through.
+    started: FxHashSet<u64>,
+    /// Distinguishes the hashes of different `multiline` stages.
+    seed: u64,
+    key: Vec<u8>,
 }
 
-/// The current block of one label set.
-struct Block {
-    /// The last line that matched `firstline`. If a limit or a timeout flushes the block early, the lines
-    /// that follow form a new entry, which takes its timestamp and labels from this line too.
-    first: BufferedEntry,
-    /// The merged lines that have not been flushed yet.
-    pending: Option<BufferedEntry>,
-    line_count: usize,
-    last_line_at: Timestamp,
+/// The latest first line of each stream. If a limit or a timeout flushes a block early, the lines that follow
+/// form a new block, which takes its extracted values and structured metadata from here.
+#[derive(Default)]
+struct FirstLines {
+    by_key: FxHashMap<Box<[u8]>, FirstLine>,
+    bytes: usize,
+    next_eviction: i64,
+}
+
+struct FirstLine {
+    /// Without its text.
+    entry: BufferedEntry,
+    /// Whether it was used since the last eviction.
+    is_used: bool,
 }
 
 impl MultilineStage {
-    pub(super) fn new(value: Yaml) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
         let config: MultilineConfig = parse_config(value)?;
         if config.firstline.0.is_empty() {
             return Err("multiline stage: firstline is required".into());
         }
         let first_line = Regex::new(&config.firstline.0, Mode::Search)
             .map_err(|e| format!("multiline stage first line regex compilation error: {e}"))?;
-        // Promtail's defaults: 3 s and 128 lines.
-        let max_wait =
-            config.max_wait_time.map_or(Ok(3_000_000_000), |text| units::parse_go_duration(&text.0));
+        // Promtail's default.
         let max_lines: usize = config.max_lines.map_or(Ok(128), |text| text.parse("max_lines"))?;
         Ok(Self {
             first_line,
-            max_lines: max_lines.max(1),
-            max_wait_nanos: max_wait.map_err(|e| format!("multiline stage: invalid max_wait_time: {e}"))?,
-            blocks: FxHashMap::default(),
-            label_key: vec![],
+            max_lines,
+            max_wait: parse_max_wait(config.max_wait_time)?,
+            rank: names.intern(RANK),
+            blocks: Buffer::new(),
+            first_lines: FirstLines::default(),
+            started: FxHashSet::default(),
+            seed: xxhash_rust::xxh3::xxh3_64(config.firstline.0.as_bytes()),
+            key: vec![],
         })
+    }
+
+    /// Returns the first entry of a new block, or `None` if the stream has not had a first line yet.
+    fn start_block(
+        &mut self,
+        entry: &Entry<'_>,
+        is_first: bool,
+        ctx: &mut Context<'_>,
+    ) -> Option<BufferedEntry> {
+        self.first_lines.evict(ctx.clock);
+        let previous = self.first_lines.by_key.get_mut(self.key.as_slice());
+        if previous.as_ref().is_none_or(|previous| previous.entry.extent.file() != entry.extent.file()) {
+            if !is_first && self.started.is_empty() && previous.is_none() {
+                return None;
+            }
+            let hash = entry.stream_hash(self.seed, self.rank);
+            if !is_first && previous.is_none() && !self.started.contains(&hash) {
+                return None;
+            }
+            if self.started.len() >= MAX_STARTED_STREAMS {
+                self.started = FxHashSet::default();
+            }
+            self.started.insert(hash);
+            ctx.started_streams.push((entry.extent.file(), hash));
+        }
+        if let Some(first) = previous.filter(|_| !is_first) {
+            first.is_used = true;
+            // Promtail also takes the timestamp from the first line, which may be hours old.
+            let mut buffered = first.entry.clone();
+            (buffered.line, buffered.time, buffered.extent) =
+                (entry.line().to_vec(), entry.time, entry.extent.clone());
+            return Some(buffered);
+        }
+        let mut buffered = entry.to_buffered();
+        let line = std::mem::take(&mut buffered.line);
+        self.first_lines.insert(&self.key, buffered.clone());
+        buffered.line = line;
+        Some(buffered)
     }
 }
 
 impl Stage for MultilineStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
-        entry.write_label_key(&mut self.label_key);
+        entry.write_label_key(&mut self.key);
+        self.key.extend_from_slice(entry.metadata_value(self.rank).unwrap_or_default());
         let is_first = self.first_line.is_match(entry.line());
-        let block = match self.blocks.get_mut(self.label_key.as_slice()) {
-            None if !is_first => return Flow::Next,
-            None => {
-                let first = entry.to_buffered().without_metadata();
-                let block = Block { pending: None, first, line_count: 0, last_line_at: 0 };
-                self.blocks.entry(self.label_key.as_slice().into()).or_insert(block)
+        let mut open = self.blocks.take(&self.key);
+        if let Some((_, block)) = open.take_if(|(_, block)| is_first || block.has_expired_before(entry)) {
+            ctx.flushed.extend(block.into_entries());
+        }
+        let (key, block) = match open {
+            Some((key, mut block)) => {
+                block.append(entry, ctx.clock);
+                block.state += 1;
+                (key, block)
             }
-            Some(block) => {
-                if is_first {
-                    ctx.flushed.extend(block.pending.take());
-                    block.first = entry.to_buffered().without_metadata();
-                }
-                block
+            None => {
+                let Some(first) = self.start_block(entry, is_first, ctx) else { return Flow::Next };
+                (self.key.as_slice().into(), Block::new(first, 1, self.max_wait, ctx.clock))
             }
         };
-        match &mut block.pending {
-            Some(pending) => {
-                pending.line.push(b'\n');
-                pending.line.extend_from_slice(entry.line());
-                block.line_count += 1;
-            }
-            None => {
-                let mut pending = block.first.clone();
-                pending.line = entry.line().to_vec();
-                pending.origin = entry.origin;
-                block.pending = Some(pending);
-                block.line_count = 1;
-            }
-        }
-        block.last_line_at = ctx.now;
-        let bytes = block.pending.as_ref().map_or(0, |pending| pending.line.len());
-        if block.line_count >= self.max_lines || bytes >= MAX_BLOCK_BYTES {
-            ctx.flushed.extend(block.pending.take());
+        if block.state >= self.max_lines || block.is_full() {
+            ctx.flushed.extend(block.into_entries());
+        } else {
+            self.blocks.put(key, block);
         }
         Flow::Stop
     }
 
-    fn flush(&mut self, now: Option<Timestamp>) -> Vec<BufferedEntry> {
-        let is_due = |block: &Block| now.is_none_or(|now| now >= block.last_line_at + self.max_wait_nanos);
-        let blocks = self.blocks.values_mut().filter(|block| block.pending.is_some() && is_due(block));
-        blocks.filter_map(|block| block.pending.take()).collect()
+    fn buffer(&self) -> Option<&dyn BufferView> {
+        Some(&self.blocks)
     }
 
-    fn next_flush_deadline(&self) -> Option<Timestamp> {
-        let pending = self.blocks.values().filter(|block| block.pending.is_some());
-        pending.map(|block| block.last_line_at + self.max_wait_nanos).min()
+    fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.blocks.release_blocks(release)
     }
 
-    fn for_each_buffered(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
-        self.blocks.values().filter_map(|block| block.pending.as_ref()).for_each(visit);
+    fn restore_started_streams(&mut self, hashes: &[u64]) {
+        self.started.extend(hashes);
+    }
+}
+
+impl FirstLines {
+    fn insert(&mut self, key: &[u8], entry: BufferedEntry) {
+        self.bytes += entry.bytes();
+        let first = FirstLine { entry, is_used: true };
+        match self.by_key.get_mut(key) {
+            Some(stored) => self.bytes -= std::mem::replace(stored, first).entry.bytes(),
+            None => drop(self.by_key.insert(key.into(), first)),
+        }
+    }
+
+    fn evict(&mut self, clock: i64) {
+        if self.bytes > MAX_FIRST_LINES_BYTES {
+            (self.by_key, self.bytes) = (FxHashMap::default(), 0);
+        } else if clock >= self.next_eviction {
+            self.by_key.retain(|_, first| std::mem::take(&mut first.is_used));
+            self.bytes = self.by_key.values().map(|first| first.entry.bytes()).sum();
+            self.next_eviction = clock + EVICTION_INTERVAL;
+        }
     }
 }

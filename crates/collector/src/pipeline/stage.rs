@@ -9,7 +9,8 @@ use serde::{Deserialize, Deserializer};
 use serde_yaml_ng::Value as Yaml;
 use skald_model::Timestamp;
 
-use super::entry::{BufferedEntry, Entry, NameId};
+use super::buffer::{BufferView, Release};
+use super::entry::{BufferedEntry, Entry, EntryTime, NameId};
 use crate::metrics::LineMetrics;
 
 /// A pipeline stage, which transforms, buffers or drops entries.
@@ -26,18 +27,18 @@ pub(crate) trait Stage: Send {
     /// Stops extracting keys that are not in the given set, because no stage reads them.
     fn prune_outputs(&mut self, _needed: &FxHashSet<NameId>) {}
 
-    /// Removes and returns the buffered entries whose deadline has passed. `None` forces a final flush.
-    fn flush(&mut self, _now: Option<Timestamp>) -> Vec<BufferedEntry> {
-        vec![]
-    }
-
-    /// Returns the earliest deadline of any buffered entry.
-    fn next_flush_deadline(&self) -> Option<Timestamp> {
+    /// Returns the stage's buffer, if it is one that holds entries back.
+    fn buffer(&self) -> Option<&dyn BufferView> {
         None
     }
 
-    /// Calls the visitor with each buffered entry.
-    fn for_each_buffered(&self, _visit: &mut dyn FnMut(&BufferedEntry)) {}
+    /// Removes and returns some of the buffered entries that `release` selects. Call it until it returns none.
+    fn release(&mut self, _release: Release) -> Vec<BufferedEntry> {
+        vec![]
+    }
+
+    /// Restores the hashes that the stage added to [`Context::started_streams`] before a restart.
+    fn restore_started_streams(&mut self, _hashes: &[u64]) {}
 }
 
 /// Control flow after a stage has processed an entry.
@@ -55,11 +56,32 @@ pub(crate) enum Flow {
 pub(crate) struct Context<'c> {
     /// The current time.
     pub(crate) now: Timestamp,
+    /// The clock for the timeouts of buffered entries, in nanoseconds. It is monotonic, and stands still under
+    /// backpressure, when the rest of an entry may be waiting in its file.
+    pub(crate) clock: i64,
+    /// The timestamp of the file's last entry before a restart, until a line has a timestamp of its own.
+    pub(crate) restored_time: Option<EntryTime>,
+    /// The streams in which a `multiline` stage has seen a first line: a file ID and a hash of the stream.
+    pub(crate) started_streams: Vec<(u32, u64)>,
     pub(crate) metrics: &'c LineMetrics,
-    /// Buffered entries that the stage flushed while processing the current one.
+    /// Buffered entries that the stage flushed while processing the current one, which they precede.
     pub(crate) flushed: Vec<BufferedEntry>,
     /// Backpressure from a rate limit: the source must pause until this time.
     pub(crate) throttled_until: Timestamp,
+}
+
+impl<'c> Context<'c> {
+    pub(crate) fn new(now: Timestamp, clock: i64, metrics: &'c LineMetrics) -> Self {
+        Self {
+            now,
+            clock,
+            restored_time: None,
+            started_streams: vec![],
+            metrics,
+            flushed: vec![],
+            throttled_until: 0,
+        }
+    }
 }
 
 /// Deserializes a stage config. Unknown fields are ignored, as in Promtail.

@@ -17,7 +17,7 @@ use skald_gotext::{
 };
 use skald_logql::template::REGEX_FUNCTIONS;
 
-use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
+use super::entry::{Entry, NameId, NameInterner, Value, ValueRef, format_number};
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// Template functions that are specific to Promtail.
@@ -31,11 +31,14 @@ const PROMTAIL_FUNCTIONS: &[Function] = &[
 const FUNCTIONS: Functions = Functions(&[
     functions::GO,
     functions::STRINGS,
+    // Before LogQL's subset of Sprig, whose `default` requires two arguments.
+    sprig::SPRIG,
     functions::SPRIG,
     REGEX_FUNCTIONS,
     PROMTAIL_FUNCTIONS,
-    sprig::SPRIG,
     sprig::COLLECTIONS,
+    sprig::TEXT,
+    sprig::TIME,
 ]);
 
 /// Resource limits for one template execution.
@@ -118,7 +121,8 @@ impl Record for TemplateData<'_> {
     fn fields(&self) -> BTreeMap<String, GoValue<'_>> {
         let names = self.entry.value_names().map(|name| self.template.names.resolve(name).to_string());
         let names = names.chain(["Entry".to_owned()]).chain(self.value.map(|_| "Value".to_owned()));
-        names.filter_map(|name| Some((name.clone(), self.field(&name)?))).collect()
+        let fields = names.filter_map(|name| Some((name.clone(), self.field(&name)?)));
+        fields.filter(|(_, value)| !matches!(value, GoValue::Nil)).collect()
     }
 
     fn type_name(&self) -> &'static str {
@@ -126,16 +130,13 @@ impl Record for TemplateData<'_> {
     }
 }
 
+/// Promtail passes every value to a template as a string, and omits nulls.
 fn to_go_value(value: ValueRef<'_>) -> GoValue<'_> {
     match value {
         ValueRef::Null => GoValue::Nil,
-        ValueRef::Bool(b) => GoValue::Bool(b),
-        ValueRef::Number(n) => GoValue::Float(n),
+        ValueRef::Bool(b) => GoValue::text(if b { "true" } else { "false" }),
+        ValueRef::Number(n) => GoValue::text(format_number(n)),
         ValueRef::Text(text) => GoValue::bytes(text),
-        ValueRef::Json(text) => serde_json::from_slice(text)
-            .ok()
-            .and_then(|json| GoValue::from_json(json).ok())
-            .unwrap_or(GoValue::Nil),
     }
 }
 

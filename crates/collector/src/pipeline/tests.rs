@@ -1,6 +1,10 @@
 //! End-to-end pipeline tests. The conformance suite also covers the stages that Promtail has.
 
+mod training;
+
 use std::sync::Arc;
+
+use skald_model::Timestamp;
 
 use super::*;
 
@@ -28,19 +32,25 @@ fn run_bytes(stages: &str, lines: &[&[u8]]) -> Vec<String> {
         let metadata =
             entry.metadata().map(|(name, value)| format!(" {}:{}", names.resolve(name), text(value)));
         let labels = if labels.is_empty() { String::new() } else { format!(" {{{}}}", labels.join(",")) };
-        let time = if entry.timestamp == NOW { String::new() } else { format!(" @{}", entry.timestamp) };
+        let time = entry.time.timestamp();
+        let time = if time == NOW { String::new() } else { format!(" @{time}") };
         out.push(format!("{}{labels}{}{time}", text(entry.line()), metadata.collect::<String>()));
     };
-    let mut context = Context { now: NOW, metrics: &metrics.lines, flushed: vec![], throttled_until: 0 };
+    let mut context = Context::new(NOW, 0, &metrics.lines);
     let source = lines.join(&b'\n');
     let mut entry = Entry::new(&source, target, Buffers::default());
     let mut from = 0;
     for line in lines {
-        entry.start_line(from, from + line.len(), NOW, Origin::default());
+        entry.start_line(
+            from,
+            from + line.len(),
+            EntryTime::new(NOW, TimeSource::Generated),
+            Extent::default(),
+        );
         pipeline.run(&mut entry, &mut context, &mut emit);
         from += line.len() + 1;
     }
-    pipeline.flush(None, &mut entry, &mut context, &mut emit);
+    while pipeline.flush(Release::Final, &mut entry, &mut context, &mut emit) {}
     out
 }
 
@@ -114,7 +124,7 @@ fn template_and_replace_read_extracted_map() {
 #[test]
 fn template_supports_sprig_functions() {
     for (template, expected) in [
-        (r#"{{ "HTTPServer error-count" | snakecase }}"#, "httpserver_error_count"),
+        (r#"{{ "HTTPServer error-count" | snakecase }}"#, "http_server_error_count"),
         (
             r#"{{ "a_b c" | camelcase }} {{ "Ana Maria" | initials }} {{ abbrev 6 "long text" }}"#,
             "ABC AM lon...",
@@ -134,6 +144,31 @@ fn template_supports_sprig_functions() {
             r#"{{ without (list 1 2 3) 2 | toJson }} {{ pick (dict "a" 1 "b" 2) "a" | toJson }}"#,
             r#"[1,3] {"a":1}"#,
         ),
+        (
+            r#"{{ regexFind "[0-9]+" "a12b3" }} {{ regexFindAll "[0-9]" "a12b3" 2 }} {{ regexMatch "(" "x" }}"#,
+            "12 [1 2] false",
+        ),
+        (r#"{{ regexSplit "z+" "pizzaz" -1 | toJson }} {{ regexQuoteMeta "1.2" }}"#, r#"["pi","a",""] 1\.2"#),
+        (
+            r#"{{ splitList "" "abc" }} {{ (splitn "/" 2 "a/b/c")._1 }} {{ wrapWith 3 "|" "ab cdef" }}"#,
+            "[a b c] b/c ab|cde|f",
+        ),
+        (
+            r#"{{ b32enc "foobar" }} {{ b32dec "MZXW6===" }} {{ adler32sum "abc" }}"#,
+            "MZXW6YTBOI====== foo 38600999",
+        ),
+        (
+            r#"{{ seq 3 }},{{ seq 0 2 5 }} {{ chunk 2 (list 1 2 3) }} {{ clean "/a/../b//c/" }}"#,
+            "1 2 3,0 2 4 [[1 2] [3]] /b/c",
+        ),
+        (
+            r#"{{ dict "a" (dict "b" "<") | dig "a" "b" "none" | toJson }} {{ keys . }}"#,
+            r#""\u003c" [Entry job]"#,
+        ),
+        (
+            r#"{{ dateInZone "15:04" (toDate "2006" "2024" | dateModify "1h") "Asia/Tokyo" }} {{ duration "95" }}"#,
+            "10:00 1m35s",
+        ),
         (r#"{{ sha256sum "a" | trunc 8 }} {{ plural "line" "lines" 2 }}"#, "ca978112 lines"),
     ] {
         let stages = format!("[template: {{source: t, template: '{template}'}}, output: {{source: t}}]");
@@ -151,9 +186,40 @@ fn logfmt_stops_at_malformed_pair() {
 }
 
 #[test]
-fn progress_keeps_last_update() {
-    let lines = ["\r 10%|#   |\r 50%|##  |\r100%|####|", "a\r\r", "\r", "plain"];
-    assert_eq!(run("[progress: ]", &lines), ["100%|####|", "a", "", "plain"]);
+fn docker_joins_partial_lines() {
+    let line = |log: &str| format!(r#"{{"log":"{log}","stream":"stdout","time":"1970-01-01T00:00:01Z"}}"#);
+    let head = "x".repeat(16 << 10);
+    let expected = format!("{head}tail\n {{stream=stdout}} @1000000000");
+    assert_eq!(run("[docker: ]", &[&line(&head), &line("tail\\n")]), [expected]);
+}
+
+#[test]
+fn json_formats_values_like_go() {
+    for (value, expected) in [
+        ("-0", "-0"),
+        ("[12345678901234567890, 1e21, 1e3]", "[12345678901234567000,1e+21,1000]"),
+        (r#""half \ud83d, whole \ud83d\ude00, \\ud83d""#, "half \u{fffd}, whole 😀, \\ud83d"),
+    ] {
+        let stages = "[json: {expressions: {v: }}, template: {source: v, template: '{{ trim .Value }}'}, output: {source: v}]";
+        assert_eq!(run(stages, &[&format!(r#"{{"v": {value}}}"#)]), [expected]);
+    }
+}
+
+#[test]
+fn match_extracts_current_labels() {
+    let stages = r#"[static_labels: {a: b}, match: {selector: '{a="b"}', stages: [output: {source: a}]}]"#;
+    assert_eq!(run(stages, &["x"]), ["b {a=b}"]);
+}
+
+#[test]
+fn replace_fills_empty_group_and_extracts_first_match() {
+    let stages = r"[replace: {expression: '=(?P<v>\w*)', replace: '<{{ .Value }}>'}, labels: {v: }]";
+    assert_eq!(run(stages, &["a=1 b="]), ["a=<1> b=<> {v=<1>}"]);
+}
+
+#[test]
+fn decolorize_strips_private_sequences() {
+    assert_eq!(run("[decolorize: ]", &["\x1b[?25l\x1b[1;31mred\x1b[0m"]), ["red"]);
 }
 
 #[test]
@@ -178,22 +244,6 @@ fn geoip_adds_location_labels() {
         run(&stages, &["10.1.2.3 GET /", "200.0.0.1 GET /", "- GET /"]),
         [&format!("10.1.2.3 GET / {{{labels}}}"), "200.0.0.1 GET /", "- GET /"]
     );
-}
-
-#[test]
-fn launcher_extracts_rank_and_run_id() {
-    for (line, metadata) in [
-        ("[default3]:loss 0.1", " rank:3"),
-        ("[rank12]: Traceback", " rank:12"),
-        ("[1,7]<stdout>:step", " rank:7"),
-        ("0: srun", " rank:0"),
-        ("[Rank 5] run_id=ab12cd34 step", " rank:5 run_id:ab12cd34"),
-        ("View run at http://mlflow/#/experiments/1/runs/0123abcd", " run_id:0123abcd"),
-        ("12:30:01 no rank", ""),
-    ] {
-        assert_eq!(run("[launcher: {}]", &[line]), [format!("{line}{metadata}")]);
-    }
-    assert_eq!(run("[launcher: {strip: true}]", &["[default3]: loss"]), ["loss rank:3"]);
 }
 
 #[test]

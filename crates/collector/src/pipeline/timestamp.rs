@@ -9,7 +9,7 @@ use skald_gotext::layout;
 use skald_model::Timestamp;
 use skald_model::rfc3339;
 
-use super::entry::{Entry, NameId, ValueRef};
+use super::entry::{Entry, EntryTime, NameId, TimeSource, ValueRef};
 use super::stage::{Context, Flow, Stage};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
@@ -115,30 +115,28 @@ const MAX_TRACKED_LABEL_SETS: usize = 10_000;
 /// The last timestamp of each label set, used to fudge the timestamps of lines that have none.
 #[derive(Debug, Default)]
 pub(super) struct LastTimestamps {
-    by_label_set: FxHashMap<Box<[u8]>, Timestamp>,
+    by_label_set: FxHashMap<Box<[u8]>, EntryTime>,
     /// The key of the most recent label set. The next line usually has the same labels, so `current` caches
     /// its timestamp, which is written to the map only when the label set changes.
     current_key: Vec<u8>,
-    current: Option<Timestamp>,
+    current: Option<EntryTime>,
     scratch: Vec<u8>,
 }
 
 impl LastTimestamps {
     /// Sets the entry's timestamp and records it for the entry's label set.
     pub(super) fn set(&mut self, entry: &mut Entry<'_>, time: Timestamp) {
-        entry.timestamp = time;
-        entry.has_generated_timestamp = false;
+        entry.set_logged_time(time, 0);
         self.select_label_set(entry);
-        self.current = Some(time);
+        self.current = Some(entry.time);
     }
 
-    /// Sets the entry's timestamp to 1 ns after the last timestamp of its label set, if there is one.
-    pub(super) fn fudge(&mut self, entry: &mut Entry<'_>) {
+    /// Sets the entry's timestamp to 1 ns after the last timestamp of its label set, or else after `fallback`.
+    pub(super) fn fudge(&mut self, entry: &mut Entry<'_>, fallback: Option<EntryTime>) {
         self.select_label_set(entry);
-        if let Some(time) = &mut self.current {
-            *time += 1;
-            entry.timestamp = *time;
-            entry.has_generated_timestamp = false;
+        if let Some(last) = self.current.or(fallback) {
+            entry.set_logged_time(last.base, last.step.wrapping_add(1));
+            self.current = Some(entry.time);
         }
     }
 
@@ -175,13 +173,16 @@ impl Stage for TimestampStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let parse = |text: &[u8]| self.formats.iter().find_map(|format| format.parse(text, ctx.now));
         let time = match entry.value(self.source) {
-            Some(ValueRef::Text(text) | ValueRef::Json(text)) => parse(text),
+            Some(ValueRef::Text(text)) => parse(text),
             Some(ValueRef::Number(number)) => parse(super::entry::format_number(number).as_bytes()),
             Some(ValueRef::Null | ValueRef::Bool(_)) | None => None,
         };
         match time {
             Some(time) => self.last_timestamps.set(entry, time),
-            None if self.fudge => self.last_timestamps.fudge(entry),
+            None if self.fudge => {
+                let restored = ctx.restored_time.filter(|_| entry.time.source == TimeSource::Generated);
+                self.last_timestamps.fudge(entry, restored);
+            }
             None => {}
         }
         Flow::Next

@@ -234,7 +234,7 @@ async fn sends_received_lines_of_removed_job_through_its_pipeline() {
     let root = dir.path().join("positions.yaml.spool/receivers");
     let spool = ReceiverSpool::create(&root, &serde_yaml_ng::from_str(job).unwrap(), 1 << 20);
     let lines = vec![IncomingLine { text: b"a secret".into(), ..IncomingLine::default() }];
-    let batch = LineBatch { labels: vec![("a".into(), "b".into())], lines, ack: None };
+    let batch = LineBatch { labels: vec![("a".into(), "b".into())], lines, ..LineBatch::default() };
     channel(&Arc::default(), spool).0.send(batch).await;
 
     let (url, received) = start_push_server().await;

@@ -178,7 +178,12 @@ impl DockerSource {
                 self.metrics.docker_entries.inc();
                 let line = IncomingLine { timestamp, text, metadata: vec![] };
                 let ack = AckPosition { checkpoint: checkpoint.clone(), position: last_timestamp };
-                let batch = LineBatch { labels: labels.clone(), lines: vec![line], ack: Some(ack) };
+                let batch = LineBatch {
+                    labels: labels.clone(),
+                    lines: vec![line],
+                    ack: Some(ack),
+                    ..LineBatch::default()
+                };
                 self.outbox.send(batch).await;
             }
             if is_eof {

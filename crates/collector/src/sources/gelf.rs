@@ -112,7 +112,7 @@ impl GelfServer {
         LineBatch {
             labels: labels.into_iter().filter(is_public).collect(),
             lines: vec![IncomingLine { timestamp, text: text.into_bytes(), metadata: vec![] }],
-            ack: None,
+            ..LineBatch::default()
         }
     }
 }

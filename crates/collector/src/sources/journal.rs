@@ -298,6 +298,7 @@ impl JournalSource {
             labels,
             lines: vec![IncomingLine { timestamp, text: text.into_bytes(), metadata: vec![] }],
             ack: Some(AckPosition { checkpoint: self.checkpoint.clone(), position: self.last_batch_id }),
+            ..LineBatch::default()
         })
     }
 

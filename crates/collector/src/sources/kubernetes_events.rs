@@ -27,6 +27,7 @@ use crate::files::Positions;
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
+use crate::pipeline::TimeSource;
 use crate::relabel::{RelabelConfig, Relabeling, TargetLabels};
 use crate::service::ProcessContext;
 
@@ -302,7 +303,10 @@ impl Emitter {
         self.max_timestamp = self.max_timestamp.max(timestamp.unsigned_abs());
         let ack = AckPosition { checkpoint: self.checkpoint.clone(), position: self.max_timestamp };
         let line = IncomingLine { timestamp: Some(timestamp), text: line.into_bytes(), metadata: vec![] };
-        outbox.send(LineBatch { labels, lines: vec![line], ack: Some(ack) }).await;
+        // Listing the events again, or a new leader, repeats some of them.
+        outbox
+            .send(LineBatch { labels, lines: vec![line], ack: Some(ack), time_source: TimeSource::Upstream })
+            .await;
     }
 
     fn watermark(&self) -> Option<Timestamp> {

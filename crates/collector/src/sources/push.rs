@@ -13,6 +13,7 @@ use http::{HeaderMap, StatusCode, header};
 use super::push_message::{PushRequest, decode_json};
 use super::{IncomingLine, LineBatch, Outbox};
 use crate::config::PushApi;
+use crate::pipeline::TimeSource;
 use crate::relabel::{Relabeling, TargetLabels};
 
 /// Maximum size of a request body, before and after decompression.
@@ -53,7 +54,9 @@ impl PushServer {
             lines.iter_mut().for_each(|line| line.timestamp = None);
         }
         let labels = labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect();
-        Some(LineBatch { labels, lines, ack: None })
+        let time_source =
+            if self.config.use_incoming_timestamp { TimeSource::Upstream } else { TimeSource::Generated };
+        Some(LineBatch { labels, lines, ack: None, time_source })
     }
 }
 
@@ -102,7 +105,7 @@ async fn handle_raw(State(server): State<Arc<PushServer>>, body: Bytes) -> Statu
         .map(|line| IncomingLine { text: line.to_vec(), ..IncomingLine::default() })
         .collect();
     let labels = server.config.labels.clone().into_iter().collect();
-    if lines.is_empty() || server.outbox.send(LineBatch { labels, lines, ack: None }).await {
+    if lines.is_empty() || server.outbox.send(LineBatch { labels, lines, ..LineBatch::default() }).await {
         StatusCode::NO_CONTENT
     } else {
         StatusCode::SERVICE_UNAVAILABLE

@@ -8,6 +8,7 @@ use skald_model::Timestamp;
 use skald_model::label_text::parse_label_set;
 
 use super::{IncomingLine, LineBatch};
+use crate::pipeline::TimeSource;
 
 /// Loki's `logproto.PushRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -78,7 +79,7 @@ impl PushRequest {
             Ok(LineBatch {
                 labels: labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
                 lines: stream.entries.into_iter().map(IncomingLine::from).collect(),
-                ack: None,
+                ..LineBatch::default()
             })
         };
         self.streams.into_iter().map(to_batch).collect()
@@ -92,6 +93,9 @@ pub(super) struct SpooledBatch {
     labels: Vec<PushLabel>,
     #[prost(message, repeated, tag = "2")]
     entries: Vec<PushEntry>,
+    #[prost(bool, tag = "3")]
+    /// Whether the timestamps are the sender's. Otherwise the spool has made them distinct.
+    is_upstream: bool,
 }
 
 impl SpooledBatch {
@@ -106,12 +110,18 @@ impl SpooledBatch {
         Self {
             labels: batch.labels.into_iter().map(PushLabel::from).collect(),
             entries: batch.lines.into_iter().zip(now..).map(to_entry).collect(),
+            is_upstream: batch.time_source == TimeSource::Upstream,
         }
     }
 
     pub(super) fn into_batch(self) -> LineBatch {
         let labels = self.labels.into_iter().map(|label| (label.name, label.value)).collect();
-        LineBatch { labels, lines: self.entries.into_iter().map(IncomingLine::from).collect(), ack: None }
+        LineBatch {
+            labels,
+            lines: self.entries.into_iter().map(IncomingLine::from).collect(),
+            ack: None,
+            time_source: if self.is_upstream { TimeSource::Upstream } else { TimeSource::Distinct },
+        }
     }
 }
 
@@ -165,7 +175,7 @@ pub(super) fn decode_json(body: &[u8]) -> Result<Vec<LineBatch>, String> {
     };
     let to_batch = |stream: JsonStream| {
         let lines = stream.values.into_iter().map(to_line).collect::<Result<_, String>>()?;
-        Ok(LineBatch { labels: stream.stream.into_iter().collect(), lines, ack: None })
+        Ok(LineBatch { labels: stream.stream.into_iter().collect(), lines, ..LineBatch::default() })
     };
     push.streams.into_iter().map(to_batch).collect()
 }

@@ -17,15 +17,17 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
+use skald_model::lines::TieBreaker;
 use skald_push::{RecordId, Spool};
 use skald_runtime::{LogThrottle, blocking, replace_file};
 use tokio::sync::Notify;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::push_message::SpooledBatch;
 use super::{AckPosition, LineBatch};
 use crate::config::ScrapeConfig;
 use crate::feed::Checkpoint;
+use crate::pipeline::TimeSource;
 
 /// The name of the file that holds the [`SpooledJob`].
 const JOB_FILE: &str = "job.yaml";
@@ -35,6 +37,7 @@ pub(crate) struct ReceiverSpool {
     state: Mutex<State>,
     /// Wakes blocked senders when records are released.
     space_freed: Notify,
+    ties: Mutex<TieBreaker>,
     error_log: LogThrottle,
 }
 
@@ -98,11 +101,23 @@ impl ReceiverSpool {
             tracing::warn!(bytes, dir = %dir.display(), "skipped torn or corrupt records in spool");
         }
         let state = Mutex::new(State { spool, records });
-        Ok(Arc::new(Self { state, space_freed: Notify::new(), error_log: LogThrottle::default() }))
+        Ok(Arc::new(Self {
+            state,
+            space_freed: Notify::new(),
+            ties: Mutex::default(),
+            error_log: LogThrottle::default(),
+        }))
     }
 
     /// Appends a batch, waiting while the spool is full (backpressure). Returns the batch if the write fails.
-    pub(super) async fn push(self: &Arc<Self>, batch: LineBatch, now: Timestamp) -> Result<(), LineBatch> {
+    pub(super) async fn push(
+        self: &Arc<Self>,
+        mut batch: LineBatch,
+        now: Timestamp,
+    ) -> Result<(), LineBatch> {
+        if batch.time_source == TimeSource::Logged {
+            self.break_ties(&mut batch);
+        }
         let batch = SpooledBatch::new(batch, now);
         let record = bytes::Bytes::from(batch.encode_to_vec());
         loop {
@@ -118,6 +133,17 @@ impl ReceiverSpool {
                     return Err(batch.into_batch());
                 }
             }
+        }
+    }
+
+    /// Gives equal lines distinct timestamps. The spool stores them, so they are the same after a restart.
+    fn break_ties(&self, batch: &mut LineBatch) {
+        let stream =
+            batch.labels.iter().fold(0, |hash, (_, value)| xxh3_64_with_seed(value.as_bytes(), hash));
+        let mut ties = self.ties.lock();
+        for line in &mut batch.lines {
+            let hash = xxh3_64_with_seed(&line.text, stream).to_le_bytes();
+            line.timestamp = line.timestamp.map(|timestamp| ties.assign(timestamp, &hash));
         }
     }
 

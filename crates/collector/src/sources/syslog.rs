@@ -208,7 +208,7 @@ impl SyslogServer {
         let line = if self.config.use_rfc5424_message { text.to_owned() } else { message.text };
         let timestamp = message.timestamp.filter(|_| self.config.use_incoming_timestamp);
         let line = IncomingLine { timestamp, text: line.into_bytes(), metadata: vec![] };
-        self.outbox.send(LineBatch { labels, lines: vec![line], ack: None }).await;
+        self.outbox.send(LineBatch { labels, lines: vec![line], ..LineBatch::default() }).await;
     }
 
     fn labels(&self, message: &SyslogMessage, from: IpAddr) -> Vec<(String, String)> {

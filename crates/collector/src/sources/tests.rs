@@ -23,7 +23,7 @@ fn open(dir: &Path, max_bytes: u64) -> (Outbox, Inbox, Feed) {
 
 fn batch(texts: &[&str]) -> LineBatch {
     let lines = texts.iter().map(|text| IncomingLine { text: (*text).into(), ..IncomingLine::default() });
-    LineBatch { labels: vec![("a".into(), "b".into())], lines: lines.collect(), ack: None }
+    LineBatch { labels: vec![("a".into(), "b".into())], lines: lines.collect(), ..LineBatch::default() }
 }
 
 /// Reads all lines. Returns their timestamps and texts, and their unacknowledged deliveries.
@@ -58,6 +58,24 @@ async fn replays_unacknowledged_lines_with_original_timestamps() {
 
     let (_outbox, mut inbox, mut feed) = open(dir.path(), 1 << 20);
     assert_eq!(read_all(&mut inbox, &mut feed).0, unacknowledged);
+}
+
+#[tokio::test]
+async fn equal_lines_keep_their_distinct_timestamps_after_restart() {
+    for (time_source, expected) in [(TimeSource::Logged, 1), (TimeSource::Upstream, 0)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut same = LineBatch { time_source, ..batch(&["same"]) };
+        same.lines[0].timestamp = Some(0);
+        let (outbox, mut inbox, mut feed) = open(dir.path(), 1 << 20);
+        outbox.send(same.clone()).await;
+        let (_, first) = read_all(&mut inbox, &mut feed);
+        outbox.send(same).await;
+        first.iter().for_each(Delivery::acknowledge);
+        inbox.finish();
+
+        let (_outbox, mut inbox, mut feed) = open(dir.path(), 1 << 20);
+        assert_eq!(read_all(&mut inbox, &mut feed).0, [(expected, "same".into())]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,7 +24,7 @@ const MAX_PARSERS: usize = 64;
 const MAX_PUSHDOWN_FILTERS: usize = 256;
 
 /// Matches ANSI color escape sequences.
-const ANSI_ESCAPE_PATTERN: &str = concat!(
+pub const ANSI_ESCAPE_PATTERN: &str = concat!(
     "[\u{1b}\u{9b}][[\\]()#;?]*",
     "(?:(?:(?:[a-zA-Z\\d]*(?:;[a-zA-Z\\d]*)*)?\u{7})",
     "|(?:(?:\\d{1,4}(?:;\\d{0,4})*)?[\\dA-PRZcf-ntqry=><~]))"

@@ -4,14 +4,19 @@
 //! Functions that depend on randomness, the environment or the network are not implemented.
 
 mod collections;
+mod text;
+mod time;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::digest;
 use skald_gotext::Parameter::{Any, Int, Text};
-use skald_gotext::{Arguments, Call, Function, FunctionResult, Value, functions::VARIADIC, layout};
+use skald_gotext::functions::{NativeFn, VARIADIC};
+use skald_gotext::{Arguments, Call, Function, FunctionResult, Value, layout, strings};
 
 pub(super) use collections::COLLECTIONS;
+pub(super) use text::TEXT;
+pub(super) use time::TIME;
 
 /// The functions that Promtail adds to the Sprig subset of LogQL templates.
 ///
@@ -19,7 +24,7 @@ pub(super) use collections::COLLECTIONS;
 pub(super) const SPRIG: &[Function] = &[
     // Strings.
     Function::new("quote", 0, VARIADIC, &[Any], |call, a| {
-        join_args(call, a, " ", |text| format!("{text:?}"))
+        join_args(call, a, " ", |text| strings::quote(&text))
     }),
     Function::new("squote", 0, VARIADIC, &[Any], |call, a| {
         join_args(call, a, " ", |text| format!("'{text}'"))
@@ -42,7 +47,8 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("snakecase", 1, 1, &[Text], |_, a| text(split_words(a.text(0)).join("_"))),
     Function::new("kebabcase", 1, 1, &[Text], |_, a| text(split_words(a.text(0)).join("-"))),
     Function::new("camelcase", 1, 1, &[Text], |_, a| {
-        text(split_words(a.text(0)).iter().map(|word| with_first_letter_case(word, true)).collect::<String>())
+        let words = a.text(0).split(|c: char| c == '-' || c == '_' || c.is_whitespace());
+        text(words.map(|word| with_first_letter_case(word, true)).collect::<String>())
     }),
     Function::new("abbrev", 2, 2, &[Int, Text], |_, a| {
         let (width, input) = (usize::try_from(a.int(0)).unwrap_or(0), a.text(1));
@@ -60,20 +66,17 @@ pub(super) const SPRIG: &[Function] = &[
     }),
     // Lists.
     Function::new("list", 0, VARIADIC, &[Any], |call, a| list(call, a.iter().cloned())),
-    Function::new("splitList", 2, 2, &[Text], |call, a| {
-        let parts: Vec<Value<'_>> =
-            a.text(1).split(a.text(0)).map(|part| Value::text(part.to_owned())).collect();
-        list(call, parts)
-    }),
-    Function::new("split", 2, 2, &[Text], |call, a| {
-        let parts = a.text(1).split(a.text(0)).enumerate();
-        let parts: Vec<_> =
-            parts.map(|(index, part)| (format!("_{index}"), Value::text(part.to_owned()))).collect();
-        call.charge_bytes(parts.len() * size_of::<(String, Value<'_>)>())?;
-        Value::map(parts)
+    Function::new("splitList", 2, 2, &[Text], |call, a| list(call, split(a.text(1), a.text(0), -1))),
+    Function::new("split", 2, 2, &[Text], |call, a| numbered(call, split(a.text(1), a.text(0), -1))),
+    Function::new("splitn", 3, 3, &[Text, Int, Text], |call, a| {
+        numbered(call, split(a.text(2), a.text(0), a.int(1)))
     }),
     Function::new("join", 2, 2, &[Text, Any], |call, a| {
-        let parts: Result<Vec<_>, _> = to_items(&a[1]).iter().map(|item| stringify(call, item)).collect();
+        let parts: Result<Vec<_>, _> = to_items(&a[1])
+            .iter()
+            .filter(|item| !matches!(item, Value::Nil))
+            .map(|item| stringify(call, item))
+            .collect();
         text(parts?.join(a.text(0)))
     }),
     Function::new("toStrings", 1, 1, &[Any], |call, a| {
@@ -113,10 +116,9 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("compact", 1, 1, &[Any], |call, a| {
         list(call, to_items(&a[0]).into_iter().filter(Value::is_truthy).collect::<Vec<_>>())
     }),
-    Function::new("has", 2, 2, &[Any], |call, a| {
-        let needle = stringify(call, &a[0])?;
-        let values: Result<Vec<_>, _> = to_items(&a[1]).iter().map(|item| stringify(call, item)).collect();
-        Ok(Value::Bool(values?.contains(&needle)))
+    Function::new("has", 2, 2, &[Any], |_, a| {
+        let needle = to_json(&a[0]);
+        Ok(Value::Bool(to_items(&a[1]).iter().any(|item| to_json(item) == needle)))
     }),
     // Maps.
     Function::new("dict", 0, VARIADIC, &[Any], |call, a| {
@@ -132,11 +134,13 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("hasKey", 2, 2, &[Any, Text], |_, a| {
         Ok(Value::Bool(get_field(&a[0], a.text(1)).is_some()))
     }),
-    Function::new("keys", 1, 1, &[Any], |call, a| match &a[0] {
-        Value::Map(map) => list(call, map.keys().map(|key| Value::text(key.clone())).collect::<Vec<_>>()),
-        _ => list(call, vec![]),
+    Function::new("keys", 0, VARIADIC, &[Any], |call, a| {
+        list(call, a.iter().flat_map(|map| to_fields(map).into_keys()).map(Value::text))
     }),
     // Defaults and flow control.
+    Function::new("default", 1, VARIADIC, &[Any], |_, a| {
+        Ok(a.get(1).filter(|value| value.is_truthy()).unwrap_or(&a[0]).clone())
+    }),
     Function::new("empty", 1, 1, &[Any], |_, a| Ok(Value::Bool(!a[0].is_truthy()))),
     Function::new("coalesce", 0, VARIADIC, &[Any], |_, a| {
         Ok(a.iter().find(|value| value.is_truthy()).cloned().unwrap_or(Value::Nil))
@@ -149,41 +153,114 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("atoi", 1, 1, &[Text], |_, a| Ok(Value::Int(a.text(0).parse().unwrap_or(0)))),
     Function::new("int64", 1, 1, &[Any], |_, a| Ok(Value::Int(a.int(0)))),
     Function::new("add1", 1, 1, &[Any], |_, a| Ok(Value::Int(a.int(0).wrapping_add(1)))),
+    Function::new("add1f", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0) + 1.0))),
+    Function::new("biggest", 1, VARIADIC, &[Any], |_, a| {
+        Ok(Value::Int((0..a.len()).map(|index| a.int(index)).max().unwrap_or(0)))
+    }),
+    Function::new("toDecimal", 1, 1, &[Any], |call, a| {
+        Ok(Value::Int(i64::from_str_radix(&stringify(call, &a[0])?, 8).unwrap_or(0)))
+    }),
     // Hashes and encodings.
     Function::new("sha1sum", 1, 1, &[Text], |_, a| {
         text(hex_digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, a.bytes(0)))
     }),
     Function::new("sha256sum", 1, 1, &[Text], |_, a| text(hex_digest(&digest::SHA256, a.bytes(0)))),
     Function::new("sha512sum", 1, 1, &[Text], |_, a| text(hex_digest(&digest::SHA512, a.bytes(0)))),
-    Function::new("toJson", 1, 1, &[Any], |_, a| text(to_json(&a[0]).to_string())),
+    Function::new("adler32sum", 1, 1, &[Text], |_, a| {
+        let step = |(low, high): (u32, u32), byte: &u8| {
+            let low = (low + u32::from(*byte)) % 65521;
+            (low, (high + low) % 65521)
+        };
+        let (low, high) = a.bytes(0).iter().fold((1, 0), step);
+        text((high << 16 | low).to_string())
+    }),
+    Function::new("toJson", 1, 1, &[Any], TO_JSON),
+    Function::new("mustToJson", 1, 1, &[Any], TO_JSON),
+    Function::new("toRawJson", 1, 1, &[Any], |_, a| text(to_json(&a[0]).to_string())),
     Function::new("toPrettyJson", 1, 1, &[Any], |_, a| {
-        text(serde_json::to_string_pretty(&to_json(&a[0])).unwrap_or_default())
+        text(escape_html(&serde_json::to_string_pretty(&to_json(&a[0])).unwrap_or_default()))
+    }),
+    Function::new("mustFromJson", 1, 1, &[Text], |_, a| {
+        Value::from_json(serde_json::from_slice(a.bytes(0)).map_err(|e| e.to_string())?)
     }),
     // Paths.
-    Function::new("base", 1, 1, &[Text], |_, a| {
-        text(match a.text(0).trim_end_matches('/') {
-            "" if a.text(0).is_empty() => ".",
-            "" => "/",
-            path => path.rsplit('/').next().unwrap_or(path),
-        })
-    }),
-    Function::new("dir", 1, 1, &[Text], |_, a| {
-        text(match a.text(0).rsplit_once('/') {
-            None => ".",
-            Some(("", _)) => "/",
-            Some((dir, _)) => dir,
-        })
-    }),
-    Function::new("ext", 1, 1, &[Text], |_, a| {
-        let name = a.text(0).rsplit('/').next().unwrap_or_default();
-        text(name.rfind('.').map_or("", |index| &name[index..]))
-    }),
-    // Dates.
-    Function::new("htmlDate", 1, 1, &[Any], |call, a| {
-        let time = if let Value::Time(time) = &a[0] { *time } else { call.now() };
-        text(layout::format(&time, "2006-01-02"))
-    }),
+    Function::new("base", 1, 1, &[Text], BASE),
+    Function::new("osBase", 1, 1, &[Text], BASE),
+    Function::new("dir", 1, 1, &[Text], DIR),
+    Function::new("osDir", 1, 1, &[Text], DIR),
+    Function::new("ext", 1, 1, &[Text], EXT),
+    Function::new("osExt", 1, 1, &[Text], EXT),
+    Function::new("clean", 1, 1, &[Text], |_, a| text(clean_path(a.text(0)))),
+    Function::new("osClean", 1, 1, &[Text], |_, a| text(clean_path(a.text(0)))),
+    Function::new("isAbs", 1, 1, &[Text], |_, a| Ok(Value::Bool(a.text(0).starts_with('/')))),
+    Function::new("osIsAbs", 1, 1, &[Text], |_, a| Ok(Value::Bool(a.text(0).starts_with('/')))),
 ];
+
+const TO_JSON: NativeFn = |_, a| text(escape_html(&to_json(&a[0]).to_string()));
+
+const BASE: NativeFn = |_, a| {
+    text(match a.text(0).trim_end_matches('/') {
+        "" if a.text(0).is_empty() => ".",
+        "" => "/",
+        path => path.rsplit('/').next().unwrap_or(path),
+    })
+};
+
+const DIR: NativeFn =
+    |_, a| text(clean_path(&a.text(0)[..a.text(0).rfind('/').map_or(0, |slash| slash + 1)]));
+
+const EXT: NativeFn = |_, a| {
+    let name = a.text(0).rsplit('/').next().unwrap_or_default();
+    text(name.rfind('.').map_or("", |index| &name[index..]))
+};
+
+/// Escapes the characters that Go's JSON encoder does. In JSON text, they occur only within strings.
+fn escape_html(json: &str) -> String {
+    json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
+}
+
+/// Returns the shortest equivalent path, like Go's `path.Clean`.
+fn clean_path(path: &str) -> String {
+    let (root, mut names) = (if path.starts_with('/') { "/" } else { "" }, vec![]);
+    for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
+        if name != ".." || names.pop_if(|last| *last != "..").is_none() && root.is_empty() {
+            names.push(name);
+        }
+    }
+    if root.is_empty() && names.is_empty() { ".".into() } else { root.to_owned() + &names.join("/") }
+}
+
+/// Splits like Go's `strings.SplitN`: into at most `count` parts unless that is negative, and into characters
+/// if the separator is empty.
+fn split<'a>(input: &str, separator: &str, count: i64) -> Vec<Value<'a>> {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let parts: Vec<&str> = if separator.is_empty() {
+        input.splitn(count.saturating_add(1), "").filter(|part| !part.is_empty()).collect()
+    } else {
+        input.splitn(count, separator).collect()
+    };
+    parts.into_iter().map(|part| Value::text(part.to_owned())).collect()
+}
+
+/// Builds a map with the keys `_0`, `_1` and so on.
+fn numbered<'a>(call: &mut Call<'_>, parts: Vec<Value<'a>>) -> FunctionResult<'a> {
+    map(call, parts.into_iter().enumerate().map(|(index, part)| (format!("_{index}"), part)).collect())
+}
+
+/// Builds a map and charges its size to the memory budget.
+fn map<'a>(call: &mut Call<'_>, fields: BTreeMap<String, Value<'a>>) -> FunctionResult<'a> {
+    call.charge_bytes(fields.len() * size_of::<(String, Value<'_>)>())?;
+    Value::map(fields)
+}
+
+/// Returns the entries of a map or of the extracted map. Any other value has none.
+fn to_fields<'a>(value: &Value<'a>) -> BTreeMap<String, Value<'a>> {
+    match value {
+        Value::Map(map) => BTreeMap::clone(map),
+        Value::Record(record) => record.fields(),
+        _ => BTreeMap::new(),
+    }
+}
 
 /// Returns an owned string value, because the result may outlive the arguments.
 fn text<'a>(text: impl Into<String>) -> FunctionResult<'a> {
@@ -235,19 +312,21 @@ fn get_field<'a>(value: &Value<'a>, name: &str) -> Option<Value<'a>> {
     }
 }
 
-/// Splits an identifier into lowercase words at non-alphanumeric characters and camel case boundaries.
+/// Splits an identifier into lowercase words at `-`, `_`, whitespace and camel case boundaries.
 fn split_words(name: &str) -> Vec<String> {
-    let mut words: Vec<String> = vec![];
-    let mut previous = ' ';
-    for c in name.chars() {
-        let starts_word = !previous.is_alphanumeric() || c.is_uppercase() && !previous.is_uppercase();
-        if c.is_alphanumeric() {
-            if starts_word {
-                words.push(String::new());
+    let mut words = vec![];
+    for part in name.split(|c: char| c == '-' || c == '_' || c.is_whitespace()) {
+        let (chars, mut word) = (part.chars().collect::<Vec<_>>(), String::new());
+        for (index, c) in chars.iter().enumerate() {
+            let previous = index.checked_sub(1).map_or(' ', |index| chars[index]);
+            // The last capital of an acronym starts the next word, as in `HTTPServer`.
+            let ends_acronym = chars.get(index + 1).is_some_and(|next| next.is_lowercase());
+            if c.is_uppercase() && previous.is_alphanumeric() && (!previous.is_uppercase() || ends_acronym) {
+                words.push(std::mem::take(&mut word));
             }
-            words.iter_mut().next_back().into_iter().for_each(|word| word.extend(c.to_lowercase()));
+            word.extend(c.to_lowercase());
         }
-        previous = c;
+        words.push(word);
     }
     words
 }

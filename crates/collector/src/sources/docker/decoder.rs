@@ -79,6 +79,11 @@ impl LogDecoder {
                 text.pop();
             }
             lines.extend(partial.take());
+        } else if let Some(end) = memchr::memrchr(b'\r', text).filter(|end| *end > 0 && end + 1 < text.len())
+        {
+            // A progress bar is one line that may never end. Pass on the states that are complete.
+            let rest = line.text.split_off(line.text.len() - text.len() + end);
+            lines.extend(partial.replace(LogLine { is_stderr, timestamp, text: rest }));
         }
     }
 }
@@ -112,6 +117,13 @@ mod tests {
             lines.extend(decoder.decode(b"", true));
             assert_eq!(lines, expected, "{size}");
         }
+    }
+
+    #[test]
+    fn passes_on_complete_states_of_progress_bar() {
+        let mut decoder = LogDecoder::new(false);
+        assert_eq!(decoder.decode(&frame(2, "1970-01-01T00:00:01Z \r1%\r2"), false), [line(true, 1, "\r1%")]);
+        assert_eq!(decoder.decode(&frame(2, "1970-01-01T00:00:01Z %\n"), false), [line(true, 1, "\r2%")]);
     }
 
     #[test]

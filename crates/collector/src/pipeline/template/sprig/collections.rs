@@ -3,7 +3,7 @@
 use skald_gotext::Parameter::{Any, Int, Text};
 use skald_gotext::{Call, Function, FunctionResult, Value, functions::VARIADIC};
 
-use super::{list, stringify, to_items, to_json};
+use super::{get_field, list, stringify, to_fields, to_items, to_json};
 
 /// Each entry gives the name, the minimum and maximum argument count, the argument types, and the body.
 pub(in super::super) const COLLECTIONS: &[Function] = &[
@@ -26,10 +26,36 @@ pub(in super::super) const COLLECTIONS: &[Function] = &[
     Function::new("any", 0, VARIADIC, &[Any], |_, a| Ok(Value::Bool(a.iter().any(Value::is_truthy)))),
     Function::new("until", 1, 1, &[Int], |call, a| int_range(call, 0, a.int(0), a.int(0).signum())),
     Function::new("untilStep", 3, 3, &[Int], |call, a| int_range(call, a.int(0), a.int(1), a.int(2))),
-    Function::new("values", 1, 1, &[Any], |call, a| match &a[0] {
-        Value::Map(map) => list(call, map.values().cloned().collect::<Vec<_>>()),
-        _ => list(call, vec![]),
+    Function::new("seq", 0, VARIADIC, &[Int], |call, a| {
+        let (start, end) =
+            if a.len() == 1 { (1, a.int(0)) } else { (a.int(0), a.int(a.len().saturating_sub(1))) };
+        let direction = if end < start { -1 } else { 1 };
+        let step = match a.len() {
+            1 | 2 => direction,
+            3 => a.int(1),
+            _ => 0,
+        };
+        let numbers = to_items(&int_range(call, start, end.saturating_add(direction), step)?);
+        let numbers: Result<Vec<_>, _> = numbers.iter().map(|number| stringify(call, number)).collect();
+        Ok(Value::text(numbers?.join(" ")))
     }),
+    Function::new("chunk", 2, 2, &[Int, Any], |call, a| {
+        let size = usize::try_from(a.int(0)).ok().filter(|size| *size > 0).ok_or("size must be positive")?;
+        let chunks: Result<Vec<_>, _> =
+            to_items(&a[1]).chunks(size).map(|chunk| list(call, chunk.to_vec())).collect();
+        list(call, chunks?)
+    }),
+    Function::new("values", 1, 1, &[Any], |call, a| list(call, to_fields(&a[0]).into_values())),
+    Function::new("pluck", 1, VARIADIC, &[Text, Any], |call, a| {
+        list(call, a.iter().skip(1).filter_map(|map| get_field(map, a.text(0))))
+    }),
+    // `dig KEY... DEFAULT MAP`
+    Function::new("dig", 3, VARIADIC, &[Any], |_, a| {
+        let found =
+            (0..a.len() - 2).try_fold(a[a.len() - 1].clone(), |map, key| get_field(&map, a.text(key)));
+        Ok(found.unwrap_or_else(|| a[a.len() - 2].clone()))
+    }),
+    Function::new("deepCopy", 1, 1, &[Any], |_, a| Ok(a[0].clone())),
     Function::new("pick", 1, VARIADIC, &[Any], |call, a| filter_keys(call, &a[0], a.get(1..), true)),
     Function::new("omit", 1, VARIADIC, &[Any], |call, a| filter_keys(call, &a[0], a.get(1..), false)),
     Function::new("kindOf", 1, 1, &[Any], |_, a| Ok(Value::text(reflect_kind(&a[0])))),
@@ -60,10 +86,9 @@ fn filter_keys<'a>(
     let names: Result<Vec<_>, _> =
         names.unwrap_or_default().iter().map(|name| stringify(call, name)).collect();
     let names = names?;
-    let Value::Map(map) = map else { return Value::map([]) };
-    call.charge_bytes(map.len() * size_of::<(String, Value<'_>)>())?;
-    let pairs = map.iter().filter(|(name, _)| names.contains(name) == keep_listed);
-    Value::map(pairs.map(|(name, value)| (name.clone(), value.clone())).collect::<Vec<_>>())
+    let mut fields = to_fields(map);
+    fields.retain(|name, _| names.contains(name) == keep_listed);
+    super::map(call, fields)
 }
 
 /// Returns the name of the value's Go `reflect.Kind`.

@@ -1,0 +1,121 @@
+//! The progress of one file through the feed, from which its checkpoints are derived.
+//!
+//! The position of a checkpoint never passes a line that a stage still buffers. Later lines may be
+//! acknowledged before that one. Reading them again could produce different entries, such as the end of a
+//! joined line on its own, so the checkpoint lists them and the feed skips them after a restart.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::checkpoint::{Checkpoint, CheckpointUpdate, FeedState, SavedState};
+use super::timestamps::Timestamps;
+use crate::pipeline::Offsets;
+
+/// Maximum number of acknowledged ranges in a checkpoint. The lines of further ranges are read again.
+const MAX_ACKNOWLEDGED_RANGES: usize = 1024;
+
+/// Maximum number of started streams in a checkpoint.
+const MAX_STARTED_STREAMS: usize = 64;
+
+/// The progress of a registered file.
+#[derive(Default)]
+pub(super) struct FileProgress {
+    pub(super) checkpoint: Arc<Checkpoint>,
+    /// The position up to which lines have entered the pipeline or were skipped.
+    consumed: u64,
+    /// The value that the checkpoint takes once all batches sealed so far have been acknowledged.
+    batched: (u64, FeedState),
+    /// Whether the file is in the feed's list of files whose checkpoint may have to be updated.
+    pub(super) is_listed: bool,
+    /// The restored ranges to skip that end after `consumed`.
+    acknowledged: VecDeque<Range<u64>>,
+    /// The restored offsets of the lines at or after `consumed`.
+    divided: VecDeque<(u64, Offsets)>,
+    pub(super) started_streams: Vec<u64>,
+    pub(super) timestamps: Timestamps,
+}
+
+/// Lines that a stage buffers. The offsets apply to the first one.
+pub(super) type BufferedRange = (Range<u64>, Offsets);
+
+impl FileProgress {
+    pub(super) fn new(checkpoint: Arc<Checkpoint>) -> Self {
+        let (position, state) = checkpoint.snapshot();
+        let empty = SavedState::default();
+        let saved = state.saved().unwrap_or(&empty);
+        Self {
+            checkpoint,
+            consumed: position,
+            is_listed: false,
+            acknowledged: saved.acknowledged.iter().cloned().collect(),
+            divided: saved.divided.iter().copied().collect(),
+            started_streams: saved.started_streams.clone(),
+            timestamps: Timestamps::restore(saved.timestamps.clone()),
+            batched: (position, state),
+        }
+    }
+
+    /// Records that the line at `line` has been read. Returns `None` if it is already acknowledged, and
+    /// otherwise the offsets at which its unacknowledged text starts.
+    pub(super) fn consume(&mut self, line: &Range<u64>) -> Option<Offsets> {
+        self.consumed = self.consumed.max(line.end);
+        let (mut is_acknowledged, mut offsets) = (false, Offsets::default());
+        while let Some(range) = self.acknowledged.front() {
+            is_acknowledged |= range.start <= line.start && line.end <= range.end;
+            if range.end > line.end {
+                break;
+            }
+            self.acknowledged.pop_front();
+        }
+        while let Some((start, restored)) = self.divided.pop_front_if(|(start, _)| *start < line.end) {
+            if start == line.start {
+                offsets = restored;
+            }
+        }
+        (!is_acknowledged).then_some(offsets)
+    }
+
+    pub(super) fn add_started_stream(&mut self, hash: u64) {
+        if !self.started_streams.contains(&hash) {
+            if self.started_streams.len() >= MAX_STARTED_STREAMS {
+                self.started_streams.remove(0);
+            }
+            self.started_streams.push(hash);
+        }
+    }
+
+    /// Returns `true` if the last update covers every line that was read.
+    pub(super) fn is_batched(&self) -> bool {
+        self.batched.0 >= self.consumed
+    }
+
+    /// Returns the update for the batch that is being sealed, or `None` if the checkpoint stays the same.
+    pub(super) fn next_update(&mut self, mut buffered: Vec<BufferedRange>) -> Option<CheckpointUpdate> {
+        buffered.sort_by_key(|(range, offsets)| (range.start, *offsets));
+        let position = buffered.first().map_or(self.consumed, |(first, _)| first.start.min(self.consumed));
+        let (mut acknowledged, mut divided, mut end) = (vec![], vec![], position);
+        for (range, offsets) in buffered {
+            // If an earlier range covers the line too, more of its text is unacknowledged.
+            if range.start >= end && offsets != Offsets::default() {
+                divided.push((range.start, offsets));
+            }
+            acknowledged.push(end..range.start);
+            end = end.max(range.end);
+        }
+        acknowledged.push(end..self.consumed);
+        acknowledged.extend(self.acknowledged.iter().map(|range| range.start.max(self.consumed)..range.end));
+        acknowledged.retain(|range| !range.is_empty());
+        acknowledged.truncate(MAX_ACKNOWLEDGED_RANGES);
+        divided.extend(&self.divided);
+        divided.truncate(MAX_ACKNOWLEDGED_RANGES);
+        let (started_streams, timestamps) = (self.started_streams.clone(), self.timestamps.saved());
+        let state =
+            FeedState::new(SavedState { position, acknowledged, divided, started_streams, timestamps });
+        if position == self.batched.0 && state == self.batched.1 {
+            return None;
+        }
+        self.batched = (position, state.clone());
+        Some(CheckpointUpdate { checkpoint: self.checkpoint.clone(), position, state })
+    }
+}

@@ -1,0 +1,212 @@
+//! Gives equal lines with equal timestamps distinct ones, because the server would deduplicate them.
+//!
+//! The result depends only on the sequence of a file's entries, and the state is part of its checkpoint. An
+//! entry that is sent again after a restart therefore gets the same timestamp, and is still stored once.
+
+use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
+use skald_model::lines::TieBreaker;
+use skald_model::time::SECOND;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::pipeline::{Entry, EntryTime, TimeSource};
+
+/// A timestamp is *coarse* if it is a multiple of this many nanoseconds.
+const COARSE_NANOS: i64 = 1_000_000;
+
+/// The distance between repetitions of a line that has a [`EntryTime::step`]. Leaves room for the steps.
+const STEP_STRIDE_NANOS: i64 = 10_000;
+
+/// The tie breaker is discarded when precise timestamps have advanced this far since its last use.
+const TIE_BREAKER_LIFETIME: i64 = 60 * SECOND;
+
+/// Maximum number of [`Runs`].
+const MAX_RUNS: usize = 16;
+
+/// The timestamp state of one file.
+#[derive(Default)]
+pub(super) struct Timestamps {
+    /// For timestamps from the log. `None` until there is one.
+    logged: Option<LoggedTimestamps>,
+    /// For generated timestamps. It is not persisted, because each line of a file gets a different one.
+    generated: Runs,
+    /// The last timestamp before a restart, until the first entry that has its own.
+    restored: Option<EntryTime>,
+}
+
+/// The persisted part of [`Timestamps`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct LoggedTimestamps {
+    /// The last timestamp and its step.
+    last: (Timestamp, u32),
+    /// Nanoseconds added to coarse timestamps, which separate this file from the others of its stream.
+    shift: i64,
+    /// The newest precise timestamps. These repeat only consecutively, which needs less state.
+    newest: Runs,
+    /// The tie breaker for all other timestamps, and the latest one that it was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ties: Option<(TieBreaker, Timestamp)>,
+}
+
+/// The latest run of each stream and rank. Stages preserve the order of entries only within those.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Runs(Vec<Run>);
+
+/// Consecutive entries with the same timestamp.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Run {
+    /// A hash of the labels and structured metadata.
+    key: u64,
+    timestamp: Timestamp,
+    /// The hash of the first entry.
+    first: u64,
+    /// Created by the second entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ties: Option<TieBreaker>,
+}
+
+/// The timestamp state of one stream.
+pub(super) struct StreamTimestamps {
+    labels_hash: u64,
+    tail: Option<StreamTail>,
+}
+
+/// The last entry of a stream that had a timestamp from the log. Files that share the stream need it.
+#[derive(Clone, Copy)]
+struct StreamTail {
+    /// The [`Entry::target_hash`] of the entry.
+    target: u64,
+    /// Whether several targets have written to the stream.
+    is_shared: bool,
+    logged: Timestamp,
+    assigned: Timestamp,
+}
+
+impl StreamTimestamps {
+    pub(super) fn new(labels: &[(String, String)]) -> Self {
+        let texts = labels.iter().flat_map(|(name, value)| [name, value]);
+        Self { labels_hash: texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash)), tail: None }
+    }
+}
+
+impl Timestamps {
+    pub(super) fn restore(logged: Option<LoggedTimestamps>) -> Self {
+        let time = |(base, step)| {
+            let mut time = EntryTime::new(base, TimeSource::Logged);
+            time.step = step;
+            time
+        };
+        Self { restored: logged.as_ref().map(|logged| time(logged.last)), logged, generated: Runs::default() }
+    }
+
+    /// Returns the state for a source that repeats its last lines when it reconnects, and so is never shifted.
+    pub(super) fn unshifted() -> Self {
+        Self { logged: Some(LoggedTimestamps::default()), ..Self::default() }
+    }
+
+    pub(super) fn saved(&self) -> Option<LoggedTimestamps> {
+        self.logged.clone()
+    }
+
+    /// Returns the timestamp of the last entry before a restart, if no later line has had one of its own.
+    pub(super) fn restored(&self) -> Option<EntryTime> {
+        self.restored
+    }
+
+    /// Returns the timestamp to send `text` with, which is the line of `entry`, or its piece number `piece`.
+    pub(super) fn assign(
+        &mut self,
+        entry: &Entry<'_>,
+        text: &[u8],
+        piece: Option<u32>,
+        stream: &mut StreamTimestamps,
+    ) -> Timestamp {
+        let EntryTime { base, step, source, .. } = entry.time;
+        let StreamTimestamps { labels_hash, tail } = stream;
+        let key = entry.metadata().fold(*labels_hash, |hash, (_, value)| xxh3_64_with_seed(value, hash));
+        // Pieces are 1 ns apart, which keeps them in order.
+        let offset = i64::from(step) + i64::from(piece.unwrap_or(0));
+        let stride = if step > 0 || piece.is_some() { STEP_STRIDE_NANOS } else { 1 };
+        let hash = || xxh3_64_with_seed(text, key ^ offset.unsigned_abs());
+        let add = |shift: i64, repetitions: i64| base.saturating_add(shift + offset + repetitions * stride);
+        match source {
+            TimeSource::Distinct | TimeSource::Upstream => add(0, 0),
+            TimeSource::Generated => add(0, self.generated.get(key).repetitions(base, hash())),
+            TimeSource::Logged => {
+                let is_shared = tail.is_some_and(|tail| tail.is_shared || tail.target != entry.target_hash());
+                let logged = self.logged.get_or_insert_with(|| {
+                    let shift = match *tail {
+                        // The file continues a rotated one.
+                        Some(tail) if tail.logged == base && tail.target == entry.target_hash() => {
+                            tail.assigned - base + 1
+                        }
+                        // Several files are written at once, and a stage has removed their `filename` labels.
+                        _ if is_shared => 1 + (entry.target_hash() % (COARSE_NANOS as u64 - 1)) as i64,
+                        _ => 0,
+                    };
+                    LoggedTimestamps { shift, ..LoggedTimestamps::default() }
+                });
+                let shift = if base % COARSE_NANOS == 0 { logged.shift } else { 0 };
+                let assigned = add(shift, logged.repetitions(key, base, hash()));
+                logged.last = (base, step);
+                self.restored = self.restored.filter(|_| step > 0);
+                let latest = tail
+                    .filter(|tail| tail.logged == base)
+                    .map_or(assigned, |tail| tail.assigned.max(assigned));
+                *tail = Some(StreamTail {
+                    target: entry.target_hash(),
+                    is_shared,
+                    logged: base,
+                    assigned: latest,
+                });
+                assigned
+            }
+        }
+    }
+}
+
+impl LoggedTimestamps {
+    /// Returns a number that differs between entries with the same timestamp and hash, and is usually 0.
+    fn repetitions(&mut self, key: u64, timestamp: Timestamp, hash: u64) -> i64 {
+        if timestamp % COARSE_NANOS != 0 {
+            let run = self.newest.get(key);
+            if timestamp >= run.timestamp {
+                self.ties.take_if(|(_, latest)| timestamp.saturating_sub(*latest) > TIE_BREAKER_LIFETIME);
+                return run.repetitions(timestamp, hash);
+            }
+        }
+        let (ties, latest) = self.ties.get_or_insert_default();
+        *latest = timestamp.max(*latest);
+        ties.assign(timestamp, &hash.to_le_bytes()) - timestamp
+    }
+}
+
+impl Runs {
+    fn get(&mut self, key: u64) -> &mut Run {
+        let index = self.0.iter().position(|run| run.key == key).unwrap_or_else(|| {
+            if self.0.len() >= MAX_RUNS {
+                let oldest = (0..self.0.len()).min_by_key(|index| self.0[*index].timestamp);
+                self.0.swap_remove(oldest.unwrap_or(0));
+            }
+            self.0.push(Run { key, timestamp: Timestamp::MIN, first: 0, ties: None });
+            self.0.len() - 1
+        });
+        &mut self.0[index]
+    }
+}
+
+impl Run {
+    fn repetitions(&mut self, timestamp: Timestamp, hash: u64) -> i64 {
+        if timestamp != self.timestamp {
+            (self.timestamp, self.first, self.ties) = (timestamp, hash, None);
+            return 0;
+        }
+        let ties = self.ties.get_or_insert_with(|| {
+            let mut ties = TieBreaker::default();
+            ties.assign(timestamp, &self.first.to_le_bytes());
+            ties
+        });
+        ties.assign(timestamp, &hash.to_le_bytes()) - timestamp
+    }
+}

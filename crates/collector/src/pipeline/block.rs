@@ -1,0 +1,94 @@
+//! Blocks: consecutive lines that the `multiline` and `traceback` stages merge into one entry.
+
+use skald_gotext::units;
+use skald_model::time::SECOND;
+
+use super::buffer::{Buffer, Pending, Release};
+use super::entry::{BufferedEntry, Entry, EntryTime};
+use super::stage::WeakString;
+
+/// A block is flushed when it reaches this size.
+const MAX_BLOCK_BYTES: usize = 1 << 20;
+
+/// Promtail's default `max_wait_time`. Also the shortest gap between timestamps that ends a block, because a
+/// shorter one may be due to coarse timestamps.
+const DEFAULT_MAX_WAIT: i64 = 3 * SECOND;
+
+/// Merged lines, and the state `S` that the stage keeps for them.
+pub(super) struct Block<S> {
+    /// Has the labels, timestamp and structured metadata of the first line.
+    entry: BufferedEntry,
+    /// A blank line that becomes part of the block if another line is appended, and an entry otherwise.
+    blank: Option<BufferedEntry>,
+    last_time: EntryTime,
+    max_wait: i64,
+    deadline: i64,
+    pub(super) state: S,
+}
+
+/// Parses the `max_wait_time` setting into nanoseconds.
+pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<i64, String> {
+    let max_wait = setting.map_or(Ok(DEFAULT_MAX_WAIT), |text| units::parse_go_duration(&text.0));
+    max_wait.map_err(|e| format!("invalid max_wait_time: {e}"))
+}
+
+impl<S> Block<S> {
+    /// Starts a block that expires `max_wait` nanoseconds after its last line.
+    pub(super) fn new(entry: BufferedEntry, state: S, max_wait: i64, clock: i64) -> Box<Self> {
+        let deadline = clock.saturating_add(max_wait);
+        Box::new(Self { last_time: entry.time, entry, blank: None, max_wait, deadline, state })
+    }
+
+    /// Returns `true` if `next` was written after the block would have expired.
+    pub(super) fn has_expired_before(&self, next: &Entry<'_>) -> bool {
+        self.last_time.is_older_by(self.max_wait.max(DEFAULT_MAX_WAIT), next.time)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.entry.line.len() >= MAX_BLOCK_BYTES
+    }
+
+    pub(super) fn has_blank(&self) -> bool {
+        self.blank.is_some()
+    }
+
+    pub(super) fn append(&mut self, next: &Entry<'_>, clock: i64) {
+        if let Some(blank) = self.blank.take() {
+            self.entry.line.push(b'\n');
+            self.entry.line.extend_from_slice(&blank.line);
+            self.entry.extent.append(&blank.extent);
+        }
+        self.entry.line.push(b'\n');
+        self.entry.line.extend_from_slice(next.line());
+        self.entry.extent.append(&next.extent);
+        (self.last_time, self.deadline) = (next.time, clock.saturating_add(self.max_wait));
+    }
+
+    /// Holds back a blank line until the next line shows whether the block continues.
+    pub(super) fn hold_blank(&mut self, blank: &Entry<'_>) {
+        debug_assert!(self.blank.is_none());
+        self.blank = Some(blank.to_buffered());
+    }
+
+    pub(super) fn into_entries(self) -> impl Iterator<Item = BufferedEntry> {
+        std::iter::once(self.entry).chain(self.blank)
+    }
+}
+
+impl<S> Pending for Block<S> {
+    fn deadline(&self) -> i64 {
+        self.deadline
+    }
+
+    fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
+        visit(&self.entry);
+        self.blank.iter().for_each(visit);
+    }
+}
+
+impl<S> Buffer<Block<S>> {
+    /// Implements [`Stage::release`](super::stage::Stage::release) for a stage that buffers blocks.
+    pub(super) fn release_blocks(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.release(release, |_| true).into_iter().flat_map(|(_, block)| block.into_entries()).collect()
+    }
+}

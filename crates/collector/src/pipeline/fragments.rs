@@ -1,0 +1,249 @@
+//! Joins the fragments into which a container runtime splits a long line.
+//!
+//! A progress bar is a single line that can grow for hours. Such a line is released in pieces, which end
+//! before a carriage return, so that the bar is visible while it runs and its last state stays whole.
+
+use memchr::memrchr;
+use skald_model::lines::MAX_LINE_BYTES;
+use skald_model::time::SECOND;
+
+use super::buffer::{Buffer, BufferView, Pending, Release};
+use super::entry::{BufferedEntry, Entry, EntryTime};
+use super::extent::{Extent, Offsets};
+use super::stage::{Context, Flow};
+
+/// A partial line is flushed this long after its last fragment. A container that is killed mid-line may never
+/// write the final fragment.
+const PARTIAL_LINE_TIMEOUT: i64 = 60 * SECOND;
+
+/// The text before a carriage return is released after this time.
+const PROGRESS_INTERVAL: i64 = 10 * SECOND;
+
+/// The text before a carriage return is released at this size.
+const MAX_PROGRESS_BYTES: usize = MAX_LINE_BYTES / 2;
+
+/// Any partial line is released at this size. Later stages see shorter lines whole.
+const MAX_JOINED_BYTES: usize = 1 << 20;
+
+/// The partial line of each stream.
+pub(super) struct Joiner {
+    lines: Buffer<PartialLine>,
+    /// The number of partial lines at which all are flushed.
+    pub(super) max_lines: usize,
+    /// The length at which joined lines are truncated.
+    pub(super) truncate_at: Option<usize>,
+    key: Vec<u8>,
+}
+
+/// The fragments of a line that have not been released yet.
+struct PartialLine {
+    /// Has the timestamp of the last fragment.
+    entry: BufferedEntry,
+    /// The clock value at the last fragment.
+    updated_at: i64,
+    /// The timestamp and clock value of the first fragment since the last piece was released.
+    since: Option<(EntryTime, i64)>,
+    /// Where to end the next piece: before the last carriage return, or else within the last fragment.
+    cut: Option<Cut>,
+}
+
+struct Cut {
+    /// The length of the piece.
+    len: usize,
+    is_at_carriage_return: bool,
+    /// The source of the text after the piece.
+    rest: Extent,
+}
+
+impl Joiner {
+    pub(super) fn new() -> Self {
+        Self { lines: Buffer::new(), max_lines: usize::MAX, truncate_at: None, key: vec![] }
+    }
+
+    /// Buffers the entry if it is a partial line. Otherwise prepends the fragments that are buffered for it.
+    pub(super) fn join(&mut self, entry: &mut Entry<'_>, is_partial: bool, ctx: &mut Context<'_>) -> Flow {
+        if !is_partial && self.lines.is_empty() {
+            return Flow::Next;
+        }
+        entry.write_label_key(&mut self.key);
+        let mut open = self.lines.take(&self.key);
+        if let Some((_, line)) = &mut open {
+            if line.since.is_some_and(|(time, _)| time.is_older_by(PROGRESS_INTERVAL, entry.time)) {
+                ctx.flushed.extend(line.take_expired_progress());
+            }
+            if line.entry.time.is_older_by(PARTIAL_LINE_TIMEOUT, entry.time) || line.is_released() {
+                ctx.flushed.extend(open.take().and_then(|(_, line)| line.into_expired_entry()));
+            }
+        }
+        let (key, mut line) = match open {
+            Some((key, mut line)) => {
+                line.append(entry, ctx.clock, self.truncate_at);
+                (key, line)
+            }
+            None if !is_partial => return Flow::Next,
+            None => {
+                while self.lines.len() >= self.max_lines.max(1) {
+                    self.flush_all(ctx);
+                }
+                (self.key.as_slice().into(), PartialLine::new(entry, ctx.clock, self.truncate_at))
+            }
+        };
+        if !is_partial {
+            let joined = entry.alloc(&line.entry.line);
+            entry.set_line(joined);
+            entry.extent = line.entry.extent;
+            return Flow::Next;
+        }
+        if line.entry.line.len() >= MAX_PROGRESS_BYTES {
+            ctx.flushed.extend(line.take_progress());
+        }
+        if line.entry.line.len() >= MAX_JOINED_BYTES && self.truncate_at.is_none() {
+            ctx.flushed.extend(line.take_piece());
+        }
+        if !line.is_released() {
+            self.lines.put(key, line);
+        }
+        Flow::Stop
+    }
+
+    fn flush_all(&mut self, ctx: &mut Context<'_>) {
+        while !self.lines.is_empty() {
+            let released = self.lines.release(Release::Final, |_| true);
+            ctx.flushed.extend(released.into_iter().filter_map(|(_, line)| line.into_entry()));
+        }
+    }
+
+    pub(super) fn buffer(&self) -> &dyn BufferView {
+        &self.lines
+    }
+
+    /// Implements [`Stage::release`](super::stage::Stage::release).
+    pub(super) fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
+        // A restart reads the fragments of a tracked source again, with the rest of their line.
+        let filter = |line: &PartialLine| release != Release::Final || line.entry.extent.file() == 0;
+        let mut entries = vec![];
+        for (key, mut line) in self.lines.release(release, filter) {
+            let piece = match release {
+                Release::Expired(_) => line.take_expired_progress(),
+                Release::Largest => line.take_progress().or_else(|| line.take_piece()),
+                Release::Final => None,
+            };
+            if piece.is_none() {
+                entries.extend(if matches!(release, Release::Expired(_)) {
+                    line.into_expired_entry()
+                } else {
+                    line.into_entry()
+                });
+            } else if !line.is_released() {
+                self.lines.put(key, line);
+            }
+            entries.extend(piece);
+        }
+        entries
+    }
+}
+
+impl PartialLine {
+    fn new(first: &mut Entry<'_>, clock: i64, truncate_at: Option<usize>) -> Box<Self> {
+        // After a restart, the head of the fragment may already be part of an acknowledged piece.
+        let len = first.line().len();
+        let released = first.extent.offsets.fragment;
+        first.set_line(first.line_span().slice(released.unwrap_or(0).min(len), len));
+        let since = released.is_none().then_some((first.time, clock));
+        let mut line = Box::new(Self { entry: first.to_buffered(), updated_at: clock, since, cut: None });
+        if released.is_none() && truncate_at.is_none() {
+            line.update_cut(first);
+        }
+        line.entry.line.truncate(truncate_at.unwrap_or(usize::MAX));
+        line
+    }
+
+    fn append(&mut self, fragment: &Entry<'_>, clock: i64, truncate_at: Option<usize>) {
+        self.entry.line.extend_from_slice(fragment.line());
+        self.entry.extent.append(&fragment.extent);
+        (self.entry.time, self.updated_at) = (fragment.time, clock);
+        self.since.get_or_insert((fragment.time, clock));
+        match truncate_at {
+            Some(len) => self.entry.line.truncate(len),
+            None => self.update_cut(fragment),
+        }
+    }
+
+    /// Updates `cut` for the fragment at the end of the line.
+    fn update_cut(&mut self, fragment: &Entry<'_>) {
+        let text = fragment.line();
+        let start = self.entry.line.len() - text.len();
+        let carriage_return = memrchr(b'\r', text).filter(|offset| start + offset > 0);
+        if carriage_return.is_none()
+            && let Some(cut) = self.cut.as_mut().filter(|cut| cut.is_at_carriage_return)
+        {
+            return cut.rest.append(&fragment.extent);
+        }
+        // The next fragment may continue the last word or character.
+        let word = || memrchr(b' ', text).map(|offset| offset + 1);
+        let character = || text.iter().rposition(|byte| byte & 0xc0 != 0x80);
+        let offset = carriage_return.or_else(word).or_else(character).unwrap_or(0);
+        let mut rest = fragment.extent.clone();
+        rest.offsets = Offsets { fragment: Some(offset), segment: 0 };
+        let cut = Cut { len: start + offset, is_at_carriage_return: carriage_return.is_some(), rest };
+        self.cut = (cut.len > 0).then_some(cut);
+    }
+
+    fn has_progress(&self) -> bool {
+        self.cut.as_ref().is_some_and(|cut| cut.is_at_carriage_return)
+    }
+
+    /// Removes and returns the text before the last carriage return, if any.
+    fn take_progress(&mut self) -> Option<BufferedEntry> {
+        if self.has_progress() { self.take_piece() } else { None }
+    }
+
+    fn take_expired_progress(&mut self) -> Option<BufferedEntry> {
+        let (since, _) = self.since?;
+        let mut piece = self.take_progress()?;
+        piece.time.delay =
+            PROGRESS_INTERVAL - piece.time.base.saturating_sub(since.base).clamp(0, PROGRESS_INTERVAL);
+        Some(piece)
+    }
+
+    /// Removes and returns the text before `cut`, if any.
+    fn take_piece(&mut self) -> Option<BufferedEntry> {
+        let Cut { mut len, is_at_carriage_return, rest } = self.cut.take()?;
+        let mut text = std::mem::take(&mut self.entry.line);
+        if text[len..] == *b"\r" {
+            // The program writes the carriage return after each state. Alone, it would be an empty entry.
+            len += 1;
+        }
+        let mut piece = self.entry.clone();
+        (self.entry.line, self.entry.extent, self.since) = (text.split_off(len), rest, None);
+        (piece.line, piece.is_overwritten) = (text, is_at_carriage_return);
+        Some(piece)
+    }
+
+    /// Returns `true` if pieces have taken all the text.
+    fn is_released(&self) -> bool {
+        self.entry.line.is_empty() && self.since.is_none()
+    }
+
+    fn into_expired_entry(mut self) -> Option<BufferedEntry> {
+        self.entry.time.delay = PARTIAL_LINE_TIMEOUT;
+        self.into_entry()
+    }
+
+    fn into_entry(self) -> Option<BufferedEntry> {
+        (!self.is_released()).then_some(self.entry)
+    }
+}
+
+impl Pending for PartialLine {
+    fn deadline(&self) -> i64 {
+        match self.since {
+            Some((_, clock)) if self.has_progress() => clock + PROGRESS_INTERVAL,
+            _ => self.updated_at + PARTIAL_LINE_TIMEOUT,
+        }
+    }
+
+    fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
+        visit(&self.entry);
+    }
+}

@@ -1,0 +1,236 @@
+//! The `launcher` stage for logs of distributed jobs. Promtail has no equivalent.
+//!
+//! A launcher, such as `torchrun` or `mpirun`, starts the processes of a job and prefixes each line with the
+//! *rank* (index) of the process that wrote it. The stage runs on every line, so it uses no regex.
+
+use std::ops::Range;
+
+use memchr::memchr;
+use memchr::memmem::Finder;
+use serde::Deserialize;
+use serde_yaml_ng::Value as Yaml;
+
+use super::entry::{Entry, NameId, NameInterner, Value};
+use super::stage::{Context, Flow, Stage, parse_config};
+
+/// The name of the structured metadata that holds the rank.
+pub(super) const RANK: &str = "rank";
+
+const MAX_RANK_DIGITS: usize = 6;
+
+/// Maximum length of a host or job name in a prefix.
+const MAX_NAME_BYTES: usize = 96;
+
+/// The lengths of a run ID.
+const RUN_ID_BYTES: Range<usize> = 4..129;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LauncherConfig {
+    /// Whether to remove the rank prefix from the line.
+    strip: bool,
+}
+
+/// Extracts the process rank and the run ID, and adds them as structured metadata.
+pub(super) struct LauncherStage {
+    run_finder: Finder<'static>,
+    strip: bool,
+    rank_name: NameId,
+    run_id_name: NameId,
+}
+
+/// The prefix by which a launcher identifies a process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Prefix {
+    /// The digits of the rank, without leading zeros.
+    pub(super) rank: Range<usize>,
+    /// The length of the prefix, excluding a space after it.
+    pub(super) len: usize,
+}
+
+impl LauncherStage {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let LauncherConfig { strip } = parse_config(value)?;
+        let (rank_name, run_id_name) = (names.intern(RANK), names.intern("run_id"));
+        Ok(Self { run_finder: Finder::new(b"run"), strip, rank_name, run_id_name })
+    }
+
+    /// Finds the ID after `run_id=` or `/runs/`. Prefers a key that is exactly `run_id`, because structured
+    /// metadata shadows a parsed field of the same name.
+    fn find_run_id(&self, line: &[u8]) -> Option<Range<usize>> {
+        let mut fallback = None;
+        for start in self.run_finder.find_iter(line) {
+            let (before, mut cursor) = (&line[..start], Cursor { line, offset: start });
+            if cursor.eat(b"run_id") {
+                cursor.eat_while(1, |byte| b"\"'".contains(&byte));
+                let has_separator = cursor.eat_while(usize::MAX, |byte| b" =:".contains(&byte)) > 0;
+                cursor.eat_while(1, |byte| b"\"'".contains(&byte));
+                let id = cursor.run_id(b"_.-:+").filter(|_| has_separator);
+                if id.is_some()
+                    && !before.last().is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+                {
+                    return id;
+                }
+                fallback = fallback.or(id);
+            // The paths of MLflow's REST API have a verb in place of the ID.
+            } else if before.ends_with(b"/") && !before.ends_with(b".0/mlflow/") && cursor.eat(b"runs/") {
+                fallback = fallback.or(cursor.run_id(b"_.-"));
+            }
+        }
+        fallback
+    }
+}
+
+impl Stage for LauncherStage {
+    fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
+        let (line, text) = (entry.line_span(), entry.line());
+        let (prefix, run_id) = (Prefix::parse(text), self.find_run_id(text));
+        if let Some(Prefix { len, .. }) = prefix.as_ref().filter(|_| self.strip) {
+            let start = len + usize::from(text.get(*len) == Some(&b' '));
+            entry.set_line(line.slice(start, text.len()));
+        }
+        for (name, found) in [(self.rank_name, prefix.map(|prefix| prefix.rank)), (self.run_id_name, run_id)]
+        {
+            if let Some(range) = found {
+                let span = line.slice(range.start, range.end);
+                entry.add_metadata(name, span);
+                entry.set_value(name, Some(Value::Text(span)));
+            }
+        }
+        Flow::Next
+    }
+}
+
+impl Prefix {
+    /// Parses the prefix of a line. Launchers can be nested, as in `1: [default3]:[rank11]: `. The innermost
+    /// rank wins, because it identifies the process.
+    pub(super) fn parse(line: &[u8]) -> Option<Self> {
+        let mut prefix = Self::parse_outermost(line)?;
+        loop {
+            let mut cursor = Cursor { line, offset: prefix.len };
+            cursor.eat(b" ");
+            match cursor.role_prefix() {
+                Some(rank) => prefix = Self { rank, len: cursor.offset },
+                None => return Some(prefix),
+            }
+        }
+    }
+
+    /// Parses only the prefix of the outermost launcher.
+    pub(super) fn parse_outermost(line: &[u8]) -> Option<Self> {
+        let attempt = |parse: fn(&mut Cursor<'_>) -> Option<Range<usize>>| {
+            let mut cursor = Cursor { line, offset: 0 };
+            parse(&mut cursor).map(|rank| Self { rank, len: cursor.offset })
+        };
+        match line.first()? {
+            b'[' => attempt(|c| c.role_prefix())
+                .or_else(|| attempt(|c| c.script_prefix()))
+                .or_else(|| attempt(|c| c.mpi_prefix())),
+            b' ' | b'0'..=b'9' => attempt(|c| c.srun_prefix()).or_else(|| attempt(|c| c.host_prefix())),
+            b'r' | b'R' => attempt(|c| c.script_prefix()).or_else(|| attempt(|c| c.host_prefix())),
+            b'a'..=b'z' => attempt(|c| c.host_prefix()),
+            _ => None,
+        }
+    }
+}
+
+/// A position in a line. After a method returns `None`, the position is unspecified.
+struct Cursor<'l> {
+    line: &'l [u8],
+    offset: usize,
+}
+
+impl Cursor<'_> {
+    /// torchrun's `[default0]:`, and PyTorch's own `[rank0]:`.
+    fn role_prefix(&mut self) -> Option<Range<usize>> {
+        let has_role =
+            self.eat(b"[") && self.eat_while(MAX_NAME_BYTES, |b| b.is_ascii_alphabetic() || b == b'_') > 0;
+        self.rank().filter(|_| has_role && self.eat(b"]:"))
+    }
+
+    /// Open MPI's `[1,0]<stdout>:` and `[job@1,0]<stdout>:`, horovodrun's `[0]<stderr>:`, and MPICH's `[0] `.
+    fn mpi_prefix(&mut self) -> Option<Range<usize>> {
+        self.eat(b"[");
+        let head = &self.line[..self.line.len().min(MAX_NAME_BYTES)];
+        let comma = memchr(b',', &head[..memchr(b']', head)?]);
+        self.offset = comma.map_or(self.offset, |comma| comma + 1);
+        let rank = self.rank().filter(|_| self.eat(b"]"))?;
+        // A longer number in brackets is more likely a process ID.
+        let is_mpich = comma.is_none() && rank.len() <= 3 && self.is_at_space();
+        (is_mpich || self.eat(b"<stdout>:") || self.eat(b"<stderr>:")).then_some(rank)
+    }
+
+    /// `srun --label`, which pads the rank to the width of the highest one: `12: `, ` 3: `.
+    fn srun_prefix(&mut self) -> Option<Range<usize>> {
+        let padding = self.eat_while(3, |byte| byte == b' ');
+        let rank = self.rank().filter(|_| self.eat(b":") && self.is_at_space())?;
+        // The frames of a Rust backtrace are numbered in the same way, with a width of four.
+        let text = self.line[self.offset..].trim_ascii_start();
+        let word = &text[..memchr(b' ', text).unwrap_or(text.len())];
+        let is_symbol = || {
+            word.windows(2).any(|pair| pair == b"::")
+                || [&b"0x"[..], b"<", b"_", b"rust_"].iter().any(|start| word.starts_with(start))
+                || text == b"main"
+        };
+        (padding == 0 || rank.end != 4 || !is_symbol()).then_some(rank)
+    }
+
+    /// pdsh, which DeepSpeed uses, names the host: `worker-1: [rank8]:`.
+    fn host_prefix(&mut self) -> Option<Range<usize>> {
+        let head = &self.line[..self.line.len().min(MAX_NAME_BYTES)];
+        self.offset = memchr(b' ', head)? + 1;
+        let is_host = head[..self.offset].ends_with(b": ") && self.line[self.offset..].starts_with(b"[rank");
+        if is_host { self.role_prefix() } else { None }
+    }
+
+    /// accelerate, Lightning and many scripts: `[RANK 0]`, `[rank: 0]`, `Rank 0:`, `rank=0`.
+    fn script_prefix(&mut self) -> Option<Range<usize>> {
+        self.eat(b"[");
+        if !(self.eat(b"rank") || self.eat(b"Rank") || self.eat(b"RANK")) {
+            return None;
+        }
+        self.eat_while(2, |byte| b" =:".contains(&byte));
+        let rank = self.rank()?;
+        // The world size, as in `[rank 0/8]`.
+        if self.eat(b"/") {
+            self.rank();
+        }
+        self.eat(b"]");
+        self.eat(b":");
+        Some(rank)
+    }
+
+    fn rank(&mut self) -> Option<Range<usize>> {
+        let start = self.offset;
+        let digits = self.eat_while(MAX_RANK_DIGITS + 1, |byte| byte.is_ascii_digit());
+        (1..=MAX_RANK_DIGITS).contains(&digits).then(|| {
+            let zeros = self.line[start..self.offset - 1].iter().take_while(|byte| **byte == b'0').count();
+            start + zeros..self.offset
+        })
+    }
+
+    fn run_id(&mut self, punctuation: &[u8]) -> Option<Range<usize>> {
+        let start = self.offset;
+        self.line.get(start).filter(|byte| byte.is_ascii_alphanumeric())?;
+        self.eat_while(RUN_ID_BYTES.end, |byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte));
+        let len = self.line[start..self.offset].iter().rposition(|byte| !b".:".contains(byte))? + 1;
+        RUN_ID_BYTES.contains(&len).then_some(start..start + len)
+    }
+
+    fn is_at_space(&self) -> bool {
+        self.line.get(self.offset).is_none_or(|byte| *byte == b' ')
+    }
+
+    fn eat(&mut self, text: &[u8]) -> bool {
+        let is_match = self.line[self.offset..].starts_with(text);
+        self.offset += if is_match { text.len() } else { 0 };
+        is_match
+    }
+
+    /// Skips up to `max` matching bytes, and returns their number.
+    fn eat_while(&mut self, max: usize, predicate: impl Fn(u8) -> bool) -> usize {
+        let count = self.line[self.offset..].iter().take(max).take_while(|byte| predicate(**byte)).count();
+        self.offset += count;
+        count
+    }
+}

@@ -1,0 +1,291 @@
+//! The `progress` stage, which reduces a progress bar to its last state. Promtail has no equivalent.
+//!
+//! Carriage returns divide a line into *segments*. A terminal shows only the last one, but the others may be
+//! messages that a redraw has overwritten. The stage therefore drops a segment only if a later one is a newer
+//! state of it, and makes an entry of each remaining segment.
+
+use std::ops::Range;
+
+use memchr::{memchr, memchr_iter, memchr2, memchr2_iter, memmem};
+use skald_model::time::SECOND;
+use smallvec::{SmallVec, smallvec};
+
+use super::buffer::{Buffer, BufferView, Pending, Release};
+use super::entry::{BufferedEntry, Entry, EntryTime};
+use super::launcher::Prefix;
+use super::stage::{Context, Flow, Stage};
+use super::traceback::strip_header;
+
+/// Text that marks a segment as a message, however much it resembles the next one.
+const ALARMS: [&[u8]; 9] =
+    [b"ERROR", b"Error", b"error:", b"WARN", b"Warning", b"warning:", b"FATAL", b"Exception", b"failed"];
+
+/// Units, which may change between the states of a counter.
+const UNITS: [&[u8]; 20] = [
+    b"e", b"it", b"us", b"ms", b"s", b"m", b"h", b"d", b"k", b"K", b"M", b"G", b"B", b"kB", b"KB", b"MB",
+    b"GB", b"KiB", b"MiB", b"GiB",
+];
+
+/// Ends a state of a nested bar.
+const CURSOR_UP: &[u8] = b"\x1b[A";
+
+/// A line with more remaining segments is left whole.
+const MAX_PARTS: usize = 1000;
+
+/// Interval at which a state of a nested bar is passed on.
+const NESTED_INTERVAL: i64 = 10 * SECOND;
+
+/// Drops the overwritten states of progress bars.
+pub(super) struct ProgressStage {
+    /// The latest state of each stream's nested bar, which writes a line for each state.
+    nested: Buffer<NestedState>,
+    key: Vec<u8>,
+}
+
+struct NestedState {
+    entry: BufferedEntry,
+    /// The timestamp of the first state that this one has replaced.
+    since: EntryTime,
+    deadline: i64,
+}
+
+/// A segment that becomes an entry.
+struct Part {
+    range: Range<usize>,
+    /// `Some` for a state of a tqdm bar.
+    bar: Option<Bar>,
+}
+
+type Parts = SmallVec<[Part; 2]>;
+
+#[derive(Clone, Copy)]
+struct Bar {
+    /// The length of the text before the percentage or the count.
+    description_len: usize,
+    /// The length up to the closing bracket.
+    len: usize,
+    is_nested: bool,
+}
+
+impl ProgressStage {
+    pub(super) fn new() -> Self {
+        Self { nested: Buffer::new(), key: vec![] }
+    }
+
+    /// Buffers a state of a nested bar in place of the previous one.
+    fn hold_nested(&mut self, entry: &Entry<'_>, description: &[u8], ctx: &mut Context<'_>) {
+        entry.write_label_key(&mut self.key);
+        self.key.extend(words(description).flatten());
+        let mut state = NestedState {
+            entry: entry.to_buffered(),
+            since: entry.time,
+            deadline: ctx.clock + NESTED_INTERVAL,
+        };
+        match self.nested.take(&self.key) {
+            Some((_, old)) if old.since.is_older_by(NESTED_INTERVAL, entry.time) => {
+                ctx.flushed.push(old.entry)
+            }
+            Some((_, old)) => (state.since, state.deadline) = (old.since, old.deadline),
+            None => {}
+        }
+        self.nested.put(self.key.as_slice().into(), Box::new(state));
+    }
+}
+
+impl Stage for ProgressStage {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
+        let (line, text) = (entry.line_span(), entry.line());
+        if memchr2(b'\r', b'|', text).is_none() || entry.is_segment {
+            return Flow::Next;
+        }
+        let text = &text[..text.iter().rposition(|byte| *byte != b'\r').map_or(0, |last| last + 1)];
+        let first_len = memchr(b'\r', text);
+        let mut parts = if first_len.is_some() { select_parts(text) } else { split_after_bar(text) };
+        // A launcher writes its prefix once per line, before the first carriage return.
+        let prefix =
+            first_len.map(|len| &text[..len]).filter(|first| is_prefix(first)).unwrap_or_default().to_vec();
+        // After a restart, the first parts may already be acknowledged.
+        let min_end = entry.extent.offsets.segment.max(if prefix.is_empty() || parts.len() == 1 {
+            0
+        } else {
+            prefix.len() + 1
+        });
+        parts.retain(|part| part.range.end >= min_end);
+        entry.is_segment = true;
+        let is_overwritten = entry.is_overwritten;
+        let mut parts = parts.into_iter().peekable();
+        while let Some(Part { range, bar }) = parts.next() {
+            let mut span = line.slice(range.start, range.end);
+            if !prefix.is_empty() && range.start > 0 {
+                span = entry.alloc(&[&prefix, entry.bytes(span)].concat());
+            }
+            entry.set_line(span);
+            entry.is_overwritten = is_overwritten || parts.peek().is_some();
+            match bar.filter(|bar| bar.is_nested) {
+                Some(bar) => {
+                    self.hold_nested(entry, &entry.bytes(line)[range.start..][..bar.description_len], ctx)
+                }
+                None if parts.peek().is_none() => return Flow::Next,
+                None => ctx.flushed.push(entry.to_buffered()),
+            }
+            entry.extent.offsets.segment = range.end + 1;
+        }
+        Flow::Stop
+    }
+
+    fn buffer(&self) -> Option<&dyn BufferView> {
+        Some(&self.nested)
+    }
+
+    fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.nested.release(release, |_| true).into_iter().map(|(_, state)| state.entry).collect()
+    }
+}
+
+impl Pending for NestedState {
+    fn deadline(&self) -> i64 {
+        self.deadline
+    }
+
+    fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
+        visit(&self.entry);
+    }
+}
+
+fn is_prefix(text: &[u8]) -> bool {
+    Prefix::parse(text).is_some_and(|prefix| text[prefix.len..].trim_ascii().is_empty())
+}
+
+/// Splits a line without carriage returns if a traceback or another process continues the line of a bar.
+fn split_after_bar(line: &[u8]) -> Parts {
+    let is_start =
+        |end: &usize| Prefix::parse(&line[*end..]).is_some() || strip_header(&line[*end..]).is_some();
+    match Bar::parse(line).map(|bar| bar.len).filter(is_start) {
+        Some(end) => smallvec![Part::text(0..end), Part::text(end..line.len())],
+        None => smallvec![Part::text(0..line.len())],
+    }
+}
+
+/// Returns the parts of `line` that become entries.
+fn select_parts(line: &[u8]) -> Parts {
+    let mut parts = Parts::new();
+    let (mut start, mut has_progress) = (0, false);
+    // A carriage return before a line feed is a line ending.
+    let ends = memchr_iter(b'\r', line).filter(|end| line.get(end + 1) != Some(&b'\n'));
+    for end in ends.chain([line.len()]) {
+        let (range, is_nested) = trim_controls(line, start..end);
+        start = end + 1;
+        if parts.len() > MAX_PARTS {
+            return smallvec![Part::text(0..line.len())];
+        }
+        if let Some(bar) = Bar::parse(&line[range.clone()]) {
+            let bar_end = range.start + bar.len;
+            let state = Part { range: range.start..bar_end, bar: Some(Bar { is_nested, ..bar }) };
+            let previous =
+                parts.iter().rposition(|part| part.bar.is_some_and(|bar| bar.is_nested == is_nested));
+            if let Some(index) = previous.filter(|index| parts[*index].is_replaced_by(&state, line)) {
+                parts.remove(index);
+            }
+            parts.push(state);
+            has_progress = true;
+            // Whatever is written next continues the line of the bar.
+            let (rest, _) = trim_controls(line, bar_end..range.end);
+            let text = line[rest.clone()].trim_ascii_start();
+            if !text.is_empty() {
+                // Indentation matters to a traceback. Other spaces are the padding of a shortened bar.
+                let start = if text.starts_with(b"+ ") { rest.start } else { rest.end - text.len() };
+                parts.push(Part::text(start..rest.end));
+            }
+        } else if !line[range.clone()].trim_ascii().is_empty() {
+            let part = Part::text(range);
+            if parts.last().is_some_and(|last| last.bar.is_none() && last.is_replaced_by(&part, line)) {
+                parts.pop();
+                has_progress = true;
+            }
+            parts.push(part);
+        }
+    }
+    match (parts.first(), parts.last()) {
+        // An ordinary line stays one entry.
+        (Some(first), Some(last)) if !has_progress && !line.starts_with(b"\r") => {
+            smallvec![Part::text(first.range.start..last.range.end)]
+        }
+        _ => parts,
+    }
+}
+
+/// Removes backspaces, and the escape sequences that move the cursor or erase, from both ends of a segment.
+/// Also returns whether one at the end moves the cursor up.
+fn trim_controls(line: &[u8], mut range: Range<usize>) -> (Range<usize>, bool) {
+    const CONTROLS: [&[u8]; 8] =
+        [b"\x08", CURSOR_UP, b"\x1b[1A", b"\x1b[K", b"\x1b[0K", b"\x1b[2K", b"\x1b[?25l", b"\x1b[?25h"];
+    let mut moves_up = false;
+    if memchr2(0x1b, 0x08, &line[range.clone()]).is_some() {
+        while let Some(control) = CONTROLS.iter().find(|control| line[range.clone()].ends_with(control)) {
+            range.end -= control.len();
+            moves_up |= control.ends_with(b"A");
+        }
+        while let Some(control) = CONTROLS.iter().find(|control| line[range.clone()].starts_with(control)) {
+            range.start += control.len();
+        }
+    }
+    (range, moves_up)
+}
+
+impl Bar {
+    /// Recognizes tqdm's output by its statistics, as in `5/9 [00:05<00:04, 1.00it/s]` or `5it [00:05, ?it/s]`.
+    fn parse(text: &[u8]) -> Option<Self> {
+        let open = memchr_iter(b'[', text).find(|open| {
+            let rest = &text[open + 1..];
+            let time = rest.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b':').count();
+            time >= 5 && rest[time - 3] == b':' && matches!(rest[time..], [b'<', ..] | [b',', b' ', ..])
+        })?;
+        let mut depth = 0;
+        let close = open
+            + memchr2_iter(b'[', b']', &text[open..]).find(|offset| {
+                depth += if text[open + offset] == b'[' { 1 } else { -1 };
+                depth == 0
+            })?;
+        memchr_iter(b'/', &text[open..close])
+            .find(|slash| text[open + slash - 1] == b's' || text[open + slash + 1] == b's')?;
+        let head = &text[..memchr(b'|', &text[..open]).unwrap_or(open)];
+        let description_len = head
+            .iter()
+            .rposition(|byte| !matches!(byte, b'0'..=b'9' | b' ' | b'%'))
+            .map_or(0, |last| last + 1);
+        Some(Self { description_len, len: close + 1, is_nested: false })
+    }
+}
+
+impl Part {
+    fn text(range: Range<usize>) -> Self {
+        Self { range, bar: None }
+    }
+
+    /// Returns `true` if `next` is a newer state of this part. Both or neither must be bars.
+    fn is_replaced_by(&self, next: &Self, line: &[u8]) -> bool {
+        let (old, new) = (&line[self.range.clone()], &line[next.range.clone()]);
+        let has_alarm = |text: &[u8]| ALARMS.iter().any(|alarm| memmem::find(text, alarm).is_some());
+        let (Some(old_bar), Some(new_bar)) = (self.bar, next.bar) else {
+            return words(old).eq(words(new)) && !has_alarm(old) && memchr(b'\n', old).is_none();
+        };
+        let (old, new) = (&old[..old_bar.description_len], &new[..new_bar.description_len]);
+        // A description may change freely, but text that was on the line before the bar is not a description.
+        old == new
+            || memchr(b'\n', old).is_none()
+                && !has_alarm(old)
+                && (self.range.start > 0 || words(old).eq(words(new)))
+    }
+}
+
+/// Returns what stays the same between the states of a counter: its words, without numbers and units.
+fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    // The characters that draw bars and spinners are in U+2000 to U+2FFF, which start with this byte.
+    const SYMBOL_LEAD: u8 = 0xe2;
+    let mut symbol_bytes = 0u8;
+    let is_separator = move |byte: &u8| {
+        symbol_bytes = if *byte == SYMBOL_LEAD { 3 } else { symbol_bytes.saturating_sub(1) };
+        symbol_bytes > 0 || byte.is_ascii() && !byte.is_ascii_alphabetic()
+    };
+    text.split(is_separator).filter(|word| !word.is_empty() && (word.len() > 3 || !UNITS.contains(word)))
+}

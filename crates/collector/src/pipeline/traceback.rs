@@ -1,0 +1,277 @@
+//! The `traceback` stage, which merges the lines of a Python traceback into one entry per rank. Promtail has
+//! no equivalent.
+//!
+//! Other lines are neither merged nor delayed. Nothing marks the end of an exception's message, so a line
+//! continues the message only if it is indented or is one that PyTorch is known to write.
+
+use serde::Deserialize;
+use serde_yaml_ng::Value as Yaml;
+
+use super::block::{Block, parse_max_wait};
+use super::buffer::{Buffer, BufferView, Keyed, Release};
+use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
+use super::launcher::{Prefix, RANK};
+use super::stage::{Context, Flow, Stage, WeakString, parse_config};
+
+const HEADER: &[u8] = b"Traceback (most recent call last):";
+
+/// What precedes the header of an exception group.
+const GROUP_MARKER: &[u8] = b"  + Exception Group ";
+
+/// The lines between chained exceptions.
+const CHAIN_LINES: [&[u8]; 2] = [
+    b"During handling of the above exception, another exception occurred:",
+    b"The above exception was the direct cause of the following exception:",
+];
+
+/// The beginnings of lines that continue a message of PyTorch, CUDA, NCCL or `multiprocessing`.
+const MESSAGE_LINES: [&[u8]; 15] = [
+    b"CUDA kernel errors might be",
+    b"HIP kernel errors might be",
+    b"For debugging consider",
+    b"Compile with `TORCH_USE_",
+    b"Device-side assertion",
+    b"Search for `",
+    b"Exception raised from",
+    b"C++ CapturedTraceback:",
+    b"frame #",
+    b"ncclInternalError:",
+    b"ncclSystemError:",
+    b"ncclUnhandledCudaError:",
+    b"ncclRemoteError:",
+    b"ncclInvalidUsage:",
+    b"\"\"\"",
+];
+
+/// The line before and after torchrun's failure report.
+const REPORT_RULE: &[u8] = b"==========";
+
+/// Maximum length of a [`Traceback::lead`].
+const MAX_LEAD_BYTES: usize = 256;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TracebackConfig {
+    max_wait_time: Option<WeakString>,
+}
+
+/// Merges Python tracebacks.
+pub(super) struct TracebackStage {
+    max_wait: i64,
+    rank: NameId,
+    /// By label key and rank.
+    blocks: Buffer<Block<Traceback>>,
+    key: Vec<u8>,
+    /// Counts the lines that were added to blocks.
+    line_count: u64,
+}
+
+/// The state of an open traceback.
+struct Traceback {
+    section: Section,
+    /// The text between the rank prefix and the header, such as a space or a worker's name. It is removed from
+    /// the following lines if they repeat it.
+    lead: Box<[u8]>,
+    /// The length of the label key within the block's key.
+    label_key_len: usize,
+    /// The text of the outermost prefix, if PyTorch's own prefix follows it. Otherwise empty.
+    outer_prefix: Box<[u8]>,
+    /// The value of `line_count` at the last line.
+    last_line: u64,
+}
+
+/// The part of a traceback that its last line belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Section {
+    Header,
+    Frames,
+    /// The exception and its message.
+    Message,
+    /// A line of the message that announces another.
+    OpenMessage,
+    /// The tree of an exception group.
+    Group,
+    /// One of [`CHAIN_LINES`].
+    Chain,
+    /// torchrun's failure report.
+    Report,
+}
+
+/// The relation of a line to an open traceback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Append(Section),
+    /// A blank line, which is part of the traceback only if that continues.
+    Blank,
+    /// Another thread wrote the line before the traceback was complete.
+    Unrelated,
+    End,
+}
+
+impl TracebackStage {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: TracebackConfig = parse_config(value)?;
+        let (max_wait, rank) = (parse_max_wait(config.max_wait_time)?, names.intern(RANK));
+        Ok(Self { max_wait, rank, blocks: Buffer::new(), key: vec![], line_count: 0 })
+    }
+
+    /// Takes the block that an empty line without PyTorch's `[rank0]:` prefix belongs to. PyTorch omits the
+    /// prefix from empty lines, so this is the latest block of the stream that can take one.
+    fn take_block_for_blank(
+        &mut self,
+        blank: &Entry<'_>,
+        label_key_len: usize,
+        prefix: &[u8],
+    ) -> Option<Keyed<Block<Traceback>>> {
+        let candidates = self.blocks.iter().filter(|(key, block)| {
+            key[..block.state.label_key_len] == self.key[..label_key_len]
+                && *block.state.outer_prefix == *prefix
+                && !block.has_blank()
+                && !block.has_expired_before(blank)
+                && !matches!(block.state.section, Section::Header | Section::Frames)
+        });
+        let key = candidates.max_by_key(|(_, block)| block.state.last_line)?.0.to_vec();
+        self.blocks.take(&key)
+    }
+
+    fn start_block(&mut self, entry: &Entry<'_>, lead: &[u8], label_key_len: usize, clock: i64) {
+        let line = entry.line();
+        let (section, lead) =
+            lead.strip_suffix(GROUP_MARKER).map_or((Section::Header, lead), |lead| (Section::Group, lead));
+        let outer = Prefix::parse_outermost(line).filter(|outer| Prefix::parse(line).as_ref() != Some(outer));
+        let state = Traceback {
+            section,
+            lead: lead[..lead.len().min(MAX_LEAD_BYTES)].into(),
+            label_key_len,
+            outer_prefix: outer.map_or(&[][..], |outer| &line[..outer.len]).into(),
+            last_line: self.line_count,
+        };
+        let block = Block::new(entry.to_buffered(), state, self.max_wait, clock);
+        self.blocks.put(self.key.as_slice().into(), block);
+    }
+}
+
+impl Stage for TracebackStage {
+    fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
+        let line = entry.line();
+        if self.blocks.is_empty() && strip_header(line).is_none() {
+            return Flow::Next;
+        }
+        let prefix = Prefix::parse(line);
+        let (prefix_text, text) = line.split_at(prefix.as_ref().map_or(0, |prefix| prefix.len));
+        entry.write_label_key(&mut self.key);
+        let label_key_len = self.key.len();
+        let rank = entry.metadata_value(self.rank).or_else(|| prefix.map(|prefix| &line[prefix.rank]));
+        self.key.extend_from_slice(rank.unwrap_or_default());
+        self.line_count += 1;
+        let for_blank = !entry.is_overwritten
+            && text.trim_ascii().is_empty()
+            && self.key.len() - label_key_len <= prefix_text.len();
+        let open = for_blank.then(|| self.take_block_for_blank(entry, label_key_len, prefix_text)).flatten();
+        if let Some((key, mut block)) = open.or_else(|| self.blocks.take(&self.key)) {
+            let is_over = block.is_full() || block.has_expired_before(entry);
+            let step = if is_over {
+                Step::End
+            } else if entry.is_overwritten {
+                // Python ends each line of a traceback with a line feed.
+                Step::Unrelated
+            } else {
+                block.state.step(text, block.has_blank())
+            };
+            match step {
+                Step::Append(section) => {
+                    block.append(entry, ctx.clock);
+                    (block.state.section, block.state.last_line) = (section, self.line_count);
+                }
+                Step::Blank => block.hold_blank(entry),
+                Step::Unrelated | Step::End => {}
+            }
+            if step == Step::End {
+                ctx.flushed.extend(block.into_entries());
+            } else {
+                self.blocks.put(key, block);
+                return if step == Step::Unrelated { Flow::Next } else { Flow::Stop };
+            }
+        }
+        let Some(lead) = strip_header(text).filter(|_| !entry.is_overwritten) else { return Flow::Next };
+        self.start_block(entry, lead, label_key_len, ctx.clock);
+        Flow::Stop
+    }
+
+    fn buffer(&self) -> Option<&dyn BufferView> {
+        Some(&self.blocks)
+    }
+
+    fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.blocks.release_blocks(release)
+    }
+}
+
+impl Traceback {
+    /// Classifies a line, given without its rank prefix. `after_blank` tells if a blank line precedes it.
+    fn step(&self, line: &[u8], after_blank: bool) -> Step {
+        let space = || line.strip_prefix(b" ").filter(|_| self.lead.starts_with(b" "));
+        let line = line.strip_prefix(&*self.lead).or_else(space).unwrap_or(line);
+        let text = line.trim_ascii();
+        if text.is_empty() {
+            return if after_blank { Step::End } else { Step::Blank };
+        }
+        let is_indented = (line.starts_with(b" ") || line.starts_with(b"\t")) && !is_percentage(text);
+        let header = strip_header(line);
+        match (self.section, header) {
+            (Section::Chain, Some(lead)) if lead.ends_with(GROUP_MARKER) => Step::Append(Section::Group),
+            (Section::Chain, Some(_)) => Step::Append(Section::Header),
+            (Section::Chain, None) if is_exception(text) => Step::Append(Section::Message),
+            (Section::Chain, None) => Step::Unrelated,
+            _ if CHAIN_LINES.contains(&text) => Step::Append(Section::Chain),
+            (Section::Group, _) if is_indented && !after_blank && is_group_line(text) => {
+                Step::Append(Section::Group)
+            }
+            (Section::Group, _) => Step::End,
+            // A DataLoader repeats the traceback of its worker.
+            (Section::Message, Some(b"Original ")) => Step::Append(Section::Header),
+            (Section::Report, _) if text.starts_with(REPORT_RULE) => Step::Append(Section::Message),
+            (Section::Report, _) => Step::Append(Section::Report),
+            (_, Some(_)) => Step::End,
+            (Section::Header | Section::Frames, None) if is_indented => Step::Append(Section::Frames),
+            (Section::Frames, None) if is_exception(text) => {
+                // A message that starts with a line feed leaves nothing after the colon.
+                let is_open = text.iter().position(|byte| *byte == b':') == Some(text.len() - 1);
+                Step::Append(if is_open { Section::OpenMessage } else { Section::Message })
+            }
+            (Section::Header | Section::Frames, None) => Step::Unrelated,
+            (Section::OpenMessage, None) if text.starts_with(REPORT_RULE) => Step::Append(Section::Report),
+            (Section::OpenMessage, None) if !after_blank => Step::Append(Section::Message),
+            _ if text == b"Last error:" => Step::Append(Section::OpenMessage),
+            _ if MESSAGE_LINES.iter().any(|start| text.starts_with(start)) => Step::Append(Section::Message),
+            _ if is_indented && !after_blank => Step::Append(Section::Message),
+            _ => Step::End,
+        }
+    }
+}
+
+/// Returns the text before the header if the line ends with it.
+pub(super) fn strip_header(line: &[u8]) -> Option<&[u8]> {
+    line.trim_ascii_end().strip_suffix(HEADER)
+}
+
+/// Returns `true` if `text` starts with the name of an exception class, as opposed to a word or a log level.
+fn is_exception(text: &[u8]) -> bool {
+    // Python 3.13 colors the name on a terminal.
+    let color = text.strip_prefix(b"\x1b[").and_then(|rest| rest.iter().position(|byte| *byte == b'm'));
+    let text = &text[color.map_or(0, |len| len + 3)..];
+    let name = &text[..text.iter().position(|byte| b":\x1b".contains(byte)).unwrap_or(text.len())];
+    name.first().is_some_and(|byte| byte.is_ascii_alphabetic() || *byte == b'_')
+        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.<>".contains(byte))
+        && name.iter().any(u8::is_ascii_lowercase)
+        && name.iter().any(|byte| byte.is_ascii_uppercase() || *byte == b'.')
+}
+
+fn is_group_line(text: &[u8]) -> bool {
+    text.starts_with(b"|") || text.starts_with(b"+-")
+}
+
+/// Returns `true` for a progress bar without a description, which pads its percentage with spaces.
+fn is_percentage(text: &[u8]) -> bool {
+    text[text.iter().take_while(|byte| byte.is_ascii_digit()).count()..].starts_with(b"%|")
+}
