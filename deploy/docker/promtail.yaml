@@ -9,6 +9,12 @@ scrape_configs:
   - job_name: containers
     docker_sd_configs:
       - host: unix:///var/run/docker.sock
+    pipeline_stages:
+      # Reduce progress bars to their latest state, add the rank of a distributed job's process as structured metadata,
+      # and merge each Python traceback into one entry. Promtail does not have these stages.
+      - progress: {}
+      - launcher: {}
+      - traceback: {}
     relabel_configs:
       - source_labels: [__meta_docker_container_name]
         regex: /(.*)

@@ -256,7 +256,7 @@ promtail:
     # Defaults to one client that pushes to this release.
     clients: []
     snippets:
-      # Appended after the stages that parse the container runtime's log format.
+      # Appended after the stages that parse the container runtime's log format and merge tracebacks.
       pipelineStages: []
       extraRelabelConfigs: []
       extraScrapeConfigs: []

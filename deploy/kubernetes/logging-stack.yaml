@@ -192,6 +192,9 @@ data:
           - replace:
               expression: (\n)$
               replace: ""
+      - progress: {}
+      - launcher: {}
+      - traceback: {}
       relabel_configs:
       - source_labels:
         - __meta_kubernetes_pod_node_name
@@ -2331,7 +2334,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: dddb850af4cb72154b78464108f1567a50c030b73368be3a3db15b3dcae3b0e7
+        checksum/config: 6e7a9462c8beab6da35092dcad4cb5b7aecb29710b49a50ac2c29bf3c12e8a30
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"

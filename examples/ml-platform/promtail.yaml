@@ -13,6 +13,9 @@ scrape_configs:
         labels:
           __path__: ${WORK}/logs/*/*/*.log
     pipeline_stages:
+      - progress: {}
+      - launcher: {}
+      - traceback: {}
       - regex:
           source: filename
           expression: /logs/(?P<namespace>[^/]+)/(?P<app>[^/]+)/(?P<pod>[^/]+)\.log$

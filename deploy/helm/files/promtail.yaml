@@ -17,6 +17,11 @@ scrape_configs:
           stages:
             - docker: {}
             - replace: {expression: '(\n)$', replace: ''}
+      # Reduce progress bars to their latest state, add the rank of a distributed job's process as structured metadata,
+      # and merge each Python traceback into one entry. Promtail does not have these stages.
+      - progress: {}
+      - launcher: {}
+      - traceback: {}
     relabel_configs: &labels
       # Each collector reads only the pods on its own node.
       - source_labels: [__meta_kubernetes_pod_node_name]
