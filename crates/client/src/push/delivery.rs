@@ -252,7 +252,10 @@ impl Destination for Server {
     fn observe(&self, event: Event<'_>) {
         let mut state = self.state();
         match event {
-            Event::Sent { entries, .. } => state.counts.record_accepted(entries),
+            Event::Sent { entries, .. } => {
+                state.counts.record_accepted(entries);
+                state.error = None;
+            }
             Event::Dropped(dropped) => state.counts.record_dropped(&self.reporter, &dropped),
             Event::Retrying { delay, message, .. } => {
                 self.reporter.on_retry(&message, delay);
@@ -267,6 +270,6 @@ impl Destination for Server {
             }
             Event::Backlog { .. } => return,
         }
-        (state.progress_at, state.failures, state.error) = (Instant::now(), 0, None);
+        (state.progress_at, state.failures) = (Instant::now(), 0);
     }
 }
