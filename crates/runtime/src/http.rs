@@ -191,6 +191,8 @@ pub struct Server {
     address: SocketAddr,
     protocol: &'static str,
     tls: Option<ServerTls>,
+    /// A second listener and its routes.
+    secondary: Option<(TcpListener, Router)>,
 }
 
 impl Server {
@@ -208,12 +210,18 @@ impl Server {
         let error = |source| BindError { address: format!("{host}:{port}"), setting, source };
         let listener = listen(host, port).await.map_err(error)?;
         let address = listener.local_addr().map_err(error)?;
-        Ok(Self { listener, address, protocol, tls: None })
+        Ok(Self { listener, address, protocol, tls: None, secondary: None })
     }
 
     /// Requires TLS on all connections if `tls` is `Some`.
     pub fn with_tls(self, tls: Option<ServerTls>) -> Self {
         Self { tls, ..self }
+    }
+
+    /// Also serves `router` on the listener of `other`. Both ports share this server's TLS configuration,
+    /// connection limit, memory budgets and metrics.
+    pub fn with_secondary(self, other: Server, router: Router) -> Self {
+        Self { secondary: Some((other.listener, router)), ..self }
     }
 
     /// Returns `true` if TLS is enabled.
@@ -241,7 +249,8 @@ impl Server {
         shutdown: CancellationToken,
         drain_timeout: Duration,
     ) -> bool {
-        let Self { listener, address, protocol, tls } = self;
+        let Self { listener, address, protocol, tls, secondary } = self;
+        let mut listeners: Vec<_> = std::iter::once((listener, router)).chain(secondary).collect();
         let limit = if limits.max_connections == 0 { Semaphore::MAX_PERMITS } else { limits.max_connections };
         metrics.max_connections.with_label_values(&[protocol]).set(limits.max_connections as i64);
         let tasks = TaskTracker::new();
@@ -256,7 +265,6 @@ impl Server {
                 .map(|port| ResponseBudget::new(port.max_response_bytes, port.slow_readers.clone())),
             header_budget: port.map(|port| MemoryBudget::new(port.max_inflight_header_bytes)),
             limits,
-            router,
             open_connections: metrics.connections.with_label_values(&[protocol]),
             panics: metrics.panics,
             handshakes_failed: metrics.handshakes_failed.with_label_values(&[protocol]),
@@ -265,12 +273,12 @@ impl Server {
             abort: CancellationToken::new(),
         });
         let mut last_logged: Option<Instant> = None;
-        while let Some(accepted) = state.until_shutdown(listener.accept()).await {
+        while let Some(accepted) = state.until_shutdown(accept(&mut listeners)).await {
             match accepted {
-                Ok((stream, _)) => {
+                Ok((stream, router)) => {
                     let Some(permit) = state.until_shutdown(state.acquire_permit()).await else { break };
                     let state = state.clone();
-                    tasks.spawn(async move { state.serve(stream, permit).await });
+                    tasks.spawn(async move { state.serve(stream, permit, &router).await });
                 }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
@@ -284,7 +292,7 @@ impl Server {
                 }
             }
         }
-        drop(listener);
+        drop(listeners);
         tasks.close();
         let drained = tokio::time::timeout(drain_timeout, tasks.wait()).await.is_ok();
         if !drained {
@@ -295,6 +303,19 @@ impl Server {
         }
         drained
     }
+}
+
+/// Accepts a connection on any of the listeners, and returns it with the routes of that listener.
+async fn accept(listeners: &mut [(TcpListener, Router)]) -> io::Result<(TcpStream, Router)> {
+    // Take turns, so that a busy port cannot starve another.
+    listeners.rotate_left(1);
+    poll_fn(|context| {
+        let mut polled = listeners.iter().map(|(listener, router)| {
+            listener.poll_accept(context).map_ok(|(stream, _)| (stream, router.clone()))
+        });
+        polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
 }
 
 /// State shared by all connection tasks.
@@ -310,7 +331,6 @@ struct ServerState {
     response_budget: Option<ResponseBudget>,
     /// Memory for the headers of in-flight requests; `None` if unlimited.
     header_budget: Option<MemoryBudget>,
-    router: Router,
     open_connections: prometheus::IntGauge,
     panics: IntCounter,
     handshakes_failed: IntCounter,
@@ -364,7 +384,7 @@ impl ServerState {
         ConnectionPermit::new(permit, is_overflow, self.open_connections.clone())
     }
 
-    async fn serve(self: &Arc<Self>, stream: TcpStream, permit: ConnectionPermit) {
+    async fn serve(self: &Arc<Self>, stream: TcpStream, permit: ConnectionPermit, router: &Router) {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
@@ -373,7 +393,7 @@ impl ServerState {
         let lag_limits = self.lag_limits(permit.is_overflow());
         tokio::select! {
             biased;
-            () = self.establish(stream, permit, &peer) => {}
+            () = self.establish(stream, permit, &peer, router) => {}
             reason = peer.disconnected(lag_limits) => tracing::debug!(?reason, "disconnected slow client"),
         }
     }
@@ -390,7 +410,13 @@ impl ServerState {
     }
 
     /// Waits for the first byte, performs the TLS handshake if enabled, and serves the connection.
-    async fn establish(self: &Arc<Self>, stream: TcpStream, permit: ConnectionPermit, peer: &Arc<Peer>) {
+    async fn establish(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        permit: ConnectionPermit,
+        peer: &Arc<Peer>,
+        router: &Router,
+    ) {
         // Peek instead of waiting for readiness, which can be spurious.
         let mut first_byte = [0];
         let first_byte_timeout = self.limits.first_byte_timeout;
@@ -400,8 +426,8 @@ impl ServerState {
             return;
         }
         match &self.tls {
-            None => self.serve_http(stream, permit, peer).await,
-            Some(tls) => Box::pin(self.serve_tls(tls, stream, first_byte[0], permit, peer)).await,
+            None => self.serve_http(stream, permit, peer, router).await,
+            Some(tls) => Box::pin(self.serve_tls(tls, stream, first_byte[0], permit, peer, router)).await,
         }
     }
 
@@ -412,6 +438,7 @@ impl ServerState {
         first_byte: u8,
         permit: ConnectionPermit,
         peer: &Arc<Peer>,
+        router: &Router,
     ) {
         let handshake = tokio::time::timeout(self.limits.handshake_timeout, tls.accept(stream, first_byte));
         let Some(result) = self.until_shutdown(handshake).await else { return };
@@ -427,18 +454,23 @@ impl ServerState {
         // The client may also stall after the handshake.
         let first_read = tokio::time::timeout(self.limits.first_byte_timeout, stream.fill_buf());
         if matches!(self.until_shutdown(first_read).await, Some(Ok(Ok(bytes))) if !bytes.is_empty()) {
-            self.serve_http(stream, permit, peer).await;
+            self.serve_http(stream, permit, peer, router).await;
         }
     }
 
     /// Serves HTTP on a connection whose first bytes have arrived.
-    async fn serve_http<S>(self: &Arc<Self>, stream: S, permit: ConnectionPermit, peer: &Arc<Peer>)
-    where
+    async fn serve_http<S>(
+        self: &Arc<Self>,
+        stream: S,
+        permit: ConnectionPermit,
+        peer: &Arc<Peer>,
+        router: &Router,
+    ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let is_overflow = permit.is_overflow();
         let service = hyper::service::service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-            self.clone().serve_request(request, Exchange::start(peer), is_overflow)
+            self.clone().serve_request(router.clone(), request, Exchange::start(peer), is_overflow)
         });
         let use_large_windows = self.open_connections.get() <= MAX_LARGE_WINDOW_CONNECTIONS;
         let builder = if use_large_windows { &self.large_window_builder } else { &self.small_window_builder };
@@ -464,6 +496,7 @@ impl ServerState {
     /// Serves a request, or rejects it if there is no capacity for the request or its response.
     async fn serve_request(
         self: Arc<Self>,
+        router: Router,
         request: hyper::Request<hyper::body::Incoming>,
         exchange: Arc<Exchange>,
         is_overflow: bool,
@@ -475,7 +508,7 @@ impl ServerState {
         let is_priority = self.is_priority(request.uri().path());
         let header_bytes = estimate_request_bytes(&request);
         let mut response = match self.admit(is_priority, is_overflow, header_bytes).await {
-            Ok(_admission) => call_router(self.router.clone(), self.panics.clone(), request).await?,
+            Ok(_admission) => call_router(router, self.panics.clone(), request).await?,
             Err(rejection) => rejection,
         };
         if is_overflow {
