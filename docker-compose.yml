@@ -43,6 +43,7 @@ services:
       SKALD_RULER__ALERTMANAGER_URL: ${ALERTMANAGER_URL:-}
     ports:
       - "127.0.0.1:${SKALD_PORT:-3100}:3100"
+      - "127.0.0.1:${OTLP_PORT:-4317}:4317"
 
   ingester-a: &ingester
     <<: *skald

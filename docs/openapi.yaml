@@ -63,9 +63,22 @@ paths:
         description: An OTLP `ExportLogsServiceRequest`. `Content-Encoding` may be `gzip`, `zstd` or `lz4`.
         content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}
       responses:
-        "204": {$ref: "#/components/responses/Done"}
-        default: {description: "A protobuf `google.rpc.Status`, or text if authentication fails. Internal errors are reported as 503.",
-          content: {application/octet-stream: {}, text/plain: {}}}
+        "200": {description: "An `ExportLogsServiceResponse` in the encoding of the request. `partial_success` counts rejected records.",
+          content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}}
+        "204": {description: "Replaces 200 if the tenant has `loki_strict`."}
+        default: {description: "A `google.rpc.Status` in the encoding of the request. Internal errors are reported as 503.",
+          content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}}
+  /opentelemetry.proto.collector.logs.v1.LogsService/Export:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    post:
+      operationId: pushOtlpGrpc
+      summary: Push OpenTelemetry logs over gRPC
+      tags: [Ingestion]
+      x-access: write
+      description: A unary gRPC call. It is also served on `server.otlp_grpc_listen_port`, and without `server.http_path_prefix`.
+      requestBody: {required: true, description: "An OTLP `ExportLogsServiceRequest`.", content: {application/grpc: {}}}
+      responses:
+        "200": {description: "An `ExportLogsServiceResponse`, or an error in `grpc-status`.", content: {application/grpc: {}}}
   /insert/jsonline:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
       {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]

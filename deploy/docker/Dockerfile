@@ -62,7 +62,7 @@ COPY --from=tools --chown=10001:10001 /empty /loki
 USER 10001:10001
 WORKDIR /var/lib/skald
 VOLUME /var/lib/skald
-EXPOSE 3100 9095 7946/udp
+EXPOSE 3100 4317 9095 7946/udp
 # A container must listen on all interfaces. A configuration file overrides these defaults.
 ENV SKALD_DEFAULT_SERVER__HTTP_LISTEN_ADDRESS=0.0.0.0 \
     SKALD_DEFAULT_COMMON__PATH_PREFIX=/var/lib/skald

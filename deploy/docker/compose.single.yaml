@@ -22,6 +22,7 @@ services:
       - data:/var/lib/skald
     ports:
       - "127.0.0.1:${SKALD_PORT:-3100}:3100"
+      - "127.0.0.1:${OTLP_PORT:-4317}:4317"
     depends_on:
       seaweedfs:
         condition: service_healthy

@@ -92,7 +92,7 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# The Service that clients connect to. Its name and port (3100) are the same in every layout.
+# The Service that clients connect to. Its name and ports (3100, and 4317 for OTLP over gRPC) are the same in every layout.
 service:
   type: ClusterIP
   annotations: {}

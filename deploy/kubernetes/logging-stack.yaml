@@ -10,7 +10,7 @@ metadata:
 ---
 # Source: skald/templates/network-policies.yaml
 # Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
-# member's HTTP port.
+# member's HTTP and OTLP ports.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -42,6 +42,7 @@ spec:
               kubernetes.io/metadata.name: monitoring
       ports:
         - port: http
+        - port: otlp-grpc
 ---
 # Source: skald/templates/network-policies.yaml
 apiVersion: networking.k8s.io/v1
@@ -60,6 +61,7 @@ spec:
   ingress:
     - ports:
         - port: http
+        - port: otlp-grpc
 
 ---
 # Source: skald/templates/object-store.yaml
@@ -353,6 +355,7 @@ data:
       grpc_listen_port: 9095
       http_listen_address: 0.0.0.0
       http_listen_port: 3100
+      otlp_grpc_listen_port: 4317
   overrides.yaml: |
     overrides: {}
 ---
@@ -2264,6 +2267,9 @@ spec:
     - name: http
       port: 3100
       targetPort: http
+    - name: otlp-grpc
+      port: 4317
+      targetPort: otlp-grpc
 ---
 # Source: skald/templates/services.yaml
 # For clients configured by Grafana's charts, which use http://loki-gateway.
@@ -2564,7 +2570,7 @@ spec:
         skald/entrypoint: loki
         skald/member: loki
       annotations:
-        checksum/config: dbb6cee37ac3ac070bf20bec0406bb9be2f0b1d40089802322af42b2e85e80c8
+        checksum/config: 312725292b7121cd57a4238813450a93971198e1540ec28e47ef2c88c08bd267
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -2626,6 +2632,8 @@ spec:
           ports:
             - name: http
               containerPort: 3100
+            - name: otlp-grpc
+              containerPort: 4317
             - name: grpc
               containerPort: 9095
             - name: gossip

@@ -10,7 +10,7 @@ metadata:
 ---
 # Source: skald/templates/network-policies.yaml
 # Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
-# member's HTTP port.
+# member's HTTP and OTLP ports.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -42,6 +42,7 @@ spec:
               kubernetes.io/metadata.name: monitoring
       ports:
         - port: http
+        - port: otlp-grpc
 ---
 # Source: skald/templates/network-policies.yaml
 apiVersion: networking.k8s.io/v1
@@ -60,6 +61,7 @@ spec:
   ingress:
     - ports:
         - port: http
+        - port: otlp-grpc
 ---
 # Source: skald/templates/network-policies.yaml
 apiVersion: networking.k8s.io/v1
@@ -78,6 +80,7 @@ spec:
   ingress:
     - ports:
         - port: http
+        - port: otlp-grpc
 
 ---
 # Source: skald/templates/object-store.yaml
@@ -461,6 +464,7 @@ data:
       grpc_listen_port: 9095
       http_listen_address: 0.0.0.0
       http_listen_port: 3100
+      otlp_grpc_listen_port: 4317
   overrides.yaml: |
     overrides: {}
 ---
@@ -530,6 +534,11 @@ data:
             keepalive 64;
             keepalive_time 1m;
         }
+        upstream distributor-otlp {
+            server loki-distributor:4317;
+            keepalive 64;
+            keepalive_time 1m;
+        }
     
         server {
             listen 8080;
@@ -565,6 +574,14 @@ data:
                 internal;
                 proxy_pass http://distributor/ready;
             }
+        }
+    
+        # OTLP over gRPC. The distributors serve nothing else on this port.
+        server {
+            listen 4317;
+            http2 on;
+    
+            location / { grpc_pass grpc://distributor-otlp; }
         }
     }
 ---
@@ -2476,6 +2493,9 @@ spec:
     - name: http
       port: 3100
       targetPort: http
+    - name: otlp-grpc
+      port: 4317
+      targetPort: otlp-grpc
 ---
 # Source: skald/templates/services.yaml
 # For clients configured by Grafana's charts, which use http://loki-gateway.
@@ -2535,6 +2555,9 @@ spec:
     - name: http
       port: 3100
       targetPort: http
+    - name: otlp-grpc
+      port: 4317
+      targetPort: otlp-grpc
 ---
 # Source: skald/templates/services.yaml
 apiVersion: v1
@@ -2727,7 +2750,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: ce4b7f4112559508170998ee912b9c1415bd36c87363a461c253a0dc862b3a63
+        checksum/config: 976c2e4ecac57b72a671afabe51e07d040ceb2f27a5c58bb10ab791985b5ea05
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false
@@ -2762,6 +2785,8 @@ spec:
           ports:
             - name: http
               containerPort: 8080
+            - name: otlp-grpc
+              containerPort: 4317
           # A new gateway waits for its upstreams. After startup, an upstream failure must not remove it from the
           # Service.
           startupProbe:
@@ -2836,7 +2861,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
+        checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -2898,6 +2923,8 @@ spec:
           ports:
             - name: http
               containerPort: 3100
+            - name: otlp-grpc
+              containerPort: 4317
             - name: grpc
               containerPort: 9095
             - name: gossip
@@ -2984,7 +3011,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
+        checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3132,7 +3159,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
+        checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3281,7 +3308,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
+        checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3430,7 +3457,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
+        checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -3790,7 +3817,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/member: loki
       annotations:
-        checksum/config: fecb077d28d2c277b2c65548d87b08cb21aef812b5c498dec324d30919f00104
+        checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
         checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
         prometheus.io/port: "3100"
         prometheus.io/scheme: http

@@ -227,6 +227,7 @@ data:
       grpc_listen_port: 9095
       http_listen_address: 0.0.0.0
       http_listen_port: 3100
+      otlp_grpc_listen_port: 4317
   overrides.yaml: |
     overrides: {}
 
@@ -2123,6 +2124,9 @@ spec:
       port: 3100
       targetPort: http
       nodePort: 30508
+    - name: otlp-grpc
+      port: 4317
+      targetPort: otlp-grpc
 ---
 # Source: skald/templates/services.yaml
 # For clients configured by Grafana's charts, which use http://loki-gateway.
@@ -2324,7 +2328,7 @@ spec:
         skald/entrypoint: loki
         skald/member: loki
       annotations:
-        checksum/config: 17242080cda7e1e9f3b3e6d86e9743c6a8922e956d1521904ebfb5c6a5d36ca3
+        checksum/config: 61f6e42b44e5a98f710acedc7ad5101e2e742d013f09ef37c61e493fb406b3f6
         checksum/secrets: a117288688ad59388f308b82aa30755bcd67d6461625521d70a42c11912dcc05
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
@@ -2383,6 +2387,8 @@ spec:
           ports:
             - name: http
               containerPort: 3100
+            - name: otlp-grpc
+              containerPort: 4317
             - name: grpc
               containerPort: 9095
             - name: gossip

@@ -79,7 +79,7 @@
     gossip: {existingSecret: own-key}
     ingester: {zoneAwareReplication: {enabled: true}}
   has_external_files: true
-  renders: ["https://loki.logging.svc:3100", "scheme: HTTPS", proxy_ssl_verify on, "secretName: own-key", AVAILABILITY_ZONE]
+  renders: ["https://loki.logging.svc:3100", "scheme: HTTPS", proxy_ssl_verify on, "grpc_pass grpcs:", "secretName: own-key", AVAILABILITY_ZONE]
 
 - name: rejects unknown key
   values: {singleBinary: {replica: 2}}

@@ -8,7 +8,7 @@ set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
 . deploy/tests/lib.sh
 
-export COMPOSE_PROJECT_NAME=skald-test SKALD_PORT=0 GRAFANA_PORT=0 TRINO_PORT=0
+export COMPOSE_PROJECT_NAME=skald-test SKALD_PORT=0 OTLP_PORT=0 GRAFANA_PORT=0 TRINO_PORT=0
 
 finish() {
     ((${#failures[@]} == 0)) || docker compose --profile '*' logs --no-color --tail 20

@@ -24,7 +24,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
-use skald_model::{EntryRef, Error, Kind, Push, PushStream, TenantId, TenantLimits, Timestamp};
+use skald_model::{EntryRef, Error, Kind, Push, PushStream, TenantLimits, Timestamp};
 use skald_rpc::Distributor;
 
 use self::arrival::ArrivalClock;
@@ -57,33 +57,7 @@ pub(crate) struct PushState {
     pub(crate) otlp_rules: Arc<otlp::RuleCache>,
 }
 
-/// The entries of a push that will never be accepted. All other entries are durable.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartialSuccess {
-    /// The number of rejected entries.
-    pub rejected_entries: u64,
-    /// Describes the first rejections.
-    pub message: String,
-}
-
 impl PushState {
-    /// Stores a push for a protocol that can report partial success, but can only retry entire requests.
-    /// Returns `None` if all entries were stored.
-    ///
-    /// # Errors
-    /// The errors of [`Distributor::push`], `Kind::LimitExceeded` if a stream was throttled, and
-    /// `Kind::Blocked` if a policy is blocked.
-    pub(crate) async fn store(&self, tenant: &TenantId, push: Push) -> Result<Option<PartialSuccess>, Error> {
-        let rejections = self.distributor.push(tenant, push).await?;
-        match rejections.to_error() {
-            None => Ok(None),
-            Some(Error { kind: Kind::InvalidArgument, message, .. }) => {
-                Ok(Some(PartialSuccess { rejected_entries: rejections.iter().count() as u64, message }))
-            }
-            Some(error) => Err(error),
-        }
-    }
-
     /// Reads the raw body and returns it with its memory reservation.
     async fn read_body(&self, headers: &HeaderMap, body: Body) -> Result<(Bytes, BodyReservation), Error> {
         let mut reservation = self.budget.empty_reservation();

@@ -28,8 +28,8 @@ use crate::entries::ResultEncoderFactory;
 use crate::entries::format::PARQUET_MEDIA_TYPE;
 use crate::error::ApiError;
 use crate::metrics::{Metrics, RouteObserver, observe};
-use crate::push::PushState;
 use crate::push::arrival::ArrivalClock;
+use crate::push::{PushState, otlp};
 use crate::query::QueryState;
 use crate::query::params::FormBudget;
 use crate::routes::{self, Route, RouteEntry};
@@ -230,9 +230,11 @@ impl Builder {
             router = router.layer(cors);
         }
         router = router.layer(from_fn_with_state(BrowserGuard::new(&self.config), browser_guard::check));
+        router = router.layer(from_fn(otlp::encode_errors));
         if self.config.compress_responses {
             let compression = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(
                 SizeAbove::new(COMPRESSION_THRESHOLD_BYTES)
+                    .and(NotForContentType::GRPC)
                     .and(NotForContentType::const_new(PARQUET_MEDIA_TYPE)),
             );
             router = router.layer(compression);

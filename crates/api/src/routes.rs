@@ -44,7 +44,8 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
     vec![
         route(Write, POST, "/loki/api/v1/push", push::push_v1),
         route(Write, POST, "/api/prom/push", push::push_legacy),
-        route(Write, POST, "/otlp/v1/logs", push::otlp::push_otlp),
+        route(Write, POST, push::otlp::HTTP_PATH, push::otlp::export_http),
+        route(Write, POST, push::otlp::GRPC_PATH, push::otlp::export_grpc),
         route(Write, POST, "/insert/jsonline", json_lines::push),
         route(Write, POST, "/insert/lines", text::push),
         route(Write, POST.or(PUT), "/elasticsearch/_bulk", bulk::push),
@@ -219,7 +220,9 @@ mod tests {
     /// Returns the upstream of the longest matching location in the Helm chart's nginx gateway, or `None` if
     /// that location rejects requests. A regular expression takes precedence over all prefixes.
     fn upstream(path: &str) -> Option<&'static str> {
-        let locations = include_str!("../../../deploy/helm/files/nginx.conf").split("location ").skip(1);
+        let config = include_str!("../../../deploy/helm/files/nginx.conf");
+        let (http, grpc) = config.split_once("listen 4317").unwrap();
+        let locations = if path == push::otlp::GRPC_PATH { grpc } else { http }.split("location ").skip(1);
         let matching = locations.filter_map(|location| match location.strip_prefix("~ ") {
             Some(regex) => {
                 let (regex, body) = regex.split_once(' ')?;
@@ -231,7 +234,7 @@ mod tests {
             }
         });
         let (_, body) = matching.max_by_key(|(priority, _)| *priority).unwrap();
-        Some(body.split_once("://")?.1.split_once([';', '/'])?.0)
+        Some(body.split_once("://")?.1.split_once([';', '/'])?.0.trim_end_matches("-otlp"))
     }
 
     fn routes<S>(entries: &[RouteEntry<S>]) -> Vec<Route> {

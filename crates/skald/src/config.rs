@@ -42,7 +42,8 @@ pub(crate) use memory::cgroup_limit;
 pub(crate) use overrides::{LimitsView, Overrides};
 pub(crate) use sections::{
     ChunkStoreSection, Common, CompactorSection, DistributorSection, FrontendSection, IngesterClientSection,
-    QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig, Server, Storage, StorageSection,
+    OtlpPort, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig, Server, Storage,
+    StorageSection,
 };
 
 use crate::node::target_roles;

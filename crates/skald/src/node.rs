@@ -7,6 +7,7 @@ mod bootstrap;
 mod cluster;
 mod context;
 mod lifecycle;
+mod otlp;
 mod process;
 mod roles;
 mod routes;
@@ -249,7 +250,8 @@ impl Node {
         let setting = "--listen or server.http_listen_port";
         let http =
             Server::bind("http", &server.http_listen_address, server.http_listen_port, setting).await?;
-        let http = http.with_tls(load_tls(config::HTTP_TLS, &server.http_tls_config)?);
+        let mut http = http.with_tls(load_tls(config::HTTP_TLS, &server.http_tls_config)?);
+        let otlp = if targets.has(Role::Distributor) { otlp::bind(server).await? } else { None };
         let mut grpc = None;
         if !targets.is_all() || config.is_clustered() {
             let setting = "server.grpc_listen_port";
@@ -261,6 +263,11 @@ impl Node {
         let router = Arc::new(OnceLock::new());
         let gate = StartupGate { router: router.clone(), process: process.clone() };
         let gate = Router::new().fallback(dispatch).with_state(gate);
+        if let Some(otlp) = otlp {
+            let (tls, address) = (http.has_tls().then_some(true), otlp.address());
+            tracing::info!(protocol = otlp.protocol(), tls, %address, "listening");
+            http = http.with_secondary(otlp, otlp::router(gate.clone()));
+        }
         let slow_readers = SlowClients::default();
         let limits = ConnectionLimits {
             // HTTP connections may use up to half of the file descriptors.
@@ -477,7 +484,8 @@ async fn dispatch(State(gate): State<StartupGate>, request: Request) -> Response
         Some(router) => router.clone().oneshot(request).await.unwrap_or_else(|never| match never {}),
         None => {
             let reason = skald_api::Node::not_ready_reason(&*gate.process).unwrap_or_default();
-            (http::StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response()
+            let headers = [(http::header::RETRY_AFTER, "1")];
+            (http::StatusCode::SERVICE_UNAVAILABLE, headers, format!("{reason}\n")).into_response()
         }
     }
 }

@@ -7,7 +7,9 @@ use std::net::TcpListener;
 use skald_rpc::Distributor as _;
 use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
 use skald_runtime::grpc::MessageLimits;
-use support::{Server, expect_failure, list_files, now, poll_until, run, single_line_push, skald};
+use support::{
+    Server, assert_contains, expect_failure, list_files, now, poll_until, run, single_line_push, skald,
+};
 
 #[test]
 fn entries_survive_restarts() {
@@ -297,4 +299,38 @@ fn runs_offline_commands() {
     assert!(stdout(&["config", "check", fixture]).contains("ingester.lifecycler.{address, ring}"));
     assert!(stdout(&[&format!("-config.file={fixture}"), "-verify-config"]).contains("is valid"));
     assert!(expect_failure(&["health", "--url", "http://127.0.0.1:1/ready"]).contains("failed to connect"));
+}
+
+#[test]
+fn otlp_port_serves_only_otlp_and_must_bind() {
+    let arguments = ["--set", "server.otlp_grpc_listen_port=0", "--set", "server.http_path_prefix=/logs"];
+    let dir = tempfile::tempdir().unwrap();
+    let mut server =
+        Server::spawn(skald(&["serve", "--listen", "127.0.0.1:0", "--data"]).arg(dir.path()).args(arguments));
+    server.wait_for_status("/logs/ready", 200);
+    let line = server.wait_for_log("protocol=otlp");
+    let address = line.split("address=").nth(1).unwrap();
+    let otlp = skald_harness::server::Client::new(format!("http://{address}"));
+
+    // A gRPC frame with an empty message.
+    let (path, empty) = (skald_api::push::otlp::GRPC_PATH, "\0\0\0\0\0");
+    let response = otlp.request("POST", path, &[("Content-Type", "application/grpc")], Some(empty)).unwrap();
+    assert_eq!((response.status, &response.body[..]), (200, empty.as_bytes()));
+    assert_eq!(server.post(path, "application/grpc", empty), (200, empty.to_owned()));
+    for path in ["/ready", "/logs/ready", "/logs/otlp/v1/logs"] {
+        assert_eq!(otlp.get(path, &[]).unwrap().status, 404, "{path}");
+    }
+
+    let taken = format!("server.otlp_grpc_listen_port={}", address.rsplit(':').next().unwrap());
+    let data = dir.path().join("second");
+    let error = expect_failure(&[
+        "serve",
+        "--listen",
+        "127.0.0.1:0",
+        "--data",
+        data.to_str().unwrap(),
+        "--set",
+        &taken,
+    ]);
+    assert_contains(&error, &["port is in use", "server.otlp_grpc_listen_port"]);
 }

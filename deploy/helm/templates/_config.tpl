@@ -22,6 +22,7 @@ auth: {file: /etc/skald/auth/users.yaml}
 server:
   http_listen_address: 0.0.0.0
   http_listen_port: 3100
+  otlp_grpc_listen_port: 4317
   grpc_listen_address: 0.0.0.0
   grpc_listen_port: 9095
   {{- if $tls }}

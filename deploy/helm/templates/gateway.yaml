@@ -45,6 +45,8 @@ spec:
           ports:
             - name: http
               containerPort: 8080
+            - name: otlp-grpc
+              containerPort: 4317
           # A new gateway waits for its upstreams. After startup, an upstream failure must not remove it from the
           # Service.
           startupProbe:

@@ -2,7 +2,7 @@
 {{- $name := include "skald.name" . }}
 {{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .Values.monitoring.namespace)) }}
 # Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
-# member's HTTP port.
+# member's HTTP and OTLP ports.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 {{ include "skald.metadata" (list . (print $name "-members")) }}
@@ -27,6 +27,7 @@ spec:
         {{- list $monitoring | toYaml | nindent 8 }}
       ports:
         - port: http
+        - port: otlp-grpc
 {{- $exposed := dict "clients" (dict "skald/entrypoint" $name) }}
 {{- /* Grafana may use the query frontend directly, unless that would bypass the gateway's basic auth. */}}
 {{- if and (include "skald.isDistributed" .) (not .Values.gateway.basicAuth.enabled) }}
@@ -45,6 +46,7 @@ spec:
   ingress:
     - ports:
         - port: http
+        - port: otlp-grpc
       {{- with $.Values.networkPolicy.clients }}
       from:
         {{- $collector := dict "podSelector" (dict "matchLabels" (dict "app" (include "skald.collectorName" $))) }}

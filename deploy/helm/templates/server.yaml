@@ -88,6 +88,10 @@ spec:
           ports:
             - name: http
               containerPort: 3100
+            {{- if has .target (list "all" "distributor") }}
+            - name: otlp-grpc
+              containerPort: 4317
+            {{- end }}
             - name: grpc
               containerPort: 9095
             - name: gossip

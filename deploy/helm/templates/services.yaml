@@ -18,6 +18,9 @@ spec:
       {{- with .Values.service.nodePort }}
       nodePort: {{ . }}
       {{- end }}
+    - name: otlp-grpc
+      port: 4317
+      targetPort: otlp-grpc
 ---
 # For clients configured by Grafana's charts, which use http://loki-gateway.
 apiVersion: v1
@@ -61,5 +64,10 @@ spec:
     - name: http
       port: 3100
       targetPort: http
+    {{- if has .target (list "all" "distributor") }}
+    - name: otlp-grpc
+      port: 4317
+      targetPort: otlp-grpc
+    {{- end }}
 {{- end }}
 {{- end }}

@@ -94,7 +94,7 @@
 {{- /* Settings that probes, Services and volumes rely on. */ -}}
 {{- $config := include "skald.config" . | fromYaml -}}
 {{- $layout := include "skald.layoutConfig" . | fromYaml -}}
-{{- range list "server.http_listen_port" "server.grpc_listen_port" "server.http_path_prefix" "server.http_tls_config" "common.path_prefix" -}}
+{{- range list "server.http_listen_port" "server.otlp_grpc_listen_port" "server.grpc_listen_port" "server.http_path_prefix" "server.http_tls_config" "common.path_prefix" -}}
 {{- $path := splitList "." . -}}
 {{- if ne (dig (first $path) (last $path) "" $config | toJson) (dig (first $path) (last $path) "" $layout | toJson) -}}
 {{- $errors = printf "%s is set by the chart and cannot be changed" . | append $errors -}}

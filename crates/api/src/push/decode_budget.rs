@@ -43,6 +43,21 @@ impl DecodeBudget {
         Ok(())
     }
 
+    /// Makes room for `additional` elements in `vec`, and deducts any new allocation from the budget.
+    #[inline]
+    pub(crate) fn reserve_capacity<T>(
+        &mut self,
+        vec: &mut Vec<T>,
+        additional: usize,
+    ) -> Result<(), BudgetExceeded> {
+        if additional > vec.capacity() - vec.len() {
+            let capacity = (vec.len() + additional).max(2 * vec.capacity());
+            self.try_reserve(capacity * size_of::<T>())?;
+            vec.reserve_exact(capacity - vec.len());
+        }
+        Ok(())
+    }
+
     /// Rejects a stream with too many label names early, before all of them are parsed.
     #[inline]
     pub(crate) fn check_label_names(&self, count: usize) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use skald_model::labels::pack_pair_bytes;
+use skald_model::{Labels, LabelsRef};
 
 use super::decode_budget::{BudgetExceeded, DecodeBudget};
 use super::utf8;
@@ -27,6 +28,12 @@ struct Pair {
 }
 
 impl MetadataPacker {
+    /// Creates a packer with capacity for `bytes` of packed pairs, and deducts them from `budget`.
+    pub(crate) fn with_capacity(bytes: usize, budget: &mut DecodeBudget) -> Result<Self, BudgetExceeded> {
+        budget.try_reserve(bytes)?;
+        Ok(Self { packed: Vec::with_capacity(bytes), reserved_bytes: bytes, ..Self::default() })
+    }
+
     /// Adds a pair to the current entry. As in Loki, invalid UTF-8 is stripped from the value. Pairs with an
     /// empty name or value are dropped.
     pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
@@ -52,8 +59,10 @@ impl MetadataPacker {
         let bytes =
             self.scratch.capacity() + self.pairs.capacity() * size_of::<Pair>() + self.packed.capacity();
         if bytes > self.reserved_bytes {
-            // During reallocation, the old and the new buffer coexist.
-            budget.try_reserve(bytes - self.reserved_bytes + bytes / 2)?;
+            // During reallocation, the old and the new buffer coexist. A buffer at least doubles, so the old
+            // one is no larger than the growth.
+            let growth = bytes - self.reserved_bytes;
+            budget.try_reserve(growth + growth.min(bytes / 2))?;
             self.reserved_bytes = bytes;
         }
         Ok(())
@@ -61,24 +70,63 @@ impl MetadataPacker {
 
     /// Finishes the current entry and returns the offset and length of its packed pairs. For duplicate names,
     /// the last value wins.
+    #[inline]
     pub(crate) fn finish_entry(&mut self) -> (u32, u32) {
-        let start = self.packed.len();
-        if !self.pairs.is_empty() {
-            let scratch = &self.scratch;
-            let name = |p: &Pair| &scratch[p.name.clone()];
-            if !self.pairs.is_sorted_by(|a, b| name(a) < name(b)) {
-                self.pairs.sort_by(|a, b| name(a).cmp(name(b)));
-            }
-            for (i, pair) in self.pairs.iter().enumerate() {
-                if self.pairs.get(i + 1).is_some_and(|next| name(next) == name(pair)) {
-                    continue;
-                }
-                pack_pair_bytes(&mut self.packed, name(pair), &scratch[pair.value.clone()]);
-            }
-            self.pairs.clear();
-            self.scratch.clear();
+        if self.is_entry_empty() {
+            return (self.packed.len() as u32, 0);
         }
+        self.finish_entry_over(LabelsRef::EMPTY)
+    }
+
+    /// Like [`Self::finish_entry`], but includes the `inherited` pairs whose names the entry does not have.
+    pub(crate) fn finish_entry_over(&mut self, inherited: LabelsRef<'_>) -> (u32, u32) {
+        let start = self.packed.len();
+        let scratch = &self.scratch;
+        let name = |p: &Pair| &scratch[p.name.clone()];
+        if !self.pairs.is_sorted_by(|a, b| name(a) < name(b)) {
+            self.pairs.sort_by(|a, b| name(a).cmp(name(b)));
+        }
+        let mut inherited = inherited.iter_bytes().peekable();
+        for (i, pair) in self.pairs.iter().enumerate() {
+            if self.pairs.get(i + 1).is_some_and(|next| name(next) == name(pair)) {
+                continue;
+            }
+            while let Some((other, value)) = inherited.next_if(|(other, _)| *other <= name(pair)) {
+                if other != name(pair) {
+                    pack_pair_bytes(&mut self.packed, other, value);
+                }
+            }
+            pack_pair_bytes(&mut self.packed, name(pair), &scratch[pair.value.clone()]);
+        }
+        inherited.for_each(|(name, value)| pack_pair_bytes(&mut self.packed, name, value));
+        self.discard_entry();
         (start as u32, (self.packed.len() - start) as u32)
+    }
+
+    /// Like [`Self::finish_entry_over`], but moves the pairs into a set, which it deducts from `budget`.
+    pub(crate) fn take_entry(
+        &mut self,
+        inherited: LabelsRef<'_>,
+        budget: &mut DecodeBudget,
+    ) -> Result<Labels, BudgetExceeded> {
+        let start = self.packed.len();
+        self.finish_entry_over(inherited);
+        self.reserve_growth(budget)?;
+        budget.try_reserve(self.packed.len() - start)?;
+        let labels = LabelsRef::from_trusted(&self.packed[start..]).to_owned();
+        self.packed.truncate(start);
+        Ok(labels)
+    }
+
+    /// Removes the pairs of the current entry.
+    pub(crate) fn discard_entry(&mut self) {
+        self.pairs.clear();
+        self.scratch.clear();
+    }
+
+    /// Returns `true` if the current entry has no pairs.
+    pub(crate) fn is_entry_empty(&self) -> bool {
+        self.pairs.is_empty()
     }
 
     /// Returns all packed pairs.
@@ -114,7 +162,6 @@ fn sanitize_name(name: &[u8], out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skald_model::LabelsRef;
 
     fn pack(pairs: &[(&[u8], &[u8])]) -> String {
         let mut packer = MetadataPacker::default();

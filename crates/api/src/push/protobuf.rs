@@ -97,6 +97,8 @@ pub(super) enum ProtobufError {
     EndGroup(&'static str),
     #[error("proto: groups are nested too deeply")]
     TooDeep,
+    #[error("value is nested more than {0} levels deep")]
+    ValueTooDeep(u32),
     #[error("timestamp: &types.Timestamp{{Seconds: {0},\nNanos: {1},\n}}: {2}")]
     InvalidTimestamp(i64, i32, &'static str),
     #[error("too many entries or streams for the size of the push")]
@@ -114,8 +116,8 @@ impl From<BudgetExceeded> for ProtobufError {
 }
 
 // Protobuf wire types.
-const VARINT: u8 = 0;
-const FIXED64: u8 = 1;
+pub(super) const VARINT: u8 = 0;
+pub(super) const FIXED64: u8 = 1;
 pub(super) const LENGTH_DELIMITED: u8 = 2;
 const START_GROUP: u8 = 3;
 const END_GROUP: u8 = 4;
@@ -335,8 +337,42 @@ fn to_nanoseconds(seconds: i64, nanos: i32) -> Result<Timestamp, ProtobufError> 
     Ok(seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(nanos)))
 }
 
+/// The value of a protobuf field, by wire type.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum WireValue<'a> {
+    Varint(u64),
+    Fixed64(u64),
+    Fixed32(u32),
+    /// A string, bytes or a nested message.
+    Bytes(&'a [u8]),
+}
+
+/// Calls `visit` with the number and value of each field of `message`, other than groups.
+#[inline]
+pub(super) fn for_each_field<'a>(
+    message: &'a [u8],
+    message_name: &'static str,
+    mut visit: impl FnMut(u32, WireValue<'a>) -> Result<(), ProtobufError>,
+) -> Result<(), ProtobufError> {
+    let mut fields = FieldReader::new(message, 0..message.len(), message_name);
+    while let Some((field_number, wire_type)) = fields.next_field()? {
+        let value = match wire_type {
+            LENGTH_DELIMITED => WireValue::Bytes(&message[fields.read_length_delimited(wire_type, "")?]),
+            VARINT => WireValue::Varint(fields.read_varint()?),
+            FIXED64 => WireValue::Fixed64(u64::from_le_bytes(fields.read_fixed()?)),
+            FIXED32 => WireValue::Fixed32(u32::from_le_bytes(fields.read_fixed()?)),
+            _ => {
+                fields.skip(field_number, wire_type)?;
+                continue;
+            }
+        };
+        visit(field_number, value)?;
+    }
+    Ok(())
+}
+
 /// Reads the fields of one protobuf message. Offsets are relative to the start of `body`.
-pub(super) struct FieldReader<'a> {
+struct FieldReader<'a> {
     body: &'a [u8],
     offset: usize,
     end: usize,
@@ -344,13 +380,13 @@ pub(super) struct FieldReader<'a> {
 }
 
 impl<'a> FieldReader<'a> {
-    pub(super) fn new(body: &'a [u8], range: Range<usize>, message_name: &'static str) -> Self {
+    fn new(body: &'a [u8], range: Range<usize>, message_name: &'static str) -> Self {
         Self { body, offset: range.start, end: range.end, message_name }
     }
 
     /// Returns the field number and wire type of the next field.
     #[inline]
-    pub(super) fn next_field(&mut self) -> Result<Option<(u32, u8)>, ProtobufError> {
+    fn next_field(&mut self) -> Result<Option<(u32, u8)>, ProtobufError> {
         if self.offset == self.end {
             return Ok(None);
         }
@@ -401,7 +437,7 @@ impl<'a> FieldReader<'a> {
 
     /// Returns the range of a length-delimited field.
     #[inline]
-    pub(super) fn read_length_delimited(
+    fn read_length_delimited(
         &mut self,
         wire_type: u8,
         field: &'static str,
@@ -422,6 +458,12 @@ impl<'a> FieldReader<'a> {
         self.read_varint()
     }
 
+    fn read_fixed<const N: usize>(&mut self) -> Result<[u8; N], ProtobufError> {
+        let bytes = self.body[self.offset..self.end].first_chunk().ok_or(ProtobufError::UnexpectedEof)?;
+        self.offset += N;
+        Ok(*bytes)
+    }
+
     #[inline]
     fn advance(&mut self, len: u64) -> Result<(), ProtobufError> {
         if len > (self.end - self.offset) as u64 {
@@ -431,7 +473,7 @@ impl<'a> FieldReader<'a> {
         Ok(())
     }
 
-    pub(super) fn skip(&mut self, field_number: u32, wire_type: u8) -> Result<(), ProtobufError> {
+    fn skip(&mut self, field_number: u32, wire_type: u8) -> Result<(), ProtobufError> {
         self.skip_nested(field_number, wire_type, 0)
     }
 

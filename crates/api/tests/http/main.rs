@@ -5,6 +5,7 @@ mod conformance;
 mod deletes;
 mod documents;
 mod entries;
+mod otlp;
 mod permissions;
 mod push;
 mod query;

@@ -86,6 +86,7 @@ fn permissive_routes_are_allowlisted_and_mutations_require_admin() {
         "/loki/api/v1/push",
         "/api/prom/push",
         "/otlp/v1/logs",
+        skald_api::push::otlp::GRPC_PATH,
         "/insert/jsonline",
         "/insert/lines",
         "/elasticsearch/_bulk",

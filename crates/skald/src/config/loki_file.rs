@@ -77,13 +77,19 @@ pub(super) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
     }
 }
 
-/// Applies Loki's defaults to unset keys: listen on all interfaces, and require a tenant ID in each request.
+/// Applies Loki's defaults to unset keys: listen on all interfaces but only on Loki's ports, and require a
+/// tenant ID in each request.
 fn apply_loki_defaults(tree: &mut Value) {
     for key in ["http_listen_address", "grpc_listen_address"] {
         let address = &mut ensure_object(tree, "server")[key];
         if is_off(address) {
             *address = "0.0.0.0".into();
         }
+    }
+    // An OpenTelemetry Collector beside Loki may need the port.
+    let otlp_port = &mut ensure_object(tree, "server")["otlp_grpc_listen_port"];
+    if otlp_port.is_null() {
+        *otlp_port = "off".into();
     }
     if tree["auth_enabled"].is_null() {
         tree["auth_enabled"] = true.into();
@@ -162,6 +168,7 @@ mod tests {
     fn applies_loki_defaults_only_to_loki_config() {
         let schema = || json!({"configs": [{"object_store": "filesystem"}]});
         check(json!({"schema_config": schema()}), "/server/http_listen_address", &json!("0.0.0.0"));
+        check(json!({"schema_config": schema()}), "/server/otlp_grpc_listen_port", &json!("off"));
         check(json!({"schema_config": schema()}), "/auth_enabled", &json!(true));
         let explicit = json!({"schema_config": schema(), "auth_enabled": false, "server": {"http_listen_address": "::1"}});
         check(explicit.clone(), "/server/http_listen_address", &json!("::1"));

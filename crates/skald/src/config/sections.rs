@@ -45,6 +45,8 @@ pub(crate) struct Server {
     /// Memory budget for responses that clients have not read yet.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) max_response_bytes: usize,
+    /// A second port on `http_listen_address` that serves only OTLP/gRPC.
+    pub(crate) otlp_grpc_listen_port: OtlpPort,
     /// The gRPC listen address, if this process is part of a cluster.
     pub(crate) grpc_listen_address: String,
     pub(crate) grpc_listen_port: u16,
@@ -89,6 +91,7 @@ impl Default for Server {
             max_inflight_form_bytes: skald_api::Config::default().max_inflight_form_bytes,
             max_inflight_header_bytes: 32 << 20,
             max_response_bytes: 64 << 20,
+            otlp_grpc_listen_port: OtlpPort::Auto,
             grpc_listen_address: "127.0.0.1".into(),
             grpc_listen_port: skald_runtime::grpc::DEFAULT_PORT,
             grpc_listen_conn_limit: 10_000,
@@ -110,6 +113,43 @@ impl Default for Server {
 impl Server {
     pub(crate) fn tls_policy(&self) -> TlsPolicy {
         TlsPolicy { min_version: self.tls_min_version, cipher_suites: self.tls_cipher_suites.clone() }
+    }
+}
+
+/// The value of `server.otlp_grpc_listen_port`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) enum OtlpPort {
+    /// OpenTelemetry's default port, if it is free and the HTTP port is the default too.
+    Auto,
+    Off,
+    /// Startup fails if this port cannot be bound.
+    Number(u16),
+}
+
+impl TryFrom<String> for OtlpPort {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match text.as_str() {
+            "auto" => Ok(Self::Auto),
+            // YAML 1.1 tools rewrite `off` as `false`.
+            "off" | "false" => Ok(Self::Off),
+            _ => text
+                .parse()
+                .map(Self::Number)
+                .map_err(|_| format!("expected auto, off or a port, found {text:?}")),
+        }
+    }
+}
+
+impl From<OtlpPort> for String {
+    fn from(port: OtlpPort) -> Self {
+        match port {
+            OtlpPort::Auto => "auto".to_owned(),
+            OtlpPort::Off => "off".to_owned(),
+            OtlpPort::Number(port) => port.to_string(),
+        }
     }
 }
 

@@ -82,7 +82,7 @@ pub(super) fn http_router(
     let router = skald_api::router(deps).context("failed to register HTTP API metrics")?;
     Ok(match config.server.http_path_prefix.as_str() {
         "" => router,
-        prefix => Router::new().nest(prefix, router),
+        prefix => super::otlp::router(router.clone()).nest(prefix, router),
     })
 }
 

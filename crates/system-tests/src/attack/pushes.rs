@@ -150,7 +150,6 @@ fn send(target: &Target, path: &str, media_type: &str, encoding: &str, body: &[u
     stream.write_all(body).context("failed to send the body")?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).context("failed to read the response")?;
-    // OTLP errors are protobuf messages that embed the error string.
     parse_response(&String::from_utf8_lossy(&bytes))
 }
 

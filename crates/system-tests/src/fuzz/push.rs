@@ -201,9 +201,9 @@ fn bad_otlp(random: &mut Random) -> Request {
     let valid = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]}).to_string();
     let request = Request::new("otlp", "POST", OTLP_PATH).with_header("Content-Type", "application/json");
     match random.within(0..7) {
-        0 => request.body(&valid.as_bytes()[..random.index(valid.len())]),
+        0 => request.body(&valid.as_bytes()[..1 + random.index(valid.len() - 1)]),
         1 => request.body(json!({"resourceLogs": 7}).to_string()),
-        2 => request.body(json!({"resourceLogs": [{"scopeLogs": [{"logRecords": ["x"]}]}]}).to_string()),
+        2 => request.body(format!("[{valid}]")),
         3 => {
             let body = vec![0xff; random.within(1..300) as usize];
             request.with_header("Content-Type", "application/x-protobuf").body(body)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use skald_model::Limits;
-use skald_model::limits::{AttributeRule, OtlpAction, OtlpConfig};
+use skald_model::limits::{AttributeRule, OtlpAction};
 use skald_model::regex::{Mode, Regex};
 
 /// Resource attributes that become labels by default, as in Loki.
@@ -32,13 +32,15 @@ const DEFAULT_LABEL_ATTRIBUTES: [&str; 18] = [
 
 /// The tenant's `otlp_config` with compiled regular expressions.
 #[derive(Debug)]
-pub struct OtlpRules {
+pub(crate) struct OtlpRules {
     resource: Vec<CompiledRule>,
     ignore_defaults: bool,
     scope: Vec<CompiledRule>,
     log: Vec<CompiledRule>,
     /// Stores a record's `severity_text` as a label instead of structured metadata.
     pub(super) severity_text_as_label: bool,
+    /// Loses empty and repeated records, as Loki does.
+    pub(super) loki_strict: bool,
 }
 
 #[derive(Debug)]
@@ -48,15 +50,10 @@ struct CompiledRule {
     regex: Option<Regex>,
 }
 
-impl Default for OtlpRules {
-    fn default() -> Self {
-        Self::new(&OtlpConfig::default())
-    }
-}
-
 impl OtlpRules {
     /// Compiles the rules. Invalid regexes are ignored; config validation has already rejected them.
-    pub fn new(config: &OtlpConfig) -> Self {
+    pub(super) fn new(limits: &Limits) -> Self {
+        let config = &limits.otlp_config;
         let compile = |rules: &[AttributeRule]| rules.iter().map(CompiledRule::new).collect();
         Self {
             resource: compile(&config.resource_attributes.attributes_config),
@@ -64,25 +61,27 @@ impl OtlpRules {
             scope: compile(&config.scope_attributes),
             log: compile(&config.log_attributes),
             severity_text_as_label: config.severity_text_as_label,
+            loki_strict: limits.loki_strict,
         }
     }
 
-    pub(super) fn resource_action(&self, attribute: &str) -> OtlpAction {
-        let is_default_label = !self.ignore_defaults && DEFAULT_LABEL_ATTRIBUTES.contains(&attribute);
+    pub(super) fn resource_action(&self, attribute: &[u8]) -> OtlpAction {
+        let is_default_label =
+            !self.ignore_defaults && DEFAULT_LABEL_ATTRIBUTES.iter().any(|name| name.as_bytes() == attribute);
         let fallback = if is_default_label { OtlpAction::IndexLabel } else { OtlpAction::StructuredMetadata };
         first_match(&self.resource, attribute).unwrap_or(fallback)
     }
 
-    pub(super) fn scope_action(&self, attribute: &str) -> OtlpAction {
+    pub(super) fn scope_action(&self, attribute: &[u8]) -> OtlpAction {
         first_match(&self.scope, attribute).unwrap_or(OtlpAction::StructuredMetadata)
     }
 
-    pub(super) fn record_action(&self, attribute: &str) -> OtlpAction {
+    pub(super) fn record_action(&self, attribute: &[u8]) -> OtlpAction {
         first_match(&self.log, attribute).unwrap_or(OtlpAction::StructuredMetadata)
     }
 }
 
-fn first_match(rules: &[CompiledRule], attribute: &str) -> Option<OtlpAction> {
+fn first_match(rules: &[CompiledRule], attribute: &[u8]) -> Option<OtlpAction> {
     rules.iter().find(|r| r.matches(attribute)).map(|r| r.action)
 }
 
@@ -93,9 +92,9 @@ impl CompiledRule {
         Self { action: *action, attributes: attributes.clone(), regex }
     }
 
-    fn matches(&self, attribute: &str) -> bool {
-        self.attributes.iter().any(|a| a == attribute)
-            || self.regex.as_ref().is_some_and(|r| r.is_match(attribute.as_bytes()))
+    fn matches(&self, attribute: &[u8]) -> bool {
+        self.attributes.iter().any(|a| a.as_bytes() == attribute)
+            || self.regex.as_ref().is_some_and(|r| r.is_match(attribute))
     }
 }
 
@@ -113,7 +112,7 @@ impl RuleCache {
         if let Some((_, rules)) = cache.iter().find(|(l, _)| Arc::ptr_eq(l, limits)) {
             return rules.clone();
         }
-        let rules = Arc::new(OtlpRules::new(&limits.otlp_config));
+        let rules = Arc::new(OtlpRules::new(limits));
         if cache.len() == MAX_CACHED {
             cache.remove(0);
         }

@@ -1,193 +1,233 @@
-//! Converts OTLP values to strings, matching OpenTelemetry's Go library.
+//! Reads OTLP values from the protobuf wire format and converts them to text, like OpenTelemetry's Go library.
+//!
+//! Field numbers are those of `opentelemetry/proto/common/v1/common.proto`.
 
 use std::borrow::Cow;
 
 use base64::Engine as _;
-use base64::alphabet;
-use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use base64::prelude::BASE64_STANDARD;
 
-use super::message::{AnyValue, KeyValue, Value};
-use crate::push::decode_budget::BudgetExceeded;
+use crate::push::decode_budget::{BudgetExceeded, DecodeBudget};
+use crate::push::protobuf::{ProtobufError, WireValue, for_each_field};
+use crate::push::utf8;
 
-/// Appends a value to `out`: strings verbatim, numbers in decimal, maps and arrays as JSON, bytes as base64.
-/// Fails if `out` could exceed `max_len` bytes.
-pub(super) fn write_value(
-    out: &mut Vec<u8>,
-    value: Option<&AnyValue>,
-    max_len: usize,
-) -> Result<(), BudgetExceeded> {
-    match value.and_then(|v| v.value.as_ref()) {
-        None => {}
-        Some(Value::String(text)) => append(out, text.as_bytes(), max_len)?,
-        Some(Value::Double(v)) => append(out, format_double(*v).as_bytes(), max_len)?,
-        Some(Value::Bytes(bytes)) => {
-            check_capacity(out, bytes.len() * 2, max_len)?;
-            out.extend_from_slice(encode_base64(bytes).as_bytes());
-        }
-        Some(value) => write_json(out, Some(value), max_len)?,
-    }
-    Ok(())
+/// Maximum nesting depth of arrays and maps.
+pub(super) const MAX_DEPTH: u32 = 64;
+
+/// An `AnyValue`, borrowed from the request. Strings may be invalid UTF-8.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Value<'a> {
+    Empty,
+    String(&'a [u8]),
+    Bool(bool),
+    Int(i64),
+    Double(f64),
+    /// An encoded `ArrayValue`.
+    Array(&'a [u8]),
+    /// An encoded `KeyValueList`.
+    Map(&'a [u8]),
+    Bytes(&'a [u8]),
 }
 
-fn append(out: &mut Vec<u8>, bytes: &[u8], max_len: usize) -> Result<(), BudgetExceeded> {
-    check_capacity(out, bytes.len(), max_len)?;
-    out.extend_from_slice(bytes);
-    Ok(())
+/// A `KeyValue`, borrowed from the request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attribute<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) value: Value<'a>,
 }
 
-fn check_capacity(out: &[u8], additional: usize, max_len: usize) -> Result<(), BudgetExceeded> {
-    if out.len().saturating_add(additional) > max_len { Err(BudgetExceeded) } else { Ok(()) }
-}
-
-/// Callback that receives the name and string value of an attribute.
-pub(super) type AttributeVisitor<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), BudgetExceeded>;
-
-/// Calls `visit` for every attribute. Nested maps are flattened by joining keys with `_`. Values that need
-/// formatting are limited to `max_len` bytes.
-pub(super) fn flatten(
-    attributes: &[KeyValue],
-    max_len: usize,
-    visit: AttributeVisitor<'_>,
-) -> Result<(), BudgetExceeded> {
-    flatten_with_prefix("", attributes, max_len, visit)
-}
-
-fn flatten_with_prefix(
-    prefix: &str,
-    attributes: &[KeyValue],
-    max_len: usize,
-    visit: AttributeVisitor<'_>,
-) -> Result<(), BudgetExceeded> {
-    for attribute in attributes {
-        let name = match prefix {
-            "" => Cow::Borrowed(attribute.key.as_str()),
-            prefix => Cow::Owned(format!("{prefix}_{}", attribute.key)),
-        };
-        match attribute.value.as_ref().and_then(|v| v.value.as_ref()) {
-            Some(Value::Map(map)) => flatten_with_prefix(&name, &map.values, max_len, visit)?,
-            Some(Value::String(text)) => visit(&name, text)?,
-            _ => {
-                let mut text = Vec::new();
-                write_value(&mut text, attribute.value.as_ref(), max_len)?;
-                visit(&name, &String::from_utf8_lossy(&text))?;
+impl<'a> Attribute<'a> {
+    #[inline]
+    pub(super) fn parse(message: &'a [u8]) -> Result<Self, ProtobufError> {
+        let mut attribute = Self { key: b"", value: Value::Empty };
+        for_each_field(message, "KeyValue", |number, field| {
+            match (number, field) {
+                (1, WireValue::Bytes(key)) => attribute.key = key,
+                (2, WireValue::Bytes(value)) => attribute.value = Value::parse(value)?,
+                _ => {}
             }
-        }
+            Ok(())
+        })?;
+        Ok(attribute)
     }
-    Ok(())
 }
 
-fn write_json(out: &mut Vec<u8>, value: Option<&Value>, max_len: usize) -> Result<(), BudgetExceeded> {
-    // Enough for any number, boolean or null. Strings and nested values do their own check.
-    check_capacity(out, 32, max_len)?;
-    match value {
-        None => out.extend_from_slice(b"null"),
-        Some(Value::String(text)) => write_json_string(out, text, max_len)?,
-        Some(Value::Bool(b)) => out.extend_from_slice(if *b { b"true" } else { b"false" }),
-        Some(Value::Int(n)) => out.extend_from_slice(itoa::Buffer::new().format(*n).as_bytes()),
-        // Go prints whole numbers without `.0`. Below 1e15, the conversion to an integer is exact.
-        Some(Value::Double(v)) if v.fract() == 0.0 && v.abs() < 1e15 => {
-            out.extend_from_slice(itoa::Buffer::new().format(*v as i64).as_bytes());
-        }
-        Some(Value::Double(v)) => out.extend_from_slice(serde_json::json!(v).to_string().as_bytes()),
-        Some(Value::Bytes(bytes)) => write_json_string(out, &encode_base64(bytes), max_len)?,
-        Some(Value::Array(list)) => {
-            out.push(b'[');
-            for (i, item) in list.values.iter().enumerate() {
-                if i > 0 {
-                    out.push(b',');
-                }
-                write_json(out, item.value.as_ref(), max_len)?;
-            }
-            out.push(b']');
-        }
-        Some(Value::Map(map)) => {
-            // Sort by key, as Go does. For duplicate keys, the last value wins.
-            let mut pairs: Vec<&KeyValue> = map.values.iter().collect();
-            pairs.sort_by(|a, b| a.key.cmp(&b.key));
-            out.push(b'{');
-            let mut is_first = true;
-            for (i, pair) in pairs.iter().enumerate() {
-                if pairs.get(i + 1).is_some_and(|next| next.key == pair.key) {
-                    continue;
-                }
-                if !std::mem::take(&mut is_first) {
-                    out.push(b',');
-                }
-                write_json_string(out, &pair.key, max_len)?;
-                out.push(b':');
-                write_json(out, pair.value.as_ref().and_then(|v| v.value.as_ref()), max_len)?;
-            }
-            out.push(b'}');
-        }
+impl<'a> Value<'a> {
+    #[inline]
+    pub(super) fn parse(message: &'a [u8]) -> Result<Self, ProtobufError> {
+        let mut value = Self::Empty;
+        for_each_field(message, "AnyValue", |number, field| {
+            value = match (number, field) {
+                (1, WireValue::Bytes(text)) => Self::String(text),
+                (2, WireValue::Varint(n)) => Self::Bool(n != 0),
+                (3, WireValue::Varint(n)) => Self::Int(n as i64),
+                (4, WireValue::Fixed64(bits)) => Self::Double(f64::from_bits(bits)),
+                (5, WireValue::Bytes(values)) => Self::Array(values),
+                (6, WireValue::Bytes(pairs)) => Self::Map(pairs),
+                (7, WireValue::Bytes(bytes)) => Self::Bytes(bytes),
+                _ => value,
+            };
+            Ok(())
+        })?;
+        Ok(value)
     }
-    Ok(())
 }
 
-fn write_json_string(out: &mut Vec<u8>, text: &str, max_len: usize) -> Result<(), BudgetExceeded> {
-    // Escaping expands a byte to at most six.
-    check_capacity(out, text.len().saturating_mul(6), max_len)?;
-    serde_json::to_writer(&mut *out, text).map_err(|_| BudgetExceeded)
+/// Calls `visit` with each encoded element of an `ArrayValue` or a `KeyValueList`.
+///
+/// # Errors
+/// Fails if the list is malformed, or if its nesting `depth` has reached [`MAX_DEPTH`].
+pub(super) fn for_each_element<'a>(
+    list: &'a [u8],
+    depth: u32,
+    mut visit: impl FnMut(&'a [u8]) -> Result<(), ProtobufError>,
+) -> Result<(), ProtobufError> {
+    if depth >= MAX_DEPTH {
+        return Err(ProtobufError::ValueTooDeep(MAX_DEPTH));
+    }
+    for_each_field(list, "AnyValue", |number, field| match (number, field) {
+        (1, WireValue::Bytes(element)) => visit(element),
+        _ => Ok(()),
+    })
+}
+
+/// Returns `text` with each byte of invalid UTF-8 replaced by U+FFFD.
+#[inline]
+pub(super) fn repair<'a>(text: &'a [u8], budget: &mut DecodeBudget) -> Result<Cow<'a, [u8]>, BudgetExceeded> {
+    if text.is_ascii() || simdutf8::basic::from_utf8(text).is_ok() {
+        return Ok(Cow::Borrowed(text));
+    }
+    let mut repaired = Vec::new();
+    budget.reserve_capacity(&mut repaired, 3 * text.len())?;
+    utf8::replace_invalid(text, &mut repaired);
+    Ok(Cow::Owned(repaired))
+}
+
+/// Appends values to a buffer, within a budget. The output is valid UTF-8.
+pub(super) struct TextWriter<'a> {
+    pub(super) out: &'a mut Vec<u8>,
+    pub(super) budget: &'a mut DecodeBudget,
+}
+
+impl TextWriter<'_> {
+    /// Appends strings verbatim, numbers in decimal, maps and arrays as JSON, and bytes as base64.
+    pub(super) fn write(&mut self, value: Value<'_>) -> Result<(), ProtobufError> {
+        match value {
+            Value::Empty => Ok(()),
+            Value::String(text) => {
+                let text = repair(text, self.budget)?;
+                self.append(&text)
+            }
+            Value::Bool(flag) => self.append(if flag { b"true" } else { b"false" }),
+            Value::Int(n) => self.append(itoa::Buffer::new().format(n).as_bytes()),
+            Value::Double(v) => self.append(format_double(v).as_bytes()),
+            Value::Bytes(bytes) => {
+                // Groups of three bytes are encoded independently.
+                let mut chunks = bytes.chunks(3 << 10);
+                chunks.try_for_each(|chunk| self.append(BASE64_STANDARD.encode(chunk).as_bytes()))
+            }
+            Value::Array(_) | Value::Map(_) => self.write_json(value, 0),
+        }
+    }
+
+    fn write_json(&mut self, value: Value<'_>, depth: u32) -> Result<(), ProtobufError> {
+        match value {
+            Value::Empty => self.append(b"null"),
+            Value::String(text) => self.write_json_string(text),
+            // JSON has no numbers for NaN and infinity.
+            Value::Double(v) if !v.is_finite() => self.write_json_string(format_double(v).as_bytes()),
+            Value::Bool(_) | Value::Int(_) | Value::Double(_) => self.write(value),
+            Value::Bytes(_) => {
+                self.append(b"\"")?;
+                self.write(value)?;
+                self.append(b"\"")
+            }
+            Value::Array(list) => {
+                self.append(b"[")?;
+                let mut separator: &[u8] = b"";
+                for_each_element(list, depth, |element| {
+                    self.append(std::mem::replace(&mut separator, b","))?;
+                    self.write_json(Value::parse(element)?, depth + 1)
+                })?;
+                self.append(b"]")
+            }
+            Value::Map(list) => self.write_json_object(list, depth),
+        }
+    }
+
+    /// Sorts by key, as Go does. For duplicate keys, the last value wins.
+    fn write_json_object(&mut self, list: &[u8], depth: u32) -> Result<(), ProtobufError> {
+        let (mut pairs, available) = (Vec::new(), self.budget.remaining_bytes);
+        for_each_element(list, depth, |element| {
+            self.budget.reserve_capacity(&mut pairs, 1)?;
+            pairs.push(Attribute::parse(element)?);
+            Ok(())
+        })?;
+        let pairs_bytes = available - self.budget.remaining_bytes;
+        pairs.reverse();
+        pairs.sort_by_key(|pair| pair.key);
+        pairs.dedup_by_key(|pair| pair.key);
+        self.append(b"{")?;
+        let mut separator: &[u8] = b"";
+        for pair in pairs {
+            self.append(std::mem::replace(&mut separator, b","))?;
+            self.write_json_string(pair.key)?;
+            self.append(b":")?;
+            self.write_json(pair.value, depth + 1)?;
+        }
+        self.budget.remaining_bytes += pairs_bytes;
+        self.append(b"}")
+    }
+
+    fn write_json_string(&mut self, text: &[u8]) -> Result<(), ProtobufError> {
+        let text = repair(text, self.budget)?;
+        // An escape takes at most five more bytes than its character.
+        let escapes = text.iter().filter(|byte| matches!(byte, ..0x20 | b'"' | b'\\')).count();
+        self.budget.reserve_capacity(self.out, text.len() + 5 * escapes + 2)?;
+        serde_json::to_writer(&mut *self.out, &String::from_utf8_lossy(&text))
+            .expect("writing a string to a vector cannot fail");
+        Ok(())
+    }
+
+    #[inline]
+    fn append(&mut self, bytes: &[u8]) -> Result<(), ProtobufError> {
+        self.budget.reserve_capacity(self.out, bytes.len())?;
+        self.out.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Formats a float like Go's JSON encoder: as a decimal, unless its magnitude is below 1e-6 or at least 1e21.
+/// NaN and infinity are spelled as in protobuf's JSON mapping.
 fn format_double(v: f64) -> String {
     let magnitude = v.abs();
-    if v.is_finite() && magnitude != 0.0 && !(1e-6..1e21).contains(&magnitude) {
+    if v.is_infinite() {
+        return if v > 0.0 { "Infinity" } else { "-Infinity" }.to_owned();
+    }
+    if magnitude != 0.0 && !(1e-6..1e21).contains(&magnitude) {
         let text = format!("{v:e}");
         return if magnitude >= 1e21 { text.replace('e', "e+") } else { text };
     }
     v.to_string()
 }
 
-/// Formats a trace or span ID in hexadecimal. An all-zero ID means "absent" and yields an empty string.
-pub(super) fn format_id(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    if bytes.iter().all(|b| *b == 0) {
-        return String::new();
-    }
-    let digit = |n: u8| char::from(DIGITS[usize::from(n)]);
-    bytes.iter().flat_map(|b| [digit(b >> 4), digit(b & 15)]).collect()
-}
-
-fn encode_base64(bytes: &[u8]) -> String {
-    BASE64_STANDARD.encode(bytes)
-}
-
-/// Decodes base64 in the standard or URL-safe alphabet, with or without padding.
-pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    const LENIENT: GeneralPurpose =
-        GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
-    LENIENT.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     #[test]
     fn formats_doubles_like_go() {
-        for (v, expected) in
-            [(1.5, "1.5"), (2.0, "2"), (1e21, "1e+21"), (-1e-7, "-1e-7"), (1e-6, "0.000001"), (0.0, "0")]
-        {
+        for (v, expected) in [
+            (1.5, "1.5"),
+            (2.0, "2"),
+            (1e21, "1e+21"),
+            (-1e-7, "-1e-7"),
+            (1e-6, "0.000001"),
+            (0.0, "0"),
+            (f64::NAN, "NaN"),
+            (f64::NEG_INFINITY, "-Infinity"),
+        ] {
             assert_eq!(format_double(v), expected);
         }
-    }
-
-    proptest! {
-        #[test]
-        fn base64_round_trips(bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
-            prop_assert_eq!(decode_base64(&encode_base64(&bytes)), Some(bytes));
-        }
-    }
-
-    #[test]
-    fn base64_is_padded() {
-        assert_eq!(
-            [encode_base64(b"a"), encode_base64(b"ab"), encode_base64(b"abc")],
-            ["YQ==", "YWI=", "YWJj"]
-        );
-        assert_eq!(decode_base64("a*"), None);
     }
 }

@@ -1,0 +1,132 @@
+//! The framing of a unary gRPC call, as specified in gRPC's `PROTOCOL-HTTP2.md`.
+//!
+//! OTLP/gRPC is an ordinary route of the HTTP API. It thereby shares authentication, memory budgets and
+//! slow-client eviction with all other pushes, and has nothing in common with the internal gRPC services.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http_body_util::{BodyExt as _, Full};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use prost::Message as _;
+use skald_model::Error;
+
+use super::response::{Any, Status};
+use crate::error::ApiError;
+use crate::push::encoding::Compression;
+
+const MEDIA_TYPE: &str = "application/grpc";
+const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const RESPONSE_HEADERS: [(&str, &str); 2] =
+    [("content-type", MEDIA_TYPE), ("grpc-accept-encoding", "identity,gzip,zstd")];
+
+/// A message is preceded by a compression flag and its length as a big-endian `u32`.
+const PREFIX_BYTES: usize = 5;
+
+/// Error messages are cut at this size, because clients accept only 8 KiB of trailers by default.
+const MAX_MESSAGE_BYTES: usize = 1 << 10;
+
+/// The bytes that are percent-encoded in `grpc-message`, in addition to those outside ASCII.
+const MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b'%');
+
+/// `google.rpc.RetryInfo`
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct RetryInfo {
+    #[prost(message, optional, tag = "1")]
+    retry_delay: Option<Duration>,
+}
+
+/// `google.protobuf.Duration`, in whole seconds.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct Duration {
+    #[prost(int64, tag = "1")]
+    seconds: i64,
+}
+
+/// Returns `true` if the headers are those of a gRPC call with protobuf messages.
+pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
+    matches!(content_type.strip_prefix(MEDIA_TYPE.as_bytes()), Some(b"" | b"+proto" | [b';', ..]))
+}
+
+/// Returns the message in the body of a call, and its compression.
+///
+/// # Errors
+/// 415 if the request is not gRPC, 400 unless the body is exactly one message, and 501 if the compression is
+/// not supported.
+pub(super) fn unframe(headers: &HeaderMap, body: &Bytes) -> Result<(Bytes, Compression), ApiError> {
+    if !is_grpc(headers) {
+        return Err(ApiError::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "expected content type application/grpc",
+        ));
+    }
+    let is_compressed = match body.split_first_chunk::<PREFIX_BYTES>() {
+        Some(([flag @ (0 | 1), len @ ..], message)) if u32::from_be_bytes(*len) as usize == message.len() => {
+            *flag == 1
+        }
+        _ => return Err(Error::invalid("request body is not exactly one gRPC message").into()),
+    };
+    let compression = match headers.get("grpc-encoding").map_or(&b""[..], HeaderValue::as_bytes) {
+        _ if !is_compressed => Compression::None,
+        b"gzip" => Compression::Gzip,
+        b"zstd" => Compression::Zstd,
+        other => {
+            let other = String::from_utf8_lossy(other);
+            let message = format!("grpc-encoding {other:?} is not supported, expected gzip or zstd");
+            return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message));
+        }
+    };
+    Ok((body.slice(PREFIX_BYTES..), compression))
+}
+
+/// Returns a response with one uncompressed `message` and the status `OK`.
+pub(super) fn response(message: &[u8]) -> Response {
+    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+    let trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from(0))]);
+    let trailers = std::future::ready(Some(Ok::<_, Infallible>(trailers)));
+    (RESPONSE_HEADERS, Body::new(Full::new(Bytes::from(frame)).with_trailers(trailers))).into_response()
+}
+
+/// Returns a trailers-only response. The `Retry-After` among the `headers` of the error becomes `RetryInfo`.
+pub(super) fn error_response(mut status: Status, headers: &HeaderMap) -> Response {
+    status.message.truncate(status.message.floor_char_boundary(MAX_MESSAGE_BYTES));
+    let mut trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from(status.code))]);
+    let mut insert = |name: &'static str, value: String| {
+        trailers.extend(HeaderValue::try_from(value).map(|value| (HeaderName::from_static(name), value)));
+    };
+    if let Some(seconds) = headers.get(header::RETRY_AFTER).and_then(|v| v.to_str().ok()?.parse().ok()) {
+        let value = RetryInfo { retry_delay: Some(Duration { seconds }) }.encode_to_vec();
+        // OpenTelemetry's Python SDK reads this trailer instead of the status details.
+        insert("google.rpc.retryinfo-bin", BASE64_STANDARD_NO_PAD.encode(&value));
+        status.details.push(Any { type_url: "type.googleapis.com/google.rpc.RetryInfo".to_owned(), value });
+    }
+    insert("grpc-message", utf8_percent_encode(&status.message, MESSAGE_ESCAPES).to_string());
+    insert("grpc-status-details-bin", BASE64_STANDARD_NO_PAD.encode(status.encode_to_vec()));
+    (RESPONSE_HEADERS, trailers).into_response()
+}
+
+/// Returns the gRPC status code for an HTTP status. Exporters retry either both or neither.
+pub(super) fn status_code(status: StatusCode) -> i32 {
+    match status.as_u16() {
+        // INVALID_ARGUMENT
+        400 | 415 | 422 => 3,
+        // UNAUTHENTICATED
+        401 => 16,
+        // PERMISSION_DENIED
+        403 => 7,
+        // UNIMPLEMENTED
+        404 | 405 | 501 => 12,
+        // RESOURCE_EXHAUSTED, which is permanent without `RetryInfo`.
+        413 => 8,
+        // UNAVAILABLE, which OTLP also prescribes for throttling.
+        429 | 502..=504 => 14,
+        // FAILED_PRECONDITION, for a tenant's `block_ingestion_status_code`.
+        _ => 9,
+    }
+}

@@ -1,0 +1,36 @@
+//! The port for OTLP over gRPC: a second listener of the HTTP server that serves a single route.
+
+use axum::Router;
+use axum::routing::any_service;
+use skald_api::push::otlp::GRPC_PATH;
+use skald_runtime::http::{BindError, Server};
+
+use crate::config::{self, OtlpPort};
+
+/// The port that OpenTelemetry's gRPC exporters use by default.
+const DEFAULT_PORT: u16 = 4317;
+
+/// Binds the port, unless it is disabled.
+///
+/// # Errors
+/// Fails if a port that the configuration names cannot be bound.
+pub(super) async fn bind(config: &config::Server) -> Result<Option<Server>, BindError> {
+    let bind = |port| Server::bind("otlp", &config.http_listen_address, port, "server.otlp_grpc_listen_port");
+    match config.otlp_grpc_listen_port {
+        OtlpPort::Number(port) => bind(port).await.map(Some),
+        // A server on another HTTP port is often one of several, which must not compete for the port.
+        OtlpPort::Auto if config.http_listen_port == config::Server::default().http_listen_port => {
+            let bound = bind(DEFAULT_PORT).await;
+            Ok(bound
+                .inspect_err(|error| tracing::warn!(%error, "serving OTLP/gRPC only on the HTTP port"))
+                .ok())
+        }
+        OtlpPort::Auto | OtlpPort::Off => Ok(None),
+    }
+}
+
+/// Returns a router that forwards only OTLP/gRPC to `api`. gRPC clients report its 404 for any other method
+/// as `UNIMPLEMENTED`.
+pub(super) fn router(api: Router) -> Router {
+    Router::new().route(GRPC_PATH, any_service(api))
+}
