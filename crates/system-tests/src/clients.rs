@@ -6,6 +6,8 @@
 //! The scripts and package versions are in `crates/system-tests/clients`. Packages are installed under the
 //! target directory. Clients whose language runtime is missing are skipped with a message.
 
+mod otlp;
+
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -142,11 +144,14 @@ const CLIENTS: [ClientCase; 8] = [
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let only = args.only.as_deref().unwrap_or_default();
     let selected: Vec<&ClientCase> = CLIENTS.iter().filter(|case| case.name.contains(only)).collect();
-    ensure!(!selected.is_empty(), "no client name contains {only:?}");
+    let has_otlp = otlp::NAME.contains(only);
+    ensure!(has_otlp || !selected.is_empty(), "no client name contains {only:?}");
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut runtimes = HashMap::new();
     for language in [Language::Python, Language::Node] {
-        if selected.iter().any(|client| client.language == language) {
+        if selected.iter().any(|client| client.language == language)
+            || has_otlp && language == Language::Python
+        {
             match Runtime::install(language) {
                 Ok(runtime) => drop(runtimes.insert(language.name(), runtime)),
                 Err(error) if args.strict => return Err(error),
@@ -178,6 +183,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         }
     }
     server.stop()?;
+    if let Some(python) = runtimes.get(Language::Python.name()).filter(|_| has_otlp) {
+        failed.extend(otlp::run(python, &binary).err().map(|error| format!("{}: {error:#}", otlp::NAME)));
+    }
     for failure in &failed {
         println!("clients FAILED: {failure}");
     }
