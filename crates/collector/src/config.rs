@@ -20,9 +20,7 @@ pub(crate) use discovery::{
 };
 pub(crate) use expand::expand_env;
 pub(crate) use http::{HttpConfig, Secret, TlsConfig};
-pub(crate) use scrape::{
-    Decompression, FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup,
-};
+pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup};
 pub(crate) use server::ServerConfig;
 pub(crate) use values::{Period, Size};
 

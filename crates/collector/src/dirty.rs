@@ -1,47 +1,53 @@
-//! Tracks which log files have a changed read position. The collector saves these positions to disk
-//! periodically, and each save visits only the paths that are marked dirty here.
+//! Tracks which file records have changed, so that a save visits only those.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-/// A queue of changed paths. Clones share the queue.
+/// A queue of the keys of changed records. Clones share the queue.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DirtyPaths(Arc<Mutex<Vec<Arc<str>>>>);
+pub(crate) struct DirtyKeys(Arc<Mutex<Vec<u64>>>);
 
-/// The dirty flag of one path. Setting it adds the path to [`DirtyPaths`].
+/// The dirty flag of one record. Setting it adds the record's key to [`DirtyKeys`].
 #[derive(Debug)]
 pub(crate) struct DirtyFlag {
-    path: Arc<str>,
-    /// Whether the path has been queued since the flag was last cleared.
+    key: u64,
+    /// Whether the key has been queued since the flag was last cleared.
     is_dirty: AtomicBool,
-    dirty_paths: DirtyPaths,
+    queue: DirtyKeys,
 }
 
-impl DirtyPaths {
-    pub(crate) fn new_flag(&self, path: Arc<str>) -> DirtyFlag {
-        DirtyFlag { path, is_dirty: AtomicBool::new(false), dirty_paths: self.clone() }
+impl DirtyKeys {
+    pub(crate) fn new_flag(&self, key: u64) -> DirtyFlag {
+        DirtyFlag { key, is_dirty: AtomicBool::new(false), queue: self.clone() }
     }
 
-    /// Returns the paths queued since the last call. The result may contain duplicates.
-    pub(crate) fn take(&self) -> Vec<Arc<str>> {
+    pub(crate) fn push(&self, key: u64) {
+        self.0.lock().push(key);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    /// Returns the keys queued since the last call. The result may contain duplicates.
+    pub(crate) fn take(&self) -> Vec<u64> {
         std::mem::take(&mut self.0.lock())
     }
 }
 
 impl DirtyFlag {
-    /// Marks the path as dirty. Call this after every change.
+    /// Marks the record as dirty. Call this after every change.
     pub(crate) fn set(&self) {
         if !self.is_dirty.swap(true, Ordering::AcqRel) {
-            self.dirty_paths.0.lock().push(self.path.clone());
+            self.queue.push(self.key);
         }
     }
 
-    /// Clears the flag and returns whether it was set. Call this before reading the path's state, so that a
-    /// concurrent change queues the path again.
-    pub(crate) fn clear(&self) -> bool {
-        self.is_dirty.swap(false, Ordering::AcqRel)
+    /// Clears the flag. Call this before reading the record, so that a concurrent change queues the key again.
+    pub(crate) fn clear(&self) {
+        self.is_dirty.swap(false, Ordering::AcqRel);
     }
 }
 
@@ -50,15 +56,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queues_path_once_until_flag_is_cleared() {
-        let dirty_paths = DirtyPaths::default();
-        let (a, b) = (dirty_paths.new_flag("a".into()), dirty_paths.new_flag("b".into()));
-        assert!(dirty_paths.take().is_empty());
+    fn queues_key_once_until_flag_is_cleared() {
+        let keys = DirtyKeys::default();
+        let (a, b) = (keys.new_flag(1), keys.new_flag(2));
+        assert!(keys.take().is_empty());
         [&a, &b, &a].into_iter().for_each(DirtyFlag::set);
-        assert_eq!(dirty_paths.take(), ["a".into(), "b".into()]);
-        assert!(a.clear() && !a.clear());
+        assert_eq!(keys.take(), [1, 2]);
+        a.clear();
         // The flag of `b` is still set, so only `a` is queued again.
         [&a, &b].into_iter().for_each(DirtyFlag::set);
-        assert_eq!(dirty_paths.take(), ["a".into()]);
+        assert_eq!(keys.take(), [1]);
     }
 }

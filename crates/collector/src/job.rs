@@ -259,7 +259,7 @@ mod tests {
             Positions::load(&PositionsConfig { filename, ..PositionsConfig::default() }, false).unwrap();
         let _ = std::fs::remove_dir_all(dir.path().join("state"));
         std::fs::write(dir.path().join("state"), "not a directory").unwrap();
-        positions.remove("makes a save necessary");
+        positions.set_cursor("cursor-a", "makes a save necessary");
         assert!(!positions.save_read_times());
 
         let configs: Vec<ClientConfig> = serde_yaml_ng::from_str("[{url: 'http://host'}]").unwrap();

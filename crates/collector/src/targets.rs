@@ -11,7 +11,7 @@ use rustc_hash::FxHasher;
 use skald_model::Timestamp;
 
 use crate::config::TargetGroup;
-use crate::files::{DirCache, ExcludePattern, GlobPattern};
+use crate::files::{DirCache, ExcludePattern, GlobPattern, Selection};
 use crate::relabel::{Relabeling, TargetLabels};
 
 /// A set of files, selected by a glob pattern, that share the same labels.
@@ -20,7 +20,7 @@ pub(crate) struct FileTarget {
     /// Identifies the target. Stable across restarts.
     pub(crate) hash: u64,
     /// The labels, excluding internal ones that start with `__`.
-    pub(crate) labels: TargetLabels,
+    pub(crate) labels: Arc<TargetLabels>,
     pub(crate) path: String,
     pattern: GlobPattern,
     exclude: Option<ExcludePattern>,
@@ -29,14 +29,31 @@ pub(crate) struct FileTarget {
 impl FileTarget {
     fn new(labels: &TargetLabels) -> Result<Self, String> {
         let path = labels.get("__path__").cloned().ok_or("no path for target")?;
-        let exclude =
-            labels.get("__path_exclude__").map(|pattern| ExcludePattern::new(pattern)).transpose()?;
+        let excluded = labels.get("__path_exclude__");
+        let exclude = excluded.map(|pattern| ExcludePattern::new(pattern)).transpose()?;
         let mut labels = labels.clone();
         labels.retain(|name, _| !name.starts_with("__"));
         // `FxHasher` has no random seed, so the hash is stable across restarts.
         let mut hasher = FxHasher::default();
-        (&labels, &path).hash(&mut hasher);
-        Ok(Self { hash: hasher.finish(), labels, pattern: GlobPattern::new(&path)?, path, exclude })
+        (&labels, &path, excluded).hash(&mut hasher);
+        let (labels, pattern) = (Arc::new(labels), GlobPattern::new(&path)?);
+        Ok(Self { hash: hasher.finish(), labels, pattern, path, exclude })
+    }
+
+    /// Returns `true` if `path` matches the target and is not excluded.
+    pub(crate) fn selects(&self, path: &Path) -> bool {
+        self.select(path) == Selection::Selected
+    }
+
+    /// Matches `path` against the target's patterns.
+    pub(crate) fn select(&self, path: &Path) -> Selection {
+        if self.exclude.as_ref().is_some_and(|exclude| exclude.matches(path)) {
+            Selection::Excluded
+        } else if path.is_absolute() == self.path.starts_with('/') && self.pattern.matches(path) {
+            Selection::Selected
+        } else {
+            Selection::Unmatched
+        }
     }
 
     /// Returns all files that match the target.
@@ -274,6 +291,6 @@ mod tests {
         registry.sync(&groups, &Relabeling::default(), "here", &active);
         let snapshot = registry.snapshot();
         assert_eq!((snapshot.targets.len(), snapshot.dropped.len(), active.get()), (1, 4, 1));
-        assert_eq!(snapshot.targets[0].labels, [("job".to_owned(), "mine".to_owned())].into());
+        assert_eq!(*snapshot.targets[0].labels, [("job".to_owned(), "mine".to_owned())].into());
     }
 }

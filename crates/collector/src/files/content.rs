@@ -1,22 +1,33 @@
-//! Positioned reads from plain and compressed files.
+//! Positioned reads from plain and compressed files. Offsets always refer to the uncompressed content.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use memchr::memchr_iter;
+use rustix::fs::OFlags;
+
+use super::identity::{Comparison, FileId, Fingerprint, WINDOW_BYTES};
+
+/// Size of the blocks in which content is skipped.
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// A supported compression format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Compression {
+pub(super) enum Compression {
     Gzip,
     Zlib,
     Bzip2,
     Zstd,
+    /// The first member of a ZIP archive, whose deflate stream starts at this offset.
+    Zip(u64),
 }
 
 impl Compression {
     /// Parses the `decompression.format` setting.
-    pub(crate) fn from_name(name: &str) -> Result<Self, String> {
+    pub(super) fn from_name(name: &str) -> Result<Self, String> {
         match name {
             "gz" => Ok(Self::Gzip),
             "z" => Ok(Self::Zlib),
@@ -26,99 +37,249 @@ impl Compression {
         }
     }
 
-    /// Detects the format from the extension of `path`.
-    pub(crate) fn from_extension(path: &Path) -> Option<Self> {
-        match path.extension()?.to_str()? {
-            "gz" => Some(Self::Gzip),
-            "bz2" => Some(Self::Bzip2),
-            "zst" => Some(Self::Zstd),
+    /// Detects the format from the magic number at the start of a file.
+    fn detect(head: &[u8]) -> Option<Self> {
+        match head {
+            [0x1f, 0x8b, ..] => Some(Self::Gzip),
+            [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => Some(Self::Bzip2),
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Zstd),
+            [b'P', b'K', 3, 4, ..] => {
+                // The local header has 30 bytes, and ends with the lengths of the two fields that follow it.
+                let len = |at: usize| head.get(at..at + 2).map_or(0, |n| u16::from_le_bytes([n[0], n[1]]));
+                Some(Self::Zip(30 + u64::from(len(26)) + u64::from(len(28))))
+            }
             _ => None,
         }
     }
-
-    fn decoder(self, file: File) -> io::Result<Box<dyn Read + Send>> {
-        let file = BufReader::with_capacity(64 << 10, file);
-        Ok(match self {
-            Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
-            Self::Zlib => Box::new(flate2::bufread::ZlibDecoder::new(file)),
-            Self::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
-            Self::Zstd => Box::new(zstd::Decoder::with_buffer(file)?),
-        })
-    }
 }
 
-/// Opens a file with `O_NOATIME` where permitted: updating the access time costs as much as reading a line.
-pub(crate) fn open_noatime(path: &Path) -> io::Result<File> {
-    #[cfg(target_os = "linux")]
-    {
-        let flags = rustix::fs::OFlags::NOATIME.bits().cast_signed();
-        let opened = fs::OpenOptions::new().read(true).custom_flags(flags).open(path);
-        // `O_NOATIME` is restricted to the file's owner and root.
-        if !opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-            return opened;
-        }
-    }
-    File::open(path)
+/// Returns `true` for the start of an xz, LZ4 or tar file.
+fn is_unsupported_archive(head: &[u8]) -> bool {
+    let is_tar = matches!(head.get(256..262), Some(b"\0ustar"));
+    is_tar || head.starts_with(b"\xfd7zXZ\0") || head.starts_with(b"\x04\x22\x4d\x18")
 }
 
-/// A handle for reading a file's uncompressed content.
-pub(crate) enum Content {
-    /// Supports random access.
-    Plain(File),
-    /// Supports only forward reads.
-    Compressed(DecompressingReader),
-    /// An idle file that was closed temporarily to save file descriptors.
-    Closed,
-}
-
-/// A buffered, forward-only reader of a compressed file.
-pub(crate) struct DecompressingReader {
-    decoder: Box<dyn Read + Send>,
-    /// Offset of the start of `buffer` in the decompressed content.
-    position: u64,
-    buffer: Vec<u8>,
-}
-
-impl DecompressingReader {
-    pub(crate) fn open(file: File, compression: Compression) -> io::Result<Self> {
-        Ok(Self { decoder: compression.decoder(file)?, position: 0, buffer: vec![] })
-    }
-
-    /// Returns at least `min_len` bytes from `position`, or fewer at EOF. `position` must never decrease.
-    pub(crate) fn fill(&mut self, position: u64, min_len: usize) -> io::Result<&[u8]> {
-        // Decompress and discard everything before `position`, 64 KiB at a time.
-        while self.position + (self.buffer.len() as u64) < position {
-            self.position += self.buffer.len() as u64;
-            self.buffer.clear();
-            let skip = (position - self.position).min(64 << 10);
-            if (&mut self.decoder).take(skip).read_to_end(&mut self.buffer)? == 0 {
-                return Ok(&[]);
-            }
-        }
-        self.buffer.drain(..(position - self.position) as usize);
-        self.position = position;
-        let missing = min_len.saturating_sub(self.buffer.len());
-        (&mut self.decoder).take(missing as u64).read_to_end(&mut self.buffer)?;
-        Ok(&self.buffer)
-    }
+/// An open file.
+pub(super) struct Content {
+    file: Arc<File>,
+    /// The format that the job prescribes.
+    format: Option<Compression>,
+    compression: Option<Compression>,
+    /// The first [`WINDOW_BYTES`], as of the last call to [`Content::reload`].
+    head: Vec<u8>,
+    decoder: Option<Box<Decoder>>,
 }
 
 impl Content {
-    /// Reads from `position` until `buffer` is full or the file ends. Returns the number of bytes read.
-    pub(crate) fn read(&mut self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::Plain(file) => loop {
-                match file.read_at(buffer, position) {
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    result => return result,
+    /// Opens the file at `path`. Fails with `NotFound` if that is no longer the inode `id`.
+    pub(super) fn open(path: &Path, id: FileId, format: Option<Compression>) -> io::Result<Self> {
+        // `O_NONBLOCK` keeps a named pipe that has replaced the file from blocking the job.
+        let open = |flags: OFlags| {
+            let flags = (flags | OFlags::NONBLOCK).bits().cast_signed();
+            fs::OpenOptions::new().read(true).custom_flags(flags).open(path)
+        };
+        // Updating the access time costs as much as reading a line. Only the owner and root may skip it.
+        #[cfg(target_os = "linux")]
+        let file = open(OFlags::NOATIME).or_else(|_| open(OFlags::empty()))?;
+        #[cfg(not(target_os = "linux"))]
+        let file = open(OFlags::empty())?;
+        if FileId::from_metadata(&file.metadata()?) != id {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let mut content =
+            Self { file: Arc::new(file), format, compression: None, head: vec![], decoder: None };
+        content.reload()?;
+        Ok(content)
+    }
+
+    /// Reads the format and the head again, after the file has changed.
+    pub(super) fn reload(&mut self) -> io::Result<()> {
+        let mut head = [0; WINDOW_BYTES];
+        (self.compression, self.decoder) = (None, None);
+        let mut len = self.read(0, &mut head)?;
+        self.compression = self.format.or_else(|| Compression::detect(&head[..len]));
+        if self.compression.is_some() {
+            len = self.read(0, &mut head)?;
+        }
+        if is_unsupported_archive(&head[..len]) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "unsupported archive format"));
+        }
+        self.head.clear();
+        self.head.extend_from_slice(&head[..len]);
+        Ok(())
+    }
+
+    pub(super) fn head(&self) -> &[u8] {
+        &self.head
+    }
+
+    pub(super) fn metadata(&self) -> io::Result<Metadata> {
+        self.file.metadata()
+    }
+
+    /// Returns the path that the file has now, if the platform can tell.
+    pub(super) fn current_path(&self) -> Option<PathBuf> {
+        use std::os::fd::AsRawFd as _;
+        fs::read_link(format!("/proc/self/fd/{}", self.file.as_raw_fd())).ok()
+    }
+
+    pub(super) fn is_compressed(&self) -> bool {
+        self.compression.is_some()
+    }
+
+    /// Returns `true` if a read has reached the regular end of a compressed stream, which cannot grow.
+    pub(super) fn is_complete(&self) -> bool {
+        self.decoder.as_ref().is_some_and(|decoder| decoder.end == Some(Ok(())))
+    }
+
+    /// Returns `true` if the content is compressed and ends regularly at `offset`.
+    pub(super) fn is_complete_at(&mut self, offset: u64) -> bool {
+        let window = offset.min(WINDOW_BYTES as u64);
+        // Read from the start of the window, so that the decoder can still serve the fingerprint.
+        let mut buffer = [0; WINDOW_BYTES + 1];
+        self.is_compressed()
+            && self.read(offset - window, &mut buffer).is_ok_and(|len| len as u64 == window)
+            && self.is_complete()
+    }
+
+    pub(super) fn has_decoder(&self) -> bool {
+        self.decoder.is_some()
+    }
+
+    /// Returns the error that has ended a compressed stream, unless the stream is just incomplete.
+    pub(super) fn corruption(&self) -> Option<io::ErrorKind> {
+        self.decoder.as_ref()?.end?.err().filter(|kind| *kind != io::ErrorKind::UnexpectedEof)
+    }
+
+    /// Frees the decompression state. The next read decompresses from the start.
+    pub(super) fn release_decoder(&mut self) {
+        self.decoder = None;
+    }
+
+    /// Reads from `offset` until `buffer` is full or the content ends. Returns the number of bytes read.
+    pub(super) fn read(&mut self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(compression) = self.compression else {
+            return FileCursor { file: self.file.clone(), offset }.read(buffer);
+        };
+        let decoder = match self.decoder.take().filter(|decoder| decoder.offset <= offset) {
+            Some(decoder) => decoder,
+            None => Box::new(Decoder::new(self.file.clone(), compression)?),
+        };
+        Ok(self.decoder.insert(decoder).read(offset, buffer))
+    }
+
+    /// Returns the [`WINDOW_BYTES`] before `offset`, or `None` if the content ends earlier.
+    fn read_before(&mut self, offset: u64) -> io::Result<Option<Vec<u8>>> {
+        let mut bytes = vec![0; offset.min(WINDOW_BYTES as u64) as usize];
+        let len = self.read(offset - bytes.len() as u64, &mut bytes)?;
+        Ok((len == bytes.len()).then_some(bytes))
+    }
+
+    pub(super) fn compare(&mut self, fingerprint: &Fingerprint) -> io::Result<Comparison> {
+        let head = std::mem::take(&mut self.head);
+        let comparison = fingerprint.compare(&head, |offset| self.read_before(offset));
+        self.head = head;
+        comparison
+    }
+
+    /// Returns the fingerprint with its tail at `offset`, or `None` if the content ends earlier.
+    pub(super) fn fingerprint(&mut self, offset: u64) -> io::Result<Option<Fingerprint>> {
+        let Some(before) = self.read_before(offset)? else { return Ok(None) };
+        let mut fingerprint = Fingerprint::default();
+        fingerprint.set_head(&self.head);
+        fingerprint.set_tail(offset, &before);
+        Ok(Some(fingerprint))
+    }
+
+    /// Returns the offset after `lines` lines, or the length of the content if it has fewer.
+    pub(super) fn skip_lines(&mut self, mut lines: u64) -> io::Result<u64> {
+        let (mut offset, mut block) = (0, vec![0; BLOCK_BYTES]);
+        while lines > 0 {
+            let len = self.read(offset, &mut block)?;
+            let mut end = len;
+            for newline in memchr_iter(b'\n', &block[..len]) {
+                lines -= 1;
+                if lines == 0 {
+                    end = newline + 1;
+                    break;
                 }
-            },
-            Self::Compressed(reader) => {
-                let bytes = reader.fill(position, buffer.len())?;
-                buffer[..bytes.len()].copy_from_slice(bytes);
-                Ok(bytes.len())
             }
-            Self::Closed => Err(io::ErrorKind::NotFound.into()),
+            offset += end as u64;
+            if len == 0 {
+                break;
+            }
+        }
+        Ok(offset)
+    }
+
+    /// Returns the length of the content.
+    pub(super) fn len(&mut self) -> io::Result<u64> {
+        if self.is_compressed() { self.skip_lines(u64::MAX) } else { Ok(self.metadata()?.len()) }
+    }
+
+    /// Returns the first offset from `offset` on that is not known to lie in a hole of a sparse file.
+    pub(super) fn skip_sparse(&self, offset: u64) -> u64 {
+        rustix::fs::seek(&*self.file, rustix::fs::SeekFrom::Data(offset)).unwrap_or(offset)
+    }
+}
+
+/// Reads a shared file sequentially.
+struct FileCursor {
+    file: Arc<File>,
+    offset: u64,
+}
+
+impl Read for FileCursor {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.file.read_at(buffer, self.offset) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result.inspect(|len| self.offset += *len as u64),
+            }
+        }
+    }
+}
+
+/// A forward-only reader of a compressed file. It retains the bytes of the last read.
+struct Decoder {
+    stream: Box<dyn Read + Send>,
+    /// The offset of `buffer` in the content.
+    offset: u64,
+    buffer: Vec<u8>,
+    /// How the stream ended. After an error, the bytes before it are still valid.
+    end: Option<Result<(), io::ErrorKind>>,
+}
+
+impl Decoder {
+    fn new(file: Arc<File>, compression: Compression) -> io::Result<Self> {
+        let offset = if let Compression::Zip(offset) = compression { offset } else { 0 };
+        let file = BufReader::new(FileCursor { file, offset });
+        let stream: Box<dyn Read + Send> = match compression {
+            Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+            Compression::Zlib => Box::new(flate2::bufread::ZlibDecoder::new(file)),
+            Compression::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
+            Compression::Zstd => Box::new(zstd::Decoder::with_buffer(file)?),
+            Compression::Zip(_) => Box::new(flate2::bufread::DeflateDecoder::new(file)),
+        };
+        Ok(Self { stream, offset: 0, buffer: vec![], end: None })
+    }
+
+    fn read(&mut self, offset: u64, buffer: &mut [u8]) -> usize {
+        loop {
+            let discarded = (offset - self.offset).min(self.buffer.len() as u64);
+            self.buffer.drain(..discarded as usize);
+            self.offset += discarded;
+            let wanted = if self.offset < offset { BLOCK_BYTES } else { buffer.len() };
+            let missing = wanted.saturating_sub(self.buffer.len());
+            if missing == 0 || self.end.is_some() {
+                let len = buffer.len().min(self.buffer.len());
+                buffer[..len].copy_from_slice(&self.buffer[..len]);
+                return len;
+            }
+            self.end = match (&mut self.stream).take(missing as u64).read_to_end(&mut self.buffer) {
+                Ok(len) => (len < missing).then_some(Ok(())),
+                Err(error) => Some(Err(error.kind())),
+            };
         }
     }
 }
@@ -129,22 +290,36 @@ mod tests {
 
     use super::*;
 
+    fn open(bytes: &[u8]) -> io::Result<Content> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, bytes).unwrap();
+        Content::open(file.path(), FileId::from_metadata(&fs::metadata(&file).unwrap()), None)
+    }
+
     #[test]
-    fn seeks_forward_in_compressed_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("a.gz");
-        let data: Vec<u8> = (0..200_000u32).flat_map(|i| format!("{i}\n").into_bytes()).collect();
-        let mut encoder =
-            flate2::write::GzEncoder::new(File::create(&path).unwrap(), flate2::Compression::fast());
-        encoder.write_all(&data).unwrap();
-        encoder.finish().unwrap();
-        let (file, compression) = (File::open(&path).unwrap(), Compression::from_extension(&path).unwrap());
-        let mut content = Content::Compressed(DecompressingReader::open(file, compression).unwrap());
+    fn reads_compressed_content_at_any_offset() {
+        let data: Vec<u8> = (0..30_000u32).flat_map(|i| format!("{i}\n").into_bytes()).collect();
+        let mut content = open(&zstd::encode_all(&data[..], 1).unwrap()).unwrap();
         let mut buffer = [0; 1000];
-        for position in [0, 10, 900, 500_000, 500_500] {
-            assert_eq!(content.read(position as u64, &mut buffer).unwrap(), 1000);
-            assert!(buffer[..] == data[position..position + 1000], "{position}");
+        for offset in [0, 10, 900, 150_000, 150_500, 70_000] {
+            assert_eq!(content.read(offset as u64, &mut buffer).unwrap(), 1000);
+            assert!(buffer[..] == data[offset..offset + 1000], "{offset}");
         }
-        assert_eq!(content.read(data.len() as u64 - 3, &mut buffer).unwrap(), 3);
+        assert_eq!(content.skip_lines(11).unwrap(), 23);
+        assert_eq!(content.len().unwrap(), data.len() as u64);
+        assert!(content.is_complete());
+    }
+
+    #[test]
+    fn reads_first_member_of_zip_archive() {
+        let header = [&b"PK\x03\x04"[..], &[0; 22], &[5, 0, 0, 0], b"a.log"].concat();
+        let mut encoder = flate2::write::DeflateEncoder::new(header, flate2::Compression::fast());
+        encoder.write_all(b"line\n").unwrap();
+        assert_eq!(open(&encoder.finish().unwrap()).unwrap().head(), b"line\n");
+    }
+
+    #[test]
+    fn rejects_archives_that_it_cannot_decode() {
+        assert_eq!(open(b"\xfd7zXZ\0...").err().unwrap().kind(), io::ErrorKind::Unsupported);
     }
 }

@@ -25,6 +25,10 @@ impl LineEncoding {
         Ok((encoding != encoding_rs::UTF_8).then_some(Self { encoding, newline }))
     }
 
+    pub(super) fn newline(&self) -> &'static [u8] {
+        self.newline
+    }
+
     /// Returns the offset just past the last newline.
     pub(super) fn last_line_end(&self, bytes: &[u8]) -> Option<usize> {
         self.line_ends(bytes).last().copied()

@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use super::TailerKey;
+use super::record::Key;
 
 /// Watches files and directories for changes. Callers fall back to polling for paths that cannot be watched.
 pub(super) struct FileWatcher {
     inotify: sys::Inotify,
     /// Directory paths by watch descriptor. With symlinks, one directory can have several paths.
     dirs: HashMap<i32, Vec<PathBuf>>,
-    files: HashMap<i32, Vec<TailerKey>>,
+    files: HashMap<i32, Vec<Key>>,
 }
 
 /// The events since the last call to [`FileWatcher::take_events`].
@@ -21,7 +21,7 @@ pub(super) struct FileEvents {
     /// Whether the kernel's event queue overflowed, so that `paths` is incomplete.
     pub(super) has_overflowed: bool,
     /// Files that were modified, renamed or deleted. They are no longer watched.
-    pub(super) files: Vec<TailerKey>,
+    pub(super) files: Vec<Key>,
 }
 
 /// The result of [`FileWatcher::watch_dir`].
@@ -29,13 +29,19 @@ pub(super) struct FileEvents {
 pub(super) enum WatchStatus {
     Existing,
     Added,
-    /// The watch could not be added, or would miss changes because the file system is remote.
+    /// The watch could not be added, or would miss changes because the file system is not local.
     Unsupported,
 }
 
 impl FileWatcher {
     pub(super) fn new() -> Self {
         Self { inotify: sys::Inotify::new(), dirs: HashMap::new(), files: HashMap::new() }
+    }
+
+    /// Creates a watcher that supports no path, as on a cluster file system.
+    #[cfg(test)]
+    pub(super) fn disabled() -> Self {
+        Self { inotify: sys::Inotify::default(), dirs: HashMap::new(), files: HashMap::new() }
     }
 
     /// Watches a directory for new entries.
@@ -51,11 +57,11 @@ impl FileWatcher {
     }
 
     /// Watches a file for its next change. Returns `false` if the file cannot be watched.
-    pub(super) fn watch_file(&mut self, key: &TailerKey) -> bool {
-        let Some(descriptor) = self.inotify.watch_file(&key.0) else { return false };
+    pub(super) fn watch_file(&mut self, path: &Path, key: Key) -> bool {
+        let Some(descriptor) = self.inotify.watch_file(path) else { return false };
         let keys = self.files.entry(descriptor).or_default();
-        if !keys.contains(key) {
-            keys.push(key.clone());
+        if !keys.contains(&key) {
+            keys.push(key);
         }
         true
     }
@@ -104,15 +110,25 @@ mod sys {
         Overflow,
     }
 
+    #[derive(Default)]
     pub(super) struct Inotify(Option<OwnedFd>);
 
-    /// `statfs` magic numbers of file systems on which inotify misses remote changes: NFS, SMB, SMB2, CIFS,
-    /// FUSE, 9P, Ceph and Lustre.
-    const REMOTE_FS_MAGICS: [u32; 8] =
-        [0x6969, 0x517b, 0xfe53_4d42, 0xff53_4d42, 0x6573_5546, 0x0102_1997, 0x00c3_6400, 0x0bd0_0bd0];
+    /// `statfs` magic numbers of the file systems on which inotify reports all changes: ext2 to ext4, XFS,
+    /// Btrfs, ZFS, F2FS, bcachefs, tmpfs, ramfs and OverlayFS. Any other one may be written by other machines.
+    const LOCAL_FS_MAGICS: [u32; 9] = [
+        0xef53,
+        0x5846_5342,
+        0x9123_683e,
+        0x2fc1_2fc1,
+        0xf2f5_2010,
+        0xca45_1a4e,
+        0x0102_1994,
+        0x8584_58f6,
+        0x794c_7630,
+    ];
 
     fn is_local(path: &Path) -> bool {
-        rustix::fs::statfs(path).is_ok_and(|stats| !REMOTE_FS_MAGICS.contains(&(stats.f_type as u32)))
+        rustix::fs::statfs(path).is_ok_and(|stats| LOCAL_FS_MAGICS.contains(&(stats.f_type as u32)))
     }
 
     impl Inotify {
@@ -167,6 +183,7 @@ mod sys {
         Overflow,
     }
 
+    #[derive(Default)]
     pub(super) struct Inotify;
 
     impl Inotify {
@@ -197,15 +214,15 @@ mod tests {
     #[test]
     fn reports_first_file_change_and_all_new_dir_entries() {
         let dir = tempfile::tempdir().unwrap();
-        let key: TailerKey = (dir.path().join("a").into(), 1);
-        let mut file = fs::File::create(&key.0).unwrap();
+        let (path, key) = (dir.path().join("a"), 1);
+        let mut file = fs::File::create(&path).unwrap();
         let mut watcher = FileWatcher::new();
         assert_eq!(watcher.watch_dir(dir.path()), WatchStatus::Added);
-        assert!(watcher.watch_file(&key));
+        assert!(watcher.watch_file(&path, key));
         assert_eq!(watcher.take_events(), FileEvents::default());
         file.write_all(b"1").unwrap();
         file.write_all(b"2").unwrap();
-        assert_eq!(watcher.take_events(), FileEvents { files: vec![key.clone()], ..FileEvents::default() });
+        assert_eq!(watcher.take_events(), FileEvents { files: vec![key], ..FileEvents::default() });
         file.write_all(b"3").unwrap();
         assert_eq!(watcher.take_events(), FileEvents::default());
         for name in ["b", "c"] {
@@ -213,8 +230,8 @@ mod tests {
             let expected = FileEvents { paths: vec![dir.path().join(name)], ..FileEvents::default() };
             assert_eq!(watcher.take_events(), expected);
         }
-        assert!(watcher.watch_file(&key));
-        fs::rename(&key.0, dir.path().join("d")).unwrap();
+        assert!(watcher.watch_file(&path, key));
+        fs::rename(&path, dir.path().join("d")).unwrap();
         assert_eq!(watcher.take_events().files, [key]);
     }
 }

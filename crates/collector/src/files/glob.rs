@@ -39,9 +39,13 @@ impl GlobPattern {
 
     /// Returns the matching files at or below `prefix`, without listing its ancestors.
     pub(crate) fn find_files_under(&self, prefix: &Path, dir_cache: &mut DirCache) -> Vec<PathBuf> {
-        let is_name = |part: &Component<'_>| !matches!(part, Component::RootDir | Component::CurDir);
-        let names: Vec<&OsStr> = prefix.components().filter(is_name).map(Component::as_os_str).collect();
-        self.find_along(prefix.is_absolute(), &names, dir_cache)
+        self.find_along(prefix.is_absolute(), &names(prefix), dir_cache)
+    }
+
+    /// Returns `true` if the pattern matches `path`, whether or not that exists.
+    pub(crate) fn matches(&self, path: &Path) -> bool {
+        let names = names(path);
+        self.0.iter().any(|segments| matches_names(segments, &names))
     }
 
     /// Returns the matching files whose paths start with the components in `prefix`.
@@ -54,6 +58,23 @@ impl GlobPattern {
         found.sort();
         found.dedup();
         found
+    }
+}
+
+fn names(path: &Path) -> Vec<&OsStr> {
+    let is_name = |part: &Component<'_>| !matches!(part, Component::RootDir | Component::CurDir);
+    path.components().filter(is_name).map(Component::as_os_str).collect()
+}
+
+fn matches_names(segments: &[Segment], names: &[&OsStr]) -> bool {
+    let (Some((segment, rest)), Some((name, below))) = (segments.split_first(), names.split_first()) else {
+        return segments.is_empty() && names.is_empty();
+    };
+    match segment {
+        Segment::Literal(literal) if literal == "." => matches_names(rest, names),
+        Segment::Literal(literal) => *name == literal.as_str() && matches_names(rest, below),
+        Segment::Wildcard(glob) => glob.is_match(Path::new(name)) && matches_names(rest, below),
+        Segment::Recursive => rest.is_empty() || matches_names(rest, names) || matches_names(segments, below),
     }
 }
 
@@ -142,7 +163,11 @@ fn walk(
         && next.is_none_or(|next| next == name.as_str())
     {
         let path = dir.join(name);
-        found.extend(path.is_file().then_some(path));
+        if path.is_file() {
+            found.push(path);
+        } else if path.is_symlink() {
+            dir_cache.add_dangling_link(path);
+        }
     }
     // `**` also matches zero directories.
     if matches!(segment, Segment::Recursive) {
@@ -165,7 +190,7 @@ fn walk(
 }
 
 /// Returns `.` for the empty path, which `read_dir` does not accept.
-fn or_current_dir(dir: &Path) -> &Path {
+pub(super) fn or_current_dir(dir: &Path) -> &Path {
     if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
 }
 
@@ -190,7 +215,8 @@ mod tests {
     #[test]
     fn matches_files_at_any_depth() {
         let dir = tempfile::tempdir().unwrap();
-        for name in ["app1.log", "x/app2.log", "x/y/z/app3.log", "x/app10.log", "other.txt"] {
+        const NAMES: [&str; 5] = ["app1.log", "x/app2.log", "x/y/z/app3.log", "x/app10.log", "other.txt"];
+        for name in NAMES {
             let path = dir.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "").unwrap();
@@ -199,6 +225,9 @@ mod tests {
         let find = |pattern: &str| -> Vec<String> {
             let glob = GlobPattern::new(&format!("{}/{pattern}", dir.path().display())).unwrap();
             let files = glob.find_files(true, &mut DirCache::default());
+            for path in NAMES.map(|name| dir.path().join(name)) {
+                assert_eq!(glob.matches(&path), files.contains(&path), "{pattern} {path:?}");
+            }
             files.iter().map(|path| path.strip_prefix(dir.path()).unwrap().display().to_string()).collect()
         };
         assert_eq!(find("**/app?.log"), ["app1.log", "x/app2.log", "x/y/z/app3.log"]);

@@ -1,184 +1,160 @@
-//! Persistent per-file state: the checkpointed position, and the inode and fingerprint that identify a file
-//! after rotation.
-//!
-//! A [`TrackedFile`] holds this state while the file is being read. `Positions` saves it as a [`FileRecord`].
+//! The persistent state of a tracked file.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::rotation::FileIdentity;
+use super::identity::{Fingerprint, Presence, Stat};
 use crate::dirty::DirtyFlag;
 use crate::feed::{Checkpoint, FeedState};
+use crate::relabel::TargetLabels;
+use crate::targets::FileTarget;
 
-/// The device and inode number of a file, which do not change when it is renamed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FileId {
-    device: u64,
-    inode: u64,
-}
+/// Identifies a tracked file and its record. Keys increase, also across restarts.
+pub(super) type Key = u64;
 
-impl FileId {
-    pub(crate) fn from_metadata(metadata: &fs::Metadata) -> Self {
-        Self { device: metadata.dev(), inode: metadata.ino() }
-    }
-}
-
-/// A hash of a file's first bytes. It detects inode reuse, and identifies a copied or compressed file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fingerprint {
-    /// Number of bytes hashed.
-    pub(crate) bytes: usize,
-    hash: u64,
-}
-
-/// Maximum number of bytes that a [`Fingerprint`] covers.
-pub(crate) const MAX_FINGERPRINT_BYTES: usize = 1024;
-
-impl Fingerprint {
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
-        Self { bytes: bytes.len(), hash: xxh3_64(bytes) }
-    }
-
-    /// Returns `true` if `file` starts with the fingerprinted bytes. An empty fingerprint matches any file.
-    pub(crate) fn matches(self, file: &File) -> bool {
-        self.bytes == 0 || Self::read(file, self.bytes).is_ok_and(|actual| actual == self)
-    }
-
-    /// Fingerprints up to `max_bytes` bytes from the start of `file`.
-    pub(crate) fn read(file: &File, max_bytes: usize) -> io::Result<Self> {
-        let mut buffer = vec![0; max_bytes.min(MAX_FINGERPRINT_BYTES)];
-        let mut len = 0;
-        while len < buffer.len() {
-            match file.read_at(&mut buffer[len..], len as u64)? {
-                0 => break,
-                read => len += read,
-            }
-        }
-        Ok(Self::from_bytes(&buffer[..len]))
-    }
-}
-
-/// The time at which the byte range `start..end` of a file was first read.
-///
-/// A line without its own timestamp gets `time` plus one nanosecond per byte of its offset from `start`. This
-/// keeps lines in order and makes their timestamps reproducible after a restart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReadTime {
-    pub(crate) start: u64,
-    pub(crate) end: u64,
-    pub(crate) time: Timestamp,
-}
-
-/// The persisted state of one file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct FileRecord {
-    pub(crate) path: Arc<str>,
-    /// The target's hash. Several targets may tail the same file.
-    pub(crate) target: u64,
-    pub(crate) id: FileId,
-    #[serde(rename = "head")]
-    pub(crate) fingerprint: Fingerprint,
-    pub(crate) position: u64,
+/// Everything that is needed to find a file after a restart and to send its lines again unchanged.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) key: Key,
+    /// The job name and the target hash, if known.
+    pub(super) owner: Option<(Arc<str>, u64)>,
+    /// The path at which the file was discovered, which is its `filename` label.
+    pub(super) path: Arc<str>,
+    /// What `path` resolved to, if it was a symlink.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) link_target: Option<Arc<str>>,
+    /// Where the file was last seen, if that is not `path`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) moved_to: Option<Arc<str>>,
+    pub(super) presence: Presence,
+    /// Whether the target selects the file's location.
+    pub(super) is_selected: bool,
+    pub(super) stat: Stat,
+    /// The mtime after the last observed write. Unlike `stat`, it ignores copying and compression.
+    pub(super) written_at: Timestamp,
+    /// Its offset is the end of the last line that was read.
+    pub(super) fingerprint: Fingerprint,
+    /// A fingerprint further ahead, taken while reading was behind. What has been read may be only a banner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lookahead: Option<Fingerprint>,
+    /// Whether the file is compressed and has been read to its end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_complete: bool,
+    /// The offset up to which lines have been acknowledged.
+    pub(super) position: u64,
+    /// What the pipeline needs to resume at `position`.
     #[serde(default, skip_serializing_if = "FeedState::is_empty")]
-    pub(crate) feed_state: FeedState,
-    /// Whether the file has been rotated away from `path`.
-    pub(crate) is_rotated: bool,
-    pub(crate) read_times: Vec<ReadTime>,
-    /// The newest file that had already been rotated when reading of this file started.
-    #[serde(rename = "after")]
-    pub(crate) predecessor: Option<FileIdentity>,
-    /// Whether this process created the record, as opposed to loading it from disk.
-    #[serde(skip)]
-    pub(crate) is_from_this_run: bool,
+    pub(super) feed_state: FeedState,
+    /// The number of acknowledged lines, in a `decompression` job. Promtail counts lines there, not bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lines: Option<u64>,
+    /// The target's labels. Saved only along with `chunks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) labels: Option<Arc<TargetLabels>>,
+    /// What has been read but not acknowledged, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) chunks: Vec<Chunk>,
 }
 
-/// Uniquely identifies a [`FileRecord`].
+/// A byte range that was read at once. Reading it again yields the same entries, so that the server
+/// deduplicates them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecordKey {
-    pub(crate) path: Arc<str>,
-    pub(crate) target: u64,
-    pub(crate) id: FileId,
+pub(super) struct Chunk {
+    pub(super) start: u64,
+    /// A line ends here, even if it has no newline.
+    pub(super) end: u64,
+    /// The timestamp of the first line. The others get one more nanosecond per byte of their offset.
+    pub(super) time: Timestamp,
+    pub(super) lines: u64,
+    /// The labels with which the chunk was sent, if the target's labels have changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) labels: Option<Arc<TargetLabels>>,
 }
 
-impl FileRecord {
-    pub(crate) fn has_key(&self, key: &RecordKey) -> bool {
-        (self.target, self.id) == (key.target, key.id) && self.path == key.path
+impl Record {
+    /// Creates a record from an entry of the positions file.
+    pub(super) fn bare(key: Key, path: Arc<str>, position: u64) -> Self {
+        let mut record = Self { key, path, is_selected: true, ..Self::default() };
+        record.fingerprint.offset = position;
+        record
+    }
+
+    /// Returns `true` if the record consists of only a path and a position.
+    pub(super) fn is_bare(&self) -> bool {
+        self.stat == Stat::default()
+    }
+
+    pub(super) fn location(&self) -> &Arc<str> {
+        self.moved_to.as_ref().unwrap_or(&self.path)
+    }
+
+    /// Hands the file over to a target. Lines that have been read keep their labels.
+    pub(super) fn assign(&mut self, job: &Arc<str>, target: &FileTarget) {
+        self.owner = Some((job.clone(), target.hash));
+        self.is_selected = target.selects(Path::new(&**self.location()));
+        let former = self.labels.replace(target.labels.clone()).filter(|labels| *labels != target.labels);
+        let unlabeled = self.chunks.iter_mut().filter(|chunk| chunk.labels.is_none());
+        unlabeled.for_each(|chunk| chunk.labels.clone_from(&former));
+    }
+
+    /// Returns the offset from which reading resumes after a restart.
+    pub(super) fn resume_offset(&self) -> u64 {
+        if self.chunks.is_empty() { self.fingerprint.offset } else { self.position }
+    }
+
+    /// Returns the file's entry in the positions file, if Promtail would have one.
+    pub(super) fn promtail_position(&self) -> Option<u64> {
+        let is_listed = self.is_selected && self.presence == Presence::Present;
+        is_listed.then(|| self.lines.unwrap_or_else(|| self.resume_offset()))
     }
 }
 
-/// The live state of a file that is being read. Updating or dropping it sets its checkpoint's [`DirtyFlag`].
+/// The record of a file that is being tracked. Its job updates it, and `Positions` saves it.
 #[derive(Debug)]
-pub(crate) struct TrackedFile {
-    pub(crate) path: Arc<str>,
-    pub(crate) target: u64,
-    pub(crate) id: FileId,
-    pub(crate) checkpoint: Arc<Checkpoint>,
-    details: Mutex<FileDetails>,
+pub(super) struct SharedRecord {
+    pub(super) checkpoint: Arc<Checkpoint>,
+    record: Mutex<Record>,
 }
 
-/// The mutable state of a [`TrackedFile`], apart from its position.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FileDetails {
-    /// Covers the bytes read so far, whether acknowledged or not.
-    pub(crate) fingerprint: Fingerprint,
-    pub(crate) is_rotated: bool,
-    pub(crate) read_times: Vec<ReadTime>,
-    /// The newest file that was already rotated when reading of this one began. All newer ones must be read.
-    pub(crate) predecessor: Option<FileIdentity>,
-}
-
-impl TrackedFile {
-    pub(crate) fn new(key: RecordKey, checkpoint: Arc<Checkpoint>, details: FileDetails) -> Self {
-        let RecordKey { path, target, id } = key;
-        Self { path, target, id, checkpoint, details: Mutex::new(details) }
+impl SharedRecord {
+    pub(super) fn new(mut record: Record, flag: DirtyFlag) -> Self {
+        flag.set();
+        let feed_state = std::mem::take(&mut record.feed_state);
+        let position = record.resume_offset();
+        Self { checkpoint: Checkpoint::restore(position, feed_state, Some(flag)), record: Mutex::new(record) }
     }
 
-    pub(crate) fn fingerprint(&self) -> Fingerprint {
-        self.details.lock().fingerprint
+    /// Locks the record for reading, and applies the acknowledgments since the last call.
+    pub(super) fn get(&self) -> MutexGuard<'_, Record> {
+        let mut record = self.record.lock();
+        let position = self.checkpoint.position();
+        let acknowledged = record.chunks.partition_point(|chunk| chunk.end <= position);
+        if acknowledged > 0 {
+            let lines: u64 = record.chunks.drain(..acknowledged).map(|chunk| chunk.lines).sum();
+            record.lines = record.lines.map(|before| before + lines);
+        }
+        record.position = position;
+        record
     }
 
-    pub(crate) fn predecessor(&self) -> Option<FileIdentity> {
-        self.details.lock().predecessor
-    }
-
-    pub(crate) fn details(&self) -> FileDetails {
-        self.details.lock().clone()
-    }
-
-    pub(crate) fn update<T>(&self, update: impl FnOnce(&mut FileDetails) -> T) -> T {
-        let result = update(&mut self.details.lock());
+    /// Changes the record and schedules it for the next save.
+    pub(super) fn update<T>(&self, update: impl FnOnce(&mut Record) -> T) -> T {
+        let result = update(&mut self.get());
         self.checkpoint.flag().into_iter().for_each(DirtyFlag::set);
         result
     }
 
-    pub(crate) fn to_record(&self) -> FileRecord {
-        let (position, feed_state) = self.checkpoint.snapshot();
-        let mut details = self.details.lock();
-        details.read_times.retain(|range| range.end > position);
-        FileRecord {
-            path: self.path.clone(),
-            target: self.target,
-            id: self.id,
-            fingerprint: details.fingerprint,
-            position,
-            feed_state,
-            is_rotated: details.is_rotated,
-            read_times: details.read_times.clone(),
-            predecessor: details.predecessor,
-            is_from_this_run: true,
-        }
-    }
-}
-
-impl Drop for TrackedFile {
-    fn drop(&mut self) {
-        self.checkpoint.flag().into_iter().for_each(DirtyFlag::set);
+    /// Returns the record as it is saved. Only later changes schedule it for another save.
+    pub(super) fn snapshot(&self) -> Record {
+        self.checkpoint.flag().into_iter().for_each(DirtyFlag::clear);
+        let mut record = self.get().clone();
+        (record.position, record.feed_state) = self.checkpoint.snapshot();
+        record.labels = record.labels.filter(|_| !record.chunks.is_empty());
+        record.lookahead = record.lookahead.filter(|ahead| ahead.offset > record.fingerprint.offset);
+        record
     }
 }

@@ -1,188 +1,154 @@
-//! Log rotation: finds and identifies the files that were rotated away from a path.
+//! The names of rotated files, and the rule for *missed generations*. This module does no I/O.
 //!
-//! A rotated file's name is the original name plus a suffix, such as `app.log.1`, `app.log-20240101` or
-//! `0.log.20240101-120000`, optionally followed by a compression extension.
+//! A missed generation is a file that was created and rotated away while the collector was not looking. No
+//! fingerprint of it exists, so only its name and its mtime can tie it to a path.
 
 use std::cmp::Reverse;
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
-use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
 
-use super::content::{Compression, Content, DecompressingReader};
-use super::dir_cache::DirCache;
-use super::record::{FileId, Fingerprint, MAX_FINGERPRINT_BYTES};
+const COMPRESSION_EXTENSIONS: [&str; 4] = ["gz", "bz2", "zst", "zip"];
 
-/// A rotated file found on disk.
-#[derive(Clone, Debug)]
-pub(crate) struct RotatedFile {
-    pub(crate) path: PathBuf,
-    pub(crate) id: FileId,
-    pub(crate) compression: Option<Compression>,
-    pub(crate) modified: SystemTime,
+/// A marker with at least this many digits is a date. Ranks, process IDs and rotation counts are shorter.
+const MIN_DATE_DIGITS: usize = 8;
+
+/// Returns `path` without its compression extension, or `None` if it has none.
+pub(super) fn uncompressed_path(path: &Path) -> Option<PathBuf> {
+    COMPRESSION_EXTENSIONS.contains(&path.extension()?.to_str()?).then(|| path.with_extension(""))
 }
 
-/// Identifies a rotated file, even after it is renamed again or compressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FileIdentity {
-    pub(crate) id: FileId,
-    #[serde(rename = "head")]
-    pub(crate) fingerprint: Fingerprint,
-    pub(crate) modified: SystemTime,
+/// A name that rotation derives from another by inserting a *marker*: a number, a date or `old`.
+///
+/// The marker follows the name, as in `app.log.1` and `0.log.20240101-120000.gz`, or precedes its extension,
+/// as in `app-2024-01-01.log`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RotatedName<'a> {
+    separator: char,
+    marker: &'a str,
+    is_appended: bool,
+    is_compressed: bool,
 }
 
-/// Returns the rotated files of `path`, oldest first.
-pub(crate) fn list_rotated(path: &Path, dir_cache: &mut DirCache) -> Vec<RotatedFile> {
-    // Container log paths are symlinks into the directory where the container runtime rotates the files.
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
-        return vec![];
-    };
-    let entries = dir_cache.list(dir);
-    let first = entries.partition_point(|(other, _)| other.as_os_str() < OsStr::new(name));
-    let mut found = vec![];
-    for (file_name, _) in &entries[first..] {
-        let Some(suffix) = file_name.to_str().and_then(|file| file.strip_prefix(name)) else { break };
-        let path = dir.join(file_name);
-        let compression = Compression::from_extension(&path);
-        // While the uncompressed original still exists, the compressed file is incomplete or a duplicate.
-        let is_duplicate = compression.is_some() && path.with_extension("").exists();
-        if !is_rotation_suffix(suffix) || is_duplicate {
-            continue;
+impl<'a> RotatedName<'a> {
+    /// Parses the file name of `path` as a rotation of the file name of `origin`.
+    pub(super) fn parse(origin: &Path, path: &'a Path) -> Option<Self> {
+        let (base, name) = (origin.file_name()?.to_str()?, path.file_name()?.to_str()?);
+        let split = name.rsplit_once('.').filter(|(_, extension)| COMPRESSION_EXTENSIONS.contains(extension));
+        let (name, is_compressed) = (split.map_or(name, |(name, _)| name), split.is_some());
+        let (stem, extension) = base.split_at(base.rfind('.').unwrap_or(base.len()));
+        let appended = name.strip_prefix(base);
+        let inserted = appended.or_else(|| name.strip_prefix(stem)?.strip_suffix(extension))?;
+        let marker = inserted.strip_prefix(['.', '-', '_'])?;
+        let is_numeric = marker.starts_with(|c: char| c.is_ascii_digit())
+            && marker.chars().all(|c| c.is_ascii_digit() || "-_.:+TZ".contains(c));
+        let (separator, is_appended) = (inserted.chars().next()?, appended.is_some());
+        (is_numeric || marker == "old").then_some(Self { separator, marker, is_appended, is_compressed })
+    }
+
+    fn is_dated(&self) -> bool {
+        self.marker.bytes().filter(u8::is_ascii_digit).count() >= MIN_DATE_DIGITS
+    }
+
+    fn scheme(&self) -> (char, bool, bool) {
+        (self.separator, self.is_appended, self.is_dated())
+    }
+
+    /// Returns a key that sorts the names of one scheme oldest first: dates ascend and counts descend.
+    pub(super) fn age(&self) -> (Reverse<u64>, Vec<u64>) {
+        let numbers = self.marker.split(|c: char| !c.is_ascii_digit());
+        let numbers: Vec<u64> = numbers.filter_map(|number| number.parse().ok()).collect();
+        match numbers[..] {
+            [count] if !self.is_dated() => (Reverse(count), vec![]),
+            _ => (Reverse(0), numbers),
         }
-        let Some(metadata) = fs::metadata(&path).ok().filter(fs::Metadata::is_file) else { continue };
-        let (id, modified) = (FileId::from_metadata(&metadata), mtime(&metadata));
-        found.push((sort_key(suffix), RotatedFile { path, id, compression, modified }));
-    }
-    found.sort_by(|a, b| a.0.cmp(&b.0));
-    found.into_iter().map(|(_, rotated)| rotated).collect()
-}
-
-/// Returns the mtime, clamped to the Unix epoch because earlier times cannot be serialized.
-pub(crate) fn mtime(metadata: &fs::Metadata) -> SystemTime {
-    metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH).max(SystemTime::UNIX_EPOCH)
-}
-
-/// Like [`list_rotated`], but omits copies of `current` if `copytruncate` has not truncated it yet.
-pub(crate) fn list_rotated_before(path: &Path, current: &File, dir_cache: &mut DirCache) -> Vec<RotatedFile> {
-    let mut rotated = list_rotated(path, dir_cache);
-    while rotated.pop_if(|file| file.is_copy_of(current)).is_some() {}
-    rotated
-}
-
-/// Returns `true` for suffixes that rotation produces: a number, a date or `.old`. Others, as in
-/// `app.log.lock`, belong to unrelated files.
-fn is_rotation_suffix(suffix: &str) -> bool {
-    let stem = strip_compression_extension(suffix);
-    suffix.starts_with(['.', '-', '_'])
-        && !suffix.ends_with(".tmp")
-        && (stem == ".old" || stem.contains(|c: char| c.is_ascii_digit()))
-}
-
-fn strip_compression_extension(suffix: &str) -> &str {
-    [".gz", ".bz2", ".zst"].iter().find_map(|extension| suffix.strip_suffix(extension)).unwrap_or(suffix)
-}
-
-/// Returns a key that sorts suffixes oldest first. Numbers of up to four digits sort in descending order; any
-/// other suffix is treated as a date.
-fn sort_key(suffix: &str) -> (Reverse<u32>, String) {
-    let stem = strip_compression_extension(suffix);
-    match stem[1..].parse::<u32>() {
-        Ok(number) if stem.len() <= 5 => (Reverse(number), String::new()),
-        _ => (Reverse(0), stem.to_owned()),
     }
 }
 
-/// Returns the index of the first file that was rotated after `last`, or 0 if `last` is `None`.
-pub(crate) fn first_index_after(rotated: &[RotatedFile], last: Option<FileIdentity>) -> usize {
-    let Some(last) = last else { return 0 };
-    let same_file = |file: &RotatedFile| file.id == last.id && file.matches_fingerprint(last.fingerprint);
-    let same_content = |file: &RotatedFile| file.has_content(last.fingerprint);
-    let index = rotated.iter().rposition(same_file).or_else(|| rotated.iter().rposition(same_content));
-    // Fall back to the mtime if `last` has been deleted.
-    let is_newer = |file: &RotatedFile| file.modified > last.modified;
-    index.map_or_else(|| rotated.iter().position(is_newer).unwrap_or(rotated.len()), |index| index + 1)
+/// A tracked file that was found under a rotated name.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Generation<'a> {
+    pub(super) name: RotatedName<'a>,
+    /// The mtime after the last observed write.
+    pub(super) written_at: Timestamp,
+    /// The current mtime, which copying or compression may have advanced.
+    pub(super) modified: Timestamp,
 }
 
-impl RotatedFile {
-    /// Opens the file for reading, decompressing it if necessary.
-    pub(crate) fn open(&self) -> io::Result<Content> {
-        let file = File::open(&self.path)?;
-        Ok(match self.compression {
-            Some(compression) => Content::Compressed(DecompressingReader::open(file, compression)?),
-            None => Content::Plain(file),
-        })
+/// Returns `true` if an untracked file with this name and mtime is a missed generation of a path.
+///
+/// `known` are the path's tracked generations. They prove that the path is rotated and by which scheme, and
+/// the file must be newer than one of them. Without any, only an appended date qualifies, on a file that was
+/// written after `unobserved_since`.
+pub(super) fn is_missed_generation(
+    name: RotatedName<'_>,
+    modified: Timestamp,
+    known: &[Generation<'_>],
+    unobserved_since: Option<Timestamp>,
+) -> bool {
+    if known.is_empty() {
+        return name.is_appended && name.is_dated() && unobserved_since.is_some_and(|since| modified > since);
     }
-
-    /// Fingerprints the file and returns its identity.
-    pub(crate) fn identity(&self) -> FileIdentity {
-        let mut buffer = vec![0; MAX_FINGERPRINT_BYTES];
-        // An unreadable file is identified by its inode and mtime only.
-        let len = self.open().and_then(|mut content| content.read(0, &mut buffer)).unwrap_or(0);
-        let fingerprint = Fingerprint::from_bytes(&buffer[..len]);
-        FileIdentity { id: self.id, fingerprint, modified: self.modified }
-    }
-
-    /// Returns `true` if this is a copy of `current`, which `copytruncate` has not truncated yet. Compares
-    /// the first and last KiB of the copy.
-    pub(crate) fn is_copy_of(&self, current: &File) -> bool {
-        if self.compression.is_some() {
-            return false;
+    known.iter().filter(|known| known.name.scheme() == name.scheme()).any(|known| {
+        let has_newer_name = name.age() > known.name.age();
+        if name.is_dated() {
+            return has_newer_name;
         }
-        let compare = || -> io::Result<bool> {
-            let copy = File::open(&self.path)?;
-            let len = copy.metadata()?.len();
-            let mut blocks = [[0; MAX_FINGERPRINT_BYTES]; 2];
-            let size = len.min(MAX_FINGERPRINT_BYTES as u64);
-            for start in [0, len - size] {
-                let [copy_block, current_block] = &mut blocks;
-                let (copy_block, current_block) =
-                    (&mut copy_block[..size as usize], &mut current_block[..size as usize]);
-                copy.read_exact_at(copy_block, start)?;
-                current.read_exact_at(current_block, start)?;
-                if copy_block != current_block {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        };
-        compare().unwrap_or(false)
-    }
-
-    /// Returns `true` if the file's decompressed content starts with the fingerprinted bytes.
-    pub(crate) fn matches_fingerprint(&self, fingerprint: Fingerprint) -> bool {
-        let Ok(file) = File::open(&self.path) else { return false };
-        let Some(compression) = self.compression else { return fingerprint.matches(&file) };
-        let Ok(mut reader) = DecompressingReader::open(file, compression) else { return false };
-        let Ok(bytes) = reader.fill(0, fingerprint.bytes) else { return false };
-        bytes.get(..fingerprint.bytes).is_some_and(|prefix| Fingerprint::from_bytes(prefix) == fingerprint)
-    }
-
-    /// Like [`Self::matches_fingerprint`], but an empty fingerprint matches nothing.
-    pub(crate) fn has_content(&self, fingerprint: Fingerprint) -> bool {
-        fingerprint.bytes > 0 && self.matches_fingerprint(fingerprint)
-    }
+        // Some programs count upwards. Only the mtime shows that, unless compression has reset it.
+        (has_newer_name && modified >= known.written_at) || (!name.is_compressed && modified > known.modified)
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
+    fn parse(name: &str) -> Option<RotatedName<'_>> {
+        RotatedName::parse(Path::new("/logs/app.log"), Path::new(name))
+    }
+
+    fn is_missed(name: &str, modified: Timestamp, known: &str) -> bool {
+        let known = parse(known).map(|name| Generation { name, written_at: 10, modified: 10 });
+        parse(name).is_some_and(|name| is_missed_generation(name, modified, known.as_slice(), Some(10)))
+    }
+
     #[test]
-    fn sorts_rotated_files_by_age() {
-        let dir = tempfile::tempdir().unwrap();
-        let order = |names: &[&str]| -> Vec<String> {
-            names.iter().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
-            let found = list_rotated(&dir.path().join(names[0]), &mut DirCache::default());
-            found.iter().map(|file| file.path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
-        };
-        let numbered = ["a.log", "a.log.1", "a.log.10.gz", "a.log.2", "b.log.3"];
-        assert_eq!(order(&numbered), ["a.log.10.gz", "a.log.2", "a.log.1"]);
-        let kubelet = ["0.log", "0.log.20240102-000000", "0.log.20240101-000000.gz", "0.logs"];
-        assert_eq!(order(&kubelet), ["0.log.20240101-000000.gz", "0.log.20240102-000000"]);
+    fn sorts_names_oldest_first() {
+        for [older, newer] in [
+            ["app.log.10.gz", "app.log.2"],
+            ["app.log.20240101-000000.gz", "app.log.20240102-000000"],
+            ["app.2024-01-01.9.log", "app.2024-01-01.10.log"],
+            ["app.2024-01-01_10-00-00_999999.log.zip", "app.2024-01-01_10-00-01_000000.log"],
+        ] {
+            assert!(parse(older).unwrap().age() < parse(newer).unwrap().age(), "{older}");
+        }
+    }
+
+    #[test]
+    fn missed_generation_is_newer_and_has_same_scheme() {
+        assert!(is_missed("app.log.1", 10, "app.log.2.gz"));
+        assert!(is_missed("app.log.3", 11, "app.log.2"));
+        assert!(!is_missed("app.log.3.gz", 11, "app.log.2"));
+        assert!(!is_missed("app.log.1", 9, "app.log.2"));
+        assert!(!is_missed("app.log-1", 11, "app.log.2"));
+        assert!(is_missed("app-2024-01-02.log", 5, "app-2024-01-01.log.gz"));
+        assert!(!is_missed("app-2023-12-31.log.gz", 11, "app-2024-01-01.log"));
+    }
+
+    #[test]
+    fn only_appended_date_needs_no_known_generation() {
+        assert!(is_missed("app.log.20240101-120000", 11, ""));
+        assert!(!is_missed("app.log.20240101-120000", 10, ""));
+        assert!(!is_missed("app.log.1", 11, ""));
+        assert!(!is_missed("app-20240101.log", 11, ""));
+    }
+
+    proptest! {
+        #[test]
+        fn names_with_words_are_no_rotations(name in "app(\\.log)?[._-][0-9]?(rank|gpu|tmp)[0-9]{0,9}(\\.log)?") {
+            prop_assert_eq!(parse(&name), None);
+        }
     }
 }

@@ -1,21 +1,27 @@
 //! Scans for files that match the targets' glob patterns.
 //!
 //! Scans are incremental: they visit only new targets and the paths reported by file events, so their cost
-//! does not depend on the total number of files. A periodic full scan catches missed events.
+//! does not depend on the total number of files. Full scans catch missed events, and are rarer the more they
+//! cost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
-use skald_model::Timestamp;
 
 use super::dir_cache::DirCache;
 use super::events::{FileWatcher, WatchStatus};
+use super::identity::FileId;
+use super::tracker::Match;
 use crate::targets::FileTarget;
 
-/// Interval between full scans, in nanoseconds.
-const FULL_SCAN_INTERVAL: i64 = 600_000_000_000;
+/// Full scans visit about this many files, directories and targets per `sync_period`, on average.
+const PATHS_PER_PERIOD: usize = 500;
+
+/// Maximum number of `sync_period`s between full scans.
+const MAX_FULL_SCAN_PERIODS: usize = 60;
 
 type Targets = Arc<Vec<Arc<FileTarget>>>;
 
@@ -24,34 +30,42 @@ type Targets = Arc<Vec<Arc<FileTarget>>>;
 pub(super) struct Scanner {
     targets: Targets,
     target_hashes: FxHashSet<u64>,
-    /// Targets added since the last scan.
-    new_targets: Vec<Arc<FileTarget>>,
+    /// Targets that were added or removed since the last scan. The latter are scanned a last time.
+    changed_targets: Vec<Arc<FileTarget>>,
     /// Paths at or below which files may have appeared since the last scan.
     dirty_paths: BTreeSet<PathBuf>,
     /// Whether the next scan should run early instead of waiting for the scan interval.
     pub(super) needs_scan: bool,
-    next_full_scan: Timestamp,
+    /// Number of periods until the next full scan.
+    periods_left: usize,
+    /// Watched directories whose parent is not. A watch follows the inode, so no event tells when such a
+    /// directory or one of its ancestors is replaced.
+    roots: BTreeMap<PathBuf, Option<FileId>>,
     dir_cache: DirCache,
 }
 
-/// A file and the target whose pattern it matches.
-pub(super) type FileMatch = (PathBuf, Arc<FileTarget>);
-
 impl Scanner {
-    /// Replaces the targets with the latest discovery result. Returns `true` if any target was removed.
-    pub(super) fn set_targets(&mut self, targets: Targets) -> bool {
+    /// Replaces the targets with the latest discovery result. Returns the new ones.
+    pub(super) fn set_targets(&mut self, targets: Targets) -> Vec<Arc<FileTarget>> {
         let target_hashes = targets.iter().map(|target| target.hash).collect();
         let previous = std::mem::replace(&mut self.target_hashes, target_hashes);
-        let is_new = |target: &&Arc<FileTarget>| !previous.contains(&target.hash);
-        self.new_targets.extend(targets.iter().filter(is_new).cloned());
-        self.needs_scan |= !self.new_targets.is_empty();
+        let added: Vec<_> =
+            targets.iter().filter(|target| !previous.contains(&target.hash)).cloned().collect();
+        let removed = self.targets.iter().filter(|target| !self.target_hashes.contains(&target.hash));
+        self.changed_targets.extend(added.iter().chain(removed).cloned());
+        self.needs_scan |= !self.changed_targets.is_empty();
         self.targets = targets;
-        !previous.is_subset(&self.target_hashes)
+        added
     }
 
     /// Returns `true` if a target with this hash exists.
     pub(super) fn has_target(&self, target: u64) -> bool {
         self.target_hashes.contains(&target)
+    }
+
+    /// Returns `true` if the match is of a removed target, and a current target selects its path.
+    pub(super) fn is_superseded(&self, found: &Match) -> bool {
+        !self.has_target(found.target.hash) && self.targets.iter().any(|target| target.selects(&found.path))
     }
 
     /// Schedules `path` for the next scan.
@@ -62,40 +76,59 @@ impl Scanner {
 
     /// Makes the next scan a full scan.
     pub(super) fn request_full_scan(&mut self) {
-        (self.next_full_scan, self.needs_scan) = (0, true);
+        (self.periods_left, self.needs_scan) = (0, true);
     }
 
     /// Returns `true` if the next scan will visit all directories.
-    pub(super) fn is_full_scan_due(&self, now: Timestamp) -> bool {
-        now >= self.next_full_scan
+    pub(super) fn is_full_scan_due(&self) -> bool {
+        self.periods_left == 0
+    }
+
+    /// Notes that a `sync_period` has passed, and schedules replaced directories for the next scan.
+    pub(super) fn start_period(&mut self) {
+        self.periods_left = self.periods_left.saturating_sub(1);
+        let replaced = self.roots.extract_if(.., |path, id| dir_id(path) != *id);
+        self.dirty_paths.extend(replaced.map(|(path, _)| path));
+        self.needs_scan = true;
     }
 
     /// Returns the files that may have appeared since the last scan, and watches the visited directories.
-    pub(super) fn scan(&mut self, watcher: &mut FileWatcher, now: Timestamp) -> Vec<FileMatch> {
+    pub(super) fn scan(&mut self, watcher: &mut FileWatcher) -> Vec<Match> {
         let dirty_paths = std::mem::take(&mut self.dirty_paths);
-        let new_targets = std::mem::take(&mut self.new_targets);
+        let changed_targets = std::mem::take(&mut self.changed_targets);
         self.needs_scan = false;
         self.dir_cache.start_round();
         let mut found = vec![];
-        let is_full_scan = self.is_full_scan_due(now);
-        let targets = if is_full_scan { &**self.targets } else { &new_targets };
-        for target in targets {
-            found.extend(
-                target.find_files(&mut self.dir_cache).into_iter().map(|path| (path, target.clone())),
-            );
+        let mut add = |paths: Vec<PathBuf>, target: &Arc<FileTarget>, is_initial: bool| {
+            found.extend(paths.into_iter().map(|path| Match { path, target: target.clone(), is_initial }));
+        };
+        for target in &changed_targets {
+            add(target.find_files(&mut self.dir_cache), target, true);
         }
-        if is_full_scan {
-            self.next_full_scan = now + FULL_SCAN_INTERVAL;
-        } else {
+        let is_full_scan = self.is_full_scan_due();
+        let changed: FxHashSet<u64> = changed_targets.iter().map(|target| target.hash).collect();
+        for target in self.targets.iter().filter(|target| !changed.contains(&target.hash)) {
+            if is_full_scan {
+                add(target.find_files(&mut self.dir_cache), target, false);
+                continue;
+            }
             for dirty_path in outermost_paths(&dirty_paths) {
-                for target in self.targets.iter() {
-                    let files = target.find_files_under(dirty_path, &mut self.dir_cache);
-                    found.extend(files.into_iter().map(|path| (path, target.clone())));
-                }
+                add(target.find_files_under(dirty_path, &mut self.dir_cache), target, false);
             }
         }
-        for dir in self.dir_cache.visited_dirs() {
-            match watcher.watch_dir(dir) {
+        let dirs: FxHashSet<&Path> = self.dir_cache.visited_dirs().collect();
+        if is_full_scan {
+            let paths = found.len() + dirs.len() + self.targets.len();
+            self.periods_left = paths.div_ceil(PATHS_PER_PERIOD).clamp(1, MAX_FULL_SCAN_PERIODS);
+            self.roots.clear();
+        }
+        for &dir in &dirs {
+            let status = watcher.watch_dir(dir);
+            let is_root = || dir.parent().is_none_or(|parent| !dirs.contains(parent)) || dir.is_symlink();
+            if status != WatchStatus::Unsupported && is_root() {
+                self.roots.insert(dir.to_owned(), dir_id(dir));
+            }
+            match status {
                 WatchStatus::Existing => continue,
                 WatchStatus::Added if self.dir_cache.is_unchanged(dir) => continue,
                 // A file may have been created between listing the directory and adding the watch.
@@ -108,6 +141,10 @@ impl Scanner {
         self.dirty_paths.extend(self.dir_cache.dangling_links().iter().cloned());
         found
     }
+}
+
+fn dir_id(path: &Path) -> Option<FileId> {
+    fs::metadata(path).ok().map(|metadata| FileId::from_metadata(&metadata))
 }
 
 /// Returns the paths that have no ancestor in the set.
@@ -125,7 +162,6 @@ fn outermost_paths(dirty_paths: &BTreeSet<PathBuf>) -> impl Iterator<Item = &Pat
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
-    use std::fs;
     use std::os::unix::fs::symlink;
 
     use prometheus::IntGauge;
@@ -166,7 +202,7 @@ mod tests {
             let name = |path: &Path| path.strip_prefix(self.dir.path()).unwrap().display().to_string();
             loop {
                 self.watcher.take_events().paths.into_iter().for_each(|path| self.scanner.mark_dirty(path));
-                files.extend(self.scanner.scan(&mut self.watcher, 0).iter().map(|(path, _)| name(path)));
+                files.extend(self.scanner.scan(&mut self.watcher).iter().map(|found| name(&found.path)));
                 dirs.extend(self.scanner.dir_cache.visited_dirs().map(name));
                 if !self.scanner.needs_scan {
                     return (files, dirs);
@@ -189,6 +225,19 @@ mod tests {
         fixture.write("a/1.log");
         assert_eq!(fixture.scan(), (names(["a/1.log"]), names([])));
         assert_eq!(fixture.scan(), (names([]), names([])));
+    }
+
+    #[test]
+    fn notices_replaced_ancestor_without_full_scan() {
+        let mut fixture = Fixture::new("a/b/*.log");
+        fixture.write("a/b/0.log");
+        fixture.scan();
+        fixture.scanner.periods_left = MAX_FULL_SCAN_PERIODS;
+        fs::rename(fixture.dir.path().join("a"), fixture.dir.path().join("old")).unwrap();
+        fixture.scanner.start_period();
+        assert_eq!(fixture.scan().0, names([]));
+        fixture.write("a/b/1.log");
+        assert_eq!(fixture.scan().0, names(["a/b/1.log"]));
     }
 
     #[test]

@@ -74,7 +74,8 @@ struct Submitter<'c> {
 impl Submitter<'_> {
     async fn next(&mut self) -> Option<(Receipt, Delivery)> {
         let mut delivery = self.queue.recv().await?;
-        if delivery.has_generated_timestamps {
+        // The records of files also determine the labels and the cuts of lines that are sent again.
+        if delivery.has_generated_timestamps || self.context.positions.has_changed_records() {
             self.save_read_times().await;
         }
         let pushes = self.context.clients.prepare(std::mem::take(&mut delivery.pushes));

@@ -1,0 +1,361 @@
+//! File identity: decides whether a file on disk continues a tracked file. This module does no I/O.
+//!
+//! Two conditions must hold. The content must match the tracked file's [`Fingerprint`], and there must be
+//! [`Evidence`] that the match is no coincidence, because different files often have the same content. See
+//! `docs/internals/collector.md`.
+
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::SystemTime;
+
+use memchr::{memchr, memmem};
+use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
+use skald_model::time::{MINUTE, SECOND};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::rotation::{RotatedName, uncompressed_path};
+
+/// Number of bytes that each end of a [`Fingerprint`] covers.
+pub(super) const WINDOW_BYTES: usize = 1024;
+
+/// A copy's mtime may precede the last write to its original by this much, because the original may be
+/// written between the copy and the truncation.
+const MAX_COPY_AGE: i64 = MINUTE;
+
+/// Identifies an inode. It does not change when the file is renamed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct FileId {
+    device: u64,
+    inode: u64,
+    /// The birth time, which exposes a reused inode number. Not every platform reports it.
+    pub(super) born: Option<Timestamp>,
+}
+
+impl FileId {
+    pub(crate) fn from_metadata(metadata: &Metadata) -> Self {
+        Self { device: metadata.dev(), inode: metadata.ino(), born: metadata.created().ok().map(unix_nanos) }
+    }
+
+    pub(super) fn inode(self) -> u64 {
+        self.inode
+    }
+}
+
+/// Converts a file system timestamp. Times before 1970 become 0.
+pub(super) fn unix_nanos(time: SystemTime) -> Timestamp {
+    let nanos = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+    nanos.try_into().unwrap_or(Timestamp::MAX)
+}
+
+/// The result of `stat`, reduced to what shows a change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Stat {
+    pub(super) id: FileId,
+    pub(super) size: u64,
+    pub(super) modified: Timestamp,
+}
+
+impl Stat {
+    pub(super) fn from_metadata(metadata: &Metadata) -> Self {
+        let modified = metadata.mtime().saturating_mul(SECOND).saturating_add(metadata.mtime_nsec());
+        Self { id: FileId::from_metadata(metadata), size: metadata.len(), modified }
+    }
+}
+
+/// The length and hash of some bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Checksum(usize, u64);
+
+impl Checksum {
+    fn new(bytes: &[u8]) -> Self {
+        Self(bytes.len(), xxh3_64(bytes))
+    }
+
+    fn matches(self, bytes: Option<&[u8]>) -> bool {
+        self.0 == 0 || bytes.is_some_and(|bytes| Self::new(bytes) == self)
+    }
+}
+
+/// Checksums of a file's first bytes (the *head*) and of the bytes before an offset (the *tail*).
+///
+/// Neither covers a NUL hole, which a network file system may fill in later.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Fingerprint {
+    /// A hash of the first line, by which possible copies are looked up. `None` if the file is empty.
+    pub(super) first_line: Option<u64>,
+    head: Checksum,
+    pub(super) offset: u64,
+    tail: Checksum,
+}
+
+/// How content compares with a [`Fingerprint`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Same,
+    /// The content starts in the same way, but ends too early to be verified.
+    Shorter,
+    Different,
+}
+
+impl Fingerprint {
+    /// Sets the head from the first [`WINDOW_BYTES`] of the content, or all of it if there are fewer.
+    pub(super) fn set_head(&mut self, bytes: &[u8]) {
+        self.first_line = first_line_hash(bytes);
+        let text = &bytes[..memmem::find(bytes, b"\0\0").unwrap_or(bytes.len())];
+        // A single NUL byte at the edge of the window may belong to a hole, too.
+        self.head = Checksum::new(text.strip_suffix(b"\0").unwrap_or(text));
+    }
+
+    /// Moves the tail to `offset`. `before` is the content that ends there.
+    pub(super) fn set_tail(&mut self, offset: u64, before: &[u8]) {
+        let window = &before[before.len().saturating_sub(WINDOW_BYTES)..];
+        let text = &window[memmem::rfind(window, b"\0\0").map_or(0, |hole| hole + 2)..];
+        (self.offset, self.tail) = (offset, Checksum::new(text.strip_prefix(b"\0").unwrap_or(text)));
+    }
+
+    /// Returns `true` if the fingerprint covers no bytes, and thus says nothing about a file.
+    pub(super) fn is_empty(&self) -> bool {
+        self.head.0 == 0 && self.tail.0 == 0
+    }
+
+    pub(super) fn matches_tail(&self, before: &[u8]) -> bool {
+        self.tail.matches(before.len().checked_sub(self.tail.0).map(|start| &before[start..]))
+    }
+
+    /// Compares only the first bytes of some content.
+    pub(super) fn compare_head(&self, head: &[u8]) -> Comparison {
+        if self.head.matches(head.get(..self.head.0)) {
+            Comparison::Same
+        } else if head.len() < self.head.0 && first_line_hash(head) == self.first_line {
+            Comparison::Shorter
+        } else {
+            Comparison::Different
+        }
+    }
+
+    /// Compares the content that starts with `head`. `read_before` returns the [`WINDOW_BYTES`] before an
+    /// offset, or `None` if the content ends earlier.
+    pub(super) fn compare(
+        &self,
+        head: &[u8],
+        read_before: impl FnOnce(u64) -> io::Result<Option<Vec<u8>>>,
+    ) -> io::Result<Comparison> {
+        let comparison = self.compare_head(head);
+        if comparison != Comparison::Same || self.offset == 0 {
+            return Ok(comparison);
+        }
+        Ok(match read_before(self.offset)? {
+            Some(before) if self.matches_tail(&before) => Comparison::Same,
+            Some(_) => Comparison::Different,
+            None => Comparison::Shorter,
+        })
+    }
+}
+
+fn first_line_hash(head: &[u8]) -> Option<u64> {
+    (!head.is_empty()).then(|| xxh3_64(&head[..memchr(b'\n', head).unwrap_or(head.len())]))
+}
+
+/// What is known about a tracked file's last location.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Presence {
+    /// The file was there at the last check.
+    #[default]
+    Present,
+    /// The file has left, and a search did not find it.
+    Missing,
+    /// The inode is still there, but holds other content.
+    Truncated,
+}
+
+/// A tracked file that is no longer at its location.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Original<'a> {
+    pub(super) location: &'a Path,
+    /// The path to which the file was written, after resolving a symlink.
+    pub(super) origin: &'a Path,
+    pub(super) presence: Presence,
+    pub(super) stat: Stat,
+    /// The mtime after the last observed write.
+    pub(super) written_at: Timestamp,
+    /// Whether the fingerprint is empty.
+    pub(super) is_empty: bool,
+}
+
+/// How a target's patterns treat a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Selection {
+    Selected,
+    Unmatched,
+    Excluded,
+}
+
+/// A file on disk from which nothing has been read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate<'a> {
+    pub(super) path: &'a Path,
+    pub(super) stat: Stat,
+    pub(super) selection: Selection,
+}
+
+/// A reason to believe that a candidate with matching content continues the original, strongest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Evidence {
+    /// The file was renamed, or its file system was mounted again.
+    SameInode,
+    /// The name is the original's plus a compression extension.
+    Compressed,
+    /// The name is one that rotation gives to the original.
+    Rotated,
+    /// Another file took the original's place, as with an editor, `rsync` or a restored volume.
+    Replaced,
+    /// The candidate is a recent copy under an unrelated name.
+    Copied,
+    /// Like `Rotated`, but the candidate lacks the original's last write.
+    RotatedEarly,
+}
+
+impl Original<'_> {
+    /// Returns the evidence that `candidate` continues this file, provided that the content matches.
+    pub(super) fn evidence(&self, candidate: &Candidate<'_>) -> Option<Evidence> {
+        let (Candidate { path, stat, selection }, id) = (*candidate, self.stat.id);
+        let is_truncated = self.presence == Presence::Truncated;
+        let has_same_name = path.file_name() == self.location.file_name();
+        let is_rotated = RotatedName::parse(self.origin, path).is_some();
+        let is_selected = selection == Selection::Selected;
+        if stat.id == id || (has_same_name && (stat.id.inode, stat.id.born) == (id.inode, id.born)) {
+            // Without content and birth time, a reused inode number looks like a renamed file.
+            let is_safe = !self.is_empty || has_same_name || is_rotated || is_selected;
+            return (is_safe && !is_truncated).then_some(Evidence::SameInode);
+        }
+        if self.is_empty {
+            return None;
+        }
+        // `cp -a`, `rsync` and `mv` across file systems preserve the mtime.
+        let is_preserved = has_same_name && stat.modified == self.stat.modified && !is_truncated;
+        if path == self.location {
+            // If the path was vacant in between, a program has probably run again with the same output.
+            return (self.presence == Presence::Present || is_preserved).then_some(Evidence::Replaced);
+        }
+        if stat.modified < self.written_at.saturating_sub(MAX_COPY_AGE) {
+            return None;
+        }
+        let uncompressed = uncompressed_path(path);
+        if uncompressed.as_deref() == Some(self.location) {
+            return Some(Evidence::Compressed);
+        }
+        if is_rotated {
+            let is_early = stat.modified < self.written_at;
+            return Some(if is_early { Evidence::RotatedEarly } else { Evidence::Rotated });
+        }
+        let may_be_copy = is_truncated || uncompressed.is_some();
+        let is_copy = match selection {
+            Selection::Selected => may_be_copy || is_preserved,
+            Selection::Unmatched => may_be_copy && stat.id.born.is_some_and(|born| born > self.written_at),
+            Selection::Excluded => false,
+        };
+        is_copy.then_some(Evidence::Copied)
+    }
+
+    /// Returns `true` if a candidate with this evidence and content continues the file.
+    pub(super) fn accepts(&self, candidate: &Candidate<'_>, evidence: Evidence, content: Comparison) -> bool {
+        // `copytruncate` leaves a short copy if lines are written between the copy and the truncation.
+        let may_be_short = self.presence == Presence::Truncated
+            && matches!(evidence, Evidence::Rotated | Evidence::RotatedEarly)
+            && candidate.stat.modified <= self.written_at;
+        content == Comparison::Same || (content == Comparison::Shorter && may_be_short)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn fingerprint(content: &[u8], offset: usize) -> Fingerprint {
+        let mut fingerprint = Fingerprint::default();
+        fingerprint.set_head(&content[..content.len().min(WINDOW_BYTES)]);
+        fingerprint.set_tail(offset as u64, &content[..offset]);
+        fingerprint
+    }
+
+    fn compare(fingerprint: &Fingerprint, content: &[u8]) -> Comparison {
+        let read_before = |offset| Ok(content.get(..offset as usize).map(<[u8]>::to_vec));
+        fingerprint.compare(&content[..content.len().min(WINDOW_BYTES)], read_before).unwrap()
+    }
+
+    fn stat(inode: u64, seconds: i64) -> Stat {
+        let id = FileId { device: 1, inode, born: Some(seconds * SECOND) };
+        Stat { id, size: 10, modified: seconds * SECOND }
+    }
+
+    fn original(presence: Presence) -> Original<'static> {
+        let (location, stat) = (Path::new("/run/log.txt"), stat(1, 100));
+        Original { location, origin: location, presence, stat, written_at: stat.modified, is_empty: false }
+    }
+
+    #[test]
+    fn requires_evidence_beyond_equal_content() {
+        use {Evidence::*, Presence::*, Selection::*};
+        let remounted = Stat { id: FileId { device: 2, ..stat(1, 100).id }, ..stat(1, 200) };
+        for (presence, path, stat, selection, expected) in [
+            (Present, "/other/name", stat(1, 100), Excluded, Some(SameInode)),
+            (Missing, "/run/log.txt", remounted, Selected, Some(SameInode)),
+            (Truncated, "/run/log.txt", stat(1, 100), Selected, None),
+            (Present, "/run/log.txt", stat(2, 101), Selected, Some(Replaced)),
+            (Missing, "/run/log.txt", stat(2, 101), Selected, None),
+            (Present, "/run/log.txt.gz", stat(2, 101), Unmatched, Some(Compressed)),
+            (Truncated, "/run/log.txt.1", stat(2, 101), Excluded, Some(Rotated)),
+            (Truncated, "/run/log.txt.1", stat(2, 1), Unmatched, None),
+            (Truncated, "/run/saved", stat(2, 101), Unmatched, Some(Copied)),
+            (Truncated, "/run/log.txt.rank1", stat(2, 99), Unmatched, None),
+            (Present, "/run/log.txt.rank1", stat(2, 100), Selected, None),
+            (Missing, "/rerun/log.txt", stat(2, 101), Selected, None),
+            (Missing, "/moved/log.txt", stat(2, 100), Selected, Some(Copied)),
+            // The inode number was reused.
+            (Missing, "/run/next.txt", stat(1, 101), Selected, None),
+        ] {
+            let candidate = Candidate { path: Path::new(path), stat, selection };
+            assert_eq!(original(presence).evidence(&candidate), expected, "{presence:?} {path}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn appending_preserves_fingerprint(text in "[a\n\0]{0,1500}", cut in 0..1500usize, more in "[a\0]{0,9}") {
+            let fingerprint = fingerprint(text.as_bytes(), cut.min(text.len()));
+            prop_assert_eq!(compare(&fingerprint, (text + &more).as_bytes()), Comparison::Same);
+        }
+
+        #[test]
+        fn filling_hole_preserves_fingerprint(before in 0..1500usize, hole in 2..50usize, after in 1..1500usize) {
+            let content = |fill: u8| [vec![b'\n'; before], vec![fill; hole], vec![b'\n'; after]].concat();
+            let fingerprint = fingerprint(&content(0), before + hole + after);
+            prop_assert_eq!(compare(&fingerprint, &content(b'x')), Comparison::Same);
+        }
+
+        #[test]
+        fn detects_rewrite_behind_banner_of_any_length(banner in 0..5000usize, rest in 1..WINDOW_BYTES) {
+            let content = |run: u8| [vec![b'\n'; banner], vec![run], vec![b'\n'; rest - 1]].concat();
+            let fingerprint = fingerprint(&content(b'1'), banner + rest);
+            prop_assert_eq!(compare(&fingerprint, &content(b'2')), Comparison::Different);
+            prop_assert_ne!(compare(&fingerprint, &content(b'1')[..banner]), Comparison::Same);
+        }
+
+        #[test]
+        fn unselected_rank_never_continues_another(
+            name in "log\\.txt[._-]rank[0-9]{1,2}",
+            seconds in 0..200i64,
+            presence in prop::sample::select(&[Presence::Present, Presence::Missing, Presence::Truncated][..]),
+        ) {
+            let path = Path::new("/run").join(name);
+            let candidate = Candidate { path: &path, stat: stat(2, seconds), selection: Selection::Excluded };
+            prop_assert_eq!(original(presence).evidence(&candidate), None);
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Lists the files of a directory that a target does not track, as candidates for a search.
+
+use std::cell::OnceCell;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::fs::DirEntryExt as _;
+use std::path::{Path, PathBuf};
+
+use rustc_hash::FxHashMap;
+
+use super::glob::or_current_dir;
+use super::identity::Stat;
+use super::table::{Table, Term};
+
+/// Directory listings that are valid for one poll, so that many files in one directory share a listing.
+#[derive(Default)]
+pub(super) struct Siblings(FxHashMap<(u64, PathBuf), Vec<Sibling>>);
+
+pub(super) struct Sibling {
+    pub(super) path: PathBuf,
+    stat: OnceCell<Option<Stat>>,
+}
+
+impl Sibling {
+    pub(super) fn stat(&self) -> Option<Stat> {
+        *self.stat.get_or_init(|| stat_file(&self.path))
+    }
+
+    fn name(&self) -> &[u8] {
+        self.path.file_name().unwrap_or_default().as_encoded_bytes()
+    }
+}
+
+/// Returns `None` unless `path` leads to a regular file.
+pub(super) fn stat_file(path: &Path) -> Option<Stat> {
+    fs::metadata(path).ok().filter(fs::Metadata::is_file).map(|metadata| Stat::from_metadata(&metadata))
+}
+
+impl Siblings {
+    /// Returns the untracked entries next to `path` whose names start with `prefix`.
+    pub(super) fn list(&mut self, table: &Table, target: u64, path: &Path, prefix: &OsStr) -> &[Sibling] {
+        let Some(dir) = path.parent() else { return &[] };
+        let siblings = self.0.entry((target, dir.to_owned())).or_insert_with(|| {
+            let mut siblings = vec![];
+            for entry in fs::read_dir(or_current_dir(dir)).into_iter().flatten().flatten() {
+                let path = dir.join(entry.file_name());
+                let mut tracked = table.find(target, Term::Location(&path));
+                if !tracked.any(|file| file.is_admitted() && file.stat().id.inode() == entry.ino()) {
+                    siblings.push(Sibling { path, stat: OnceCell::new() });
+                }
+            }
+            siblings.sort_by(|a, b| a.name().cmp(b.name()));
+            siblings
+        });
+        let prefix = prefix.as_encoded_bytes();
+        let rest = &siblings[siblings.partition_point(|sibling| sibling.name() < prefix)..];
+        &rest[..rest.partition_point(|sibling| sibling.name().starts_with(prefix))]
+    }
+
+    /// Discards the listing of the directory that contains `path`.
+    pub(super) fn invalidate(&mut self, target: u64, path: &Path) {
+        self.0.remove(&(target, path.parent().unwrap_or(path).to_owned()));
+    }
+}

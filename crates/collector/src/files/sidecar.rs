@@ -1,0 +1,143 @@
+//! The sidecar, `<positions file>.files`: a log of JSON lines that holds the [`Record`]s of all files.
+//!
+//! Each save appends the changed records and a [`Commit`]. The file is rewritten when it has doubled.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
+
+use super::glob::or_current_dir;
+use super::identity::Stat;
+use super::record::{Key, Record};
+
+/// This many bytes may be appended before a rewrite, however small the sidecar is.
+const MIN_APPENDED_BYTES: usize = 256 << 10;
+
+/// The positions of sources other than files, by key.
+pub(super) type Cursors = BTreeMap<Arc<str>, String>;
+
+/// A line that commits the records before it. Records after the last one are ignored.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Commit {
+    /// Hashes of the positions file before and after this save, which expose edits by other programs. Both are
+    /// valid, because a crash may leave the old file in place. A missing file has the hash 0.
+    pub(super) hashes: [u64; 2],
+    /// Since when new files may have gone unnoticed. `None` stands for the sidecar's mtime.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unread_since: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) removed: Vec<Key>,
+    /// A copy of the cursors in the positions file, if they have changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cursors: Option<Cursors>,
+}
+
+/// The committed content of a sidecar.
+#[derive(Default)]
+pub(super) struct Saved {
+    pub(super) records: BTreeMap<Key, Record>,
+    pub(super) cursors: Cursors,
+    pub(super) hashes: [u64; 2],
+    pub(super) unread_since: Timestamp,
+}
+
+pub(super) struct Sidecar {
+    path: PathBuf,
+    /// Whether the file ends with a commit.
+    can_append: bool,
+    /// The size after the last rewrite.
+    base_bytes: usize,
+    appended_bytes: usize,
+    /// Whether appended lines may still be in the page cache only.
+    is_unsynced: bool,
+}
+
+impl Sidecar {
+    /// Reads the sidecar of a positions file up to the first corrupt line. Returns no content if it has no commit.
+    pub(super) fn load(positions_path: &Path) -> (Self, Option<Saved>) {
+        let path = with_suffix(positions_path, ".files");
+        let bytes = fs::read(&path).unwrap_or_default();
+        let modified = fs::metadata(&path).map_or(0, |metadata| Stat::from_metadata(&metadata).modified);
+        let (mut saved, mut uncommitted, mut can_append) = (None::<Saved>, vec![], false);
+        for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+            can_append = false;
+            if let Ok(record) = serde_json::from_slice::<Record>(line) {
+                uncommitted.push((record.key, record));
+                continue;
+            }
+            let Ok(commit) = serde_json::from_slice::<Commit>(line) else { break };
+            let saved = saved.get_or_insert_default();
+            saved.records.extend(uncommitted.drain(..));
+            for key in commit.removed {
+                saved.records.remove(&key);
+            }
+            saved.cursors = commit.cursors.unwrap_or_else(|| std::mem::take(&mut saved.cursors));
+            (saved.hashes, saved.unread_since) = (commit.hashes, commit.unread_since.unwrap_or(modified));
+            can_append = line.ends_with(b"\n");
+        }
+        (Self { path, can_append, base_bytes: 0, appended_bytes: bytes.len(), is_unsynced: false }, saved)
+    }
+
+    /// Returns `true` if the next save should rewrite the file.
+    pub(super) fn is_rewrite_due(&self) -> bool {
+        !self.can_append || self.appended_bytes > self.base_bytes.max(MIN_APPENDED_BYTES)
+    }
+
+    pub(super) fn rewrite(&mut self, lines: &[u8]) -> io::Result<()> {
+        write_atomically(&self.path, lines)?;
+        (self.can_append, self.base_bytes, self.appended_bytes, self.is_unsynced) =
+            (true, lines.len(), 0, false);
+        Ok(())
+    }
+
+    /// Appends to the file. Returns `None` if its end is not intact.
+    pub(super) fn append(&mut self, lines: &[u8]) -> Option<io::Result<()>> {
+        let open = || fs::OpenOptions::new().append(true).open(&self.path);
+        let result = self.can_append.then(|| open()?.write_all(lines))?;
+        (self.can_append, self.is_unsynced) = (result.is_ok(), result.is_ok());
+        self.appended_bytes += lines.len();
+        Some(result)
+    }
+
+    /// Makes the appended lines survive a power failure.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.is_unsynced) {
+            File::open(&self.path)
+                .and_then(|file| file.sync_data())
+                .inspect_err(|_| self.can_append = false)?;
+        }
+        Ok(())
+    }
+}
+
+/// Appends `value` as one JSON line. Serialization cannot fail for records and commits.
+pub(super) fn push_line(lines: &mut Vec<u8>, value: &impl Serialize) {
+    let _ = serde_json::to_writer(&mut *lines, value);
+    lines.push(b'\n');
+}
+
+/// Replaces the file at `path`, so that it is intact after a crash or a power failure. Creates its directory.
+pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let (dir, temp_path) = (or_current_dir(path.parent().unwrap_or(path)), with_suffix(path, "-new"));
+    fs::create_dir_all(dir)?;
+    let mut file =
+        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
+    file.write_all(bytes)?;
+    file.sync_data()?;
+    fs::rename(&temp_path, path)?;
+    // Some file systems cannot sync a directory. The old file is a valid state, too.
+    let _ = File::open(dir).and_then(|dir| dir.sync_all());
+    Ok(())
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}

@@ -1,0 +1,429 @@
+//! One tracked file: its descriptor, its reader, and the check that it is still what and where it was.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use skald_model::Timestamp;
+use skald_model::time::SECOND;
+
+use super::content::{Compression, Content};
+use super::descriptors::{DescriptorBudget, Permit};
+use super::identity::{
+    Candidate, Comparison, Fingerprint, Original, Presence, Selection, Stat, WINDOW_BYTES,
+};
+use super::reader::{Input, ReadContext, Reader};
+use super::record::{Key, SharedRecord};
+use crate::feed::Feed;
+use crate::pipeline::LabelSet;
+use crate::targets::FileTarget;
+
+/// Interval between `stat` calls on the location of an open file. Checks in between use `fstat`, because path
+/// lookup dominates their cost. A file event usually reports a rename sooner.
+const PATH_CHECK_INTERVAL: i64 = SECOND;
+
+/// The content of a file, which one target reads once, wherever it moves. Times refer to the job's uptime.
+pub(super) struct TrackedFile {
+    pub(super) key: Key,
+    pub(super) target: Arc<FileTarget>,
+    /// The `filename` label.
+    pub(super) path: Arc<str>,
+    pub(super) record: Arc<SharedRecord>,
+    /// Where the file was last seen.
+    pub(super) location: Arc<Path>,
+    /// The path to which the file was written, after resolving a symlink.
+    pub(super) origin: Arc<Path>,
+    pub(super) admission: Admission,
+    pub(super) reader: Reader,
+    pub(super) watch: Watch,
+    pub(super) is_compressed: bool,
+    /// Whether the file has not changed since long before it was discovered.
+    pub(super) is_old: bool,
+    pub(super) changed_at: i64,
+    pub(super) next_check: i64,
+    /// When to repeat a search of the directory, which may have raced with a rotation.
+    pub(super) search_at: Option<i64>,
+    /// When the file's target was removed.
+    pub(super) draining_since: Option<i64>,
+    /// The wall clock time since which the file has had unread lines.
+    pub(super) unread_since: Option<Timestamp>,
+    format: Option<Compression>,
+    content: Option<Content>,
+    permit: Option<Permit>,
+    /// Whether the feed knows the file.
+    is_registered: bool,
+    next_path_check: i64,
+    /// Whether the next check compares the content even if size and mtime are unchanged.
+    must_verify: bool,
+    /// The last error, which is not logged again.
+    error: Option<ErrorKind>,
+}
+
+/// A new file is read only once it is clear that it does not continue another tracked file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// There is no content to judge yet.
+    Pending,
+    /// The file may be a copy whose original is about to disappear. It had `size` when the wait began.
+    Held {
+        until: i64,
+        size: u64,
+    },
+    Admitted,
+}
+
+/// Whether a file event will report the next change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Watch {
+    None,
+    Active,
+    Unsupported,
+}
+
+/// The result of [`TrackedFile::check`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// The file is unchanged or has grown.
+    None,
+    /// The file was empty and has been written since this mtime. It may have been rotated in between.
+    Filled(Timestamp),
+    /// The location is vacant or holds another inode.
+    Left,
+    /// The inode holds other content.
+    Truncated,
+}
+
+impl TrackedFile {
+    pub(super) fn new(
+        record: Arc<SharedRecord>,
+        target: Arc<FileTarget>,
+        location: Arc<Path>,
+        format: Option<Compression>,
+        uptime: i64,
+    ) -> Self {
+        let saved = record.get();
+        let origin = match (&saved.link_target, &saved.moved_to) {
+            (None, None) => location.clone(),
+            (link_target, _) => Path::new(&**link_target.as_ref().unwrap_or(&saved.path)).into(),
+        };
+        let admission = if saved.fingerprint.offset > 0 { Admission::Admitted } else { Admission::Pending };
+        let (key, path, reader) = (saved.key, saved.path.clone(), Reader::new(&saved));
+        let search_at = (saved.presence != Presence::Present).then_some(uptime);
+        drop(saved);
+        Self {
+            key,
+            target,
+            path,
+            record,
+            location,
+            origin,
+            admission,
+            reader,
+            watch: Watch::None,
+            is_compressed: false,
+            is_old: false,
+            changed_at: uptime,
+            next_check: 0,
+            search_at,
+            draining_since: None,
+            unread_since: None,
+            format,
+            content: None,
+            permit: None,
+            is_registered: false,
+            next_path_check: 0,
+            must_verify: true,
+            error: None,
+        }
+    }
+
+    pub(super) fn stat(&self) -> Stat {
+        self.record.get().stat
+    }
+
+    pub(super) fn is_admitted(&self) -> bool {
+        self.admission == Admission::Admitted
+    }
+
+    pub(super) fn is_present(&self) -> bool {
+        self.record.get().presence == Presence::Present
+    }
+
+    /// Returns `true` if the file is at the path where it was discovered.
+    pub(super) fn is_current(&self) -> bool {
+        let record = self.record.get();
+        record.presence == Presence::Present && record.moved_to.is_none()
+    }
+
+    /// Returns `true` if there is nothing to do until the file changes.
+    pub(super) fn is_drained(&self) -> bool {
+        let is_at_end = match self.admission {
+            Admission::Pending => true,
+            Admission::Held { .. } => false,
+            Admission::Admitted => !self.reader.has_more && self.reader.retry_at.is_none(),
+        };
+        is_at_end && self.record.checkpoint.position() >= self.reader.pushed
+    }
+
+    /// Returns `true` if the last access failed and may succeed later.
+    pub(super) fn has_failed(&self) -> bool {
+        self.error.is_some_and(|kind| kind != ErrorKind::Unsupported) && self.is_present()
+    }
+
+    /// Makes the next check immediate and thorough.
+    pub(super) fn request_check(&mut self) {
+        (self.next_check, self.next_path_check, self.must_verify) = (0, 0, true);
+    }
+
+    /// Compares the file with its record, and records growth.
+    pub(super) fn check(&mut self, uptime: i64) -> Change {
+        match self.try_check(uptime) {
+            Ok(change) => change,
+            Err(error) if is_gone(&error) && self.is_present() => Change::Left,
+            Err(error) => {
+                self.fail(&error);
+                Change::None
+            }
+        }
+    }
+
+    fn try_check(&mut self, uptime: i64) -> io::Result<Change> {
+        let (is_present, known) = (self.is_present(), self.stat());
+        let open = self.content.as_ref().and_then(|content| content.metadata().ok());
+        let is_open = open.is_some();
+        if !is_open {
+            self.close();
+        }
+        let metadata = match open {
+            Some(metadata) => metadata,
+            None if is_present => fs::metadata(&self.location)?,
+            None => return Ok(Change::None),
+        };
+        let stat = Stat::from_metadata(&metadata);
+        if stat.id != known.id {
+            self.close();
+            return Err(ErrorKind::NotFound.into());
+        }
+        // Verifying a compressed file means decompressing it, which is too expensive without a reason.
+        let is_decoding = self.content.as_ref().is_some_and(Content::has_decoder);
+        let is_stale = stat != known || (self.must_verify && !self.record.get().is_complete);
+        let change = if is_stale && !is_decoding { self.verify(stat, uptime)? } else { Change::None };
+        let is_path_check_due = metadata.nlink() == 0 || uptime >= self.next_path_check;
+        if is_open && is_present && is_path_check_due && change != Change::Truncated {
+            self.next_path_check = uptime + PATH_CHECK_INTERVAL;
+            if Stat::from_metadata(&fs::metadata(&self.location)?).id != known.id {
+                return Ok(Change::Left);
+            }
+        }
+        Ok(change)
+    }
+
+    /// Compares the content with the fingerprint, and records `stat` if it matches.
+    fn verify(&mut self, stat: Stat, uptime: i64) -> io::Result<Change> {
+        let record = self.record.get();
+        let (known, written_at, mut fingerprint) = (record.stat, record.written_at, record.fingerprint);
+        drop(record);
+        if let Some(content) = &mut self.content {
+            content.reload()?;
+        }
+        // Beyond the head, the tail tells a rewritten file from one that has only lost preallocated space.
+        let has_shrunk = stat.size < known.size;
+        let is_cut =
+            has_shrunk && fingerprint.offset <= WINDOW_BYTES as u64 && self.reader.retry_at.is_none();
+        let is_behind = stat.size > fingerprint.offset && (self.reader.has_more || fingerprint.offset == 0);
+        let content = self.open()?;
+        let is_same = content.compare(&fingerprint)? == Comparison::Same;
+        content.release_decoder();
+        let was_empty = fingerprint.is_empty();
+        if !is_same || (is_cut && !was_empty) {
+            return Ok(Change::Truncated);
+        }
+        let previous = fingerprint;
+        fingerprint.set_head(content.head());
+        let lookahead =
+            if is_behind && !content.is_compressed() { content.fingerprint(stat.size)? } else { None };
+        self.is_compressed = content.is_compressed();
+        (self.must_verify, self.error, self.reader.has_more) = (false, None, true);
+        if has_shrunk {
+            self.reader.rewind(fingerprint.offset);
+        }
+        if stat == known {
+            if fingerprint != previous || is_behind {
+                self.record
+                    .update(|record| (record.fingerprint, record.lookahead) = (fingerprint, lookahead));
+            }
+            return Ok(Change::None);
+        }
+        (self.changed_at, self.is_old) = (uptime, false);
+        self.record.update(|record| {
+            (record.stat, record.written_at) = (stat, stat.modified);
+            (record.fingerprint, record.lookahead, record.is_complete) = (fingerprint, lookahead, false);
+        });
+        Ok(if was_empty { Change::Filled(written_at) } else { Change::None })
+    }
+
+    /// Reads one chunk into the feed. Returns the number of lines.
+    pub(super) fn read(&mut self, labels: &Arc<LabelSet>, ctx: &mut ReadContext<'_>) -> u64 {
+        let lines = self.try_read(labels, ctx).unwrap_or_else(|error| {
+            self.reader.has_more = false;
+            // If the file has moved or was rewritten, the next check deals with it.
+            if is_gone(&error) || error.kind() == ErrorKind::InvalidData {
+                self.reader.retry_at = Some(ctx.uptime + SECOND);
+                self.request_check();
+            } else {
+                self.fail(&error);
+            }
+            0
+        });
+        if !self.reader.has_more {
+            self.unread_since = None;
+            if let Some(content) = &mut self.content {
+                if let Some(error) = content.corruption() {
+                    tracing::warn!(path = &*self.path, %error, "compressed file is corrupt, skipping the rest");
+                }
+                content.release_decoder();
+            }
+        }
+        lines
+    }
+
+    fn try_read(&mut self, labels: &Arc<LabelSet>, ctx: &mut ReadContext<'_>) -> io::Result<u64> {
+        let is_present = self.is_present();
+        if is_present {
+            self.open()?;
+        }
+        // A file whose directory was renamed is probably still being written.
+        let has_same_name = self.location.file_name() == Path::new(&*self.path).file_name();
+        let is_in_place = is_present && has_same_name && self.record.get().is_selected;
+        let feed_id = self.key as u32;
+        if !std::mem::replace(&mut self.is_registered, true) {
+            ctx.feed.register_file(feed_id, self.record.checkpoint.clone());
+        }
+        let is_finished = !is_in_place || self.draining_since.is_some();
+        let (content, record, is_old) = (self.content.as_mut(), &*self.record, self.is_old);
+        self.reader.read(Input { content, record, labels, feed_id, is_finished, is_old }, ctx)
+    }
+
+    /// Makes the feed forget the file until its next read. All lines must have been acknowledged.
+    pub(super) fn unregister(&mut self, feed: &mut Feed) {
+        if std::mem::take(&mut self.is_registered) {
+            feed.unregister_file(self.key as u32);
+        }
+    }
+
+    fn open(&mut self) -> io::Result<&mut Content> {
+        let content = match self.content.take() {
+            Some(content) => content,
+            None => Content::open(&self.location, self.stat().id, self.format)?,
+        };
+        Ok(self.content.insert(content))
+    }
+
+    pub(super) fn close(&mut self) {
+        (self.content, self.permit) = (None, None);
+    }
+
+    /// Closes the file unless the budget allows it to stay open.
+    pub(super) fn apply_budget(&mut self, budget: &Arc<DescriptorBudget>) {
+        if self.content.is_some() && self.permit.is_none() {
+            self.permit = budget.try_acquire();
+            // Closing would discard the decoder. Only one file per job has one.
+            if self.permit.is_none() && !self.content.as_ref().is_some_and(Content::has_decoder) {
+                self.close();
+            }
+        }
+    }
+
+    fn fail(&mut self, error: &io::Error) {
+        self.must_verify = true;
+        if self.error.replace(error.kind()) != Some(error.kind()) {
+            tracing::warn!(path = %self.location.display(), %error, "failed to read file");
+        }
+    }
+
+    /// Reports the loss if the file has disappeared with lines that were never read.
+    pub(super) fn warn_if_unread(&self) {
+        let bytes = if self.is_compressed { 0 } else { self.stat().size.saturating_sub(self.reader.offset) };
+        if bytes > 0 {
+            tracing::warn!(
+                path = &*self.path,
+                bytes,
+                "file was truncated or deleted before it was read to the end"
+            );
+        }
+    }
+
+    pub(super) fn original(&self) -> Original<'_> {
+        let record = self.record.get();
+        Original {
+            location: &self.location,
+            origin: &self.origin,
+            presence: record.presence,
+            stat: record.stat,
+            written_at: record.written_at,
+            is_empty: record.fingerprint.is_empty(),
+        }
+    }
+
+    /// Returns the path of the open descriptor.
+    pub(super) fn descriptor_path(&self) -> Option<PathBuf> {
+        self.content.as_ref()?.current_path()
+    }
+
+    /// Returns the fingerprint that a continuation must match. It includes the unread part as far as that is
+    /// known, unless the file was truncated: its copy may lack the last lines.
+    pub(super) fn final_fingerprint(&mut self) -> Fingerprint {
+        let size = self.stat().size;
+        let record = self.record.get();
+        let is_usable = |ahead: &Fingerprint| {
+            ahead.offset > record.fingerprint.offset && record.presence != Presence::Truncated
+        };
+        let recorded = record.lookahead.filter(is_usable).unwrap_or(record.fingerprint);
+        drop(record);
+        let content = self.content.as_mut().filter(|content| !content.is_compressed());
+        content.and_then(|content| content.fingerprint(size).ok()?).unwrap_or(recorded)
+    }
+
+    /// Continues at `candidate`. `content` is `None` if that is the same, unchanged inode.
+    pub(super) fn move_to(&mut self, candidate: &Candidate<'_>, mut content: Option<Content>, uptime: i64) {
+        let offset = self.record.get().fingerprint.offset;
+        let mut is_complete = self.record.get().is_complete;
+        if let Some(content) = &mut content {
+            self.is_compressed = content.is_compressed();
+            is_complete = content.is_complete_at(offset);
+            content.release_decoder();
+            self.watch = Watch::None;
+        }
+        self.content = content.or(self.content.take());
+        let location: Arc<str> = candidate.path.to_string_lossy().into();
+        self.record.update(|record| {
+            record.moved_to = Some(location).filter(|location| *location != record.path);
+            (record.presence, record.stat, record.is_complete) =
+                (Presence::Present, candidate.stat, is_complete);
+            record.is_selected = candidate.selection == Selection::Selected;
+        });
+        (self.location, self.changed_at, self.search_at) = (candidate.path.into(), uptime, None);
+        self.reader.has_more = !is_complete || self.reader.offset < offset;
+        self.request_check();
+    }
+
+    /// Forgets what lies beyond the end of `copy`, which is shorter than the file was.
+    pub(super) fn shorten_to(&mut self, copy: &mut Content) -> io::Result<()> {
+        let end = copy.len()?.min(self.record.get().fingerprint.offset);
+        let fingerprint = copy.fingerprint(end)?.ok_or(ErrorKind::UnexpectedEof)?;
+        self.reader.rewind(end);
+        self.record.update(|record| {
+            (record.fingerprint, record.lookahead) = (fingerprint, None);
+            record.chunks.retain(|chunk| chunk.start < end);
+            record.chunks.iter_mut().for_each(|chunk| chunk.end = chunk.end.min(end));
+        });
+        Ok(())
+    }
+}
+
+/// Returns `true` if the error means that a path no longer leads to the file.
+fn is_gone(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::StaleNetworkFileHandle)
+}
