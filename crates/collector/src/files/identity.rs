@@ -225,7 +225,8 @@ impl Original<'_> {
         let (Candidate { path, stat, selection }, id) = (*candidate, self.stat.id);
         let is_truncated = self.presence == Presence::Truncated;
         let has_same_name = path.file_name() == self.location.file_name();
-        let is_rotated = RotatedName::parse(self.origin, path).is_some();
+        let is_sibling = [self.origin, self.location].iter().any(|known| known.parent() == path.parent());
+        let is_rotated = is_sibling && RotatedName::parse(self.origin, path).is_some();
         let is_selected = selection == Selection::Selected;
         if stat.id == id || (has_same_name && (stat.id.inode, stat.id.born) == (id.inode, id.born)) {
             // Without content and birth time, a reused inode number looks like a renamed file.
@@ -316,6 +317,7 @@ mod tests {
             (Truncated, "/run/log.txt.rank1", stat(2, 99), Unmatched, None),
             (Present, "/run/log.txt.rank1", stat(2, 100), Selected, None),
             (Missing, "/rerun/log.txt", stat(2, 101), Selected, None),
+            (Missing, "/rerun/log.txt.1", stat(2, 101), Selected, None),
             (Missing, "/moved/log.txt", stat(2, 100), Selected, Some(Copied)),
             // The inode number was reused.
             (Missing, "/run/next.txt", stat(1, 101), Selected, None),

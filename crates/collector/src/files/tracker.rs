@@ -390,8 +390,8 @@ impl Tracker {
             }
             _ if !file.is_present() => Admission::Admitted,
             _ => {
-                let (location, selection) = (file.location.clone(), file.target.select(&file.location));
-                let candidate = Candidate { path: &location, stat, selection };
+                let (location, patterns) = (file.location.clone(), file.target.clone());
+                let candidate = Candidate { path: &location, stat, selection: patterns.select(&location) };
                 let lost = self.table.find(target, Term::Lost(first_line));
                 let mut lost: Vec<_> =
                     lost.filter_map(|lost| Some((lost.original().evidence(&candidate)?, lost.key))).collect();
@@ -403,9 +403,10 @@ impl Tracker {
                 let uncompressed = uncompressed_path(&location).filter(|_| self.format.is_none());
                 let is_first = admission == Admission::Pending;
                 let relatives = [Term::Admitted(first_line), Term::Held(first_line)];
-                if uncompressed.is_some_and(|path| exists(Term::Location(&path)))
-                    || (is_first && relatives.into_iter().any(exists))
-                {
+                let is_read = |path: PathBuf| {
+                    exists(Term::Location(&path)) || (patterns.selects(&path) && path.is_file())
+                };
+                if uncompressed.is_some_and(is_read) || (is_first && relatives.into_iter().any(exists)) {
                     hold(COPY_WAIT.max(self.initial_delay))
                 } else if is_first && self.initial_delay > 0 {
                     hold(self.initial_delay)
