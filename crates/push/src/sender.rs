@@ -226,10 +226,18 @@ impl Producer {
     /// # Cancel safety
     /// If the future is dropped, the pushes may or may not be sent.
     pub async fn submit(&mut self, pushes: Vec<Vec<Push>>) -> Option<Receipt> {
+        self.enqueue(pushes).await?.await.ok()
+    }
+
+    /// Hands the pushes to the worker without waiting under backpressure. Returns a channel that yields the
+    /// receipt once they are admitted, or `None` if the worker has stopped.
+    ///
+    /// The worker keeps the pushes even if the channel is dropped. Only waiting for it bounds memory use.
+    pub async fn enqueue(&mut self, pushes: Vec<Vec<Push>>) -> Option<oneshot::Receiver<Receipt>> {
         let (reply, admitted) = oneshot::channel();
         let submission = Submission { producer: self.name.clone(), kind: self.kind.clone(), pushes, reply };
         self.submissions.send(submission).await.ok()?;
-        admitted.await.ok()
+        Some(admitted)
     }
 }
 

@@ -163,9 +163,14 @@ impl Delivery {
     pub(super) async fn send(&mut self, batch: Batch) -> Result<()> {
         self.server.state().counts.record_submitted(batch.entries());
         let push = Push { tenant: String::new(), bytes: batch.bytes() as u64, batch: batch.encode()? };
+        // The handover has no deadline, because abandoning it while the worker syncs the spool loses the batch.
+        let Some(admitted) = self.producer.enqueue(vec![vec![push]]).await else {
+            ensure!(self.is_pipe, "sender has stopped");
+            return Ok(());
+        };
         tokio::select! {
             biased;
-            receipt = self.producer.submit(vec![vec![push]]) => ensure!(receipt.is_some() || self.is_pipe, "sender has stopped"),
+            receipt = admitted => ensure!(receipt.is_ok() || self.is_pipe, "sender has stopped"),
             () = delay_after(&self.stop_reading, FINAL_BATCH_WAIT) => {}
             () = self.server.stalled(self.retry_timeout, true), if !self.is_pipe => bail!("server has stalled"),
         }
