@@ -175,9 +175,7 @@ metadata:
 data:
   promtail.yaml: |
     clients:
-    - backoff_config:
-        max_period: 15s
-      tenant_id: fake
+    - tenant_id: fake
       url: http://loki.logging.svc:3100/loki/api/v1/push
     positions:
       filename: /run/promtail/positions.yaml

@@ -113,8 +113,6 @@ SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- $values := .Values.promtail.config -}}
 {{- $config := .Files.Get "files/promtail.yaml" | fromYaml -}}
 {{- $client := dict "url" (printf "%s/loki/api/v1/push" (include "skald.url" .)) "tenant_id" .Values.tenant -}}
-{{- /* Every node retries during an outage, so they back off further than a single collector does by default. */ -}}
-{{- $_ := set $client "backoff_config" (dict "max_period" "15s") -}}
 {{- with include "skald.clientAuth" . | fromYaml -}}
 {{- $_ := set $client "basic_auth" (dict "username" .username "password_file" "/etc/skald/client/password") -}}
 {{- end -}}
