@@ -64,6 +64,16 @@ fn equal_lines_survive_and_resend_is_stored_once() {
 }
 
 #[test]
+fn packed_resend_is_stored_once() {
+    let mut harness = Harness::new("[cri: , pack: {labels: [stream]}]");
+    harness.write([cri(START, "stdout F line")]);
+    harness.send(SECOND);
+    assert_eq!(harness.lines().len(), 1);
+    harness.restart();
+    assert_eq!(harness.finish().len(), 1);
+}
+
+#[test]
 fn equal_lines_survive_rotation_and_shared_stream() {
     let mut harness = Harness::new(&OWN_TIME.replace("}]", "}, labeldrop: [filename]]"));
     for name in ["a", "a", "b", "c"] {

@@ -91,6 +91,9 @@ pub(crate) struct EntryTime {
     pub(crate) source: TimeSource,
     /// How long after `base` a timeout released the entry to the next stage, in nanoseconds.
     pub(super) delay: i64,
+    /// The generated timestamp that the line was read with, even if a stage has replaced it. For a file, it is
+    /// the same when the line is read again.
+    pub(super) read_at: Option<Timestamp>,
 }
 
 /// Where a timestamp comes from.
@@ -109,7 +112,7 @@ pub(crate) enum TimeSource {
 
 impl EntryTime {
     pub(crate) fn new(base: Timestamp, source: TimeSource) -> Self {
-        Self { base, step: 0, source, delay: 0 }
+        Self { base, step: 0, source, delay: 0, read_at: (source == TimeSource::Generated).then_some(base) }
     }
 
     pub(crate) fn timestamp(self) -> Timestamp {
@@ -240,7 +243,7 @@ impl<'s> Entry<'s> {
     pub(super) fn set_logged_time(&mut self, base: Timestamp, step: u32) {
         let source =
             if self.time.source == TimeSource::Upstream { TimeSource::Upstream } else { TimeSource::Logged };
-        self.time = EntryTime { base, step, source, delay: 0 };
+        self.time = EntryTime { base, step, source, delay: 0, read_at: self.time.read_at };
     }
 
     fn clear(&mut self) {

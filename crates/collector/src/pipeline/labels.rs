@@ -309,7 +309,8 @@ impl Stage for PackStage {
         let line = entry.alloc(out.as_bytes());
         entry.set_line(line);
         if self.ingest_timestamp {
-            entry.time = EntryTime::new(ctx.now, TimeSource::Generated);
+            // With the current time, the server could not deduplicate a line that is sent again.
+            entry.time = EntryTime::new(entry.time.read_at.unwrap_or(ctx.now), TimeSource::Generated);
         }
         Flow::Next
     }
