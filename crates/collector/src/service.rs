@@ -5,7 +5,8 @@
 
 mod receivers;
 
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -125,6 +126,9 @@ impl ServicePlan {
         let mut service =
             Service::new(self.clients, positions.clone(), metrics, spool_dir.clone(), max_spool_bytes)
                 .await?;
+        for dir in spool_dir.iter().flat_map(|root| legacy_spools(root)) {
+            tracing::warn!(dir = %dir.display(), "ignoring spool in an earlier format; send its lines with the previous build, or delete it");
+        }
         let receiver_dir = spool_dir.map(|dir| dir.join("receivers"));
         let mut spooling_jobs = vec![];
         for (scrape, relabeling, feed) in self.jobs {
@@ -247,7 +251,7 @@ impl Service {
     }
 
     /// Sends the lines that a renamed or removed job received, through the pipeline that the job had.
-    fn drain_orphan(&self, dir: &std::path::Path, batch_config: &Arc<BatchConfig>) -> Result<(), String> {
+    fn drain_orphan(&self, dir: &Path, batch_config: &Arc<BatchConfig>) -> Result<(), String> {
         let (spool, job) = ReceiverSpool::open_orphan(dir)?;
         let names = NameInterner::default();
         let pipeline = Pipeline::compile(&job.pipeline_stages, &names, &self.metrics, false)?;
@@ -294,6 +298,17 @@ impl Service {
             .for_each(|(_, registry)| registry.close(&metrics.targets_active, &metrics.files.active));
         let _ = blocking(move || positions.save_final()).await;
     }
+}
+
+/// Returns the directories in `root` that hold data of the earlier spool format, which had one directory of
+/// numbered files per job.
+fn legacy_spools(root: &Path) -> Vec<PathBuf> {
+    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    let has_data = |file: fs::DirEntry| {
+        file.file_name().to_str().is_some_and(|name| name.parse::<u64>().is_ok())
+            && file.metadata().is_ok_and(|metadata| metadata.len() > 0)
+    };
+    list(root).map(|entry| entry.path()).filter(|dir| list(dir.as_path()).any(has_data)).collect()
 }
 
 #[cfg(test)]
