@@ -344,3 +344,50 @@ impl Supervisor {
         Box::pin(self.start(self.config.clone(), clients)).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn restores_previous_config_if_new_one_fails_to_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, file) = (dir.path().display(), dir.path().join("config.yaml"));
+        let write_config = |job: String| {
+            let common = format!(
+                "positions: {{filename: '{root}/positions.yaml'}}, clients: [{{url: 'http://127.0.0.1:1/push'}}]"
+            );
+            fs::write(&file, format!("{{{common}, scrape_configs: [{job}]}}")).unwrap();
+        };
+        write_config(format!(
+            "{{job_name: old, static_configs: [{{labels: {{__path__: '{root}/*.log'}}}}]}}"
+        ));
+        let arguments = Arguments { config_files: vec![file.display().to_string()], ..Arguments::default() };
+        let app = App { arguments, environment: |_| None };
+        let (config, config_text) = app.load_config().unwrap();
+        let metrics = Metrics::new().unwrap();
+        let clients = app.build_clients(&config, &metrics).unwrap();
+        let pages = Arc::new(StatusPages {
+            active_config: Mutex::default(),
+            metrics: metrics.clone(),
+            reloads: mpsc::channel(1).0,
+            prefix: String::new(),
+            health_check_target: true,
+        });
+        let server_metrics = ServerMetrics::new(&Registry::new()).unwrap();
+        let process = ProcessContext { metrics, server_metrics, host_name: "one".into() };
+        let mut supervisor =
+            Supervisor { process, pages, config: config.clone(), config_text, service: None, inspect: false };
+        Box::pin(supervisor.start(config, clients)).await.unwrap();
+
+        let occupied = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = occupied.local_addr().unwrap().port();
+        let server = format!("{{http_listen_address: 127.0.0.1, http_listen_port: {port}}}");
+        write_config(format!("{{job_name: new, loki_push_api: {{server: {server}}}}}"));
+        let error = Box::pin(supervisor.reload(&app)).await.unwrap_err();
+        assert!(error.starts_with(r#"job "new""#), "{error}");
+        let service = supervisor.service.take().unwrap();
+        assert_eq!(service.registries[0].0, "old");
+        service.stop().await;
+    }
+}
