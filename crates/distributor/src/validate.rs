@@ -1,5 +1,6 @@
 //! Validates streams and entries against the tenant's limits. Error messages match Loki's.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use skald_model::batch::Entries;
@@ -108,7 +109,7 @@ pub(crate) fn validate(
         batch,
         rejections,
         bytes,
-        truncated_lines: truncated.offsets.len() as u64,
+        truncated_lines: truncated.ranges.len() as u64,
         truncated_bytes: truncated.removed_bytes,
     })
 }
@@ -142,22 +143,22 @@ fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &Entries) {
 /// Lines that were truncated to `max_line_size`.
 #[derive(Default)]
 struct TruncatedLines {
-    /// Offset of each line in the body, which uniquely identifies the line.
-    offsets: Vec<u32>,
+    /// The range of each truncated line in the body. An offset alone could also be that of an empty line.
+    ranges: Vec<Range<u32>>,
     removed_bytes: u64,
 }
 
 impl TruncatedLines {
     /// Appends `identifier` to each truncated line, copying the line to the end of the body to make space.
     fn append_identifier(&self, batch: &mut Batch, identifier: &str) {
-        if self.offsets.is_empty() {
+        if self.ranges.is_empty() {
             return;
         }
         let entries = &mut batch.entries;
         let mut body = entries.body.to_vec();
-        let mut offsets = self.offsets.iter().peekable();
+        let mut ranges = self.ranges.iter().peekable();
         for e in &mut entries.refs {
-            if offsets.next_if(|start| **start == e.line_start).is_none() {
+            if ranges.next_if(|range| **range == (e.line_start..e.line_start + e.line_len)).is_none() {
                 continue;
             }
             let start = body.len();
@@ -217,7 +218,7 @@ fn check_entry(
     if too_long {
         let max_len = limits.max_line_size.saturating_sub(limits.max_line_size_truncate_identifier.len());
         let len = floor_char_boundary(entries.line(e), max_len) as u32;
-        truncated.offsets.push(e.line_start);
+        truncated.ranges.push(e.line_start..e.line_start + len);
         truncated.removed_bytes += u64::from(e.line_len - len);
         e.line_len = len;
     }
@@ -392,7 +393,9 @@ mod tests {
         let v = validate_push(p.clone(), limits.clone());
         // The identifier leaves 3 bytes for the text, so the two long lines, of 8 and 12 bytes, lose 5 and 9.
         assert_eq!((v.truncated_lines, v.truncated_bytes), (2, 5 + 9));
-        assert_eq!(lines_and_error(p, limits).0, ["a short", "a too...", "a fine", "a üb..."]);
+        assert_eq!(lines_and_error(p, limits.clone()).0, ["a short", "a too...", "a fine", "a üb..."]);
+        let p = push(&[("a", &[(0, ""), (1, "too long")])]);
+        assert_eq!(lines_and_error(p, limits).0, ["a ", "a too..."]);
     }
 
     #[test]
