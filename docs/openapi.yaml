@@ -60,7 +60,7 @@ paths:
       description: The tenant's `otlp_config` selects the attributes that become labels. The others become structured metadata.
       requestBody:
         required: true
-        description: An OTLP `ExportLogsServiceRequest`. `Content-Encoding` may be `gzip`, `zstd` or `lz4`.
+        description: An OTLP `ExportLogsServiceRequest`. `Content-Encoding` may be `gzip`, `deflate`, `zstd` or `lz4`.
         content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}
       responses:
         "200": {description: "An `ExportLogsServiceResponse` in the encoding of the request. `partial_success` counts rejected records.",

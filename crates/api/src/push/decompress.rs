@@ -4,7 +4,7 @@ use std::io::Read;
 
 use bytes::buf::Reader;
 use bytes::{Buf as _, Bytes};
-use flate2::bufread::{DeflateDecoder, MultiGzDecoder};
+use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use skald_model::Error;
 
 use super::encoding::Compression;
@@ -78,7 +78,13 @@ impl Decompressor {
                 let hint = hint.min(body.len().saturating_mul(64));
                 (Box::new(MultiGzDecoder::new(body.reader())), DEFLATE_DECODER_BYTES, hint)
             }
-            Compression::Deflate => {
+            // The low bits of a zlib header name the method 8. In raw DEFLATE, they would be a stored block
+            // with nonzero padding, which encoders do not write.
+            Compression::Zlib if body.first().is_some_and(|byte| byte & 0x0f == 8) => {
+                let hint = body.len().saturating_mul(4);
+                (Box::new(ZlibDecoder::new(body.reader())), DEFLATE_DECODER_BYTES, hint)
+            }
+            Compression::Deflate | Compression::Zlib => {
                 let hint = body.len().saturating_mul(4);
                 (Box::new(DeflateDecoder::new(body.reader())), DEFLATE_DECODER_BYTES, hint)
             }
@@ -241,6 +247,12 @@ mod tests {
         e.finish().unwrap()
     }
 
+    fn zlib(data: &[u8]) -> Vec<u8> {
+        let mut e = ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
+        e.write_all(data).unwrap();
+        e.finish().unwrap()
+    }
+
     fn lz4(data: &[u8]) -> Vec<u8> {
         let mut e = lz4_flex::frame::FrameEncoder::new(Vec::new());
         e.write_all(data).unwrap();
@@ -257,6 +269,8 @@ mod tests {
         for (compression, body) in [
             (Compression::Gzip, gzip(&data)),
             (Compression::Deflate, deflate(&data)),
+            (Compression::Zlib, zlib(&data)),
+            (Compression::Zlib, deflate(&data)),
             (Compression::Zstd, zstd(&data)),
             (Compression::Lz4, lz4(&data)),
         ] {

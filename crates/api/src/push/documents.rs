@@ -89,7 +89,7 @@ fn parse_content_encoding(headers: &HeaderMap) -> Result<Compression, Error> {
     match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |v| v.as_bytes()) {
         b"" | b"identity" => Ok(Compression::None),
         b"gzip" => Ok(Compression::Gzip),
-        b"deflate" => Ok(Compression::Deflate),
+        b"deflate" => Ok(Compression::Zlib),
         b"zstd" => Ok(Compression::Zstd),
         other => {
             let other = String::from_utf8_lossy(other);

@@ -27,6 +27,8 @@ pub enum Compression {
     Gzip,
     /// Raw DEFLATE (RFC 1951) without a zlib header, which is how Loki interprets `deflate`.
     Deflate,
+    /// zlib (RFC 1950), which is how HTTP and gRPC define `deflate`. A body without a zlib header is raw DEFLATE.
+    Zlib,
     /// Zstandard frames.
     Zstd,
     /// LZ4 frames.

@@ -96,7 +96,8 @@ impl Export {
         }
         let limits = state.limits.for_tenant(&tenant);
         let (rules, budget) = (state.otlp_rules.get_or_compile(&limits), DecodeBudget::from_limits(&limits));
-        let estimate = decode::estimate_decode_bytes(message.len());
+        // The estimate is generous, so only the decoder can tell that a request does not fit.
+        let estimate = decode::estimate_decode_bytes(message.len()).min(reservation.max_growth_bytes());
         let work = move |budget| decode::decode(format, &message, &rules, budget);
         let Decoded { mut push, mut partial, has_records } =
             super::decode_with_budget(&mut reservation, estimate, budget, work).await?;
@@ -119,7 +120,7 @@ impl Export {
             {
                 partial.reject(rejected as u64, format_args!("{error}"));
             }
-            // OTLP can only retry the entire request. The records that were stored are then deduplicated.
+            // OTLP can only retry the entire request. Stored records are then deduplicated if they have a time.
             Some(error) => return Err(error),
         }
         Ok(Some(partial))
@@ -162,6 +163,7 @@ fn compression(headers: &HeaderMap) -> Result<Compression, Error> {
     match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |v| v.as_bytes()) {
         b"" | b"identity" => Ok(Compression::None),
         b"gzip" => Ok(Compression::Gzip),
+        b"deflate" => Ok(Compression::Zlib),
         b"zstd" => Ok(Compression::Zstd),
         b"lz4" => Ok(Compression::Lz4),
         other => {

@@ -23,7 +23,7 @@ use crate::push::encoding::Compression;
 const MEDIA_TYPE: &str = "application/grpc";
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const RESPONSE_HEADERS: [(&str, &str); 2] =
-    [("content-type", MEDIA_TYPE), ("grpc-accept-encoding", "identity,gzip,zstd")];
+    [("content-type", MEDIA_TYPE), ("grpc-accept-encoding", "identity,gzip,deflate,zstd")];
 
 /// A message is preceded by a compression flag and its length as a big-endian `u32`.
 const PREFIX_BYTES: usize = 5;
@@ -75,10 +75,11 @@ pub(super) fn unframe(headers: &HeaderMap, body: &Bytes) -> Result<(Bytes, Compr
     let compression = match headers.get("grpc-encoding").map_or(&b""[..], HeaderValue::as_bytes) {
         _ if !is_compressed => Compression::None,
         b"gzip" => Compression::Gzip,
+        b"deflate" => Compression::Zlib,
         b"zstd" => Compression::Zstd,
         other => {
             let other = String::from_utf8_lossy(other);
-            let message = format!("grpc-encoding {other:?} is not supported, expected gzip or zstd");
+            let message = format!("grpc-encoding {other:?} is not supported, expected gzip, deflate or zstd");
             return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message));
         }
     };
