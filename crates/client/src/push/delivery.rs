@@ -32,8 +32,8 @@ const FINAL_BATCH_WAIT: Duration = Duration::from_millis(100);
 /// The flags that control sending.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct DeliveryFlags {
-    /// Maximum number of concurrent requests
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
+    /// Maximum number of concurrent requests; more than one can reorder lines with equal timestamps
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     parallel: u32,
     /// Give up when the server has accepted nothing for this long; for a pipe, only after its end
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
