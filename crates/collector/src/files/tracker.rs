@@ -403,10 +403,14 @@ impl Tracker {
                 let uncompressed = uncompressed_path(&location).filter(|_| self.format.is_none());
                 let is_first = admission == Admission::Pending;
                 let relatives = [Term::Admitted(first_line), Term::Held(first_line)];
-                let is_read = |path: PathBuf| {
-                    exists(Term::Location(&path)) || (patterns.selects(&path) && path.is_file())
-                };
-                if uncompressed.is_some_and(is_read) || (is_first && relatives.into_iter().any(exists)) {
+                let has_twin = uncompressed.is_some_and(|path| {
+                    if !exists(Term::Location(&path)) {
+                        return patterns.selects(&path) && path.is_file();
+                    }
+                    let mut namesakes = self.table.find(target, Term::Location(&path));
+                    namesakes.any(|other| is_first || starts_like(&candidate, other))
+                });
+                if has_twin || (is_first && relatives.into_iter().any(exists)) {
                     hold(COPY_WAIT.max(self.initial_delay))
                 } else if is_first && self.initial_delay > 0 {
                     hold(self.initial_delay)
@@ -474,6 +478,14 @@ impl Tracker {
 
 fn with_stat(path: PathBuf) -> Option<(PathBuf, Stat)> {
     stat_file(&path).map(|stat| (path, stat))
+}
+
+/// Returns `true` unless the first bytes of `candidate` show that it is no copy of `file`.
+fn starts_like(candidate: &Candidate<'_>, file: &TrackedFile) -> bool {
+    let fingerprint = file.record.get().fingerprint;
+    let is_different = Content::open(candidate.path, candidate.stat.id, None)
+        .is_ok_and(|content| fingerprint.compare_head(content.head()) == Comparison::Different);
+    !fingerprint.is_empty() && !is_different
 }
 
 /// Resolves a symlink. Container runtimes rotate the target, in its own directory.

@@ -52,6 +52,16 @@ fn does_not_reread_file_that_is_compressed_slowly() {
 }
 
 #[test]
+fn reads_compressed_file_beside_unrelated_namesake() {
+    for text in ["new\n", ""] {
+        let mut site = Site::new("*");
+        site.write("a.log.gz", gzip(b"old\n"));
+        site.append("a.log", text);
+        site.expect(&text.lines().chain(["old"]).collect::<Vec<_>>());
+    }
+}
+
+#[test]
 fn reads_missed_generations_in_order() {
     for names in [["a.log.3", "a.log.2", "a.log.1"], ["a.log.20240101", "a.log.20240102", "a.log.20240103"]] {
         in_every_state("*.log", "1\n", |site| {
