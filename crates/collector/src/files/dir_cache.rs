@@ -76,12 +76,16 @@ impl DirCache {
         let mut entries: Vec<_> = entries.collect();
         entries.sort_by(|(name, _), (other, _)| name.cmp(other));
         let entries = Arc::new(entries);
-        #[expect(clippy::disallowed_methods, reason = "compared with file system timestamps")]
-        let now = SystemTime::now();
-        let is_old = |time: &SystemTime| now.duration_since(*time).is_ok_and(|age| age > MTIME_GRANULARITY);
-        let listing = Listing { modified: modified.filter(is_old), entries, round: self.round };
+        let listing =
+            Listing { modified: modified.filter(|time| is_settled(*time)), entries, round: self.round };
         let entries = listing.entries.clone();
         self.listings.insert(path.to_owned(), listing);
         entries
     }
+}
+
+/// Returns `true` if an mtime is so old that any further change alters it.
+#[expect(clippy::disallowed_methods, reason = "compared with file system timestamps")]
+pub(super) fn is_settled(modified: SystemTime) -> bool {
+    SystemTime::now().duration_since(modified).is_ok_and(|age| age > MTIME_GRANULARITY)
 }

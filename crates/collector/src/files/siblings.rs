@@ -5,16 +5,29 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::DirEntryExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use rustc_hash::FxHashMap;
 
+use super::dir_cache::is_settled;
 use super::glob::or_current_dir;
 use super::identity::Stat;
 use super::table::{Table, Term};
 
+/// A directory with more entries is *crowded*. If each of its files were to visit all others when they are
+/// rotated together, the job would stall for minutes.
+pub(super) const MAX_UNCROWDED_ENTRIES: usize = 1_000;
+
 /// Directory listings that are valid for one poll, so that many files in one directory share a listing.
 #[derive(Default)]
-pub(super) struct Siblings(FxHashMap<(u64, PathBuf), Vec<Sibling>>);
+pub(super) struct Siblings(FxHashMap<(u64, PathBuf), Listing>);
+
+struct Listing {
+    /// Sorted by name.
+    siblings: Vec<Sibling>,
+    /// The mtime before the listing, if the directory is crowded and any later change alters it.
+    modified: Option<SystemTime>,
+}
 
 pub(super) struct Sibling {
     pub(super) path: PathBuf,
@@ -24,6 +37,10 @@ pub(super) struct Sibling {
 impl Sibling {
     pub(super) fn stat(&self) -> Option<Stat> {
         *self.stat.get_or_init(|| stat_file(&self.path))
+    }
+
+    pub(super) fn with_stat(&self) -> Option<(PathBuf, Stat)> {
+        self.stat().map(|stat| (self.path.clone(), stat))
     }
 
     fn name(&self) -> &[u8] {
@@ -40,9 +57,11 @@ impl Siblings {
     /// Returns the untracked entries next to `path` whose names start with `prefix`.
     pub(super) fn list(&mut self, table: &Table, target: u64, path: &Path, prefix: &OsStr) -> &[Sibling] {
         let Some(dir) = path.parent() else { return &[] };
-        let siblings = self.0.entry((target, dir.to_owned())).or_insert_with(|| {
-            let mut siblings = vec![];
+        let listing = self.0.entry((target, dir.to_owned())).or_insert_with(|| {
+            let modified = dir_modified(dir).filter(|time| is_settled(*time));
+            let (mut siblings, mut entries) = (vec![], 0);
             for entry in fs::read_dir(or_current_dir(dir)).into_iter().flatten().flatten() {
+                entries += 1;
                 let path = dir.join(entry.file_name());
                 let mut tracked = table.find(target, Term::Location(&path));
                 if !tracked.any(|file| file.is_admitted() && file.stat().id.inode() == entry.ino()) {
@@ -50,15 +69,23 @@ impl Siblings {
                 }
             }
             siblings.sort_by(|a, b| a.name().cmp(b.name()));
-            siblings
+            Listing { siblings, modified: modified.filter(|_| entries > MAX_UNCROWDED_ENTRIES) }
         });
-        let prefix = prefix.as_encoded_bytes();
+        let (siblings, prefix) = (&listing.siblings, prefix.as_encoded_bytes());
         let rest = &siblings[siblings.partition_point(|sibling| sibling.name() < prefix)..];
         &rest[..rest.partition_point(|sibling| sibling.name().starts_with(prefix))]
     }
 
-    /// Discards the listing of the directory that contains `path`.
+    /// Discards the listing of the directory that contains `path`, unless that is crowded and unchanged.
     pub(super) fn invalidate(&mut self, target: u64, path: &Path) {
-        self.0.remove(&(target, path.parent().unwrap_or(path).to_owned()));
+        let key = (target, path.parent().unwrap_or(path).to_owned());
+        let listed = self.0.get(&key).and_then(|listing| listing.modified);
+        if listed.is_none() || listed != dir_modified(&key.1) {
+            self.0.remove(&key);
+        }
     }
+}
+
+fn dir_modified(dir: &Path) -> Option<SystemTime> {
+    fs::metadata(or_current_dir(dir)).and_then(|metadata| metadata.modified()).ok()
 }

@@ -18,7 +18,7 @@ use super::identity::{Candidate, Comparison, Evidence, FileId, Presence, Selecti
 use super::positions::Positions;
 use super::record::{Key, Record};
 use super::rotation::{Generation, RotatedName, is_missed_generation, uncompressed_path};
-use super::siblings::{Siblings, stat_file};
+use super::siblings::{MAX_UNCROWDED_ENTRIES, Sibling, Siblings, stat_file};
 use super::table::{StreamKey, Table, Term};
 use super::tracked::{Admission, Change, TrackedFile};
 use crate::targets::FileTarget;
@@ -283,8 +283,17 @@ impl Tracker {
         let has_other_dir = file.origin.parent() != file.location.parent();
         for path in [&file.location].into_iter().chain(has_other_dir.then_some(&file.origin)) {
             let siblings = self.siblings.list(table, target, path, OsStr::new(""));
-            candidates
-                .extend(siblings.iter().filter_map(|sibling| Some((sibling.path.clone(), sibling.stat()?))));
+            if siblings.len() <= MAX_UNCROWDED_ENTRIES {
+                candidates.extend(siblings.iter().filter_map(Sibling::with_stat));
+                continue;
+            }
+            let id = file.stat().id;
+            let renamed = siblings.iter().filter(|sibling| sibling.stat().is_some_and(|stat| stat.id == id));
+            candidates.extend(renamed.filter_map(Sibling::with_stat));
+            for prefix in [file.origin.file_stem(), file.location.file_name()].into_iter().flatten() {
+                let related = self.siblings.list(table, target, path, prefix);
+                candidates.extend(related.iter().filter_map(Sibling::with_stat));
+            }
         }
         // The directory may have been renamed: as from `run` to `run.bak`, or to where another generation is.
         if let (Some(dir), Some(name)) = (file.location.parent(), file.location.file_name()) {
@@ -460,7 +469,7 @@ impl Tracker {
             // Selected files are tracked under their own names.
             if let Some(name) = RotatedName::parse(&origin, &sibling.path)
                 && target.select(&sibling.path) == Selection::Unmatched
-                && let Some(stat) = sibling.stat().filter(|stat| stat.size > 0)
+                && let Some(stat) = stat_file(&sibling.path).filter(|stat| stat.size > 0)
                 && is_missed_generation(name, stat.modified, &known, since)
                 && !uncompressed_path(&sibling.path).is_some_and(|path| path.exists())
                 && !is_copy(&sibling.path, stat, &origin)

@@ -123,6 +123,20 @@ fn follows_copytruncate() {
 }
 
 #[test]
+fn follows_rotations_in_crowded_directory() {
+    let mut site = Site::with_log("*.log", "1\n");
+    (0..=crate::files::siblings::MAX_UNCROWDED_ENTRIES).for_each(|name| site.append(&name.to_string(), ""));
+    site.stop();
+    site.append("a.log", "2\n");
+    site.rename("a.log", "unrelated");
+    site.append("a.log", "3\n");
+    site.expect(&["2", "3"]);
+    site.append("a.log", "4\n");
+    site.copy_truncate("a.log", "a.log.1");
+    site.expect(&["4"]);
+}
+
+#[test]
 fn holds_selected_copy_until_truncation() {
     for name in ["a.1.log", "archive/saved.log"] {
         in_every_state("**/*.log", "1\n", |site| {
