@@ -1,27 +1,28 @@
-//! Chaos test of the collector and the server.
+//! Model-based chaos test of the collector and the server, both with default settings.
 //!
-//! Log files are rotated, compressed, truncated and recreated. Meanwhile both processes are killed, the
-//! server is paused, writes to the positions file fail, and the collector's clock jumps. In the end, every
-//! written line must be stored exactly once.
+//! Log files are rotated, compressed, truncated, moved and recreated. Meanwhile both processes are killed, the
+//! server is paused, a proxy between them fails, writes to the positions file fail, and the collector's clock
+//! jumps. In the end, every line must be stored exactly as often as it was written.
 
 mod agent;
+mod model;
+mod proxy;
 mod writer;
 
 use std::path::PathBuf;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail, ensure};
 use skald_harness::process::Process;
 use skald_harness::random::Random;
 use skald_harness::server::{Client, Setup};
-use skald_harness::{clock, response, workspace};
+use skald_harness::{clock, workspace};
 
 use agent::Agent;
+use model::Lines;
+use proxy::Proxy;
 use writer::{LogFile, Writer};
-
-/// Maximum number of entries per query.
-const QUERY_LIMIT: usize = 20_000;
 
 /// Maximum time to wait for the last lines to arrive.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,24 +57,26 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("collector: seed {seed}, {} s, {} lines/s", args.seconds, args.rate);
     let directory = crate::temp_dir("skald-collector-")?;
-    let limits = format!("limits_config:\n  max_entries_limit_per_query: {QUERY_LIMIT}\n");
-    let setup = Setup::new(&binary, &directory.path().join("store"), &limits)?;
-    let agent = Agent::new(&collector, &directory.path().join("agent"), &setup.base_url())?;
+    let setup = Setup::new(&binary, &directory.path().join("store"), "")?;
+    let proxy = Proxy::start(&setup, Random::new(seed, 3))?;
+    let agent = Agent::new(&collector, &directory.path().join("agent"), &proxy.url)?;
     let run_start = clock::now();
-    let mut files = LogFile::create_all(&agent.log_directory())?;
+    let mut written = Lines::default();
+    let mut files = LogFile::create_all(&agent.log_directory(), &mut written)?;
     let writer = Writer::new(args.rate, seed);
     let store = setup.start()?;
     let mut running = agent.start()?;
     agent.wait_for_positions(&mut running)?;
     let (store, running) = thread::scope(|scope| {
-        let writer_thread = scope.spawn(|| writer.run(&mut files));
+        let writer_thread = scope.spawn(|| writer.run(&mut files, &mut written));
         let mut chaos = Chaos { setup: &setup, agent: &agent, writer: &writer, random: Random::new(seed, 1) };
         let processes = chaos.run(store, running, Duration::from_secs(args.seconds));
         writer.stop();
         writer_thread.join().expect("writer thread panicked")?;
         processes
     })?;
-    let passed = check(&setup.client(), &files, run_start)?;
+    proxy.stop_bursts();
+    let passed = check(&setup.client(), &written, run_start)?;
     if !passed {
         println!("collector: tail of the collector's log:\n{}", running.log_tail());
         println!("collector: test artifacts are in {}", directory.keep().display());
@@ -118,7 +121,6 @@ impl Chaos<'_> {
                     sleep(self.random.millis(0..3000));
                     store = self.setup.start()?;
                 }
-                // The pause may exceed the collector's request timeout.
                 2 => {
                     store.signal("STOP")?;
                     sleep(self.random.millis(100..6000));
@@ -162,73 +164,40 @@ fn kill(mut agent: Process) -> Result<()> {
     agent.kill()
 }
 
-/// Waits until all lines have arrived. Returns `true` if each was stored exactly once.
-fn check(client: &Client, files: &[LogFile], run_start: i64) -> Result<bool> {
-    let written: u64 = files.iter().map(|file| file.lines).sum();
+/// Waits until all lines have arrived. Returns `true` if the server has exactly the written lines.
+fn check(client: &Client, written: &Lines, run_start: i64) -> Result<bool> {
     let deadline = Instant::now() + DELIVERY_TIMEOUT;
     loop {
-        let reports: Vec<FileReport> =
-            files.iter().map(|file| verify_file(client, file, run_start)).collect::<Result<_>>()?;
-        let missing: u64 = reports.iter().map(|report| report.missing).sum();
-        if missing > 0 && Instant::now() < deadline {
+        let stored = stored_lines(client, run_start)?;
+        let missing = written.difference(&stored);
+        if !missing.is_empty() && Instant::now() < deadline {
             sleep(Duration::from_millis(500));
             continue;
         }
-        let duplicated: u64 = reports.iter().map(|report| report.duplicated).sum();
-        println!("collector: {written} lines written, {missing} missing, {duplicated} duplicated");
-        for (file, report) in files.iter().zip(&reports).filter(|(_, report)| !report.examples.is_empty()) {
-            println!("collector FINDING: {}: {}", file.name, report.examples.join("; "));
-        }
-        return Ok(missing == 0 && duplicated == 0);
-    }
-}
-
-/// The missing and duplicated lines of one file.
-#[derive(Default)]
-struct FileReport {
-    missing: u64,
-    duplicated: u64,
-    examples: Vec<String>,
-}
-
-fn verify_file(client: &Client, file: &LogFile, run_start: i64) -> Result<FileReport> {
-    let query = format!("{{job=\"chaos\", file=\"{}\"}}", file.name);
-    // The timestamps under which each line was stored, by line number. Numbers start at 1.
-    let mut timestamps: Vec<Vec<i64>> = vec![vec![]; file.lines as usize + 1];
-    // Use a wide range: lines without a timestamp use the collector's clock, which may be skewed.
-    let (mut start, end) = (run_start - 3_600_000_000_000, clock::now() + 7_200_000_000_000);
-    loop {
-        let (from, to, limit) = (start.to_string(), end.to_string(), QUERY_LIMIT.to_string());
-        let parameters =
-            [("query", &*query), ("start", &from), ("end", &to), ("limit", &limit), ("direction", "forward")];
-        let response = client.get("/loki/api/v1/query_range", &parameters)?.json()?;
-        let entries = response::entries(&response)?;
-        for (_, entry) in &entries {
-            let number = entry.line.split(' ').next().and_then(|text| text.parse::<usize>().ok());
-            let number = number.filter(|number| *number < timestamps.len());
-            let timestamps = number.and_then(|number| timestamps.get_mut(number));
-            let timestamps = timestamps.with_context(|| format!("unexpected line: {:?}", entry.line))?;
-            // The last entry of a page is also the first of the next one.
-            if !timestamps.contains(&entry.timestamp) {
-                timestamps.push(entry.timestamp);
+        let extra = stored.difference(written);
+        println!(
+            "collector: {} distinct lines written, {} missing, {} duplicated or unexpected",
+            written.distinct_count(),
+            missing.len(),
+            extra.len()
+        );
+        for (kind, lines) in [("missing", &missing), ("extra", &extra)] {
+            for line in lines.iter().take(20) {
+                println!("collector FINDING: {kind}: {line}");
             }
         }
-        let last = entries.iter().map(|(_, entry)| entry.timestamp).max();
-        match last {
-            Some(last) if entries.len() == QUERY_LIMIT => start = last,
-            _ => break,
-        }
+        return Ok(missing.is_empty() && extra.is_empty());
     }
-    let mut report = FileReport::default();
-    for (number, timestamps) in timestamps.iter().enumerate().skip(1) {
-        match timestamps.len() {
-            1 => continue,
-            0 => report.missing += 1,
-            _ => report.duplicated += 1,
-        }
-        if report.examples.len() < 5 {
-            report.examples.push(format!("line {number} at {timestamps:?}"));
-        }
-    }
-    Ok(report)
+}
+
+fn stored_lines(client: &Client, run_start: i64) -> Result<Lines> {
+    // Use a wide range: lines without a timestamp use the collector's clock, which may be skewed.
+    let start = (run_start - 3_600_000_000_000).to_string();
+    let end = (clock::now() + 7_200_000_000_000).to_string();
+    let parameters = [("query", r#"{job="chaos"}"#), ("start", &start), ("end", &end), ("format", "text")];
+    let response = client.get("/api/v1/entries", &parameters)?;
+    ensure!(response.status == 200, "failed to export: status {}: {}", response.status, response.text());
+    let mut lines = Lines::default();
+    lines.add(&String::from_utf8_lossy(&response.body));
+    Ok(lines)
 }

@@ -7,6 +7,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use skald_harness::process::{Process, TIMEOUT};
 
+use super::writer::EXCLUDED_RANK;
+
 /// A collector installation that can be started repeatedly.
 pub(super) struct Agent {
     binary: PathBuf,
@@ -28,16 +30,15 @@ impl Agent {
         let (logs, directory) = (agent.log_directory().display().to_string(), directory.display());
         let job = |name: &str, stages: &str| {
             format!(
-                "  - job_name: {name}\n    pipeline_stages:\n{stages}      - regex: {{source: filename, expression: \
-                 '(?P<file>[^/]+)\\.log$'}}\n      - labels: {{file: }}\n      - labeldrop: [filename, stream]\n    \
-                 static_configs:\n      - labels: {{job: chaos, __path__: '{logs}/{name}*.log'}}\n"
+                "  - job_name: {name}\n    pipeline_stages: [{stages}]\n    static_configs:\n      - labels:\n          \
+                 job: chaos\n          __path__: '{logs}/{name}*/*.{{log,rank*}}'\n          \
+                 __path_exclude__: '{logs}/*/*.{EXCLUDED_RANK}'\n"
             )
         };
         let config = format!(
-            "server: {{disable: true}}\npositions: {{filename: {directory}/positions.yaml, sync_period: 1s}}\n\
-             clients:\n  - url: {server_url}/loki/api/v1/push\n    timeout: 2s\n    batchwait: 200ms\n    \
-             backoff_config: {{min_period: 50ms, max_period: 500ms}}\nscrape_configs:\n{}{}",
-            job("pod", "      - cri: {}\n"),
+            "server: {{disable: true}}\npositions: {{filename: {directory}/positions.yaml}}\n\
+             clients:\n  - url: {server_url}/loki/api/v1/push\nscrape_configs:\n{}{}",
+            job("pod", "{cri: {}}"),
             job("plain", "")
         );
         fs::write(agent.directory.join("config.yaml"), config)

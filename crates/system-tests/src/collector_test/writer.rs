@@ -1,4 +1,7 @@
 //! Writes and rotates log files in the ways that container runtimes and traditional daemons do.
+//!
+//! It avoids the cases that `docs/internals/collector.md` lists as undecidable: every write starts with a
+//! unique line, and nothing is written between a copy and its truncation.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -12,6 +15,18 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use skald_harness::clock;
 use skald_harness::random::Random;
+use skald_harness::workspace;
+
+use super::model::{FILLER, Lines};
+
+/// The extension of the file that the collector is configured to exclude.
+pub(super) const EXCLUDED_RANK: &str = "rank3";
+
+/// Length of a long line. It exceeds the server's `max_line_size`.
+const LONG_LINE_BYTES: usize = 300_000;
+
+/// Container runtimes split longer lines into partial records.
+const CRI_RECORD_BYTES: usize = 16 * 1024;
 
 /// Number of rotated files to retain. The collector is never down for this many rotations.
 const MAX_ROTATED: usize = 30;
@@ -27,14 +42,20 @@ enum Rotation {
     DelayedReopen,
     /// Copy and then truncate, like logrotate's `copytruncate`.
     CopyTruncate,
+    /// Like loguru: rename to a dated name that the collector's pattern also matches.
+    Loguru,
+    /// Rename the directory and recreate it. The pattern matches the new name too, because the collector could
+    /// not otherwise know of a directory that came and went while it was down.
+    MovedDirectory,
+    Never,
 }
 
 /// A file with numbered lines.
 pub(super) struct LogFile {
-    /// The file name without its extension.
-    pub(super) name: String,
-    /// Number of lines written, which is also the number of the last line.
-    pub(super) lines: u64,
+    /// The path below the log directory.
+    name: &'static str,
+    /// The number of the last line.
+    lines: u64,
     path: PathBuf,
     rotation: Rotation,
     file: File,
@@ -55,20 +76,32 @@ pub(super) struct Writer {
 }
 
 impl LogFile {
-    /// Creates files that cover all rotation strategies.
-    pub(super) fn create_all(directory: &Path) -> Result<Vec<Self>> {
+    /// Creates files that cover all rotation strategies, and adds their banners to `written`.
+    pub(super) fn create_all(directory: &Path, written: &mut Lines) -> Result<Vec<Self>> {
         let kinds = [
-            ("pod-1", Rotation::Kubelet),
-            ("pod-2", Rotation::Kubelet),
-            ("pod-3", Rotation::CopyTruncate),
-            ("plain-1", Rotation::Numbered),
-            ("plain-2", Rotation::CopyTruncate),
-            ("plain-3", Rotation::DelayedReopen),
+            ("pod-1/app.log", Rotation::Kubelet),
+            ("pod-2/app.log", Rotation::Kubelet),
+            ("pod-3/app.log", Rotation::CopyTruncate),
+            ("plain-1/app.log", Rotation::Numbered),
+            ("plain-1/app.log.rank1", Rotation::Never),
+            ("plain-1/app.log.rank2", Rotation::Never),
+            ("plain-1/app.log.rank3", Rotation::Never),
+            ("plain-2/app.log", Rotation::CopyTruncate),
+            ("plain-3/app.log", Rotation::DelayedReopen),
+            ("plain-4/app.log", Rotation::Loguru),
+            ("plain-5/app.log", Rotation::MovedDirectory),
         ];
-        let file = |(name, rotation): (&str, Rotation)| {
-            let path = directory.join(format!("{name}.log"));
-            let file = open(&path)?;
-            let name = name.into();
+        // The banner is longer than the head of a fingerprint.
+        let banner = "the same banner on every rank\n".repeat(50);
+        let file = |(name, rotation): (&'static str, Rotation)| {
+            let path = directory.join(name);
+            let mut file = open(&path)?;
+            if rotation == Rotation::Never {
+                file.write_all(banner.as_bytes()).context("failed to write the banner")?;
+                if !name.ends_with(EXCLUDED_RANK) {
+                    written.add(&banner);
+                }
+            }
             Ok(Self {
                 name,
                 lines: 0,
@@ -83,28 +116,31 @@ impl LogFile {
         kinds.into_iter().map(file).collect()
     }
 
-    /// Writes the next line. Some are split into partial CRI records, or written in two delayed steps.
-    fn write(&mut self, random: &mut Random) -> Result<()> {
+    /// Writes the next line and adds it to `written`. Some lines are repeated, followed by a long line, split
+    /// into partial CRI records, or written in two delayed steps.
+    fn write(&mut self, random: &mut Random, written: &mut Lines) -> Result<()> {
         match &mut self.lines_until_reopen {
             Some(0) => (self.file, self.lines_until_reopen) = (open(&self.path)?, None),
             Some(lines) => *lines -= 1,
             None => {}
         }
         self.lines += 1;
-        let text = format!("{} {:x} written by a test", self.lines, random.next());
-        let (first, second) = text.split_at(text.len() / 2);
-        let line = match (self.name.starts_with("pod"), random.percent(5)) {
-            (false, _) => format!("{text}\n"),
-            (true, false) => format!("{} stdout F {text}\n", rfc3339(clock::now())),
-            (true, true) => {
-                let (start, end) = (rfc3339(clock::now()), rfc3339(clock::now()));
-                format!("{start} stdout P {first}\n{end} stdout F {second}\n")
-            }
-        };
-        let split_at = if random.percent(2) { line.len() / 3 } else { 0 };
+        let mut text = format!("{:x} {} {}\n", random.next(), self.name, self.lines);
+        let mut record_bytes = CRI_RECORD_BYTES;
+        match random.within(0..3000) {
+            0 => text = format!("{text}{}\n", FILLER.repeat(LONG_LINE_BYTES)),
+            1..100 => text = text.repeat(3),
+            100..250 => record_bytes = text.len() / 2,
+            _ => {}
+        }
+        if !self.name.ends_with(EXCLUDED_RANK) {
+            written.add(&text);
+        }
+        let line = if self.name.starts_with("pod") { cri_records(&text, record_bytes) } else { text };
+        let split_at = if random.percent(1) { line.len() / 3 } else { 0 };
         self.file.write_all(&line.as_bytes()[..split_at]).context("failed to write a line")?;
         if split_at > 0 {
-            sleep(random.millis(0..300));
+            sleep(random.millis(0..200));
         }
         self.file.write_all(&line.as_bytes()[split_at..]).context("failed to write a line")
     }
@@ -121,6 +157,12 @@ impl LogFile {
             Rotation::Numbered | Rotation::DelayedReopen | Rotation::CopyTruncate => {
                 format!("{}-{:010}", self.path.display(), self.rotations)
             }
+            Rotation::Loguru => {
+                let date = chrono::DateTime::from_timestamp_nanos(clock::now()).format("%F_%H-%M-%S_%6f");
+                format!("{}.{date}.log", self.path.with_extension("").display())
+            }
+            Rotation::MovedDirectory => return self.move_directory(),
+            Rotation::Never => return Ok(()),
         };
         let old = PathBuf::from(old);
         let failed = || format!("failed to rotate {}", self.path.display());
@@ -146,6 +188,14 @@ impl LogFile {
         }
         Ok(())
     }
+
+    fn move_directory(&mut self) -> Result<()> {
+        let directory = self.path.parent().context("log file has no directory")?;
+        let moved = directory.with_extension(self.rotations.to_string());
+        fs::rename(directory, moved).with_context(|| format!("failed to move {}", directory.display()))?;
+        self.file = open(&self.path)?;
+        Ok(())
+    }
 }
 
 impl Writer {
@@ -162,10 +212,10 @@ impl Writer {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Writes lines until [`Writer::stop`] is called.
-    pub(super) fn run(&self, files: &mut [LogFile]) -> Result<()> {
+    /// Writes lines until [`Writer::stop`] is called. Adds those that must be stored to `written`.
+    pub(super) fn run(&self, files: &mut [LogFile], written: &mut Lines) -> Result<()> {
         let mut random = Random::new(self.seed, 2);
-        let (start, mut written, mut rotations) = (Instant::now(), 0, 0);
+        let (start, mut writes, mut rotations) = (Instant::now(), 0, 0);
         while !self.stop.load(Ordering::Relaxed) {
             let requested = self.requested_rotations.load(Ordering::Relaxed);
             if requested != rotations {
@@ -173,22 +223,37 @@ impl Writer {
                 files.iter_mut().try_for_each(LogFile::rotate)?;
             }
             let due = (start.elapsed().as_secs_f64() * self.rate as f64) as u64;
-            while written < due {
-                let file = random.index(files.len());
-                files[file].write(&mut random)?;
-                // On average a file is rotated every ten seconds.
-                if random.within(0..self.rate * 10) < files.len() as u64 {
-                    files[file].rotate()?;
-                }
-                written += 1;
+            if writes >= due {
+                sleep(Duration::from_millis(5));
+                continue;
             }
-            sleep(Duration::from_millis(5));
+            let file = random.index(files.len());
+            files[file].write(&mut random, written)?;
+            // On average a file is rotated every ten seconds.
+            if random.within(0..self.rate * 10) < files.len() as u64 {
+                files[file].rotate()?;
+            }
+            writes += 1;
         }
         Ok(())
     }
 }
 
+/// Encodes the lines of `text`, which must be ASCII, as CRI records that share one timestamp.
+fn cri_records(text: &str, record_bytes: usize) -> String {
+    let (time, mut records) = (rfc3339(clock::now()), String::new());
+    for mut line in text.lines() {
+        while line.len() > record_bytes {
+            records += &format!("{time} stdout P {}\n", &line[..record_bytes]);
+            line = &line[record_bytes..];
+        }
+        records += &format!("{time} stdout F {line}\n");
+    }
+    records
+}
+
 fn open(path: &Path) -> Result<File> {
+    workspace::create_dir(path.parent().context("log file has no directory")?)?;
     let file = OpenOptions::new().append(true).create(true).open(path);
     file.with_context(|| format!("failed to open {}", path.display()))
 }
