@@ -7,6 +7,7 @@
 //! target directory. Clients whose language runtime is missing are skipped with a message.
 
 mod otlp;
+mod training;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -145,12 +146,13 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let only = args.only.as_deref().unwrap_or_default();
     let selected: Vec<&ClientCase> = CLIENTS.iter().filter(|case| case.name.contains(only)).collect();
     let has_otlp = otlp::NAME.contains(only);
-    ensure!(has_otlp || !selected.is_empty(), "no client name contains {only:?}");
+    let has_training = training::NAME.contains(only);
+    ensure!(has_otlp || has_training || !selected.is_empty(), "no client name contains {only:?}");
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut runtimes = HashMap::new();
     for language in [Language::Python, Language::Node] {
         if selected.iter().any(|client| client.language == language)
-            || has_otlp && language == Language::Python
+            || (has_otlp || has_training) && language == Language::Python
         {
             match Runtime::install(language) {
                 Ok(runtime) => drop(runtimes.insert(language.name(), runtime)),
@@ -181,6 +183,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             Ok(()) => println!("clients: {}: {} lines found", case.name, args.lines),
             Err(error) => failed.push(format!("{}, after a flush: {error:#}", case.name)),
         }
+    }
+    if let Some(python) = runtimes.get(Language::Python.name()).filter(|_| has_training) {
+        let outcome = training::run(python, &setup);
+        failed.extend(outcome.err().map(|error| format!("{}: {error:#}", training::NAME)));
     }
     server.stop()?;
     if let Some(python) = runtimes.get(Language::Python.name()).filter(|_| has_otlp) {
