@@ -106,8 +106,9 @@ pub fn parse(text: &[u8]) -> Option<Timestamp> {
 ///
 /// That is the first of these:
 ///
-/// 1. A date with a time of day, in a syntax of [`parse`], of syslog or of glog, at the start of the line or
-///    after a short prefix such as a level, a rank or a host. A date within a sentence does not count.
+/// 1. A date with a time of day, in a syntax of [`parse`], of syslog or of glog, or in numbers such as
+///    `01/15/2026`, `26/01/15` or `01-15`. It must be at the start of the line or after a short prefix such as a
+///    level, a rank or a host. A date within a sentence does not count.
 /// 2. The value of a common JSON or logfmt key, such as `time`, `ts` or MLPerf's `time_ms`.
 pub fn find(line: &[u8]) -> Option<LineTime> {
     find_in_prefix(line).or_else(|| find_by_key(line))
@@ -126,7 +127,8 @@ fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
         let is_bracketed = line[..line.len() - scanner.rest().len()].ends_with(b"[");
         if is_word_start && let Some(time) = syntax::line_start(&mut scanner.clone()) {
             // The common log format has free-form fields before its timestamp.
-            let is_access_log = is_bracketed && scanner.rest().get(2) == Some(&b'/');
+            let is_access_log =
+                is_bracketed && matches!(scanner.rest(), [_, _, b'/', b'A'..=b'Z' | b'a'..=b'z', ..]);
             return (is_access_log || !is_in_sentence && (indent == 0 || fields > 0)).then_some(time);
         }
         let word = scanner.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80);

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use chrono::NaiveTime;
 
-use super::{LineTime, PLAUSIBLE_TIMES};
+use super::{LEVELS, LineTime, PLAUSIBLE_TIMES};
 use crate::Timestamp;
 
 const MONTHS: [&str; 12] =
@@ -29,10 +29,12 @@ const ZONES: [(&str, i32); 12] = [
 
 /// Parses any syntax that is distinctive enough to be recognized without a key.
 pub(super) fn line_start(scanner: &mut Scanner<'_>) -> Option<LineTime> {
-    scanner.attempt(date_time).or_else(|| scanner.attempt(glog)).or_else(|| {
-        // A whole number could be an ID or a size, so require a fraction, as in Squid's log.
-        (scanner.rest.get(10) == Some(&b'.')).then(|| plausible_unix(scanner))?
-    })
+    scanner.attempt(date_time).or_else(|| scanner.attempt(glog)).or_else(|| scanner.attempt(numeric)).or_else(
+        || {
+            // A whole number could be an ID or a size, so require a fraction, as in Squid's log.
+            (scanner.rest.get(10) == Some(&b'.')).then(|| plausible_unix(scanner))?
+        },
+    )
 }
 
 /// Parses a date with a time of day.
@@ -113,6 +115,48 @@ fn glog(scanner: &mut Scanner<'_>) -> Option<LineTime> {
         time: time_of_day(scanner)?,
         offset: None,
     })
+}
+
+/// `01/15/2026 01:00:00`, Spark's `26/01/15 01:00:00`, or `01-15 01:00:00`, with slashes or dashes.
+///
+/// The month comes first if it can. A larger first number is the day before a four-digit year, and otherwise
+/// the year.
+fn numeric(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let start = scanner.rest.len();
+    let first = scanner.number(1..=2)?;
+    let separator = scanner.one_of(b"/-")?;
+    let second = scanner.number(1..=2)?;
+    let is_padded = start - scanner.rest.len() == "01/15".len();
+    let (year, month, day) = if !scanner.eat(separator) {
+        (None, first, second)
+    } else if let Some(year) = scanner.attempt(|scanner| scanner.number(4..=4)) {
+        if first > 12 { (Some(year), second, first) } else { (Some(year), first, second) }
+    } else {
+        let third = scanner.number(2..=2).filter(|_| is_padded)?;
+        if first > 12 { (Some(2000 + first), second, third) } else { (Some(2000 + third), first, second) }
+    };
+    scanner.one_of(b" ")?;
+    let has_seconds = matches!(scanner.rest, [_, _, b':', _, _, b':', ..]);
+    let time = time_of_day(scanner)?;
+    // Without a year, this could be a counter and a duration, as in `12/25 00:00:01`.
+    let is_date = match year {
+        Some(year) => (1970..2100).contains(&year),
+        None => is_padded && has_seconds && (separator == b'-' || continues_header(scanner.rest)),
+    };
+    if !is_date || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
+        return None;
+    }
+    Some(LineTime { year: year.map(|year| year as i32), month, day, time, offset: scanner.attempt(zone) })
+}
+
+/// Returns `true` if `rest` starts with a logger's name, as in ` d2.engine]:`, or an uppercase level is near.
+fn continues_header(rest: &[u8]) -> bool {
+    let head = &rest[..rest.len().min(64)];
+    let has_logger = head.split(|byte| *byte == b' ').nth(1).is_some_and(|name| name.ends_with(b"]:"));
+    has_logger
+        || head
+            .split(|byte| !byte.is_ascii_uppercase())
+            .any(|word| LEVELS.iter().any(|level| word.eq_ignore_ascii_case(level.as_bytes())))
 }
 
 /// Like [`unix`], but only for a recent time that is not followed by a unit.

@@ -86,6 +86,13 @@ fn finds_timestamps_of_common_formats() {
         "worker  | 2026-01-15 01:00:00,500 started",
         "I0115 01:00:00.500000       1 main.go:12] started",
         "[rank3]:E20260115 01:00:00.500000 failed",
+        "01/15/2026 01:00:00.5 - INFO - __main__ - started",
+        "15/01/2026 01:00:00.5 started",
+        "[01/15/26 01:00:00.5] started",
+        "26/01/15 01:00:00.5 INFO SparkContext: started",
+        "INFO 01-15 01:00:00.5 engine.py:72] started",
+        "[01/15 01:00:00.5 d2.engine]: started",
+        "01/15 01:00:00.5 - mmengine - INFO - started",
         "<13>Jan 15 01:00:00.5 host sshd[1]: started",
         "<13>1 2026-01-15T01:00:00.5Z host app - - started",
         "[Thu Jan 15 01:00:00.500000 2026] [core:error] failed",
@@ -108,6 +115,13 @@ fn ignores_other_numbers_and_dates() {
         "1768438800 bytes written",
         "2026-01-15 was a good day",
         "epoch 1: 50%|#####     | 10/20 [03:10<04:02, 9.80it/s]",
+        "12/25 [00:01<00:02, 9.80it/s]",
+        "12/25 00:00:01",
+        "[12/25 00:00:01] loss 0.3",
+        "12/25 00:00:01 remaining",
+        "1-5 00:00:01",
+        "10-12 03:10",
+        "certificate expires [01/15/2026 01:00:00]",
         "certificate expires 2026-01-15 01:00:00",
         "Built: Thu Jan 15 01:00:00 2026",
         "-- Logs begin at Thu 2026-01-15 01:00:00 UTC. --",
@@ -130,6 +144,7 @@ fn infers_latest_year_that_is_not_in_future() {
     assert_eq!(resolve("Dec 31 23:00:00 host"), "2025-12-31T23:00:00Z");
     assert_eq!(resolve("Jan 16 01:00:00 host"), "2026-01-16T01:00:00Z");
     assert_eq!(resolve("Feb  4 01:00:00 host"), "2025-02-04T01:00:00Z");
+    assert_eq!(resolve("INFO 12-25 21:20:04 a.py:1]"), "2025-12-25T21:20:04Z");
     assert_eq!(resolve("I0229 01:00:00.000000 1"), "2024-02-29T01:00:00Z");
 }
 
