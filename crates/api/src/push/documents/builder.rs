@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use skald_model::batch::Entries;
+use skald_model::labels::pack_pair;
 use skald_model::lines::TieBreaker;
 use skald_model::{EntryRef, Labels, Push, PushLabels, PushStream, Timestamp};
 
@@ -14,6 +15,8 @@ use crate::push::json::reader::SyntaxError;
 
 /// Marks a document that is timestamped on arrival.
 const ON_ARRIVAL: Timestamp = Timestamp::MIN;
+/// Structured metadata key for the ID that a client gave to a document.
+const ID: &str = "_id";
 
 /// Builds a push whose entries are documents within `body`.
 pub(super) struct PushBuilder<'a> {
@@ -22,6 +25,8 @@ pub(super) struct PushBuilder<'a> {
     /// The index of each stream, in order of first occurrence.
     streams: HashMap<Labels, u32>,
     documents: Vec<Document>,
+    /// The packed structured metadata of all documents.
+    metadata: Vec<u8>,
 }
 
 /// The result of a [`PushBuilder`].
@@ -36,6 +41,8 @@ struct Document {
     stream: u32,
     position: u32,
     range: Range<u32>,
+    /// Empty unless the document has an ID.
+    metadata: Range<u32>,
 }
 
 impl<'a> PushBuilder<'a> {
@@ -48,10 +55,17 @@ impl<'a> PushBuilder<'a> {
     ) -> Result<Self, BudgetExceeded> {
         // The last term covers the position, and a slot in the set of `separate_repetitions`.
         budget.try_reserve(capacity * (size_of::<Document>() + size_of::<EntryRef>() + 40))?;
-        Ok(Self { body, context, streams: HashMap::new(), documents: Vec::with_capacity(capacity) })
+        Ok(Self {
+            body,
+            context,
+            streams: HashMap::new(),
+            documents: Vec::with_capacity(capacity),
+            metadata: Vec::new(),
+        })
     }
 
     /// Adds the document at `range` of the body. `position` identifies it in the response, and must ascend.
+    /// `id` becomes structured metadata if the tenant allows that.
     ///
     /// The inner error means that only this document is invalid.
     pub(super) fn add(
@@ -59,6 +73,7 @@ impl<'a> PushBuilder<'a> {
         position: u32,
         range: Range<usize>,
         base_labels: &Labels,
+        id: Option<&str>,
         budget: &mut DecodeBudget,
     ) -> Result<Result<(), SyntaxError>, BudgetExceeded> {
         let (document, mapping) = (&self.body[range.clone()], &self.context.mapping);
@@ -77,24 +92,35 @@ impl<'a> PushBuilder<'a> {
                 stream
             }
         };
+        let metadata_start = self.metadata.len() as u32;
+        if let Some(id) = id.filter(|_| self.context.limits.allow_structured_metadata) {
+            // Covers the name and the lengths, in a buffer that grows by doubling.
+            budget.try_reserve(2 * (id.len() + 10))?;
+            pack_pair(&mut self.metadata, ID, id);
+        }
         self.documents.push(Document {
             timestamp,
             stream,
             position,
             range: range.start as u32..range.end as u32,
+            metadata: metadata_start..self.metadata.len() as u32,
         });
         Ok(Ok(()))
     }
 
     pub(super) fn finish(self) -> DocumentPush {
-        let Self { body, context, streams, mut documents } = self;
+        let Self { body, context, streams, mut documents, metadata } = self;
         let untimed = documents.iter().filter(|d| d.timestamp == ON_ARRIVAL).count();
         let untimed_documents = documents.iter_mut().filter(|d| d.timestamp == ON_ARRIVAL);
         untimed_documents.zip(context.arrival.reserve(untimed)..).for_each(|(d, time)| d.timestamp = time);
 
-        documents.sort_unstable_by_key(|d| (d.stream, d.timestamp, d.position));
-        for tied in documents.chunk_by_mut(|a, b| (a.stream, a.timestamp) == (b.stream, b.timestamp)) {
-            separate_repetitions(tied, body);
+        let key = |d: &Document| (d.stream, d.timestamp, d.metadata.is_empty());
+        documents.sort_unstable_by_key(|d| (key(d), d.position));
+        for tied in documents.chunk_by_mut(|a, b| key(a) == key(b)) {
+            // IDs already tell documents apart, however a client divides them into requests.
+            if tied[0].metadata.is_empty() {
+                separate_repetitions(tied, body);
+            }
         }
 
         let mut labels: Vec<_> = streams.into_iter().collect();
@@ -106,8 +132,17 @@ impl<'a> PushBuilder<'a> {
                 end += group.len() as u32;
                 PushStream { labels: PushLabels::Set(labels), entries: start..end }
             });
-        let refs = documents.iter().map(|d| entry(d.timestamp, d.range.clone())).collect();
-        let entries = Entries { body: body.clone(), refs, ..Entries::default() };
+        let refs = documents.iter().map(|d| EntryRef {
+            metadata_start: d.metadata.start,
+            metadata_len: d.metadata.end - d.metadata.start,
+            ..entry(d.timestamp, d.range.clone())
+        });
+        let entries = Entries {
+            body: body.clone(),
+            metadata: metadata.into(),
+            refs: refs.collect(),
+            ..Entries::default()
+        };
         let push = Push { streams: streams.collect(), entries, imported: false };
         DocumentPush { push, positions: documents.iter().map(|d| d.position).collect() }
     }

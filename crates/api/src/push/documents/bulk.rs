@@ -39,6 +39,8 @@ pub(super) struct Item {
     action: &'static str,
     /// `None` if the item does not name a valid index.
     index: Option<Arc<Index>>,
+    /// The client's `_id`, as a JSON string.
+    json_id: Option<String>,
     failure: Option<Failure>,
 }
 
@@ -127,17 +129,21 @@ pub(super) fn decode(
     for (position, RawItem { line_number, action, document }) in (0..).zip(raw_items(&body)) {
         let name = action.map_or(Some(default_index.into()), |action| action.index_name(default_index));
         let index = name.map(|name| indexes.get_or_insert(&name, budget)).transpose()?;
+        let id = action.and_then(Action::id);
+        let json_id = id.as_deref().map(|id| Value::from(id).to_string());
+        // Covers the item's copy and the response's.
+        budget.try_reserve(json_id.as_ref().map_or(0, |id| 2 * id.len() + 10))?;
         let failure = match (action.map(|action| action.name), &index, document) {
             (None, ..) => Some(Failure::InvalidAction(line_number)),
             (Some("update" | "delete"), ..) => Some(Failure::UnsupportedAction),
             (_, None, _) => Some(Failure::InvalidIndex),
             (_, _, None) => Some(Failure::MissingDocument(line_number)),
             (_, Some(index), Some(Line { number, range })) => builder
-                .add(position, range, &index.labels, budget)?
+                .add(position, range, &index.labels, id.as_deref(), budget)?
                 .err()
                 .map(|e| Failure::InvalidDocument(number, e)),
         };
-        items.push(Item { action: action.map_or("index", |action| action.name), index, failure });
+        items.push(Item { action: action.map_or("index", |action| action.name), index, json_id, failure });
     }
     if items.iter().all(|item| matches!(item.failure, Some(Failure::InvalidAction(_))))
         && let Some(failure) = items.first().and_then(|item| item.failure)
@@ -194,6 +200,11 @@ impl<'a> Action<'a> {
         Some(Self { name, parameters })
     }
 
+    /// Returns the `_id`, unless it is missing or empty.
+    fn id(self) -> Option<Cow<'a, str>> {
+        field_text(find_field(self.parameters, "_id").ok()??).filter(|id| !id.is_empty())
+    }
+
     /// Returns `None` if the name is invalid.
     fn index_name(self, default_index: &'a str) -> Option<Cow<'a, str>> {
         let name = match find_field(self.parameters, "_index").ok()? {
@@ -234,7 +245,7 @@ pub(super) fn response_body(items: &[Item], blocked_status: StatusCode) -> Strin
     let has_errors = items.iter().any(|item| item.failure.is_some());
     let mut out = format!(r#"{{"took":0,"errors":{has_errors},"items":["#);
     let mut reasons = 0;
-    for (i, Item { action, index, failure }) in items.iter().enumerate() {
+    for (i, Item { action, index, json_id, failure }) in items.iter().enumerate() {
         let separator = if i > 0 { "," } else { "" };
         let index = index.as_ref().map_or("\"\"", |index| &index.json_name);
         let status = match failure {
@@ -247,6 +258,9 @@ pub(super) fn response_body(items: &[Item], blocked_status: StatusCode) -> Strin
         };
         // Writing to a string cannot fail.
         let _ = write!(out, r#"{separator}{{"{action}":{{"_index":{index},"status":{}"#, status.as_u16());
+        if let Some(id) = json_id {
+            let _ = write!(out, r#","_id":{id}"#);
+        }
         if let Some(failure) = failure {
             let _ = write!(out, r#","error":{{"type":"{}""#, error_type(status));
             if reasons < MAX_REASONS {

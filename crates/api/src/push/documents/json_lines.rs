@@ -57,7 +57,7 @@ pub(super) fn decode(
     let mut builder = PushBuilder::new(&body, context, json_records(&body).count(), budget)?;
     let mut failed = FailedLines::default();
     for line in json_records(&body) {
-        if let Err(error) = builder.add(line.number, line.range, &context.mapping.labels, budget)? {
+        if let Err(error) = builder.add(line.number, line.range, &context.mapping.labels, None, budget)? {
             failed.add(line.number, || error.to_string());
         }
     }

@@ -170,6 +170,23 @@ fn bulk_isolates_bad_items() {
 }
 
 #[test]
+fn bulk_identifies_documents_by_id() {
+    let item = |id| format!("{{\"index\":{{\"_id\":{id}}}}}\n{{\"@timestamp\":\"2026-01-17T00:00:00Z\"}}\n");
+    let body = Bytes::from([r#""a""#, "7", r#""a""#].map(item).concat());
+    let decode = |allow_structured_metadata| {
+        let context = context("", Limits { allow_structured_metadata, ..Limits::default() });
+        bulk::decode(body.clone(), "d", &context, &mut DecodeBudget::default()).unwrap()
+    };
+    let (decoded, items) = decode(true);
+    let stored = &decoded.push.entries;
+    let ids: Vec<_> = stored.refs.iter().map(|e| (e.timestamp, stored.metadata(e).get("_id"))).collect();
+    assert_eq!(ids, [(T, Some("a")), (T, Some("7")), (T, Some("a"))]);
+    let response: Value = serde_json::from_str(&bulk::response_body(&items, StatusCode::OK)).unwrap();
+    assert_eq!(response["items"][1]["index"]["_id"], "7");
+    assert!(decode(false).0.push.entries.metadata.is_empty());
+}
+
+#[test]
 fn bulk_stores_document_that_looks_like_action() {
     assert_eq!(decode_bulk(&[r#"{"index":{}}"#; 4]).unwrap().1, ["index d 201"; 2]);
 }
