@@ -101,7 +101,7 @@ impl LevelDetector {
     pub fn detect_in_metadata(&self, metadata: LabelsRef<'_>) -> Option<Level> {
         match &self.0 {
             _ if metadata.is_empty() => None,
-            Rules::Default(fields) => fields.find_in_labels(metadata),
+            Rules::Default(fields) => fields.find_in_metadata(metadata),
             Rules::Loki(loki) => loki.detect_in_metadata(metadata),
         }
     }

@@ -65,6 +65,18 @@ impl LevelFields {
         }
     }
 
+    /// Returns the level in structured metadata. OpenTelemetry's severity takes precedence, because the other
+    /// fields are then attributes, which can mean anything.
+    pub(super) fn find_in_metadata(&self, metadata: LabelsRef<'_>) -> Option<Level> {
+        let field = |name: &str| {
+            metadata.get(name).filter(|_| self.labels.contains_key(name.as_bytes())).map(str::as_bytes)
+        };
+        field("severity_text")
+            .and_then(names::parse_value)
+            .or_else(|| Scale::OpenTelemetry.parse(field("severity_number")?))
+            .or_else(|| self.find_in_labels(metadata))
+    }
+
     /// Returns the level in stream labels or structured metadata.
     pub(super) fn find_in_labels(&self, labels: LabelsRef<'_>) -> Option<Level> {
         let candidates = labels.iter_bytes().filter_map(|(name, value)| {

@@ -113,7 +113,7 @@ impl<'a> Header<'a> {
     #[inline]
     fn declared_level(&self, token: &Token<'_>) -> Option<Level> {
         match token.shape {
-            Shape::Timestamp => None,
+            Shape::Timestamp => level_after_logger(token.rest),
             Shape::Number => self.syslog_priority(token),
             Shape::Uppercase if token.text.len() == 1 => self.level_letter(token),
             Shape::Uppercase => self.level_name(token),
@@ -201,10 +201,11 @@ impl<'a> Header<'a> {
     fn is_bare_level(&self, token: &Token<'_>, level: Level) -> bool {
         let Some(message) = token.rest.strip_prefix(b" ") else { return false };
         let previous = self.previous.map(|previous| previous.shape);
-        // `1 error`, `(debug build)`, `error 0.01`
+        // `1 error`, `(debug build)`, `error 0.01`, `error rate 0.01`
         if (previous == Some(Shape::Number) && token.gap == b" ")
             || matches!(token.gap.last(), Some(b'[' | b'(' | b'{' | b','))
             || starts_with_fraction(message)
+            || (level == Level::Error && message.strip_prefix(b"rate ").is_some_and(starts_with_fraction))
         {
             return false;
         }
@@ -303,7 +304,9 @@ impl<'a> Header<'a> {
             b"Traceback" => (continues(" (most recent call last)"), Level::Error),
             b"During" => (continues(" handling of the above exception"), Level::Error),
             b"The" => (continues(" above exception was the direct cause"), Level::Error),
-            b"Exception" if continues(" ") => (continues(" in ") || continues(" ignored "), Level::Error),
+            b"Exception" if continues(" ") => {
+                ([" in ", " ignored ", " Group Traceback "].into_iter().any(continues), Level::Error)
+            }
             b"Caused" => (continues(" by: "), Level::Error),
             b"Uncaught" | b"Unhandled" => (continues(" "), Level::Error),
             b"thread" => (
@@ -337,9 +340,10 @@ fn glog_level(token: &Token<'_>) -> Option<Level> {
 /// Accepts a class name such as `ValueError` or `java.io.IOException`, before a colon or alone.
 fn exception_level(token: &Token<'_>) -> Option<Level> {
     let level = match token.text {
-        b"KeyboardInterrupt" | b"StopIteration" => Level::Error,
+        b"KeyboardInterrupt" | b"StopIteration" | b"socket.timeout" | b"socket.gaierror" => Level::Error,
         class if class.ends_with(b"Error") || class.ends_with(b"Exception") => Level::Error,
         class if class.ends_with(b"Warning") => Level::Warn,
+        class if token.rest.starts_with(b": ") && is_in_exception_module(class) => Level::Error,
         _ => return None,
     };
     let class = token.text.rsplit(|b| *b == b'.').next()?;
@@ -352,6 +356,35 @@ fn exception_level(token: &Token<'_>) -> Option<Level> {
     let is_class = !matches!(token.text, b"Error" | b"Warning")
         && (class[0].is_ascii_uppercase() || class.len() < token.text.len());
     (accepted && is_class && !token.text.contains(&b'/')).then_some(level)
+}
+
+/// Returns `true` for a class such as `requests.exceptions.ReadTimeout`.
+fn is_in_exception_module(path: &[u8]) -> bool {
+    let mut parts = path.rsplit(|b| *b == b'.');
+    parts.next().and_then(<[u8]>::first).is_some_and(u8::is_ascii_uppercase)
+        && parts.next().is_some_and(|module| matches!(module, b"exceptions" | b"errors" | b"errorfactory"))
+}
+
+/// Accepts ` - name - LEVEL - `, which follows the timestamp in Python's usual format. The logger's name may
+/// look like prose or like a level.
+fn level_after_logger(rest: &[u8]) -> Option<Level> {
+    let (logger, rest) = split_field(rest.strip_prefix(b" - ")?)?;
+    // In `INFO - ERROR - text`, the level comes first.
+    if logger.split(|b| !b.is_ascii_alphabetic()).any(|word| uppercase_level(word).is_some()) {
+        return None;
+    }
+    uppercase_level(split_field(rest)?.0.trim_ascii())
+}
+
+/// Splits `text` at the first ` - ` in its first line.
+fn split_field(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = text.windows(3).take_while(|window| window[0] != b'\n').position(|window| window == b" - ")?;
+    Some((&text[..end], &text[end + 3..]))
+}
+
+fn uppercase_level(word: &[u8]) -> Option<Level> {
+    let name = Name::parse(word).filter(|name| name.min_emphasis < Emphasis::Brackets)?;
+    word.iter().all(u8::is_ascii_uppercase).then_some(name.level)
 }
 
 fn is_problem(level: Level) -> bool {

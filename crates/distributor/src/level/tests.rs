@@ -97,7 +97,9 @@ fn detects_level_in_labels_and_metadata() {
     let detector = default_detector();
     let detect = |pairs: &[(&str, &str)]| metadata_level(&detector, pairs);
     assert_eq!(detect(&[("trace_id", "error")]), None);
-    assert_eq!(detect(&[("level", "Warning"), ("severity_number", "9")]), Some("warn"));
+    assert_eq!(detect(&[("level", "Warning"), ("severity_number", "9")]), Some("info"));
+    assert_eq!(detect(&[("level", "debug"), ("severity_text", "ERROR")]), Some("error"));
+    assert_eq!(detect(&[("level", "debug"), ("severity_number", "0")]), Some("debug"));
     assert_eq!(detect(&[("level", "debug"), ("log_level", "ERR")]), Some("debug"));
     assert_eq!(detect(&[("log_level", "ERR")]), Some("error"));
     assert_eq!(detect(&[("level", "30"), ("levelname", "WARNING")]), Some("warn"));
