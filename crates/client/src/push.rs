@@ -11,6 +11,7 @@ mod extent;
 mod input;
 mod limits;
 mod resume;
+mod signals;
 
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use delivery::{Delivery, DeliveryFlags, Summary};
 use entry::InputEntry;
 use extent::shell_quote;
 use input::{Input, InputFlags};
+use signals::{ReadMode, Signals};
 
 /// Arguments of `skald push`.
 #[derive(Clone, Debug, clap::Args)]
@@ -52,14 +54,22 @@ pub struct Args {
 /// Pushes all input and prints a summary.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     let Session { client, reporter, interrupt, .. } = &session;
+    let mode = if args.delivery.resume.is_some() { ReadMode::Files } else { args.input.read_mode() };
+    let signals = Signals::install(mode, &session)?;
     let mut input = match args.delivery.resume {
         Some(_) => None,
-        None => Some(Input::open(&args.input, client, reporter).await?),
+        None => Some(Input::open(&args.input, client, reporter, signals.input_ended.clone()).await?),
     };
     let client = args.input.push_client(client, reporter).await?;
     let is_pipe = input.as_ref().is_some_and(Input::is_pipe);
-    let delivery =
-        Delivery::start(&args.delivery, is_pipe, client.push_client(), reporter.clone(), interrupt.clone())?;
+    let delivery = Delivery::start(
+        &args.delivery,
+        is_pipe,
+        client.push_client(),
+        reporter.clone(),
+        interrupt.clone(),
+        signals.stop_reading.clone(),
+    )?;
     let rate_limiter = args.rate.map(RateLimiter::new);
     let mut pusher = Pusher { args, batch: Batch::default(), delivery, rate_limiter, reporter };
     let pushed = match &mut input {
@@ -117,7 +127,7 @@ struct Pusher<'a> {
 }
 
 impl Pusher<'_> {
-    /// Batches and sends input until EOF, or until shortly after a signal.
+    /// Batches and sends input until EOF, or until a signal stops the reading.
     async fn push_all(&mut self, input: &mut Input) -> Result<()> {
         let stop_reading = self.delivery.stop_reading.clone();
         let mut is_closed = false;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::connection::Connection;
 use crate::http::Client;
@@ -13,9 +12,6 @@ use crate::reporter::Reporter;
 
 /// How long a command may keep running after Ctrl-C before the process exits.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
-
-/// The same for `push`, which limits its own steps so that it has time to spool what it has read.
-const PUSH_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// The execution context of one command.
 pub struct Session {
@@ -40,19 +36,9 @@ impl Session {
         Self::with_handler(args, handle_interrupts)
     }
 
-    /// Like [`Session::new`], but also handles `SIGTERM`, and does not exit on a second signal.
+    /// Like [`Session::new`], but installs no handler, because `push` handles signals according to its input.
     pub(crate) fn for_push(args: &Connection) -> anyhow::Result<Self> {
-        let (mut terminate, mut ctrl_c) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        Self::with_handler(args, |interrupt| async move {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = ctrl_c.recv() => {}
-            }
-            interrupt.cancel();
-            tokio::time::sleep(PUSH_GRACE_PERIOD).await;
-            std::process::exit(i32::from(crate::EXIT_INTERRUPTED));
-        })
+        Self::with_handler(args, |_| std::future::ready(()))
     }
 
     fn with_handler<F>(

@@ -222,10 +222,14 @@ fn interrupted_push_sends_buffered_lines() {
     while client_stdout(&server, &["query", r#"{app="demo"} |= "x""#, "-o", "raw"], "").is_empty() {
         std::thread::yield_now();
     }
-    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    // The pipe stays open, so only a repeated Ctrl-C ends the push.
+    while child.try_wait().unwrap().is_none() {
+        assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130), "{output:?}");
-    assert!(stderr(&output).starts_with("pushed 4 entries"), "{output:?}");
+    assert!(stderr(&output).contains("\npushed 4 entries"), "{output:?}");
     drop(pipe);
 }
 

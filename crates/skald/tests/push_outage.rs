@@ -4,7 +4,7 @@
 
 mod support;
 
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
@@ -67,6 +67,28 @@ fn spools_pipe_after_termination() {
     let output = push.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130), "{output:?}");
     assert_eq!(resume(&output), ["step 1", "unfinished"]);
+}
+
+#[test]
+fn reads_pipe_to_its_end_despite_signals() {
+    let spool_dir = tempfile::tempdir().unwrap();
+    let mut push = start_push(UNREACHABLE, spool_dir.path(), &["--retry-timeout", "1h"]);
+    let (mut pipe, pid) = (push.stdin.take().unwrap(), push.id().to_string());
+    let mut diagnostics = BufReader::new(push.stderr.take().unwrap());
+    let kill = |signal: &str| assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+    writeln!(pipe, "step 1").unwrap();
+    wait_for_spool(spool_dir.path());
+    for signal in ["-HUP", "-USR1", "-USR2", "-QUIT", "-ALRM", "-XCPU", "-TERM"] {
+        kill(signal);
+    }
+    assert!(diagnostics.by_ref().lines().any(|line| line.unwrap().contains("until the pipe is closed")));
+    kill("-TERM");
+    writeln!(pipe, "checkpoint saved").unwrap();
+    drop(pipe);
+    let mut output = push.wait_with_output().unwrap();
+    diagnostics.read_to_end(&mut output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(130), "{output:?}");
+    assert_eq!(resume(&output), ["step 1", "checkpoint saved"]);
 }
 
 #[test]

@@ -19,10 +19,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::counts::PushCounts;
 use crate::reporter::Reporter;
 
-/// How long a pipe is still read after a signal. The signal usually reaches the writer too, whose last lines
-/// tell why and where it stopped.
-const READ_GRACE_PERIOD: Duration = Duration::from_secs(5);
-
 /// How long the last entries are sent after a signal.
 const SEND_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -63,7 +59,6 @@ pub(super) struct Delivery {
     pub(super) stop_reading: CancellationToken,
     stop_worker: CancellationToken,
     worker: JoinSet<std::io::Result<Unsent>>,
-    _signal_timer: JoinSet<()>,
 }
 
 /// The result of a [`Delivery`].
@@ -103,6 +98,7 @@ impl Delivery {
         client: PushClient,
         reporter: Reporter,
         interrupt: CancellationToken,
+        stop_reading: CancellationToken,
     ) -> Result<Self> {
         if let Some(dir) = &flags.resume {
             ensure!(Spool::exists(dir), "{} contains no spooled entries", dir.display());
@@ -130,8 +126,7 @@ impl Delivery {
         let (sender, worker) = Sender::open(vec![(server.clone(), settings)]);
         server.state().counts.record_submitted(sender.backlog_entries());
         let kind = if is_pipe { InputKind::Pipe } else { InputKind::Rereadable(Arc::default()) };
-        let (stop_reading, stop_worker) = (CancellationToken::new(), CancellationToken::new());
-        let read_grace_period = if is_pipe { READ_GRACE_PERIOD } else { Duration::ZERO };
+        let stop_worker = CancellationToken::new();
         Ok(Self {
             server,
             producer: sender.producer("", kind),
@@ -140,11 +135,6 @@ impl Delivery {
             retry_timeout: flags.retry_timeout,
             spool_dir,
             worker: JoinSet::from_iter([worker.run(stop_worker.clone())]),
-            _signal_timer: JoinSet::from_iter([forward_signal(
-                interrupt.clone(),
-                read_grace_period,
-                stop_reading.clone(),
-            )]),
             interrupt,
             stop_reading,
             stop_worker,
@@ -200,17 +190,6 @@ impl Delivery {
         state.counts.record_spooled(unsent.spooled);
         Ok(Summary { counts: std::mem::take(&mut state.counts), spool_dir, error: state.error.take() })
     }
-}
-
-/// Cancels `stop_reading` when `grace_period` has passed since the signal, or on another Ctrl-C.
-async fn forward_signal(
-    interrupt: CancellationToken,
-    grace_period: Duration,
-    stop_reading: CancellationToken,
-) {
-    interrupt.cancelled().await;
-    let _ = tokio::time::timeout(grace_period, tokio::signal::ctrl_c()).await;
-    stop_reading.cancel();
 }
 
 async fn delay_after(token: &CancellationToken, delay: Duration) {

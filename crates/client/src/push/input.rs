@@ -16,7 +16,10 @@ mod timestamps;
 mod walk;
 
 use std::fmt::Write as _;
+use std::fs::File;
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,11 +27,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use skald_model::{Labels, LabelsBuilder};
-use skald_runtime::{Clock as _, SystemClock};
+use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use tokio::sync::mpsc;
 
 use super::entry::{InputEntry, InputFormat};
 use super::limits::{ServerLimits, is_import_forbidden};
+use super::signals::ReadMode;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_count, format_quantity};
 use crate::time::InputZone;
@@ -76,6 +80,25 @@ fn parse_name_value(text: &str) -> Result<(String, String), String> {
 }
 
 impl InputFlags {
+    /// Returns the mode of the input that must be read longest after a signal.
+    pub(super) fn read_mode(&self) -> ReadMode {
+        let mode = |path: &Path| {
+            let is_stdin = path == Path::new(walk::STDIN);
+            let metadata = if is_stdin {
+                std::io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata())
+            } else {
+                path.metadata()
+            };
+            match metadata.map(|metadata| metadata.file_type()) {
+                Ok(kind) if kind.is_fifo() || kind.is_socket() => ReadMode::Pipe,
+                Ok(kind) if !is_stdin && (kind.is_file() || kind.is_dir()) => ReadMode::Files,
+                _ => ReadMode::Terminal,
+            }
+        };
+        let longest = self.paths.iter().map(|path| mode(path.as_path())).max();
+        longest.unwrap_or_else(|| mode(Path::new(walk::STDIN)))
+    }
+
     /// Returns the client to push with, which sends imports if `--timestamps line` needs them and the server
     /// permits them.
     pub(super) async fn push_client(&self, client: &Client, reporter: &Reporter) -> Result<Client> {
@@ -130,11 +153,17 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Lists the files, starts to read them, and requests the tenant's limits from the server.
+    /// Lists the files, starts to read them, and requests the tenant's limits from the server. Cancels
+    /// `ended` when everything was read, which may be long before [`Input::next`] has returned it.
     ///
     /// # Errors
     /// Fails if a path on the command line does not exist.
-    pub(super) async fn open(flags: &InputFlags, client: &Client, reporter: &Reporter) -> Result<Self> {
+    pub(super) async fn open(
+        flags: &InputFlags,
+        client: &Client,
+        reporter: &Reporter,
+        ended: CancellationToken,
+    ) -> Result<Self> {
         for path in flags.paths.iter().filter(|path| *path != Path::new(walk::STDIN)) {
             path.metadata().with_context(|| format!("failed to open {}", path.display()))?;
         }
@@ -143,12 +172,16 @@ impl Input {
         let (sender, events) = mpsc::channel(CHANNEL_CAPACITY);
         let bytes_read = Arc::new(AtomicU64::new(0));
         let reader = Reader { events: sender, bytes_read: bytes_read.clone(), tee: flags.tee };
+        let read = move || {
+            reader.run(&listing.files);
+            ended.cancel();
+        };
         let thread = std::thread::Builder::new().name("input".into());
         #[expect(
             clippy::disallowed_methods,
             reason = "a read from stdin cannot be cancelled and must not block process exit"
         )]
-        thread.spawn(move || reader.run(&listing.files)).context("failed to spawn reader thread")?;
+        thread.spawn(read).context("failed to spawn reader thread")?;
         let mut parser = Parser::new(flags.clone(), ServerLimits::fetch(client).await, reporter.clone());
         listing.skipped.iter().for_each(|problem| parser.report(problem));
         Ok(Self { events, bytes_read, total_bytes: listing.total_bytes, parser })
