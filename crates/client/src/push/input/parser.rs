@@ -5,7 +5,7 @@ use skald_model::{Labels, Timestamp};
 use super::InputFlags;
 use super::lines::{Line, LineAssembler};
 use super::reader::{Event, Source};
-use super::timestamps::{Settings, Stamper, TimestampMode};
+use super::timestamps::{MAX_LIVE_OFFSET, Settings, Stamper, TimestampMode};
 use super::walk::Problem;
 use crate::push::entry::{self, InputEntry, InputFormat};
 use crate::push::extent::Extent;
@@ -40,6 +40,7 @@ pub(super) struct Parser {
 impl Parser {
     pub(super) fn new(flags: InputFlags, limits: ServerLimits, reporter: Reporter) -> Self {
         let is_json = flags.format == InputFormat::Jsonl;
+        let live_offset = (skald_runtime::random() % MAX_LIVE_OFFSET) as i64;
         Self {
             max_line_bytes: limits.max_line_bytes,
             reporter,
@@ -47,7 +48,12 @@ impl Parser {
             labels: Labels::empty(),
             line_number: 0,
             assembler: LineAssembler::new(if is_json { MAX_RECORD_BYTES } else { limits.max_line_bytes }),
-            stamper: Stamper::new(Settings { mode: flags.timestamps, zone: flags.timezone, limits }),
+            stamper: Stamper::new(Settings {
+                mode: flags.timestamps,
+                zone: flags.timezone,
+                limits,
+                live_offset,
+            }),
             entries: Vec::new(),
             extent: Extent::default(),
             incomplete_inputs: 0,

@@ -21,6 +21,9 @@ const MAX_SAMPLE_BYTES: usize = 8 << 20;
 const SAMPLE_WAIT: i64 = SECOND / 2;
 /// In a live pipe, a line follows the previous timestamp only if it arrives this soon after it.
 const MAX_FOLLOW_DELAY: i64 = 2 * SECOND;
+const MILLISECOND: i64 = SECOND / 1000;
+/// The bound of [`Settings::live_offset`]. The rest of the millisecond is left for ties.
+pub(super) const MAX_LIVE_OFFSET: u64 = 900_000;
 
 /// The value of `--timestamps`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -40,6 +43,9 @@ pub(super) struct Settings {
     /// The value of `--timezone`.
     pub(super) zone: Option<InputZone>,
     pub(super) limits: ServerLimits,
+    /// Nanoseconds added to the coarse timestamps of a live pipe. It differs between processes, so that the
+    /// server does not deduplicate their equal lines.
+    pub(super) live_offset: i64,
 }
 
 /// Generates strictly increasing timestamps, which preserve order and prevent deduplication.
@@ -61,6 +67,8 @@ pub(super) struct Stamper {
     modified_at: Option<Timestamp>,
     state: State,
     ties: TieBreaker,
+    /// Whether a line had a timestamp with more than millisecond precision.
+    has_fine_timestamps: bool,
     pub(super) clock: ArrivalClock,
     /// The number of lines whose own timestamp the server would not accept.
     pub(super) out_of_range: u64,
@@ -97,7 +105,15 @@ struct OwnTime {
 impl Stamper {
     pub(super) fn new(settings: Settings) -> Self {
         let (ties, clock) = Default::default();
-        Self { settings, modified_at: None, state: State::Arrival, ties, clock, out_of_range: 0 }
+        Self {
+            settings,
+            modified_at: None,
+            state: State::Arrival,
+            ties,
+            has_fine_timestamps: false,
+            clock,
+            out_of_range: 0,
+        }
     }
 
     /// Starts the next source. Ties are broken across sources only if they share a stream.
@@ -116,6 +132,7 @@ impl Stamper {
         let is_searched = !line.is_continuation && !matches!(self.state, State::Arrival);
         let own = is_searched.then(|| line_time::find(line.text.as_bytes())).flatten();
         let own = own.and_then(|time| self.resolve(time, now));
+        self.has_fine_timestamps |= own.is_some_and(|own| own.timestamp % MILLISECOND != 0);
         let State::Sampling(sample) = &mut self.state else {
             return out.push((self.assign(own, now), line.text));
         };
@@ -153,7 +170,7 @@ impl Stamper {
     }
 
     fn resolve(&self, time: LineTime, now: Timestamp) -> Option<OwnTime> {
-        let Settings { mode, zone, limits } = self.settings;
+        let Settings { mode, zone, limits, .. } = self.settings;
         let timestamp = zone.unwrap_or(InputZone::Local).resolve(time, self.modified_at.unwrap_or(now))?;
         Some(OwnTime {
             timestamp,
@@ -171,8 +188,12 @@ impl Stamper {
             // Rounded down, so that the next line sorts after this one even if its timestamp has no fraction.
             *previous = now - now.rem_euclid(SECOND);
         }
+        // A fine timestamp can be a whole millisecond by chance. The offset would move it past the next lines.
+        let unit = if self.has_fine_timestamps { SECOND } else { MILLISECOND };
+        let offset =
+            if arrived_at.is_some() && *previous % unit == 0 { self.settings.live_offset } else { 0 };
         // Every line counts as a repetition, because concurrent requests could reorder equal timestamps.
-        self.ties.assign(*previous, b"")
+        self.ties.assign(*previous, b"").saturating_add(offset)
     }
 }
 
@@ -189,7 +210,8 @@ mod tests {
     const OLD: Timestamp = NOW - 30 * DAY;
 
     fn stamper(mode: TimestampMode) -> Stamper {
-        let mut stamper = Stamper::new(Settings { mode, zone: None, limits: ServerLimits::default() });
+        let mut stamper =
+            Stamper::new(Settings { mode, zone: None, limits: ServerLimits::default(), live_offset: 0 });
         stamper.start(None, true);
         stamper
     }
@@ -250,6 +272,16 @@ mod tests {
         let arrivals = [(NOW, NOW), (0, NOW + SECOND), (0, later + 500), (later, later + 600)];
         let times = arrivals.map(|(time, now)| stamp_live(&mut stamper, line(time), now));
         assert_eq!(times, [NOW, NOW + 1, later, later + 1]);
+    }
+
+    #[test]
+    fn offsets_only_coarse_timestamps_of_live_pipe() {
+        let (mut live, mut file) = (stamper(TimestampMode::Auto), stamper(TimestampMode::Auto));
+        (live.settings.live_offset, file.settings.live_offset) = (70, 70);
+        assert_eq!(stamp_file(&mut file, &[RECENT, RECENT], NOW), [RECENT, RECENT + 1]);
+        let own = [0, 0, MILLISECOND, MILLISECOND + 1000, 2 * MILLISECOND, SECOND];
+        let offsets = own.map(|time| stamp_live(&mut live, line(RECENT + time), NOW) - RECENT - time);
+        assert_eq!(offsets, [70, 71, 70, 0, 0, 70]);
     }
 
     #[test]
