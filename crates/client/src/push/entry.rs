@@ -1,5 +1,7 @@
 //! The entries to push, and their JSON form.
 
+use std::collections::BTreeMap;
+
 use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::Value;
@@ -8,7 +10,6 @@ use skald_model::lines;
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_push::Entry;
 
-use crate::response::LabelMap;
 use crate::time;
 
 /// The value of `--format`.
@@ -56,12 +57,12 @@ struct JsonLine {
     timestamp: Option<Value>,
     line: String,
     #[serde(default)]
-    labels: LabelMap,
+    labels: BTreeMap<String, Value>,
     #[serde(default)]
-    metadata: LabelMap,
+    metadata: BTreeMap<String, Value>,
     /// Accepted so that query output can be pushed again, but ignored.
     #[serde(default, rename = "parsed")]
-    _parsed: LabelMap,
+    _parsed: BTreeMap<String, Value>,
 }
 
 /// Parses one JSON record, adding `labels` and `metadata`. Its timestamp defaults to `now`.
@@ -71,7 +72,9 @@ pub(super) fn parse_json(
     labels: &Labels,
     metadata: &[(String, String)],
 ) -> Result<InputEntry, String> {
-    let json: JsonLine = serde_json::from_str(text).map_err(|error| {
+    let parsed = serde_json::from_str::<JsonLine>(text)
+        .or_else(|_| serde_json::from_str::<JsonLine>(&replace_lone_surrogates(text)));
+    let json = parsed.map_err(|error| {
         format!("invalid JSON entry: expected an object with timestamp, line, labels and metadata: {error}")
     })?;
     let timestamp = match &json.timestamp {
@@ -80,7 +83,7 @@ pub(super) fn parse_json(
         Some(other) => time::parse(&other.to_string(), now)?,
     };
     let mut builder = LabelsBuilder::from_labels(labels);
-    for (name, value) in &json.labels {
+    for (name, value) in &text_pairs(json.labels)? {
         if !is_label_name(name) {
             return Err(format!("invalid label name {name:?}"));
         }
@@ -90,8 +93,37 @@ pub(super) fn parse_json(
     if labels.is_empty() {
         return Err("entry has no labels; add a \"labels\" object or pass --label".into());
     }
-    let metadata = metadata.iter().cloned().chain(json.metadata).collect();
+    let metadata = metadata.iter().cloned().chain(text_pairs(json.metadata)?).collect();
     Ok(InputEntry { timestamp, line: json.line, labels, metadata })
+}
+
+/// Converts numbers and booleans to text.
+fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>, String> {
+    let pairs = object.into_iter().map(|(name, value)| match value {
+        Value::String(text) => Ok((name, text)),
+        Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string())),
+        _ => Err(format!("invalid value of {name:?}: expected a string, number or boolean")),
+    });
+    pairs.collect()
+}
+
+/// Replaces the escapes of unpaired UTF-16 surrogates in JSON, which Python writes for undecodable bytes.
+fn replace_lone_surrogates(mut json: &str) -> String {
+    let code_unit = |text: &str| u16::from_str_radix(text.strip_prefix(r"\u")?.get(..4)?, 16).ok();
+    let mut out = String::with_capacity(json.len());
+    while let Some(index) = json.find('\\') {
+        out.push_str(&json[..index]);
+        json = &json[index..];
+        let (replacement, length) = match (code_unit(json), json.get(6..).and_then(code_unit)) {
+            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => (&json[..12], 12),
+            (Some(0xd800..=0xdfff), _) => (r"\ufffd", 6),
+            _ if json.starts_with(r"\\") => (r"\\", 2),
+            _ => (r"\", 1),
+        };
+        out.push_str(replacement);
+        json = &json[length..];
+    }
+    out + json
 }
 
 #[cfg(test)]
@@ -117,6 +149,18 @@ mod tests {
         assert_eq!(time(r#"{"line":"l","timestamp":1700000000123456789}"#), 1_700_000_000_123_456_789);
         assert_eq!(time(r#"{"line":"l","timestamp":"1700000000123456789"}"#), 1_700_000_000_123_456_789);
         assert_eq!(time(r#"{"line":"l","timestamp":1.5}"#), 1_500_000_000);
+    }
+
+    #[test]
+    fn accepts_lone_surrogates_and_scalar_values() {
+        let entry = parse_jsonl(
+            r#"{"line":"\ud83d \ud83d\ude00 \\ud83d\n\udcff","labels":{"rank":0},"metadata":{"ok":true}}"#,
+        )
+        .unwrap();
+        assert_eq!(entry.line, "\u{fffd} \u{1f600} \\ud83d\n\u{fffd}");
+        assert_eq!(entry.labels.to_string(), r#"{job="x", rank="0"}"#);
+        assert_eq!(entry.metadata, [("ok".to_owned(), "true".to_owned())]);
+        assert!(parse_jsonl(r#"{"line":"x","labels":{"a":[]}}"#).unwrap_err().contains("invalid value"));
     }
 
     #[test]
