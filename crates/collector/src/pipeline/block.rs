@@ -18,8 +18,8 @@ const DEFAULT_MAX_WAIT: i64 = 3 * SECOND;
 pub(super) struct Block<S> {
     /// Has the labels, timestamp and structured metadata of the first line.
     entry: BufferedEntry,
-    /// A blank line that becomes part of the block if another line is appended, and an entry otherwise.
-    blank: Option<BufferedEntry>,
+    /// Blank lines that become part of the block if another line is appended, and entries otherwise.
+    blanks: Vec<BufferedEntry>,
     last_time: EntryTime,
     max_wait: i64,
     deadline: i64,
@@ -36,7 +36,7 @@ impl<S> Block<S> {
     /// Starts a block that expires `max_wait` nanoseconds after its last line.
     pub(super) fn new(entry: BufferedEntry, state: S, max_wait: i64, clock: i64) -> Box<Self> {
         let deadline = clock.saturating_add(max_wait);
-        Box::new(Self { last_time: entry.time, entry, blank: None, max_wait, deadline, state })
+        Box::new(Self { last_time: entry.time, entry, blanks: vec![], max_wait, deadline, state })
     }
 
     /// Returns `true` if `next` was written after the block would have expired.
@@ -49,11 +49,15 @@ impl<S> Block<S> {
     }
 
     pub(super) fn has_blank(&self) -> bool {
-        self.blank.is_some()
+        !self.blanks.is_empty()
+    }
+
+    pub(super) fn blank_count(&self) -> usize {
+        self.blanks.len()
     }
 
     pub(super) fn append(&mut self, next: &Entry<'_>, clock: i64) {
-        if let Some(blank) = self.blank.take() {
+        for blank in self.blanks.drain(..) {
             self.entry.line.push(b'\n');
             self.entry.line.extend_from_slice(&blank.line);
             self.entry.extent.append(&blank.extent);
@@ -66,12 +70,11 @@ impl<S> Block<S> {
 
     /// Holds back a blank line until the next line shows whether the block continues.
     pub(super) fn hold_blank(&mut self, blank: &Entry<'_>) {
-        debug_assert!(self.blank.is_none());
-        self.blank = Some(blank.to_buffered());
+        self.blanks.push(blank.to_buffered());
     }
 
     pub(super) fn into_entries(self) -> impl Iterator<Item = BufferedEntry> {
-        std::iter::once(self.entry).chain(self.blank)
+        std::iter::once(self.entry).chain(self.blanks)
     }
 }
 
@@ -82,7 +85,7 @@ impl<S> Pending for Block<S> {
 
     fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
         visit(&self.entry);
-        self.blank.iter().for_each(visit);
+        self.blanks.iter().for_each(visit);
     }
 }
 

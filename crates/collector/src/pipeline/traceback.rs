@@ -4,6 +4,9 @@
 //! Other lines are neither merged nor delayed. Nothing marks the end of an exception's message, so a line
 //! continues the message only if it is indented or is one that PyTorch is known to write.
 
+use std::borrow::Cow;
+
+use memchr::{memchr, memmem};
 use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
 
@@ -59,7 +62,7 @@ struct TracebackConfig {
 pub(super) struct TracebackStage {
     max_wait: i64,
     rank: NameId,
-    /// By label key and rank.
+    /// By label key, rank and [process tag](process_tag_len).
     blocks: Buffer<Block<Traceback>>,
     key: Vec<u8>,
     /// Counts the lines that were added to blocks.
@@ -78,6 +81,8 @@ struct Traceback {
     outer_prefix: Box<[u8]>,
     /// The value of `line_count` at the last line.
     last_line: u64,
+    /// The number of consecutive blank lines that the traceback may contain.
+    max_blanks: usize,
 }
 
 /// The part of a traceback that its last line belongs to.
@@ -145,6 +150,7 @@ impl TracebackStage {
             label_key_len,
             outer_prefix: outer.map_or(&[][..], |outer| &line[..outer.len]).into(),
             last_line: self.line_count,
+            max_blanks: 1,
         };
         let block = Block::new(entry.to_buffered(), state, self.max_wait, clock);
         self.blocks.put(self.key.as_slice().into(), block);
@@ -159,12 +165,16 @@ impl Stage for TracebackStage {
         }
         let prefix = Prefix::parse(line);
         let (prefix_text, text) = line.split_at(prefix.as_ref().map_or(0, |prefix| prefix.len));
+        let plain = strip_colors(text);
+        let (tag, text) = plain.split_at(process_tag_len(&plain));
         entry.write_label_key(&mut self.key);
         let label_key_len = self.key.len();
         let rank = entry.metadata_value(self.rank).or_else(|| prefix.map(|prefix| &line[prefix.rank]));
         self.key.extend_from_slice(rank.unwrap_or_default());
+        self.key.extend_from_slice(tag);
         self.line_count += 1;
         let for_blank = !entry.is_overwritten
+            && tag.is_empty()
             && text.trim_ascii().is_empty()
             && self.key.len() - label_key_len <= prefix_text.len();
         let open = for_blank.then(|| self.take_block_for_blank(entry, label_key_len, prefix_text)).flatten();
@@ -176,14 +186,20 @@ impl Stage for TracebackStage {
                 // Python ends each line of a traceback with a line feed.
                 Step::Unrelated
             } else {
-                block.state.step(text, block.has_blank())
+                block.state.step(text, block.blank_count())
             };
             match step {
                 Step::Append(section) => {
                     block.append(entry, ctx.clock);
                     (block.state.section, block.state.last_line) = (section, self.line_count);
                 }
-                Step::Blank => block.hold_blank(entry),
+                Step::Blank => {
+                    // loguru writes a blank line after the header, and two around each of `CHAIN_LINES`.
+                    if block.state.section == Section::Header {
+                        block.state.max_blanks = 2;
+                    }
+                    block.hold_blank(entry);
+                }
                 Step::Unrelated | Step::End => {}
             }
             if step == Step::End {
@@ -208,13 +224,14 @@ impl Stage for TracebackStage {
 }
 
 impl Traceback {
-    /// Classifies a line, given without its rank prefix. `after_blank` tells if a blank line precedes it.
-    fn step(&self, line: &[u8], after_blank: bool) -> Step {
+    /// Classifies a line, given without its prefixes and colors. `blanks` blank lines precede it.
+    fn step(&self, line: &[u8], blanks: usize) -> Step {
+        let after_blank = blanks > 0;
         let space = || line.strip_prefix(b" ").filter(|_| self.lead.starts_with(b" "));
         let line = line.strip_prefix(&*self.lead).or_else(space).unwrap_or(line);
         let text = line.trim_ascii();
         if text.is_empty() {
-            return if after_blank { Step::End } else { Step::Blank };
+            return if blanks < self.max_blanks { Step::Blank } else { Step::End };
         }
         let is_indented = (line.starts_with(b" ") || line.starts_with(b"\t")) && !is_percentage(text);
         let header = strip_header(line);
@@ -234,6 +251,10 @@ impl Traceback {
             (Section::Report, _) => Step::Append(Section::Report),
             (_, Some(_)) => Step::End,
             (Section::Header | Section::Frames, None) if is_indented => Step::Append(Section::Frames),
+            // loguru marks the frame that caught the exception.
+            (Section::Header | Section::Frames, None) if text.starts_with(b"> File \"") => {
+                Step::Append(Section::Frames)
+            }
             (Section::Frames, None) if is_exception(text) => {
                 // A message that starts with a line feed leaves nothing after the colon.
                 let is_open = text.iter().position(|byte| *byte == b':') == Some(text.len() - 1);
@@ -252,14 +273,50 @@ impl Traceback {
 
 /// Returns the text before the header if the line ends with it.
 pub(super) fn strip_header(line: &[u8]) -> Option<&[u8]> {
-    line.trim_ascii_end().strip_suffix(HEADER)
+    let line = line.trim_ascii_end();
+    // loguru colors the header.
+    line.strip_suffix(b"\x1b[0m").unwrap_or(line).strip_suffix(HEADER)
+}
+
+/// Removes the ANSI color sequences that loguru, Ray and Python 3.13 write.
+fn strip_colors(line: &[u8]) -> Cow<'_, [u8]> {
+    if memchr(0x1b, line).is_none() {
+        return Cow::Borrowed(line);
+    }
+    let mut plain = Vec::with_capacity(line.len());
+    let mut rest = line;
+    while let Some((first, tail)) = rest.split_first() {
+        let after_color = rest.strip_prefix(b"\x1b[").and_then(|codes| {
+            let len = codes.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b';').count();
+            codes[len..].strip_prefix(b"m")
+        });
+        if after_color.is_none() {
+            plain.push(*first);
+        }
+        rest = after_color.unwrap_or(tail);
+    }
+    Cow::Owned(plain)
+}
+
+/// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and vLLM's
+/// `(Worker pid=1)`, or pdsh's `node0:`. A host name must end with a digit, to tell it from an exception's name.
+fn process_tag_len(text: &[u8]) -> usize {
+    let head = &text[..text.len().min(MAX_LEAD_BYTES)];
+    let end = if head.starts_with(b"(") {
+        memchr(b')', head).filter(|end| memmem::find(&head[..*end], b"pid=").is_some())
+    } else {
+        memchr(b':', head).filter(|end| {
+            let host = &head[..*end];
+            host.last().is_some_and(u8::is_ascii_digit)
+                && host.iter().all(|byte| matches!(*byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_'))
+                && text.get(*end + 1).is_none_or(|byte| *byte == b' ')
+        })
+    };
+    end.map_or(0, |end| end + 1)
 }
 
 /// Returns `true` if `text` starts with the name of an exception class, as opposed to a word or a log level.
 fn is_exception(text: &[u8]) -> bool {
-    // Python 3.13 colors the name on a terminal.
-    let color = text.strip_prefix(b"\x1b[").and_then(|rest| rest.iter().position(|byte| *byte == b'm'));
-    let text = &text[color.map_or(0, |len| len + 3)..];
     let name = &text[..text.iter().position(|byte| b":\x1b".contains(byte)).unwrap_or(text.len())];
     name.first().is_some_and(|byte| byte.is_ascii_alphabetic() || *byte == b'_')
         && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.<>".contains(byte))

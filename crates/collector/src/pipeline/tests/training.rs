@@ -174,6 +174,38 @@ fn traceback_passes_interleaved_line_on() {
     );
 }
 
+#[test]
+fn traceback_merges_loguru_output() {
+    let plain = format!(
+        "{HEADER}\n\n  File \"t.py\", line 5, in g\n    a/0\n    └ 1\n\nZeroDivisionError: division by zero\n\n\n\
+         During handling of the above exception, another exception occurred:\n\n\n\
+         {HEADER}\n\n> File \"t.py\", line 8, in f\n    g(a)\n      └ 1\n\nKeyError: 1"
+    );
+    let colored = plain
+        .replace(HEADER, &format!("\x1b[33m\x1b[1m{HEADER}\x1b[0m"))
+        .replace("During", "\x1b[1mDuring")
+        .replace("occurred:", "occurred:\x1b[0m")
+        .replace("KeyError", "\x1b[31m\x1b[1mKeyError\x1b[0m");
+    for traceback in [plain, colored] {
+        let entries = [traceback.as_str(), "", "", "", "Done"];
+        let lines: Vec<&str> = entries.iter().flat_map(|entry| entry.split('\n')).collect();
+        assert_eq!(run("[traceback: ]", &lines), entries);
+    }
+}
+
+#[test]
+fn traceback_separates_tagged_processes() {
+    for tag in ["(Worker pid=1#) ", "\x1b[36m(RayTrainWorker pid=1, ip=10.0.0.#)\x1b[0m ", "node#: "] {
+        let tags = ["0", "1"].map(|id| tag.replace('#', id));
+        let texts = [HEADER, "  File a", "    f()", "RuntimeError: boom", "Done"];
+        let [first, second] = tags.map(|tag| texts.map(|text| format!("{tag}{text}")));
+        let lines: Vec<&str> =
+            first.iter().zip(&second).flat_map(|(a, b)| [a.as_str(), b.as_str()]).collect();
+        let expected = [first[..4].join("\n"), first[4].clone(), second[..4].join("\n"), second[4].clone()];
+        assert_eq!(run("[traceback: ]", &lines), expected);
+    }
+}
+
 /// Returns the stages of the first job of a configuration in `deploy`.
 fn shipped_stages(config: &str) -> String {
     let config: Yaml = serde_yaml_ng::from_str(config).unwrap();
