@@ -163,7 +163,7 @@ impl Site {
         let batch_config =
             BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1000, ..BatchConfig::default() };
         let names = NameInterner::default();
-        let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
+        let pipeline = Pipeline::compile(&self.scrape.pipeline_stages, &names, &metrics, false).unwrap();
         self.collector = Some((source, Feed::new(pipeline, names, Arc::new(batch_config), None, metrics)));
         self.sync_targets();
     }

@@ -297,7 +297,7 @@ impl TrackedFile {
         // A file whose directory was renamed is probably still being written.
         let has_same_name = self.location.file_name() == Path::new(&*self.path).file_name();
         let is_in_place = is_present && has_same_name && self.record.get().is_selected;
-        let feed_id = self.key as u32;
+        let feed_id = self.feed_id();
         if !std::mem::replace(&mut self.is_registered, true) {
             ctx.feed.register_file(feed_id, self.record.checkpoint.clone());
         }
@@ -309,8 +309,13 @@ impl TrackedFile {
     /// Makes the feed forget the file until its next read. All lines must have been acknowledged.
     pub(super) fn unregister(&mut self, feed: &mut Feed) {
         if std::mem::take(&mut self.is_registered) {
-            feed.unregister_file(self.key as u32);
+            feed.unregister_file(self.feed_id());
         }
+    }
+
+    /// Returns the file's ID in the feed, which reserves 0 for sources that cannot be read again.
+    fn feed_id(&self) -> u32 {
+        (self.key % u64::from(u32::MAX)) as u32 + 1
     }
 
     fn open(&mut self) -> io::Result<&mut Content> {
