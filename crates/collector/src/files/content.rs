@@ -9,7 +9,7 @@ use std::sync::Arc;
 use memchr::memchr_iter;
 use rustix::fs::OFlags;
 
-use super::identity::{Comparison, FileId, Fingerprint, WINDOW_BYTES};
+use super::identity::{Comparison, FileId, Fingerprint, Prefix, WINDOW_BYTES};
 
 /// Size of the blocks in which content is skipped.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -180,6 +180,31 @@ impl Content {
         let comparison = fingerprint.compare(&head, |offset| self.read_before(offset));
         self.head = head;
         comparison
+    }
+
+    /// Like [`Content::compare`], but also reads and compares the fingerprint's prefix.
+    pub(super) fn compare_fully(&mut self, fingerprint: &Fingerprint) -> io::Result<Comparison> {
+        // The prefix comes before the tail, because a decoder only moves forward.
+        let expected = fingerprint.prefix;
+        if fingerprint.compare_head(&self.head) == Comparison::Same
+            && self.read_prefix(expected.len)?.is_some_and(|prefix| prefix != expected)
+        {
+            return Ok(Comparison::Different);
+        }
+        self.compare(fingerprint)
+    }
+
+    /// Hashes the first `len` bytes. Returns `None` if the content ends earlier.
+    fn read_prefix(&mut self, len: u64) -> io::Result<Option<Prefix>> {
+        let (mut prefix, mut buffer) = (Prefix::default(), vec![0; len.min(BLOCK_BYTES as u64) as usize]);
+        for offset in (0..len).step_by(BLOCK_BYTES) {
+            let block = &mut buffer[..(len - offset).min(BLOCK_BYTES as u64) as usize];
+            if self.read(offset, block)? < block.len() {
+                return Ok(None);
+            }
+            prefix.extend(offset, block);
+        }
+        Ok(Some(prefix))
     }
 
     /// Returns the fingerprint with its tail at `offset`, or `None` if the content ends earlier.

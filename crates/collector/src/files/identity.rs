@@ -14,12 +14,15 @@ use memchr::{memchr, memmem};
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 use skald_model::time::{MINUTE, SECOND};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::rotation::{RotatedName, uncompressed_path};
 
 /// Number of bytes that each end of a [`Fingerprint`] covers.
 pub(super) const WINDOW_BYTES: usize = 1024;
+
+/// Number of bytes that a [`Prefix`] covers at most, which bounds the cost of verifying it.
+const MAX_PREFIX_BYTES: u64 = 1 << 20;
 
 /// A copy's mtime may precede the last write to its original by this much, because the original may be
 /// written between the copy and the truncation.
@@ -79,6 +82,33 @@ impl Checksum {
     }
 }
 
+/// A chained hash of the first blocks that were read. A block has [`WINDOW_BYTES`], so that the tail of a
+/// [`Fingerprint`] covers an incomplete last one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Prefix {
+    pub(super) len: u64,
+    hash: u64,
+}
+
+impl Prefix {
+    /// Adds the blocks that directly follow the prefix in `bytes`, the content at `offset`. Stops at a NUL
+    /// byte, which may belong to a hole.
+    pub(super) fn extend(&mut self, offset: u64, bytes: &[u8]) {
+        let Some(mut rest) = self.len.checked_sub(offset).and_then(|known| bytes.get(known as usize..))
+        else {
+            return;
+        };
+        while let Some((block, after)) = rest.split_at_checked(WINDOW_BYTES) {
+            if self.len >= MAX_PREFIX_BYTES || memchr(0, block).is_some() {
+                break;
+            }
+            self.hash = xxh3_64_with_seed(block, self.hash);
+            self.len += WINDOW_BYTES as u64;
+            rest = after;
+        }
+    }
+}
+
 /// Checksums of a file's first bytes (the *head*) and of the bytes before an offset (the *tail*).
 ///
 /// Neither covers a NUL hole, which a network file system may fill in later.
@@ -89,6 +119,9 @@ pub(super) struct Fingerprint {
     head: Checksum,
     pub(super) offset: u64,
     tail: Checksum,
+    /// Exposes a difference between head and tail. It is compared only in case of doubt.
+    #[serde(default)]
+    pub(super) prefix: Prefix,
 }
 
 /// How content compares with a [`Fingerprint`].
@@ -184,6 +217,8 @@ pub(super) struct Original<'a> {
     pub(super) written_at: Timestamp,
     /// Whether the fingerprint is empty.
     pub(super) is_empty: bool,
+    /// Whether this process has seen the file, which thus did not leave during a downtime.
+    pub(super) was_seen: bool,
 }
 
 /// How a target's patterns treat a path.
@@ -240,7 +275,11 @@ impl Original<'_> {
         let is_preserved = has_same_name && stat.modified == self.stat.modified && !is_truncated;
         if path == self.location {
             // If the path was vacant in between, a program has probably run again with the same output.
-            return (self.presence == Presence::Present || is_preserved).then_some(Evidence::Replaced);
+            // The same holds if the file was written anew without growing. Only a restored volume, which
+            // takes a downtime, does that for another reason.
+            let is_rerun = self.was_seen && stat.size == self.stat.size && stat.modified > self.stat.modified;
+            let is_replaced = self.presence == Presence::Present && !is_rerun;
+            return (is_replaced || is_preserved).then_some(Evidence::Replaced);
         }
         if stat.modified < self.written_at.saturating_sub(MAX_COPY_AGE) {
             return None;
@@ -297,7 +336,15 @@ mod tests {
 
     fn original(presence: Presence) -> Original<'static> {
         let (location, stat) = (Path::new("/run/log.txt"), stat(1, 100));
-        Original { location, origin: location, presence, stat, written_at: stat.modified, is_empty: false }
+        Original {
+            location,
+            origin: location,
+            presence,
+            stat,
+            written_at: stat.modified,
+            is_empty: false,
+            was_seen: false,
+        }
     }
 
     #[test]

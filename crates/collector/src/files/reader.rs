@@ -331,6 +331,7 @@ impl Reader {
         *ctx.next_timestamp = time + from as i64;
         input.record.update(|record| {
             record.fingerprint.set_tail(end, &ctx.buffer[..window + from]);
+            record.fingerprint.prefix.extend(first - window as u64, &ctx.buffer[..window + from]);
             record.chunks.push(Chunk { start: first, end, time, lines, labels: None });
         });
         lines

@@ -131,9 +131,11 @@ impl Site {
         self.remove(name);
     }
 
-    /// Gives a file another inode.
+    /// Gives a file another inode and keeps its mtime, as `rsync -a` does.
     fn replace(&self, name: &str) {
         self.copy(name, "../replacement");
+        let modified = fs::metadata(self.path(name)).unwrap().modified().unwrap();
+        File::open(self.path("../replacement")).unwrap().set_modified(modified).unwrap();
         self.rename("../replacement", name);
     }
 

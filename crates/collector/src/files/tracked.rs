@@ -24,6 +24,12 @@ use crate::targets::FileTarget;
 /// lookup dominates their cost. A file event usually reports a rename sooner.
 const PATH_CHECK_INTERVAL: i64 = SECOND;
 
+/// A prefix up to this size is compared at every change.
+const SMALL_PREFIX_BYTES: u64 = 64 << 10;
+
+/// Growth after a pause of this length may be the output of another run.
+const RERUN_PAUSE: i64 = 10 * SECOND;
+
 /// The content of a file, which one target reads once, wherever it moves. Times refer to the job's uptime.
 pub(super) struct TrackedFile {
     pub(super) key: Key,
@@ -57,6 +63,8 @@ pub(super) struct TrackedFile {
     next_path_check: i64,
     /// Whether the next check compares the content even if size and mtime are unchanged.
     must_verify: bool,
+    /// Whether a check by this process has found the file.
+    was_seen: bool,
     /// The last error, which is not logged again.
     error: Option<ErrorKind>,
 }
@@ -135,6 +143,7 @@ impl TrackedFile {
             is_registered: false,
             next_path_check: 0,
             must_verify: true,
+            was_seen: false,
             error: None,
         }
     }
@@ -210,6 +219,7 @@ impl TrackedFile {
         let is_decoding = self.content.as_ref().is_some_and(Content::has_decoder);
         let is_stale = stat != known || (self.must_verify && !self.record.get().is_complete);
         let change = if is_stale && !is_decoding { self.verify(stat, uptime)? } else { Change::None };
+        self.was_seen = true;
         let is_path_check_due = metadata.nlink() == 0 || uptime >= self.next_path_check;
         if is_open && is_present && is_path_check_due && change != Change::Truncated {
             self.next_path_check = uptime + PATH_CHECK_INTERVAL;
@@ -233,8 +243,12 @@ impl TrackedFile {
         let is_cut =
             has_shrunk && fingerprint.offset <= WINDOW_BYTES as u64 && self.reader.retry_at.is_none();
         let is_behind = stat.size > fingerprint.offset && (self.reader.has_more || fingerprint.offset == 0);
+        let is_growing = self.was_seen && stat.size > known.size && uptime - self.changed_at < RERUN_PAUSE;
+        let is_in_doubt = stat != known && (!is_growing || fingerprint.prefix.len <= SMALL_PREFIX_BYTES);
         let content = self.open()?;
-        let is_same = content.compare(&fingerprint)? == Comparison::Same;
+        let comparison =
+            if is_in_doubt { content.compare_fully(&fingerprint)? } else { content.compare(&fingerprint)? };
+        let is_same = comparison == Comparison::Same;
         content.release_decoder();
         let was_empty = fingerprint.is_empty();
         if !is_same || (is_cut && !was_empty) {
@@ -369,6 +383,7 @@ impl TrackedFile {
             stat: record.stat,
             written_at: record.written_at,
             is_empty: record.fingerprint.is_empty(),
+            was_seen: self.was_seen,
         }
     }
 
@@ -386,9 +401,12 @@ impl TrackedFile {
             ahead.offset > record.fingerprint.offset && record.presence != Presence::Truncated
         };
         let recorded = record.lookahead.filter(is_usable).unwrap_or(record.fingerprint);
+        let prefix = record.fingerprint.prefix;
         drop(record);
         let content = self.content.as_mut().filter(|content| !content.is_compressed());
-        content.and_then(|content| content.fingerprint(size).ok()?).unwrap_or(recorded)
+        let mut fingerprint = content.and_then(|content| content.fingerprint(size).ok()?).unwrap_or(recorded);
+        fingerprint.prefix = prefix;
+        fingerprint
     }
 
     /// Continues at `candidate`. `content` is `None` if that is the same, unchanged inode.

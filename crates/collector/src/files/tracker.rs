@@ -344,7 +344,8 @@ impl Tracker {
             let (mut content, mut comparison) = (None, Comparison::Same);
             if (evidence, *stat) != (Evidence::SameInode, original.stat) {
                 let Ok(opened) = Content::open(path, stat.id, self.format) else { continue };
-                comparison = content.insert(opened).compare(&fingerprint).unwrap_or(Comparison::Different);
+                comparison =
+                    content.insert(opened).compare_fully(&fingerprint).unwrap_or(Comparison::Different);
             }
             let is_exact = comparison == Comparison::Same;
             if original.accepts(&candidate, evidence, comparison) && (is_exact || best.is_none()) {
@@ -379,7 +380,7 @@ impl Tracker {
         let same_number = self.table.find(file.target.hash, Term::Inode(stat.id.inode()));
         same_number.filter(|other| other.key != file.key && other.stat().id == stat.id).find(|other| {
             let fingerprint = other.record.get().fingerprint;
-            let compare = || Content::open(path, stat.id, self.format)?.compare(&fingerprint);
+            let compare = || Content::open(path, stat.id, self.format)?.compare_fully(&fingerprint);
             other.stat() == stat || compare().is_ok_and(|comparison| comparison == Comparison::Same)
         })
     }
@@ -400,6 +401,7 @@ impl Tracker {
             _ if !file.is_present() => Admission::Admitted,
             _ => {
                 let (location, patterns) = (file.location.clone(), file.target.clone());
+                let origin = file.path.clone();
                 let candidate = Candidate { path: &location, stat, selection: patterns.select(&location) };
                 let lost = self.table.find(target, Term::Lost(first_line));
                 let mut lost: Vec<_> =
@@ -419,7 +421,11 @@ impl Tracker {
                     let mut namesakes = self.table.find(target, Term::Location(&path));
                     namesakes.any(|other| is_first || starts_like(&candidate, other))
                 });
-                if has_twin || (is_first && relatives.into_iter().any(exists)) {
+                // A crash loop would overwrite its log again during the hold.
+                let is_rerun = self.table.find(target, Term::Lost(first_line)).any(|lost| {
+                    lost.path == origin && lost.location == location && lost.stat().id == stat.id
+                });
+                if has_twin || (is_first && !is_rerun && relatives.into_iter().any(exists)) {
                     hold(COPY_WAIT.max(self.initial_delay))
                 } else if is_first && self.initial_delay > 0 {
                     hold(self.initial_delay)

@@ -183,6 +183,69 @@ fn reads_rerun_with_same_banner_from_start() {
 }
 
 #[test]
+fn reads_rerun_that_differs_only_in_the_middle() {
+    for (is_deleted, end) in [(false, ""), (false, "more\n"), (true, ""), (true, "more\n")] {
+        in_every_state("*.log", &[banner(), banner()].join("seed=1\n"), |site| {
+            if is_deleted {
+                site.remove("a.log");
+            }
+            let text = [banner(), banner()].join("seed=2\n") + end;
+            site.write("a.log", &text);
+            site.expect(&text.lines().collect::<Vec<_>>());
+        });
+    }
+}
+
+#[test]
+fn reads_identical_rerun_in_new_inode_unless_it_appears_during_downtime() {
+    let mut site = Site::with_log("*.log", "crash\n");
+    let rewrite = |site: &Site| {
+        site.copy("a.log", "../next");
+        site.rename("../next", "a.log");
+    };
+    for _ in 0..2 {
+        rewrite(&site);
+        site.expect(&["crash"]);
+    }
+    site.stop();
+    rewrite(&site);
+    site.expect(&[]);
+}
+
+#[test]
+fn reads_identical_rerun_after_observed_truncation() {
+    in_every_state("*.log", "crash\n", |site| {
+        for _ in 0..2 {
+            site.write("a.log", "");
+            assert!(site.lines(2).is_empty());
+            site.append("a.log", "crash\n");
+            site.expect(&["crash"]);
+        }
+    });
+}
+
+#[test]
+fn does_not_hold_rerun_that_starts_like_another_file() {
+    let mut site = Site::with_log("*.log", "crash\n");
+    site.append("b.log", "crash\n");
+    assert_eq!(site.lines(7), ["crash"]);
+    for _ in 0..2 {
+        site.write("a.log", "");
+        assert!(site.lines(2).is_empty());
+        site.append("a.log", "crash\n");
+        assert_eq!(site.lines(2), ["crash"]);
+    }
+}
+
+#[test]
+fn ignores_touch() {
+    in_every_state("*.log", &banner(), |site| {
+        site.append("a.log", "");
+        site.expect(&[]);
+    });
+}
+
+#[test]
 fn sends_identical_files_separately() {
     in_every_state("**/*.log*", "done\n", |site| {
         ["a.log.rank1", "a.log.2", "rerun/a.log"].iter().for_each(|name| site.append(name, "done\n"));
