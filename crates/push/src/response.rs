@@ -77,7 +77,9 @@ impl PushResponse {
         let verdict = classify(status, headers, body);
         let message = match (&verdict, status) {
             (Verdict::Stored, _) => String::new(),
-            (_, 200..=259) => format!("server returned {status} with a web page, expected a push endpoint"),
+            (_, 200..=259) => {
+                format!("server returned {status} with a web page or an error, expected a push endpoint")
+            }
             _ => format!("server returned {status}: {}", parse_error_body(body)),
         };
         Self { status: Some(status), verdict, message, retry_after: retry_after(headers) }
@@ -127,17 +129,21 @@ fn classify(status: u16, headers: &HeaderMap, body: &[u8]) -> Verdict {
     if let Ok(report) = serde_json::from_slice(body) {
         return Verdict::Reported(report);
     }
+    let json = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body).ok();
     // The store quotes labels in braces, and a label value could contain any phrase.
     let is_transport_error = mentions(&TRANSPORT_ERRORS) && !text.contains('{');
+    // The store always gives a specific reason, in plain text.
+    let is_gateway_error = is_transport_error || matches!(&*text, "" | "bad request") || json.is_some();
+    let has_error_field = json.is_some_and(|object| object.get("error").is_some_and(|e| !e.is_null()));
     let rate = || parse_rate(&text).map_or(SizeHint::None, SizeHint::Rate);
     match status {
         STATUS_INGESTION_BLOCKED => Verdict::Invalid,
-        200..=299 if !is_web_page => Verdict::Stored,
+        200..=299 if !is_web_page && !has_error_field => Verdict::Stored,
         413 => Verdict::TooLarge,
         400.. if mentions(&SIZE_ERRORS) => Verdict::TooLarge,
         // A stream with both throttled and invalid entries gets the status of the last one.
         400 | 429 if mentions(&STREAM_LIMITS) => Verdict::Retry(Scope::Streams, rate()),
-        400 | 422 if !is_web_page && !is_transport_error => Verdict::Invalid,
+        400 | 422 if !is_web_page && !is_gateway_error => Verdict::Invalid,
         429 => Verdict::Retry(Scope::Tenant, rate()),
         401 | 403 => Verdict::Retry(Scope::Tenant, SizeHint::None),
         _ => Verdict::Retry(Scope::Server, SizeHint::None),
@@ -175,6 +181,10 @@ mod tests {
             (400, "<html><title>Blocked</title>", server.clone()),
             (400, "Client sent an HTTP request to an HTTPS server.", server.clone()),
             (400, "this port requires TLS; use https://", server.clone()),
+            (400, "", server.clone()),
+            (400, "Bad Request", server.clone()),
+            (400, r#"{"error":"invalid_request"}"#, server.clone()),
+            (200, r#"{"error":"login required"}"#, server.clone()),
             (302, "", server.clone()),
             (404, "", server.clone()),
             (405, "", server.clone()),

@@ -29,6 +29,12 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// How long a size limit is remembered. The server may have been reconfigured by then.
 const SIZE_LIMIT_LIFETIME: Duration = Duration::from_secs(600);
 
+/// No server refuses a request of this size for being too large, so such a refusal is an outage.
+const MIN_TOO_LARGE_BYTES: usize = 1 << 10;
+
+/// A single entry is dropped as too large only after its lane has made no progress for this long.
+const TOO_LARGE_GRACE: Duration = Duration::from_secs(7);
+
 /// A batch whose size may be the cause of its failures is split after this many.
 const FAILURES_PER_SPLIT: u32 = 3;
 
@@ -42,6 +48,8 @@ pub(super) struct Dispatcher {
     pub(super) has_succeeded: bool,
     /// The uncompressed size above which requests are split, and when that limit expires.
     size_limit: Option<(usize, Instant)>,
+    /// The size of the smallest entry that was dropped as too large, and when that knowledge expires.
+    dropped_size: Option<(usize, Instant)>,
     /// The earliest time at which a stream that has failed repeatedly is retried.
     stream_retry_at: Instant,
     last_request: u32,
@@ -71,6 +79,7 @@ impl Dispatcher {
             backlog,
             has_succeeded: false,
             size_limit: None,
+            dropped_size: None,
             stream_retry_at: now,
             last_request: 0,
             requests_in_flight: 0,
@@ -245,11 +254,28 @@ impl Outcome<'_> {
     /// Splits a batch that is too large, and remembers the size for later batches.
     fn shrink(&mut self) {
         if !self.dispatcher.halve(self.key, self.index, self.push, self.now) {
-            return self.reject();
+            return self.reject_oversized();
         }
         // The halves are only about equal, and the larger one deserves an attempt.
         let limit = self.push.message_bytes() / 4 * 3;
         self.dispatcher.size_limit = Some((limit, self.now + SIZE_LIMIT_LIFETIME));
+    }
+
+    /// Drops a single entry that is too large, once it is clear that the refusal is not a passing fault.
+    fn reject_oversized(&mut self) {
+        let Self { key, push, now, .. } = *self;
+        let bytes = push.message_bytes();
+        let known =
+            self.dispatcher.dropped_size.filter(|(size, expires_at)| *size <= bytes && now < *expires_at);
+        let lane = &self.dispatcher.backlog.lanes[key];
+        let is_persistent = lane.failures > 0 && now >= lane.progress_at + TOO_LARGE_GRACE;
+        if bytes > MIN_TOO_LARGE_BYTES && (known.is_some() || is_persistent) {
+            self.dispatcher.dropped_size = known.or(Some((bytes, now + SIZE_LIMIT_LIFETIME)));
+            return self.reject();
+        }
+        // The limit that splitting arrived at may be an artifact of the fault.
+        self.dispatcher.size_limit = None;
+        self.retry(Scope::Server, SizeHint::None);
     }
 
     fn apply_report(&mut self, report: &PushReport) {

@@ -352,10 +352,25 @@ async fn remembers_size_limit_and_drops_only_oversized_entry() {
     let lines: Vec<_> = numbered(64).into_iter().map(|line| ("a", line)).collect();
     fixture.submit(push("", &lines)).await.unwrap().await.unwrap();
     assert_eq!(server.state().requests, 3 + 8);
-    let long = "x".repeat(200);
+    let long = "x".repeat(2000);
     fixture.submit(push("", &[("b", "1"), ("b", &long), ("b", "2")])).await.unwrap().await.unwrap();
     assert_eq!(server.lines("b"), ["1", "2"]);
     assert_eq!(server.state().dropped, [(DropReason::Invalid, 1)].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn passing_413_drops_nothing() {
+    for (line_bytes, seconds) in [(10, 600), (5000, 4)] {
+        let server = Server::with(|state| state.outage = Some((413, "")));
+        let mut fixture = Fixture::start(&[&server], &SendSettings::default(), files());
+        let lines: Vec<_> =
+            numbered(8).into_iter().map(|line| ("a", line + &"x".repeat(line_bytes))).collect();
+        let receipt = fixture.submit(push("", &lines)).await.unwrap();
+        sleep(Duration::from_secs(seconds)).await;
+        server.state().outage = None;
+        receipt.await.unwrap();
+        assert_eq!(server.lines("a").len(), 8);
+    }
 }
 
 #[tokio::test(start_paused = true)]
