@@ -102,6 +102,8 @@ impl<'a> Fixture<'a> {
             memory_budget: 64 << 20,
             ingester: skald_ingester::Config {
                 flush_interval: Duration::from_secs(3600),
+                // As by default, entries may be arbitrarily late.
+                max_chunk_age: Duration::ZERO,
                 ..defaults.ingester.clone()
             },
             fields: random.fields(),
