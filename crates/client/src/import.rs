@@ -113,7 +113,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     let copier = Copier {
         selector: args.selector.clone(),
         estimates: Mutex::default(),
-        source: Reader::new(source),
+        source: Reader::new(source).with_cross_check(),
         target: Reader::new(target),
     };
     // These arguments identify the import, so that a state file is resumed only by the same command.

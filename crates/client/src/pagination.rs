@@ -22,6 +22,23 @@ pub(crate) struct PageRequest {
     pub(crate) limit: u64,
 }
 
+impl PageRequest {
+    /// Returns the parameters of the `query_range` request.
+    pub(crate) fn to_parameters(self, query: &str, direction: Direction) -> Vec<(&'static str, String)> {
+        let direction = match direction {
+            Direction::Forward => "forward",
+            Direction::Backward => "backward",
+        };
+        vec![
+            ("query", query.to_owned()),
+            ("start", self.start.to_string()),
+            ("end", self.end.to_string()),
+            ("limit", self.limit.to_string()),
+            ("direction", direction.to_owned()),
+        ]
+    }
+}
+
 /// Pagination state of one log query. Performs no I/O.
 #[derive(Debug)]
 pub(crate) struct Pager {

@@ -172,18 +172,8 @@ pub(crate) async fn fetch_next_page(
     extra_parameters: &[(&str, String)],
     mode: RetryMode,
 ) -> Result<Option<(PageRequest, bytes::Bytes)>> {
-    let direction = match pager.direction() {
-        Direction::Forward => "forward",
-        Direction::Backward => "backward",
-    };
     while let Some(page) = pager.next_request()? {
-        let mut parameters = vec![
-            ("query", query.to_owned()),
-            ("start", page.start.to_string()),
-            ("end", page.end.to_string()),
-            ("limit", page.limit.to_string()),
-            ("direction", direction.to_owned()),
-        ];
+        let mut parameters = page.to_parameters(query, pager.direction());
         parameters.extend_from_slice(extra_parameters);
         let headers = categorize_labels_header();
         let result = client.get_with_headers("/loki/api/v1/query_range", &parameters, headers, mode).await;

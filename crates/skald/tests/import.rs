@@ -260,7 +260,8 @@ fn does_not_duplicate_entries_written_to_both_servers() {
     assert_eq!(count(&target, r#"{job="j"} |= "only 1" | detected_level="warn""#), 1);
 }
 
-/// Starts a proxy for GET requests that, like Loki, fails with status 504 instead of sending a large response.
+/// Starts a proxy for GET requests that fails as Loki does instead of sending a large response: with status
+/// 504, or with an empty result if the request has the flag `categorize-labels`.
 fn start_size_limiting_proxy(server: &Server, max_bytes: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, server) = (listener.local_addr().unwrap(), server.address().to_owned());
@@ -275,8 +276,13 @@ fn start_size_limiting_proxy(server: &Server, max_bytes: usize) -> String {
             let (mut upstream, mut response) = (TcpStream::connect(&server).unwrap(), Vec::new());
             upstream.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes()).unwrap();
             upstream.read_to_end(&mut response).unwrap();
-            let timeout = b"HTTP/1.1 504 Gateway Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
-            let _ = client.write_all(if response.len() > max_bytes { timeout } else { &response });
+            if response.len() > max_bytes {
+                let status =
+                    if head.contains("categorize-labels") { "200 OK" } else { "504 Gateway Timeout" };
+                let body = r#"{"data":{"resultType":"streams","result":[]}}"#;
+                response = format!("HTTP/1.1 {status}\r\nConnection: close\r\n\r\n{body}").into_bytes();
+            }
+            let _ = client.write_all(&response);
         }
     });
     format!("http://{address}")

@@ -13,7 +13,7 @@ use skald_push::Error;
 use super::page_size::{MAX_ENTRIES, PageSize, TargetBytes};
 use super::{bisect, identity};
 use crate::http::{Client, RetryMode};
-use crate::pagination::Pager;
+use crate::pagination::{PageRequest, Pager};
 use crate::query::fetch_next_page;
 use crate::response::{self, Entry, LabelMap, QueryResponse, QueryResult, SeriesResponse};
 
@@ -27,11 +27,26 @@ pub(super) struct Reader {
     /// The server's `max_entries_limit_per_query`, once it has reported a lower one than [`MAX_ENTRIES`].
     max_entries: AtomicU64,
     target_bytes: TargetBytes,
+    is_cross_checked: bool,
 }
 
 impl Reader {
     pub(super) fn new(client: Client) -> Self {
-        Self { client, max_entries: AtomicU64::new(MAX_ENTRIES), target_bytes: TargetBytes::default() }
+        Self {
+            client,
+            max_entries: AtomicU64::new(MAX_ENTRIES),
+            target_bytes: TargetBytes::default(),
+            is_cross_checked: false,
+        }
+    }
+
+    /// Requests every page of a scan twice, to detect entries that the server omits without an error.
+    ///
+    /// Only `categorize-labels` separates structured metadata from labels. With that flag, however, Loki 3.7
+    /// returns status 200 and a partial result if an ingester fails, as it does for a response over its gRPC
+    /// limit. Without the flag, Loki reports the error.
+    pub(super) fn with_cross_check(self) -> Self {
+        Self { is_cross_checked: true, ..self }
     }
 
     /// Returns the upper bound on the entries in one page.
@@ -128,8 +143,13 @@ impl Reader {
             let error = match result {
                 Ok(Some((page, body))) => {
                     let entries = parse_entries(&body)?;
-                    page_size.record_response(entries.len() as u64, body.len() as u64);
-                    return Ok(Some(pager.accept(page, entries)));
+                    match self.cross_check(query, page, pager.direction(), &entries).await {
+                        Ok(bytes) => {
+                            page_size.record_response(entries.len() as u64, bytes.max(body.len()) as u64);
+                            return Ok(Some(pager.accept(page, entries)));
+                        }
+                        Err(error) => error,
+                    }
                 }
                 Ok(None) => return Ok(None),
                 Err(error) => error,
@@ -141,6 +161,32 @@ impl Reader {
                 self.client.back_off(failures, error).await?;
             }
         }
+    }
+
+    /// Repeats the request for `entries` without `categorize-labels`. Returns the size of the response.
+    async fn cross_check(
+        &self,
+        query: &str,
+        page: PageRequest,
+        direction: Direction,
+        entries: &[Entry],
+    ) -> Result<usize> {
+        // A probe for one entry cannot be too large, and may race with ingestion.
+        if !self.is_cross_checked || page.limit == 1 {
+            return Ok(0);
+        }
+        let (path, parameters) = ("/loki/api/v1/query_range", page.to_parameters(query, direction));
+        let body =
+            self.client.get_with_headers(path, &parameters, HeaderMap::new(), RetryMode::Never).await?;
+        let expected = parse_entries(&body)?;
+        // If other ingesters fill the page in place of the one that failed, the page ends too late.
+        let end = |entries: &[Entry]| entries.iter().map(|entry| entry.timestamp).max();
+        let has_gap = expected.len() as u64 >= page.limit && end(entries) > end(&expected);
+        if entries.len() < expected.len() || has_gap {
+            let reason = "the server omitted entries without reporting an error".to_owned();
+            return Err(Error::InvalidResponse { path: path.to_owned(), reason }.into());
+        }
+        Ok(body.len())
     }
 }
 
@@ -156,7 +202,7 @@ fn parse_entries(body: &[u8]) -> Result<Vec<Entry>> {
 /// Loki reports a response over its gRPC message size with status 500, or lets the request time out.
 fn may_be_too_large(error: &Error) -> bool {
     let text = error.to_string();
-    matches!(error, Error::IncompleteResponse { .. })
+    matches!(error, Error::IncompleteResponse { .. } | Error::InvalidResponse { .. })
         || error.status().is_some_and(|status| matches!(status.as_u16(), 413 | 500 | 504))
         || ["ResourceExhausted", "larger than"].iter().any(|phrase| text.contains(phrase))
 }
