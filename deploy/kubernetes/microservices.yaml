@@ -2635,7 +2635,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: 6e7a9462c8beab6da35092dcad4cb5b7aecb29710b49a50ac2c29bf3c12e8a30
+        checksum/config: 1754b529701b0e4254f20e5d7869c0d15a044ca4f76158b70c00dc7b4f79decb
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"
