@@ -105,7 +105,8 @@ impl Pager {
         }
         let seen = self.boundary.seen();
         let max_limit = self.server_limit.min(self.max_page_size);
-        if seen >= max_limit {
+        // A page size that grows slowly would otherwise repeat a full page for every few new entries.
+        if seen >= self.server_limit || seen > self.max_page_size / 2 {
             let timestamp = self.boundary.timestamp.unwrap_or_default();
             return Err(TimestampOverflow { entries: seen, timestamp });
         }
@@ -316,6 +317,17 @@ mod tests {
         // The second page lies entirely at timestamp 3, so no further response has room for a new entry.
         pager.accept(page, (400..1400).map(|line| entry(3, line)).collect());
         assert_eq!(pager.next_request(), Err(TimestampOverflow { entries: 1000, timestamp: 3 }));
+    }
+
+    #[test]
+    fn overflows_when_duplicates_would_fill_most_of_max_page() {
+        let mut pager = Pager::new(Direction::Forward, 0, 10, 10, 0);
+        let page = pager.next_request().unwrap().unwrap();
+        pager.accept(page, (0..10).map(|line| entry(3, line)).collect());
+        pager.set_max_page_size(11);
+        assert_eq!(pager.next_request(), Err(TimestampOverflow { entries: 10, timestamp: 3 }));
+        pager.set_max_page_size(20);
+        assert_eq!(pager.next_request().unwrap().unwrap().limit, 20);
     }
 
     #[test]
