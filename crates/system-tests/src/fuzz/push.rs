@@ -177,7 +177,7 @@ fn bad_protobuf(random: &mut Random) -> Request {
         // Invalid label strings.
         5 => {
             let invalid =
-                ["{", "}", "a", "{a}", "{a=}", "{a=\"b\"", "{a=\"b\",a=\"c\"}", "{1=\"b\"}", "{a=~\"b\"}"];
+                ["{", "}", "1", "{a}", "{a=}", "{a=\"b\"", "{a=\"b\",a=\"c\"}", "{1=\"b\"}", "{a=~\"b\"}"];
             let text = random.pick(&invalid);
             // A stream with these labels (field 1) and one empty entry (field 2), as field 1 of the request.
             let inner = [&[0x0a, text.len() as u8][..], text.as_bytes(), &[0x12, 0x00]].concat();
