@@ -67,7 +67,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let store = setup.start()?;
     let mut running = agent.start()?;
     agent.wait_for_positions(&mut running)?;
-    let (store, running) = thread::scope(|scope| {
+    let (mut store, running) = thread::scope(|scope| {
         let writer_thread = scope.spawn(|| writer.run(&mut files, &mut written));
         let mut chaos = Chaos { setup: &setup, agent: &agent, writer: &writer, random: Random::new(seed, 1) };
         let processes = chaos.run(store, running, Duration::from_secs(args.seconds));
@@ -76,7 +76,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         processes
     })?;
     proxy.stop_bursts();
-    let passed = check(&setup.client(), &written, run_start)?;
+    let checked = check(&setup.client(), &written, run_start);
+    ensure_running("server", &mut store)?;
+    let passed = checked?;
     if !passed {
         println!("collector: tail of the collector's log:\n{}", running.log_tail());
         println!("collector: test artifacts are in {}", directory.keep().display());
@@ -117,6 +119,7 @@ impl Chaos<'_> {
                     agent = self.agent.start()?;
                 }
                 1 => {
+                    ensure_running("server", &mut store)?;
                     store.kill()?;
                     sleep(self.random.millis(0..3000));
                     store = self.setup.start()?;
@@ -156,12 +159,17 @@ impl Chaos<'_> {
     }
 }
 
-/// Kills the collector. Fails if it has already exited, because the restart would hide the crash.
 fn kill(mut agent: Process) -> Result<()> {
-    if let Some(status) = agent.try_wait()? {
-        bail!("the collector exited unexpectedly: {status}\n{}", agent.log_tail());
-    }
+    ensure_running("collector", &mut agent)?;
     agent.kill()
+}
+
+/// Fails if a process has exited, because a restart would hide the crash.
+fn ensure_running(name: &str, process: &mut Process) -> Result<()> {
+    if let Some(status) = process.try_wait()? {
+        bail!("the {name} exited unexpectedly: {status}\n{}", process.log_tail());
+    }
+    Ok(())
 }
 
 /// Waits until all lines have arrived. Returns `true` if the server has exactly the written lines.
