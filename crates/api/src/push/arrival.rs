@@ -43,7 +43,7 @@ impl ArrivalClock {
         first
     }
 
-    /// Timestamps the entries of a Loki push that have none.
+    /// Gives the entries without a timestamp strictly increasing ones.
     pub(super) fn fill_missing(&self, entries: &mut [EntryRef]) {
         // Go clients may send their zero time explicitly, which saturates.
         let is_missing = |entry: &EntryRef| matches!(entry.timestamp, NO_TIMESTAMP | Timestamp::MIN);

@@ -18,16 +18,15 @@ use axum::extract::{Request, State};
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
-use skald_model::{Error, Kind, Push, TenantId};
+use skald_model::{Error, Kind, TenantId};
 
 use self::decode::Decoded;
 use self::response::PartialSuccess;
 pub(crate) use self::response::encode_errors;
 pub(crate) use self::rules::RuleCache;
-use super::arrival::ArrivalClock;
 use super::decode_budget::DecodeBudget;
 use super::encoding::{self, Compression};
-use super::{NO_TIMESTAMP, PushState, no_content, no_streams_error};
+use super::{PushState, no_content, no_streams_error};
 use crate::body::budget::BodyReservation;
 use crate::error::HandlerResult;
 use crate::tenant::request_tenant;
@@ -105,7 +104,7 @@ impl Export {
         if push.streams.is_empty() {
             return Ok((has_records || partial != PartialSuccess::default()).then_some(partial));
         }
-        assign_missing_timestamps(&mut push, &state.arrival);
+        state.arrival.fill_missing(&mut push.entries.refs);
         let records = push.entries.refs.len();
         let (rejected, error) = match state.distributor.push(&tenant, push).await {
             Ok(rejections) => (rejections.iter().count(), rejections.to_error()),
@@ -125,14 +124,6 @@ impl Export {
         }
         Ok(Some(partial))
     }
-}
-
-/// Gives the records without a time strictly increasing timestamps.
-fn assign_missing_timestamps(push: &mut Push, arrival: &ArrivalClock) {
-    let refs = &mut push.entries.refs;
-    let count = refs.iter().filter(|entry| entry.timestamp == NO_TIMESTAMP).count();
-    let missing = refs.iter_mut().filter(|entry| entry.timestamp == NO_TIMESTAMP);
-    missing.zip(arrival.reserve(count)..).for_each(|(entry, timestamp)| entry.timestamp = timestamp);
 }
 
 /// Returns `true` if ingestion is blocked with a 2xx status such as Loki's 260, which OTLP does not have.

@@ -7,11 +7,12 @@ use proptest::prelude::*;
 use serde_json::json;
 use skald_model::limits::{AttributeRule, OtlpAction, OtlpConfig, ResourceAttributes};
 use skald_model::varint::put_varint;
-use skald_model::{Limits, PushLabels};
+use skald_model::{Limits, Push, PushLabels};
 
 use super::decode::decode;
 use super::rules::OtlpRules;
 use super::*;
+use crate::push::NO_TIMESTAMP;
 use crate::push::decode_budget::DecodeError;
 
 fn decode_with(format: Format, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {
