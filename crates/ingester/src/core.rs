@@ -16,7 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use skald_cluster::Topology;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId, TenantLimits, Timestamp};
-use skald_rpc::Rejections;
+use skald_rpc::{DiscardReason, Rejections};
 use skald_runtime::{Clock, LogThrottle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -241,12 +241,12 @@ impl Core {
         let mut rejections = Rejections::default();
         if let Some(rejected) = checked.rejected {
             for (reason, discarded) in [
-                ("too_far_behind", rejected.too_old),
-                ("stream_limit", rejected.over_stream_limit),
-                ("per_stream_rate_limit", rejected.rate_limited),
+                (DiscardReason::TooFarBehind, rejected.too_old),
+                (DiscardReason::StreamLimit, rejected.over_stream_limit),
+                (DiscardReason::PerStreamRateLimit, rejected.rate_limited),
             ] {
                 if discarded.entries > 0 {
-                    let labels = [reason, id.as_str()];
+                    let labels = [reason.as_str(), id.as_str()];
                     self.metrics.discarded_samples.with_label_values(&labels).inc_by(discarded.entries);
                     self.metrics.discarded_bytes.with_label_values(&labels).inc_by(discarded.bytes);
                 }

@@ -8,6 +8,8 @@ use skald_model::rfc3339;
 use skald_model::{Batch, BatchStream, EntryRef, Error, Labels, TenantId, Timestamp};
 use skald_rpc::{DiscardReason, Rejections};
 
+use super::streams::entry_bytes;
+
 /// The rejected entries of one batch.
 #[derive(Debug, Default)]
 pub(crate) struct RejectedEntries {
@@ -32,7 +34,7 @@ pub(crate) struct DiscardedEntries {
 impl DiscardedEntries {
     fn add(&mut self, entry: &EntryRef) {
         self.entries += 1;
-        self.bytes += u64::from(entry.line_len) + u64::from(entry.metadata_len);
+        self.bytes += entry_bytes(entry);
     }
 }
 

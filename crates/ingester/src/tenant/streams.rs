@@ -205,7 +205,7 @@ impl ActiveStream {
     }
 }
 
-fn entry_bytes(entry: &EntryRef) -> u64 {
+pub(super) fn entry_bytes(entry: &EntryRef) -> u64 {
     u64::from(entry.line_len) + u64::from(entry.metadata_len)
 }
 
