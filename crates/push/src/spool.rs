@@ -120,11 +120,6 @@ impl Spool {
         !list_segments(dir).is_ok_and(|segments| segments.is_empty())
     }
 
-    /// Returns the directory.
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
     /// Returns the size of all files.
     pub fn bytes(&self) -> u64 {
         self.bytes
