@@ -275,7 +275,7 @@ impl Original<'_> {
         let is_preserved = has_same_name && stat.modified == self.stat.modified && !is_truncated;
         if path == self.location {
             // If the path was vacant in between, a program has probably run again with the same output.
-            // The same holds if the file was written anew without growing. Only a restored volume, which
+            // The same holds if the file was rewritten without growing. Only a restored volume, which
             // takes a downtime, does that for another reason.
             let is_rerun = self.was_seen && stat.size == self.stat.size && stat.modified > self.stat.modified;
             let is_replaced = self.presence == Presence::Present && !is_rerun;

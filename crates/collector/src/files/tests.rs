@@ -99,7 +99,7 @@ impl Site {
         self.write_to(self.open(name, OpenOptions::new().append(true)), text.as_bytes());
     }
 
-    /// Truncates a file and writes it anew.
+    /// Overwrites a file in place.
     fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
         self.write_to(self.open(name, OpenOptions::new().write(true).truncate(true)), bytes.as_ref());
     }

@@ -124,7 +124,7 @@ impl<'a> Header<'a> {
         }
     }
 
-    /// Returns `true` for the tag in a container runtime's `TIME stdout F `, after which the line starts anew.
+    /// Returns `true` for the tag in a container runtime's `TIME stdout F `, which precedes the program's own line.
     fn ends_cri_prefix(&self, token: &Token<'_>) -> bool {
         matches!(token.text, b"F" | b"P")
             && self.adjacent(token).is_some_and(|stream| matches!(stream.text, b"stdout" | b"stderr"))

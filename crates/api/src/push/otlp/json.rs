@@ -96,7 +96,7 @@ impl Message {
     }
 }
 
-/// Returns the protobuf encoding of a JSON request, and notes in `partial` what it leaves out. As in
+/// Returns the protobuf encoding of a JSON request, and records in `partial` what it skips. As in
 /// protobuf, an empty input is an empty request, and consecutive requests are merged.
 ///
 /// # Errors
