@@ -76,7 +76,8 @@ impl ActiveQueries {
         self.register("query", tenant, text, tags, *time..*time, now)
     }
 
-    fn register(
+    /// Registers any query served by `route`.
+    pub(crate) fn register(
         self: &Arc<Self>,
         route: &'static str,
         tenant: &TenantId,

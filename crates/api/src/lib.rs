@@ -21,6 +21,7 @@
 //! ```
 
 mod active_queries;
+mod analysis;
 pub mod auth;
 mod body;
 mod browser_guard;

@@ -5,7 +5,6 @@ pub(crate) mod json;
 pub(crate) mod legacy;
 pub(crate) mod limits;
 pub mod params;
-pub(crate) mod patterns;
 pub mod request;
 pub(crate) mod response;
 mod stats;
@@ -42,7 +41,7 @@ pub(crate) struct QueryState {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) frontend: Arc<dyn QueryFrontend>,
     pub(crate) parquet_encoders: Option<Arc<dyn ResultEncoderFactory>>,
-    /// Runs Parquet encoding off the async runtime.
+    /// Runs Parquet encoding and analyses off the async runtime.
     pub(crate) pool: Arc<WorkPool>,
     pub(crate) active: Arc<ActiveQueries>,
 }

@@ -13,12 +13,12 @@ use crate::compactor::{self, CompactionState};
 use crate::deletes::{self, DeleteState};
 use crate::push::documents::{bulk, elasticsearch, json_lines, text};
 use crate::push::{self, PushState};
-use crate::query::{self, QueryState, detected, patterns, volume};
+use crate::query::{self, QueryState, detected, volume};
 use crate::rules::{self, RuleState};
 use crate::status::{self, FlushState, StatusState};
 use crate::tail::{self, TailState};
 use crate::ui::{self, UiState};
-use crate::{active_queries, drilldown, entries};
+use crate::{active_queries, analysis, drilldown, entries};
 
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
@@ -67,7 +67,7 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/loki/api/v1/label", query::labels),
         route(Read, GET.or(POST), "/loki/api/v1/label/{name}/values", query::label_values),
         route(Read, GET.or(POST), "/loki/api/v1/series", query::series),
-        route(Read, GET.or(POST), "/loki/api/v1/patterns", patterns::patterns),
+        route(Read, GET.or(POST), "/loki/api/v1/patterns", analysis::patterns::loki_patterns),
         route(Read, GET.or(POST), "/loki/api/v1/index/stats", volume::stats),
         route(Read, GET.or(POST), "/loki/api/v1/index/shards", volume::shards),
         route(Read, GET.or(POST), "/loki/api/v1/index/volume", volume::volume),
@@ -76,6 +76,7 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/loki/api/v1/detected_fields", detected::fields),
         route(Read, GET.or(POST), "/loki/api/v1/detected_field/{name}/values", detected::field_values),
         route(Read, GET.or(POST), "/api/v1/entries", entries::entries),
+        route(Read, GET.or(POST), "/api/v1/patterns", analysis::patterns::patterns),
         route(Read, GET.or(POST), "/api/v1/field-columns", detected::field_columns),
         route(Read, GET, "/api/v1/active-queries", active_queries::list_for_tenant),
         route(Admin, GET, "/api/v1/active-queries/all", active_queries::list_all),

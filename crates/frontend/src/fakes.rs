@@ -17,7 +17,6 @@ use skald_model::{
 };
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryMemory;
-use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
@@ -275,12 +274,6 @@ impl Ingester for FakeIngester {
     async fn flush_progress(&self) -> Result<FlushProgress> {
         self.handle_call("flush_progress").await?;
         Ok(FlushProgress { name: String::new(), oldest_stamp: None })
-    }
-    async fn pattern_streams(&self, _: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        Err(Error::internal("unexpected call"))
-    }
-    async fn patterns(&self, _: PatternsTask) -> Result<Vec<PatternSeries>> {
-        Err(Error::internal("unexpected call"))
     }
     async fn tail(&self, _: TailTask) -> Result<TailStream> {
         Err(Error::internal("unexpected call"))

@@ -43,7 +43,6 @@ mod metric_query;
 mod metrics;
 mod multi_tenant;
 mod parse;
-mod patterns;
 mod queriers;
 mod removals;
 mod replicas;
@@ -59,14 +58,13 @@ use prometheus::Registry;
 use skald_cluster::{Topology, View};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
-use skald_model::{Error, Kind, Limits, Result, TenantId, TenantLimits};
+use skald_model::{Error, Kind, Limits, QueryStats, Result, TenantId, TenantLimits};
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
-    PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, VolumeQuery,
+    PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, SummaryQuery, SummaryResponse, VolumeQuery,
 };
 use skald_rpc::memory::QueryMemory;
-use skald_rpc::patterns::{PatternSeries, PatternsQuery};
 use skald_rpc::tail::{TailQuery, TailStream};
 use skald_rpc::tasks::{FieldColumnStats, StreamStats};
 use skald_runtime::pool::WorkPool;
@@ -311,11 +309,21 @@ impl skald_rpc::QueryFrontend for Frontend {
         metadata::series(self, request).await
     }
 
-    async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
-        if query.tenant.is_multi_tenant() {
-            return multi_tenant::patterns(self, &query).await;
-        }
-        patterns::run(self, query).await
+    async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse> {
+        let started = Instant::now();
+        let limits = self.limits.for_query(&query.tenant);
+        // Analyses add stages that use Skald's extensions.
+        let limits = Limits { loki_strict: false, ..Limits::clone(&limits) };
+        let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
+        self.admit(&query.tenant, &query.query, &expr, &limits)?;
+        self.field_usage.record(&query.tenant, &expr);
+        let Expr::Log(log) = &expr else {
+            return Err(Error::invalid("expected a log query, got a metric query"));
+        };
+        let result = with_timeout(&limits, metric_query::summarize(self, &query, log, &limits)).await;
+        let outcome = result.as_ref().map(|(_, stats)| ("summary", stats));
+        self.record_query(outcome, started, &query.query, &query.tags, "range");
+        Ok(result?.0)
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
@@ -363,33 +371,49 @@ impl Frontend {
         tags: &str,
         range_type: &'static str,
     ) -> Result<QueryResponse> {
+        let kind = |data: &QueryData| if matches!(data, QueryData::Streams(_)) { "filter" } else { "metric" };
+        let outcome = result.as_ref().map(|response| (kind(&response.data), &response.stats));
+        let seconds = self.record_query(outcome, started, query, tags, range_type);
+        let mut response = result?;
+        response.stats.exec_seconds = seconds;
+        Ok(response)
+    }
+
+    /// Records a query in the metrics and the log, and returns its latency in seconds. The `outcome` of a
+    /// successful query is its type and statistics.
+    fn record_query(
+        &self,
+        outcome: std::result::Result<(&str, &QueryStats), &Error>,
+        started: Instant,
+        query: &str,
+        tags: &str,
+        range_type: &'static str,
+    ) -> f64 {
         let seconds = started.elapsed().as_secs_f64();
-        let (kind, status) = match &result {
-            Ok(r) if matches!(r.data, QueryData::Streams(_)) => ("filter", "200"),
-            Ok(_) => ("metric", "200"),
+        let (kind, status) = match outcome {
+            Ok((kind, _)) => (kind, "200"),
             Err(e) if matches!(e.kind, Kind::Internal | Kind::Unavailable) => ("unknown", "500"),
             Err(e) if e.kind == Kind::Timeout => ("unknown", "504"),
             Err(_) => ("unknown", "400"),
         };
         self.metrics.query_seconds.with_label_values(&[kind, range_type, status]).observe(seconds);
-        let mut response = result.inspect_err(|e| {
-            tracing::info!(query, status, latency_seconds = seconds, error = %e, "query failed");
-        })?;
-        response.stats.exec_seconds = seconds;
         // The enclosing request span records the tenant.
-        tracing::info!(
-            query,
-            tags,
-            status,
-            query_type = kind,
-            latency_seconds = seconds,
-            total_bytes = response.stats.block_bytes + response.stats.head_bytes,
-            total_lines = response.stats.block_lines + response.stats.head_lines,
-            blocks = response.stats.blocks,
-            entries = response.stats.entries_returned,
-            "query done"
-        );
-        Ok(response)
+        match outcome {
+            Err(e) => tracing::info!(query, status, latency_seconds = seconds, error = %e, "query failed"),
+            Ok((_, stats)) => tracing::info!(
+                query,
+                tags,
+                status,
+                query_type = kind,
+                latency_seconds = seconds,
+                total_bytes = stats.block_bytes + stats.head_bytes,
+                total_lines = stats.block_lines + stats.head_lines,
+                blocks = stats.blocks,
+                entries = stats.entries_returned,
+                "query done"
+            ),
+        }
+        seconds
     }
 }
 

@@ -15,18 +15,19 @@ use std::sync::Arc;
 
 use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
-use skald_logql::ast::{Expr, MetricExpr};
+use skald_logql::ast::{Expr, LogExpr, MetricExpr};
 use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Sample, Steps};
 use skald_logql::syntax::canonical;
-use skald_logql::tenants::metric_for_tenant;
+use skald_logql::tenants::{log_for_tenant, metric_for_tenant};
 use skald_model::{Limits, QueryStats, Result, Selector, Step, StreamId, TenantId, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
-    InstantQuery, QueryData, QueryResponse, RangeQuery, Series, allows_partial_results,
+    InstantQuery, QueryData, QueryResponse, RangeQuery, Series, SummaryQuery, SummaryResponse,
+    allows_partial_results,
 };
 use skald_rpc::ingester::{IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryReservation;
-use skald_rpc::tasks::{MetricResult, MetricTask, StreamStats, StreamsTask};
+use skald_rpc::tasks::{MetricResult, MetricTask, StreamStats, StreamsTask, SummaryTask};
 use skald_rpc::{Ingester, Querier};
 use skald_runtime::pool::Cancellation;
 use skald_storage::table::{BlockEntry, Snapshot};
@@ -72,6 +73,43 @@ pub(crate) async fn run_instant(
     run(frontend, &query.tenant, text, &query.tags, expr, Steps::instant(query.time), limits).await
 }
 
+/// Summarizes the entries of a log query, as an instant query whose window is the time range.
+pub(crate) async fn summarize(
+    frontend: &Frontend,
+    query: &SummaryQuery,
+    log: &LogExpr,
+    limits: &Limits,
+) -> Result<(SummaryResponse, QueryStats)> {
+    let range =
+        apply_range_limits(query.range, limits, frontend.clock.now())?.filter(|range| !range.is_empty());
+    let interval = range.map_or(1, |range| range.end.saturating_sub(range.start));
+    let plan = |log: LogExpr| {
+        let summary = SummaryTask { spec: query.spec.clone(), interval };
+        let query = Arc::new(MetricQuery::summary(&log, &summary.spec, interval));
+        TenantQuery { query, text: canonical(&Expr::Log(log)).into(), summary: Some(summary) }
+    };
+    let (whole, warnings) = (plan(log.clone()), Warnings::default());
+    let (partials, stats, mut reservation) = match range {
+        Some(range) => {
+            let for_tenant = |tenant: &str| Ok(plan(log_for_tenant(log, tenant)));
+            let steps = Steps::instant(range.end - 1);
+            aggregate(frontend, &query.tenant, whole, &for_tenant, steps, limits, &warnings).await?
+        }
+        None => {
+            let empty = whole.query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect();
+            (empty, QueryStats::default(), frontend.memory.new_tenant_reservation(&query.tenant))
+        }
+    };
+    reservation.resize(2 * reservation.bytes()).await?;
+    let encode =
+        move |_: &Cancellation| Ok(partials.first().map(PartialAggregate::encode).unwrap_or_default());
+    let aggregate = frontend.pool.run_for(&query.tenant, encode).await?.0.into();
+    Ok((
+        SummaryResponse { aggregate, warnings: warnings.to_vec(), memory: Some(Arc::new(reservation)) },
+        stats,
+    ))
+}
+
 async fn run(
     frontend: &Frontend,
     tenant: &TenantId,
@@ -108,19 +146,44 @@ async fn run(
         return finish(Vec::new(), QueryStats::default(), frontend.memory.new_tenant_reservation(tenant))
             .await;
     }
+    let for_tenant = |tenant: &str| {
+        let expr = metric_for_tenant(expr, tenant);
+        let query = Arc::new(MetricQuery::compile(&expr)?);
+        Ok(TenantQuery { query, text: canonical(&Expr::Metric(expr)).into(), summary: None })
+    };
+    let whole = TenantQuery { query: query.clone(), text: text.into(), summary: None };
+    let (partials, stats, reservation) =
+        aggregate(frontend, tenant, whole, &for_tenant, steps, limits, &warnings).await?;
+    finish(partials, stats, reservation).await
+}
+
+/// A query for one tenant: compiled, and as queriers and ingesters receive it.
+struct TenantQuery {
+    query: Arc<MetricQuery>,
+    text: Arc<str>,
+    summary: Option<SummaryTask>,
+}
+
+/// Returns one merged partial aggregate per range aggregation of `whole`. For several tenants, it merges the
+/// results of the queries that `for_tenant` returns.
+async fn aggregate(
+    frontend: &Frontend,
+    tenant: &TenantId,
+    whole: TenantQuery,
+    for_tenant: &(dyn Fn(&str) -> Result<TenantQuery> + Sync),
+    steps: Steps,
+    limits: &Limits,
+    warnings: &Warnings,
+) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
     if !tenant.is_multi_tenant() {
-        let (partials, stats, reservation) =
-            aggregate_tenant(frontend, tenant, text, &query, steps, limits, &warnings).await?;
-        return finish(partials, stats, reservation).await;
+        return aggregate_tenant(frontend, tenant, whole, steps, limits, warnings).await;
     }
     let (mut merged, mut stats) = (Vec::<PartialAggregate>::new(), QueryStats::default());
     let mut reservation = frontend.memory.new_tenant_reservation(tenant);
     for tenant in tenant.tenants() {
-        let expr = metric_for_tenant(expr, tenant.as_str());
-        let query = MetricQuery::compile(&expr)?;
-        let text = canonical(&Expr::Metric(expr));
         let (partials, tenant_stats, tenant_reservation) =
-            aggregate_tenant(frontend, &tenant, &text, &query, steps, limits, &warnings).await?;
+            aggregate_tenant(frontend, &tenant, for_tenant(tenant.as_str())?, steps, limits, warnings)
+                .await?;
         stats.merge(&tenant_stats);
         if merged.is_empty() {
             merged = partials;
@@ -130,28 +193,29 @@ async fn run(
         drop(tenant_reservation);
         reservation.resize(merged.iter().map(PartialAggregate::memory_bytes).sum()).await?;
     }
-    finish(merged, stats, reservation).await
+    Ok((merged, stats, reservation))
 }
 
 /// Returns one merged partial aggregate per range aggregation, over the entries of one tenant.
 async fn aggregate_tenant(
     frontend: &Frontend,
     tenant: &TenantId,
-    text: &str,
-    query: &MetricQuery,
+    TenantQuery { query, text, summary }: TenantQuery,
     steps: Steps,
     limits: &Limits,
     warnings: &Warnings,
 ) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
     let task = MetricTask {
         tenant: tenant.clone(),
-        query: text.into(),
+        query: text,
+        summary,
         start: steps.start(),
         end: steps.end(),
         step: steps.step(),
         max_bytes: if limits.max_query_bytes_read == 0 { u64::MAX } else { limits.max_query_bytes_read },
         removals: None,
     };
+    let query = &*query;
     let attempt = |replicas, snapshot, rules: RemovalRules| {
         let range = read_range(query, steps);
         let rules = rules.within(range);
@@ -412,7 +476,7 @@ impl Attempt<'_> {
         stats.blocks_pruned = (self.snapshot.blocks.len() - candidates.len()) as u64;
         stats.explain.step(Step::DeltaLog).blocks = candidates.len() as u64;
         let view = self.replicas.view();
-        let is_ordered = leaves.iter().any(|leaf| leaf.needs_timestamps());
+        let is_ordered = leaves.iter().any(|leaf| leaf.is_order_sensitive());
         let order = ArrivalOrder::new(candidates.iter().filter(|_| is_ordered).copied());
         let tasks = group_by_querier(view, candidates.iter().copied()).into_iter().map(|group| {
             let task = MetricTask { removals: removals.clone(), ..self.task.clone() };

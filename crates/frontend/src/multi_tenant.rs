@@ -13,10 +13,9 @@ use skald_model::{
     TenantId, page_length,
 };
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, QueryResponse, RangeQuery};
-use skald_rpc::patterns::{PatternSeries, PatternsQuery};
 use skald_rpc::tasks::StreamStats;
 
-use crate::{Frontend, log_query, metadata, patterns, volume};
+use crate::{Frontend, log_query, metadata, volume};
 
 /// Maximum number of tenants queried concurrently.
 const TENANT_CONCURRENCY: usize = 8;
@@ -212,21 +211,6 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: &MetadataRequest) 
         bytes: total.bytes + stats.bytes,
         entries: total.entries + stats.entries,
     }))
-}
-
-/// Returns the patterns of all tenants, with line counts summed per pattern.
-pub(crate) async fn patterns(frontend: &Frontend, query: &PatternsQuery) -> Result<Vec<PatternSeries>> {
-    // Pattern queries use only the selector.
-    let limits = frontend.limits.for_query(&query.tenant);
-    let parsed = frontend.parse(&query.tenant, &query.query, &limits).await?;
-    let Expr::Log(log) = parsed.expr else { return Ok(Vec::new()) };
-    let queries = query.tenant.tenants().filter_map(|tenant| {
-        let selector = selector_for(&log.selector, &tenant)?.to_string();
-        Some(patterns::run(frontend, PatternsQuery { tenant, query: selector, ..query.clone() }))
-    });
-    let results: Vec<_> =
-        stream::iter(queries.collect::<Vec<_>>()).buffered(TENANT_CONCURRENCY).try_collect().await?;
-    Ok(PatternSeries::merge_all(results.into_iter().flatten()))
 }
 
 /// Returns `selector` without its `__tenant_id__` matchers, or `None` if those do not match `tenant`.

@@ -101,9 +101,6 @@ pub struct Config {
     /// client fills a buffer, entries are dropped and the client is notified.
     #[serde(with = "skald_runtime::units::bytes")]
     pub tail_buffer_bytes: u64,
-    /// Pattern mining settings. Configured in the separate `pattern_ingester` section, as in Loki.
-    #[serde(skip)]
-    pub patterns: crate::patterns::Config,
 }
 
 impl Config {
@@ -140,7 +137,6 @@ impl Default for Config {
             max_returned_stream_errors: 10,
             concurrent_queries: 4,
             tail_buffer_bytes: 4 << 20,
-            patterns: crate::patterns::Config::default(),
         }
     }
 }

@@ -25,7 +25,6 @@ use crate::config::Config;
 use crate::flush::FlushLimiter;
 use crate::metrics::Metrics;
 use crate::optional_wal::OptionalWal;
-use crate::patterns::Patterns;
 use crate::segment::{BufferedBatch, Segment, memory_cost};
 use crate::table::{Table, TableWatermark};
 use crate::tail::TailRegistry;
@@ -52,7 +51,6 @@ pub(crate) struct Core {
     /// Set until every query frontend is known to have this ingester in its cluster view.
     pub(crate) joining: AtomicBool,
     pub(crate) tails: Arc<TailRegistry>,
-    pub(crate) patterns: Option<Arc<Patterns>>,
     pub(crate) write_through: WriteThroughQueue,
     pub(crate) unusable_tables: UnusableTables,
     pub(crate) flush_error_throttle: LogThrottle,
@@ -100,7 +98,6 @@ impl Core {
         metrics: Metrics,
         wal: OptionalWal,
         table: Arc<dyn Table>,
-        patterns: Option<Arc<Patterns>>,
         ranker: Option<Arc<dyn ReplicaRanker>>,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Arc<Tenant>>) {
         #[expect(
@@ -121,7 +118,6 @@ impl Core {
             shutting_down: AtomicBool::new(false),
             joining: AtomicBool::new(false),
             tails: Arc::default(),
-            patterns,
             write_through: WriteThroughQueue::default(),
             unusable_tables: UnusableTables::default(),
             flush_error_throttle: LogThrottle::default(),
@@ -194,8 +190,7 @@ impl Core {
         Ok((tenant, outcome))
     }
 
-    /// Inserts the tenant's durable pushes into its active segment, and publishes them to live tails and the
-    /// pattern miner.
+    /// Inserts the tenant's durable pushes into its active segment, and publishes them to live tails.
     pub(crate) fn apply_logged(&self, tenant: &Arc<Tenant>) {
         let mut to_publish = Vec::new();
         {
@@ -204,21 +199,14 @@ impl Core {
                 // Check for tails under the lock that makes the entries visible, so that a client that
                 // subscribes and then queries misses nothing. Imported entries are historical and are not
                 // published.
-                let is_live = !buffered.stamp.imported;
-                let has_tail = is_live && self.tails.has_tail(&tenant.id);
-                if has_tail || (is_live && self.patterns.is_some()) {
-                    to_publish.push((buffered.clone(), has_tail));
+                if !buffered.stamp.imported && self.tails.has_tail(&tenant.id) {
+                    to_publish.push(buffered.clone());
                 }
                 self.insert(&mut state, buffered, self.clock.now());
             }
         }
-        for (buffered, has_tail) in to_publish {
-            if has_tail {
-                self.tails.publish(&tenant.id, &buffered);
-            }
-            if let Some(patterns) = &self.patterns {
-                patterns.enqueue(&tenant.id, &buffered);
-            }
+        for buffered in to_publish {
+            self.tails.publish(&tenant.id, &buffered);
         }
         self.schedule_flush(tenant);
         // Start flushing at 75% of the budget, before pushes have to wait for memory.
@@ -295,9 +283,6 @@ impl Core {
             let new_streams = state.track_replayed(&batch, now);
             self.record_new_streams(id, state, new_streams);
             let buffered = Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation));
-            if let Some(patterns) = &self.patterns {
-                patterns.enqueue_replayed(id, &buffered);
-            }
             self.insert(state, buffered, now);
         });
         self.schedule_flush(&tenant);

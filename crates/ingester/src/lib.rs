@@ -2,7 +2,7 @@
 //!
 //! An [`Ingester`] owns the write-ahead log ([`wal`]), the in-memory segments ([`segment`]; one active and
 //! any number of sealed segments per tenant), and the workers that flush sealed segments to the tenant's
-//! [`table`]. It also serves live tails and mines log [`patterns`].
+//! [`table`]. It also serves live tails.
 //!
 //! # Guarantees
 //! * An acknowledged push is durable, unless the WAL or `fsync` is disabled. Every later query sees it: in
@@ -59,7 +59,6 @@ mod instance;
 mod lineage;
 pub mod metrics;
 mod optional_wal;
-pub mod patterns;
 pub mod push_lists;
 mod quarantine;
 mod query;

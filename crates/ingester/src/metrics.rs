@@ -49,21 +49,8 @@ pub struct Metrics {
     pub tails: IntGauge,
     /// Entries dropped from live tails because the client was too slow.
     pub tail_dropped_entries: IntCounter,
-    /// Pattern mining metrics.
-    pub patterns: PatternMetrics,
     /// Write-ahead log metrics.
     pub wal: WalMetrics,
-}
-
-/// Pattern mining metrics.
-#[derive(Clone, Debug)]
-pub struct PatternMetrics {
-    /// Lines processed, by outcome.
-    pub lines: IntCounterVec,
-    /// Batches skipped because the mining queue was full.
-    pub skipped_batches: IntCounter,
-    /// Memory used by patterns and their counts, in bytes.
-    pub bytes: IntGauge,
 }
 
 /// Write-ahead log metrics.
@@ -99,12 +86,21 @@ impl Metrics {
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
         let r = MetricFactory(registry);
         Ok(Self {
-            bytes_received: r.counter("loki_ingester_bytes_received_total", "Uncompressed bytes of ingested lines")?,
+            bytes_received: r
+                .counter("loki_ingester_bytes_received_total", "Uncompressed bytes of ingested lines")?,
             entries_received: r.counter("skald_ingester_entries_received_total", "Entries ingested")?,
             duplicate_entries: r
                 .counter("skald_ingester_duplicate_entries_total", "Entries dropped as duplicates")?,
-            discarded_samples: discarded_counter(&r, "loki_discarded_samples_total", "Entries discarded, by reason.")?,
-            discarded_bytes: discarded_counter(&r, "loki_discarded_bytes_total", "Bytes of discarded entries, by reason.")?,
+            discarded_samples: discarded_counter(
+                &r,
+                "loki_discarded_samples_total",
+                "Entries discarded, by reason.",
+            )?,
+            discarded_bytes: discarded_counter(
+                &r,
+                "loki_discarded_bytes_total",
+                "Bytes of discarded entries, by reason.",
+            )?,
             memory_streams: r.gauge_vec("loki_ingester_memory_streams", "Active streams", &["tenant"])?,
             streams: r.gauge("loki_ingester_streams", "Active streams of all tenants")?,
             streams_created: r.counter_vec(
@@ -132,7 +128,8 @@ impl Metrics {
                 &[0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0],
             )?,
             flushed_bytes: r.counter("skald_ingester_flushed_bytes_total", "Bytes of flushed blocks")?,
-            flush_queue_length: r.gauge("loki_ingester_flush_queue_length", "Sealed segments awaiting flush")?,
+            flush_queue_length: r
+                .gauge("loki_ingester_flush_queue_length", "Sealed segments awaiting flush")?,
             streams_taken_over: r.counter(
                 "skald_ingester_streams_taken_over_total",
                 "Streams flushed on behalf of another replica, once per segment",
@@ -146,18 +143,6 @@ impl Metrics {
                 "skald_ingester_tail_dropped_entries_total",
                 "Entries dropped from live tails because the client was too slow",
             )?,
-            patterns: PatternMetrics {
-                lines: r.counter_vec(
-                    "skald_pattern_ingester_lines_total",
-                    "Lines by outcome: mined, sampled_out (skipped by sampling), refused (memory limit reached)",
-                    &["outcome"],
-                )?,
-                skipped_batches: r.counter(
-                    "skald_pattern_ingester_skipped_batches_total",
-                    "Batches skipped because the mining queue was full",
-                )?,
-                bytes: r.gauge("skald_pattern_ingester_bytes", "Memory used by patterns and their counts")?,
-            },
             wal: WalMetrics::new(&r)?,
         })
     }

@@ -27,6 +27,7 @@ use skald_logql::metric::MetricQuery;
 use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, LabelsRef, QueryBounds, QueryStats, Result, Step};
+use skald_rpc::tasks::SummaryTask;
 use skald_runtime::pool::Cancellation;
 use tokio::time::Instant;
 
@@ -71,11 +72,21 @@ pub(crate) fn parse_log(query: &str, bounds: QueryBounds) -> Result<(LogQuery, u
     }
 }
 
-/// Parses and compiles a metric query. Also returns the size of its compiled regexes in bytes.
-pub(crate) fn parse_metric(query: &str, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
+/// Parses and compiles a metric query, or the `summary` of a log query. Also returns the size of its compiled regexes in bytes.
+pub(crate) fn parse_metric(
+    query: &str,
+    summary: Option<&SummaryTask>,
+    bounds: QueryBounds,
+) -> Result<(MetricQuery, usize)> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
-    match parse_with_budget(query, ParseOptions::default(), &mut regex_budget)? {
-        Expr::Metric(metric) => Ok((MetricQuery::compile(&metric)?, regex_budget.used())),
-        Expr::Log(_) => Err(Error::invalid(format!("expected a metric query, got the log query {query}"))),
-    }
+    let compiled = match (parse_with_budget(query, ParseOptions::default(), &mut regex_budget)?, summary) {
+        (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
+        (Expr::Log(log), Some(summary)) => MetricQuery::summary(&log, &summary.spec, summary.interval),
+        _ => {
+            return Err(Error::invalid(format!(
+                "expected a metric query or a summary of a log query, got {query}"
+            )));
+        }
+    };
+    Ok((compiled, regex_budget.used()))
 }

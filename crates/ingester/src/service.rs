@@ -17,7 +17,6 @@ use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId, Ten
 use skald_rpc::Rejections;
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
-use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask, buffer};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -31,7 +30,6 @@ use crate::core::{AdmittedPush, Core};
 use crate::instance::Instance;
 use crate::metrics::Metrics;
 use crate::optional_wal::OptionalWal;
-use crate::patterns::Patterns;
 use crate::table::Table;
 use crate::tail::TailExecutor;
 use crate::takeover::ReplicaRanker;
@@ -101,18 +99,8 @@ impl Ingester {
         let metrics = Metrics::new(registry)?;
         let (instance, wal, replay) = open_wal(&config, &metrics)?;
         let table = open_table(&instance);
-        let dir = config.wal.enabled.then_some(config.wal.dir.as_path());
-        let (patterns, mining_queue) =
-            config.patterns.enabled.then(|| Patterns::open(&config.patterns, dir, &metrics.patterns)).unzip();
-        let (core, flush_rx) =
-            Core::new(config, clock, limits, metrics, wal, table, patterns, make_ranker(&instance));
+        let (core, flush_rx) = Core::new(config, clock, limits, metrics, wal, table, make_ranker(&instance));
         let tasks = Tasks::new();
-        if let (Some(patterns), Some(queue)) = (core.patterns.clone(), mining_queue) {
-            let (clock, period) = (core.clock.clone(), core.config.flush_interval);
-            let delete_loop = patterns.clone().run_delete_loop(core.table.clone(), clock.clone(), period);
-            tasks.spawn_cancellable("ingester-pattern-deletes", delete_loop);
-            tasks.spawn("ingester-patterns", move |token| patterns.run(queue, clock, token));
-        }
         let queue = Arc::new(tokio::sync::Mutex::new(flush_rx));
         for n in 0..flush::worker_count(&core.config) {
             let (core, queue) = (core.clone(), queue.clone());
@@ -331,7 +319,8 @@ impl skald_rpc::Ingester for Ingester {
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
         scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
         let scan = move |cancelled: &Cancellation| {
-            let (query, bytes) = query::parse_metric(&task.query, scan_reservation.bounds())?;
+            let (query, bytes) =
+                query::parse_metric(&task.query, task.summary.as_ref(), scan_reservation.bounds())?;
             query_reservation.grow_to(bytes)?;
             query::query_metric(&segments, &query, &task, &source, &mut scan_reservation, cancelled)
         };
@@ -366,25 +355,6 @@ impl skald_rpc::Ingester for Ingester {
         let buffered = tenants.iter().filter_map(oldest);
         let oldest_stamp = buffered.chain(self.core.unusable_tables.oldest_unreplayed_second()).min();
         Ok(FlushProgress { name: self.instance.id.clone(), oldest_stamp })
-    }
-
-    async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        let Some(patterns) = self.core.patterns.clone() else { return Ok(Vec::new()) };
-        patterns.apply_deletes(&task.tenant, &*self.core.table).await?;
-        let tenant = task.tenant.clone();
-        let work = move |_: &Cancellation| Ok(patterns.streams(&task.tenant, &task.selector, task.range));
-        Ok(self.pool.run_for(&tenant, work).await?.0)
-    }
-
-    async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-        let Some(patterns) = self.core.patterns.clone() else { return Ok(Vec::new()) };
-        patterns.apply_deletes(&task.tenant, &*self.core.table).await?;
-        let tenant = task.tenant.clone();
-        let work = move |_: &Cancellation| {
-            let PatternsTask { tenant, selector, range, step, exclude } = &task;
-            Ok(patterns.patterns(tenant, selector, *range, *step, exclude))
-        };
-        Ok(self.pool.run_for(&tenant, work).await?.0)
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {

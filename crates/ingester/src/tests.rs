@@ -203,11 +203,6 @@ pub(crate) fn config(dir: &Path) -> Config {
     }
 }
 
-/// Disables pattern mining, whose queue can keep batches in memory after they are flushed.
-fn config_without_patterns(dir: &Path) -> Config {
-    Config { patterns: crate::patterns::Config { enabled: false, ..Default::default() }, ..config(dir) }
-}
-
 impl Node {
     async fn start(config: Config, table: &Arc<MemoryTable>) -> Self {
         Self::start_with_limits(config, table, Limits::default()).await
@@ -325,7 +320,7 @@ async fn entries_visible_exactly_once_across_flush_and_restart() {
     assert_eq!(node.visible("t").await, all);
     node.crash().await;
 
-    let node = Node::start(config_without_patterns(dir.path()), &table).await;
+    let node = Node::start(config(dir.path()), &table).await;
     assert_eq!(node.visible("t").await, all, "replayed");
     node.ingester.flush(None).await.unwrap();
     assert_eq!((node.visible("t").await, table.version(&tenant("t"))), (all.to_vec(), 0));
@@ -349,7 +344,7 @@ async fn entries_visible_exactly_once_across_flush_and_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_commit_response_causes_no_duplicates() {
     let (dir, table) = storage();
-    let node = Node::start(config_without_patterns(dir.path()), &table).await;
+    let node = Node::start(config(dir.path()), &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     table.inject_faults([Fault::LostResponse]);
     // Fails, unless a retry has already discovered the commit.
@@ -451,11 +446,8 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
 #[tokio::test(flavor = "multi_thread")]
 async fn applies_backpressure_when_memory_is_full_and_recovers() {
     let (dir, table) = storage();
-    let config = Config {
-        memory_budget: 32 << 10,
-        memory_wait: Duration::from_millis(20),
-        ..config_without_patterns(dir.path())
-    };
+    let config =
+        Config { memory_budget: 32 << 10, memory_wait: Duration::from_millis(20), ..config(dir.path()) };
     let node = Node::start(config, &table).await;
     let gate = Arc::new(Notify::new());
     *table.commit_gate.lock() = Some(gate.clone());
@@ -485,11 +477,8 @@ async fn applies_backpressure_when_memory_is_full_and_recovers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn flushes_make_room_for_any_number_of_streams() {
     let (dir, table) = storage();
-    let config = Config {
-        memory_budget: 256 << 10,
-        memory_wait: Duration::from_secs(600),
-        ..config_without_patterns(dir.path())
-    };
+    let config =
+        Config { memory_budget: 256 << 10, memory_wait: Duration::from_secs(600), ..config(dir.path()) };
     let node = Node::start(config, &table).await;
     let names: Vec<String> = (0..5200).map(|i| i.to_string()).collect();
     let entries: &[TestEntry<'_>] = &[(START, "done", "")];

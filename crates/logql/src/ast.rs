@@ -130,6 +130,8 @@ pub enum LineOperand {
     Regex(Regex),
     /// `ip("…")`.
     Ip(String),
+    /// `pattern("…")`, a mined pattern. Skald's extension.
+    Pattern(String),
 }
 
 /// `name="expression"` in a `json` or `logfmt` stage. A bare `name` is short for `name="name"`.

@@ -58,6 +58,10 @@ pub(crate) const RANGE_FUNCTIONS: &[RangeFunction] = &[
     .with_grouping(),
 ];
 
+/// The aggregation of [`crate::MetricQuery::summary`]. It has no syntax, and its result is not a number.
+pub(crate) static SUMMARY: RangeFunction =
+    range("summary", "", Entries, AccumulatorKind::Summary, finalize::identity);
+
 /// All vector aggregation functions.
 pub(crate) const VECTOR_FUNCTIONS: &[VectorFunction] = &[
     vector("sum", "SUM", VectorKind::Reduce(|group| group.sum)).with_combiner(Combiner::Sum),

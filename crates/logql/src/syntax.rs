@@ -7,6 +7,7 @@ mod lex;
 mod print;
 
 pub use print::{canonical, format_one_line, format_query};
+pub use skald_gotext::strings::quote;
 
 use skald_model::regex::RegexBudget;
 use skald_model::{QueryBounds, Selector};

@@ -15,7 +15,7 @@ use skald_model::{Cancellation, Error, Kind, QueryBounds, QueryStats, Result, St
 use skald_removal::RemovalRules;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::{MetricResult, MetricTask};
+use skald_rpc::tasks::{MetricResult, MetricTask, SummaryTask};
 use skald_storage::block::Rollup;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -37,8 +37,9 @@ pub(crate) async fn run(
     blocks: &[BlockRef],
     others: &[BlockRef],
 ) -> Result<MetricResult> {
-    let MetricTask { tenant, query, start, end, step, max_bytes, removals } = task;
-    let key = CacheKey::new(tenant, (query, (start, end, step), max_bytes, removals, blocks, others));
+    let MetricTask { tenant, query, summary, start, end, step, max_bytes, removals } = task;
+    let key =
+        CacheKey::new(tenant, (query, summary, (start, end, step), max_bytes, removals, blocks, others));
     let mut stats = None;
     let compute = async {
         let result = compute(querier, task, blocks, others).await?;
@@ -64,9 +65,9 @@ async fn compute(
     blocks: &[BlockRef],
     others: &[BlockRef],
 ) -> Result<MetricResult> {
-    let (text, bounds) = (task.query.clone(), querier.memory.bounds());
+    let (text, summary, bounds) = (task.query.clone(), task.summary.clone(), querier.memory.bounds());
     let ((query, compiled_bytes), _) =
-        querier.pool.run_for(&task.tenant, move |_| compile(&text, bounds)).await?;
+        querier.pool.run_for(&task.tenant, move |_| compile(&text, summary, bounds)).await?;
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
     // Covers the compiled query and the encoded aggregates.
     let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
@@ -76,7 +77,7 @@ async fn compute(
         let aggregation = Aggregation {
             querier,
             tenant: &task.tenant,
-            fingerprint: hash128((&task.query, leaf_index)),
+            fingerprint: hash128((&task.query, &task.summary, leaf_index)),
             max_bytes: task.max_bytes,
             leaf: leaf.clone(),
             steps: Steps::range(task.start, task.end, task.step),
@@ -93,12 +94,18 @@ async fn compute(
 }
 
 /// Compiles a metric query. Also returns the size of its regular expressions in bytes.
-fn compile(text: &str, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
+fn compile(text: &str, summary: Option<SummaryTask>, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
-    match skald_logql::parse_with_budget(text, PARSE_OPTIONS, &mut regex_budget)? {
-        Expr::Metric(metric) => Ok((MetricQuery::compile(&metric)?, regex_budget.used())),
-        Expr::Log(_) => Err(Error::invalid("invalid metric task: expected a metric query, got a log query")),
-    }
+    let query = match (skald_logql::parse_with_budget(text, PARSE_OPTIONS, &mut regex_budget)?, summary) {
+        (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
+        (Expr::Log(log), Some(summary)) => MetricQuery::summary(&log, &summary.spec, summary.interval),
+        _ => {
+            return Err(Error::invalid(
+                "invalid metric task: expected a metric query or a summary of a log query",
+            ));
+        }
+    };
+    Ok((query, regex_budget.used()))
 }
 
 /// One range aggregation of a task.

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::{Direction, Labels, LogEntry, QueryStats, Result, TenantId, TimeRange, Timestamp};
+use skald_model::{
+    Direction, Labels, LogEntry, QueryStats, Result, SummarySpec, TenantId, TimeRange, Timestamp,
+};
 
 use crate::memory::QueryReservation;
-use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
 use crate::tasks::{FieldColumnStats, StreamStats};
 
@@ -126,6 +127,32 @@ impl QueryResponse {
     }
 }
 
+/// A request to summarize the entries of a log query.
+#[derive(Clone, Debug)]
+pub struct SummaryQuery {
+    /// The tenant or tenants to query.
+    pub tenant: TenantId,
+    /// The LogQL log query.
+    pub query: String,
+    /// The time range.
+    pub range: TimeRange,
+    /// What to compute.
+    pub spec: SummarySpec,
+    /// Client-supplied query tags, as in [`RangeQuery`].
+    pub tags: String,
+}
+
+/// The response to a [`SummaryQuery`].
+#[derive(Clone, Debug)]
+pub struct SummaryResponse {
+    /// The merged aggregate, in the encoding of `skald-logql`.
+    pub aggregate: bytes::Bytes,
+    /// Warnings for the client, for example that the result is incomplete.
+    pub warnings: Vec<String>,
+    /// Covers `aggregate` and its decoded form; see [`QueryResponse::memory`].
+    pub memory: Option<Arc<QueryReservation>>,
+}
+
 /// A request for streams, label names or label values.
 #[derive(Clone, Debug)]
 pub struct MetadataRequest {
@@ -232,8 +259,8 @@ pub trait QueryFrontend: Send + Sync + 'static {
     /// Returns streams, sorted by labels.
     async fn series(&self, request: MetadataRequest) -> Result<Vec<StreamStats>>;
 
-    /// Returns the patterns of lines, the most frequent first.
-    async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>>;
+    /// Summarizes the entries of a log query.
+    async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse>;
 
     /// Tails a log query: returns the newest existing entries, then each new entry exactly once after it is
     /// acknowledged.

@@ -20,10 +20,10 @@ mod error;
 mod frontend;
 mod ingester;
 mod ingester_name;
-mod patterns;
 mod querier;
 mod rejections;
 mod removals;
+mod summary;
 mod tail;
 mod tasks;
 #[cfg(test)]

@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use skald_model::{Batch, GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
 
 use crate::Rejections;
-use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
@@ -123,14 +122,6 @@ pub trait Ingester: Send + Sync + 'static {
     /// # Errors
     /// `Kind::InvalidArgument` if the tenant has reached its limit of concurrent tails.
     async fn tail(&self, task: TailTask) -> Result<TailStream>;
-
-    /// Returns, for each selected stream, how many of its lines this ingester has counted toward log
-    /// patterns. The caller compares these counts to choose the replica that it reads each stream's patterns
-    /// from.
-    async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>>;
-
-    /// Returns the patterns of the selected streams, the most frequent first.
-    async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>>;
 
     /// Flushes the entries currently in memory, of one tenant or of all, and waits for the commit.
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()>;

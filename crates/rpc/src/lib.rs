@@ -36,7 +36,6 @@ pub mod frontend;
 pub mod grpc;
 pub mod ingester;
 pub mod memory;
-pub mod patterns;
 pub mod querier;
 pub mod rejections;
 pub mod rules;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 use skald_model::{
     Digest, Direction, EntryHash, Labels, LabelsRef, LogEntry, QueryStats, RemovalSpec, Selector, StreamId,
-    TenantId, TimeRange, Timestamp, VolumeSpec,
+    SummarySpec, TenantId, TimeRange, Timestamp, VolumeSpec,
 };
 
 /// Finds the first `limit` entries of a log query.
@@ -65,8 +65,10 @@ impl FieldColumnStats {
 pub struct MetricTask {
     /// The tenant to query.
     pub tenant: TenantId,
-    /// The LogQL metric query.
+    /// The LogQL metric query, or the log query of a summary.
     pub query: Arc<str>,
+    /// Set if the task computes a summary.
+    pub summary: Option<SummaryTask>,
     /// The first evaluation time, in nanoseconds.
     pub start: i64,
     /// The last evaluation time, in nanoseconds, inclusive.
@@ -77,6 +79,15 @@ pub struct MetricTask {
     pub max_bytes: u64,
     /// Delete and retention rules to apply; `None` if there are none.
     pub removals: Option<Arc<RemovalSpec>>,
+}
+
+/// Makes a [`MetricTask`] summarize the entries of a log query, as an instant query.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SummaryTask {
+    /// What to compute.
+    pub spec: SummarySpec,
+    /// The length of the time range, which ends with the task's evaluation time, in nanoseconds.
+    pub interval: i64,
 }
 
 /// The result of a [`MetricTask`]: partial aggregates, to be merged with those of other tasks.

@@ -78,6 +78,7 @@ async fn dropping_call_cancels_querier_task() {
 
     let client = QuerierClient::new(connection);
     let task = MetricTask {
+        summary: None,
         tenant: TenantId::new("t").unwrap(),
         query: r#"count_over_time({a="b"}[1m])"#.into(),
         start: 0,

@@ -282,7 +282,6 @@ impl Cluster {
             memory_budget: self.0.config.memory_budget,
             flush_op_backoff_max: Duration::from_secs(3),
             flush_abandon_after: Duration::from_secs(90),
-            patterns: skald_ingester::patterns::Config { enabled: false, ..Default::default() },
             ..self.0.config.ingester.clone()
         }
     }

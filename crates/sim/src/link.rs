@@ -6,7 +6,6 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skald_model::{GroupVolume, Result, StreamId, TenantId};
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
-use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -70,14 +69,6 @@ impl Ingester for Link {
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
         self.call("volumes", |i| async move { i.volumes(task, version, skip).await }).await
-    }
-
-    async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        self.call("pattern_streams", |i| async move { i.pattern_streams(task).await }).await
-    }
-
-    async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-        self.call("patterns", |i| async move { i.patterns(task).await }).await
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {

@@ -42,8 +42,8 @@ pub(crate) use memory::cgroup_limit;
 pub(crate) use overrides::{LimitsView, Overrides};
 pub(crate) use sections::{
     ChunkStoreSection, Common, CompactorSection, DistributorSection, FrontendSection, IngesterClientSection,
-    OtlpPort, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig, Server, Storage,
-    StorageSection,
+    OtlpPort, PatternSection, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig, Server,
+    Storage, StorageSection,
 };
 
 use crate::node::target_roles;
@@ -87,7 +87,7 @@ pub(crate) struct Config {
     pub(crate) distributor: DistributorSection,
     pub(crate) ingester: skald_ingester::Config,
     pub(crate) ingester_client: IngesterClientSection,
-    pub(crate) pattern_ingester: skald_ingester::patterns::Config,
+    pub(crate) pattern_ingester: PatternSection,
     pub(crate) querier: QuerierSection,
     pub(crate) query_range: QueryRangeSection,
     pub(crate) storage_config: StorageSection,
@@ -118,7 +118,7 @@ impl Default for Config {
             distributor: DistributorSection::default(),
             ingester,
             ingester_client: IngesterClientSection::default(),
-            pattern_ingester: skald_ingester::patterns::Config::default(),
+            pattern_ingester: PatternSection::default(),
             querier: QuerierSection::default(),
             query_range: QueryRangeSection::default(),
             storage_config: StorageSection::default(),

@@ -1,13 +1,12 @@
 //! Small memory budgets for the load and attack tests, so that an overrun is quick and easy to detect.
 
 /// Each budget's configuration key and size in MiB.
-const BUDGETS: [(&str, u64); 11] = [
+const BUDGETS: [(&str, u64); 10] = [
     ("compactor.memory_budget", 32),
     ("distributor.max_inflight_bytes", 24),
     ("distributor.stream_cache_bytes", 4),
     ("ingester.memory_budget", 64),
     ("ingester.wal.queue_bytes", 8),
-    ("pattern_ingester.max_bytes", 8),
     ("querier.block_cache_bytes", 16),
     ("querier.max_fetch_bytes", 32),
     ("querier.query_memory_budget", 48),
@@ -26,7 +25,6 @@ pub(crate) fn config() -> String {
     let sections: &[(&str, &str)] = &[
         ("distributor", ""),
         ("ingester", ", segment_target_bytes: 16MB, memory_wait: 1s"),
-        ("pattern_ingester", ""),
         ("querier", ""),
         ("frontend", ""),
         ("compactor", ", compaction_interval: 5s, min_blocks: 4"),

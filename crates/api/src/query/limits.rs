@@ -8,7 +8,7 @@ use serde::Deserialize;
 use skald_logql::ParseOptions;
 use skald_logql::units::{format_go_duration, format_prometheus_duration, parse_prometheus_duration};
 use skald_model::regex::RegexBudget;
-use skald_model::{Limits, Result as ServiceResult, Timestamp};
+use skald_model::{Limits, Result as ServiceResult, TimeRange, Timestamp};
 use skald_rpc::frontend::RangeQuery;
 
 use crate::config::Config;
@@ -79,11 +79,21 @@ impl RequestLimits {
                 query.limit
             )));
         }
+        query.start = self.clamp(TimeRange::new(query.start, query.end), now)?.start;
+        Ok(())
+    }
+
+    /// Clamps the start of a time range to the maximum lookback.
+    ///
+    /// # Errors
+    /// 400 with Loki's message if the range is too long.
+    pub(crate) fn clamp(&self, mut range: TimeRange, now: Timestamp) -> Result<TimeRange, ApiError> {
+        let Some(limits) = &self.0 else { return Ok(range) };
         if limits.max_query_lookback > 0 {
             let oldest = now.saturating_sub(limits.max_query_lookback);
-            query.start = query.start.max(oldest).min(query.end);
+            range.start = range.start.max(oldest).min(range.end);
         }
-        let length = query.end.saturating_sub(query.start);
+        let length = range.end.saturating_sub(range.start);
         if limits.max_query_length > 0 && length > limits.max_query_length {
             return Err(ApiError::bad_request(format!(
                 "the query time range exceeds the limit (query length: {}, limit: {})",
@@ -91,7 +101,7 @@ impl RequestLimits {
                 format_prometheus_duration(limits.max_query_length)
             )));
         }
-        Ok(())
+        Ok(range)
     }
 
     /// Validates the query expression. Syntax errors are ignored here, because the frontend reports them.

@@ -88,7 +88,7 @@ pub(crate) fn time_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp,
 }
 
 /// Returns the `step` parameter in nanoseconds. The default yields about 250 points.
-pub(super) fn step(params: &Params, start: Timestamp, end: Timestamp) -> Result<i64> {
+pub(crate) fn step(params: &Params, start: Timestamp, end: Timestamp) -> Result<i64> {
     let length = end.saturating_sub(start);
     let step = match params.first("step") {
         "" => (length / (250 * SECOND)).max(1) * SECOND,

@@ -318,33 +318,3 @@ async fn metadata_responses_match_loki_format() {
     let columns = get(&test_router(&services), "/api/v1/field-columns").await;
     assert_eq!(columns.text(), r#"{"fields":{"level":1.0,"status":0.25}}"#);
 }
-
-#[tokio::test]
-async fn forwards_pattern_query_and_encodes_numeric_samples() {
-    const PATTERNS_URI: &str = "/loki/api/v1/patterns?query=%7Ba%3D%22b%22%7D";
-    check(
-        PATTERNS_URI,
-        "patterns tenant=fake query={a=\"b\"} start=1768453200000000000 end=1768456800000000000 step=14000000000",
-    )
-    .await;
-    check(
-        &format!("{PATTERNS_URI}&start=1&end=2&step=10m"),
-        "patterns tenant=fake query={a=\"b\"} start=1000000000 end=2000000000 step=600000000000",
-    )
-    .await;
-    check(
-        &format!("{PATTERNS_URI}&start=zz"),
-        "400 could not parse 'start' parameter: strconv.ParseInt: parsing \"zz\": invalid syntax",
-    )
-    .await;
-    let services = Arc::new(MockServices::default());
-    let form = Request::post("/loki/api/v1/patterns")
-        .header("content-type", "application/x-www-form-urlencoded")
-        .body(Body::from("query=x"))
-        .unwrap();
-    let response = send(&test_router(&services), form).await;
-    assert_eq!(
-        response.text(),
-        r#"{"status":"success","data":[{"pattern":"took \u003c_\u003e","level":"info","samples":[[10,1],[20,3]]}]}"#
-    );
-}

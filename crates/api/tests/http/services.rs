@@ -20,10 +20,9 @@ use skald_rpc::compaction::TableStatus;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
-    QueryResponse, RangeQuery, VolumeQuery,
+    QueryResponse, RangeQuery, SummaryQuery, SummaryResponse, VolumeQuery,
 };
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
-use skald_rpc::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 use skald_rpc::rules::{GroupFilter, RuleFilter};
 use skald_rpc::tail::{TailQuery, TailStream, TailTask};
 use skald_rpc::tasks::{
@@ -156,14 +155,8 @@ impl QueryFrontend for MockServices {
         self.record_call(describe_metadata_call("series", &r), self.series.lock().unwrap().clone())
     }
 
-    async fn patterns(&self, q: PatternsQuery) -> Result<Vec<PatternSeries>> {
-        let call = format!(
-            "patterns tenant={} query={} start={} end={} step={}",
-            q.tenant, q.query, q.start, q.end, q.step
-        );
-        let samples = vec![(10, 1), (20, 3)];
-        let series = PatternSeries { pattern: "took <_>".to_owned(), level: "info".to_owned(), samples };
-        self.record_call(call, vec![series])
+    async fn summarize(&self, _: SummaryQuery) -> Result<SummaryResponse> {
+        Err(unexpected_call())
     }
 
     async fn tail(&self, _: TailQuery) -> Result<TailStream> {
@@ -230,12 +223,6 @@ impl Ingester for MockServices {
         Err(unexpected_call())
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        Err(unexpected_call())
-    }
-    async fn pattern_streams(&self, _: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        Err(unexpected_call())
-    }
-    async fn patterns(&self, _: PatternsTask) -> Result<Vec<PatternSeries>> {
         Err(unexpected_call())
     }
     async fn tail(&self, _: TailTask) -> Result<TailStream> {

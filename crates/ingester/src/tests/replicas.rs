@@ -18,7 +18,7 @@ use skald_runtime::clock::ManualClock;
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
-use super::{Entry, Fault, MemoryTable, Node, START, config_without_patterns};
+use super::{Entry, Fault, MemoryTable, Node, START, config};
 use crate::Config;
 use crate::takeover::{RankFn, ReplicaRanker};
 use crate::test_util::{TestEntry, batch, entries, tenant};
@@ -82,7 +82,7 @@ impl Cluster {
         let config = Config {
             // Run housekeeping often. The manual clock determines when work is due.
             flush_interval: Duration::from_secs(1),
-            ..config_without_patterns(self.dirs[member].path())
+            ..config(self.dirs[member].path())
         };
         let ranker: Arc<dyn ReplicaRanker> =
             Arc::new(ModuloRanker { own_index: member, members: self.nodes.len() });

@@ -1,7 +1,8 @@
 //! Mergeable partial aggregates: one accumulator per series and time bucket. A *bucket* is the time between
 //! two adjacent window edges; see the `window` module.
 
-use skald_model::{PREFETCH_BATCH, StringInterner};
+use skald_model::{Labels, LabelsRef, PREFETCH_BATCH, StringInterner};
+use skald_patterns::Summary;
 use smallvec::SmallVec;
 
 use super::alignment::StepAlignment;
@@ -20,6 +21,7 @@ pub(crate) enum AccumulatorKind {
     Values,
     Samples,
     Distinct,
+    Summary,
 }
 
 impl AccumulatorKind {
@@ -54,6 +56,8 @@ pub(crate) enum Accumulator {
     Samples(Vec<(i64, f64)>),
     /// The distinct sample values, which are hashes.
     Distinct(DistinctSet),
+    /// Ignores the sample values. The observer adds the lines; see [`Buckets::summary`].
+    Summary(Box<Summary>),
 }
 
 impl Accumulator {
@@ -68,6 +72,11 @@ impl Accumulator {
             AccumulatorKind::Values => Accumulator::Values(Distribution::Exact(vec![value])),
             AccumulatorKind::Samples => Accumulator::Samples(vec![(timestamp, value)]),
             AccumulatorKind::Distinct => Accumulator::Distinct(DistinctSet::Exact(vec![value as u64])),
+            AccumulatorKind::Summary => {
+                let mut summary = Box::<Summary>::default();
+                summary.extent.add(timestamp);
+                Accumulator::Summary(summary)
+            }
         }
     }
 
@@ -87,6 +96,7 @@ impl Accumulator {
             Accumulator::Values(values) => values.add(&[value]),
             Accumulator::Samples(samples) => samples.push((timestamp, value)),
             Accumulator::Distinct(set) => set.insert(value as u64),
+            Accumulator::Summary(summary) => summary.extent.add(timestamp),
         }
     }
 
@@ -116,6 +126,7 @@ impl Accumulator {
             (Accumulator::Values(a), Accumulator::Values(b)) => a.merge(b),
             (Accumulator::Samples(a), Accumulator::Samples(b)) => a.extend_from_slice(b),
             (Accumulator::Distinct(a), Accumulator::Distinct(b)) => a.merge(b),
+            (Accumulator::Summary(a), Accumulator::Summary(b)) => a.merge(b),
             // Accumulators of one aggregation always have the same kind.
             (
                 Accumulator::Sum(_)
@@ -126,7 +137,8 @@ impl Accumulator {
                 | Accumulator::Last(..)
                 | Accumulator::Values(_)
                 | Accumulator::Samples(_)
-                | Accumulator::Distinct(_),
+                | Accumulator::Distinct(_)
+                | Accumulator::Summary(_),
                 _,
             ) => {}
         }
@@ -144,6 +156,7 @@ impl Accumulator {
             Accumulator::Values(values) => values.memory_bytes(),
             Accumulator::Samples(samples) => samples.capacity() * 16,
             Accumulator::Distinct(set) => set.memory_bytes(),
+            Accumulator::Summary(summary) => summary.memory_bytes(),
             Accumulator::Sum(_)
             | Accumulator::Min(_)
             | Accumulator::Max(_)
@@ -206,6 +219,14 @@ impl Buckets {
         }
     }
 
+    /// Returns the accumulator of a summary, which is an instant query and so has at most one bucket.
+    pub(crate) fn summary(&mut self) -> Option<&mut Summary> {
+        match self.0.first_mut() {
+            Some((_, Accumulator::Summary(summary))) => Some(summary),
+            _ => None,
+        }
+    }
+
     /// Finds a bucket's position, with the same result as a binary search.
     fn search(&self, bucket: i64) -> Result<usize, usize> {
         // Buckets usually have no gaps, so try one interpolation probe first.
@@ -264,12 +285,25 @@ impl PartialAggregate {
         let buckets: usize = self.buckets.iter().map(|b| b.0.len() * BUCKET_BYTES).sum();
         // The other accumulator kinds do not allocate.
         let values: usize = match self.kind {
-            AccumulatorKind::Values | AccumulatorKind::Samples | AccumulatorKind::Distinct => {
+            AccumulatorKind::Values
+            | AccumulatorKind::Samples
+            | AccumulatorKind::Distinct
+            | AccumulatorKind::Summary => {
                 self.buckets.iter().flat_map(|b| &b.0).map(|(_, accumulator)| accumulator.heap_bytes()).sum()
             }
             _ => 0,
         };
         labels + buckets + values
+    }
+
+    /// Returns the non-empty groups of a [summary](crate::MetricQuery::summary), sorted by their labels.
+    pub fn into_summaries(self) -> Vec<(Labels, Summary)> {
+        let groups = self.labels.iter().zip(self.buckets).filter_map(|(labels, mut buckets)| {
+            Some((LabelsRef::from_trusted(labels).to_owned(), std::mem::take(buckets.summary()?)))
+        });
+        let mut groups: Vec<_> = groups.collect();
+        groups.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        groups
     }
 
     /// Returns the index of the series with these packed labels, inserting it if necessary.

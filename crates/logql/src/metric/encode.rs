@@ -19,10 +19,12 @@
 //!   values:         varint 2n, n × f64 | varint 2n + 1, n × (i64 bin, u64 count)
 //!   samples:        varint n, n × (i64 timestamp, f64)
 //!   distinct:       varint n > 0, n × u64 hash | varint 0, 16384 × u8 register
+//!   summary:        see `skald_patterns::Summary`
 //! ```
 
 use skald_model::LabelsRef;
 use skald_model::varint::{get_varint, put_varint};
+use skald_patterns::Summary;
 
 use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate, Position};
 use super::distinct::{DistinctSet, MAX_EXACT_HASHES, REGISTERS};
@@ -36,7 +38,7 @@ const VERSION: u8 = 2;
 pub struct PartialDecodeError;
 
 /// The position of a kind in this list is its number on the wire.
-const ACCUMULATOR_KINDS: [AccumulatorKind; 9] = [
+const ACCUMULATOR_KINDS: [AccumulatorKind; 10] = [
     AccumulatorKind::Sum,
     AccumulatorKind::Min,
     AccumulatorKind::Max,
@@ -46,6 +48,7 @@ const ACCUMULATOR_KINDS: [AccumulatorKind; 9] = [
     AccumulatorKind::Values,
     AccumulatorKind::Samples,
     AccumulatorKind::Distinct,
+    AccumulatorKind::Summary,
 ];
 
 impl PartialAggregate {
@@ -116,6 +119,7 @@ fn put_accumulator(out: &mut Vec<u8>, accumulator: &Accumulator) {
             put_varint(out, 0);
             out.extend_from_slice(&registers[..]);
         }
+        Accumulator::Summary(summary) => summary.encode(out),
         Accumulator::Samples(samples) => {
             put_varint(out, samples.len() as u64);
             for (t, v) in samples {
@@ -200,6 +204,7 @@ fn read_accumulator(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Ac
         AccumulatorKind::Last => Accumulator::Last(reader.position()?, reader.f64()?),
         AccumulatorKind::Values => Accumulator::Values(read_distribution(reader)?),
         AccumulatorKind::Distinct => Accumulator::Distinct(read_distinct_set(reader)?),
+        AccumulatorKind::Summary => Accumulator::Summary(Box::new(Summary::decode(&mut reader.0)?)),
         AccumulatorKind::Samples => {
             let samples = (0..reader.count(16)?).map(|_| Some((reader.u64()? as i64, reader.f64()?)));
             Accumulator::Samples(samples.collect::<Option<_>>()?)

@@ -24,7 +24,8 @@ pub(crate) fn identity(accumulator: &Accumulator, _: &Window) -> f64 {
         Accumulator::Moments(..)
         | Accumulator::Values(_)
         | Accumulator::Samples(_)
-        | Accumulator::Distinct(_) => f64::NAN,
+        | Accumulator::Distinct(_)
+        | Accumulator::Summary(_) => f64::NAN,
     }
 }
 
@@ -61,7 +62,8 @@ pub(crate) fn quantile(accumulator: &Accumulator, window: &Window) -> f64 {
         | Accumulator::First(..)
         | Accumulator::Last(..)
         | Accumulator::Samples(_)
-        | Accumulator::Distinct(_) => f64::NAN,
+        | Accumulator::Distinct(_)
+        | Accumulator::Summary(_) => f64::NAN,
     }
 }
 

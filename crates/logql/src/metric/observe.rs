@@ -11,6 +11,7 @@ use skald_model::labels::{pack_pair, pack_pair_bytes};
 use skald_model::{
     Cancellation, Error, LabelProjection, Labels, LabelsRef, QueryBounds, StringInterner, Timestamp,
 };
+use skald_patterns::Shaper;
 
 pub use batch::RowGroups;
 
@@ -56,6 +57,9 @@ pub struct RangeObserver {
     stream_cache: StreamSeriesCache,
     /// The projected structured metadata of the current entry.
     metadata: Vec<u8>,
+    /// Whether the pipeline rewrote the line of the current entry.
+    is_line_rewritten: bool,
+    shaper: Shaper,
 }
 
 #[derive(Debug)]
@@ -109,6 +113,8 @@ impl RangeLeaf {
             key: vec![],
             stream_cache: StreamSeriesCache::default(),
             metadata: Vec::new(),
+            is_line_rewritten: false,
+            shaper: Shaper::default(),
         })
     }
 }
@@ -172,8 +178,20 @@ impl RangeObserver {
         metadata: LabelsRef<'_>,
     ) -> Result<(), Error> {
         let Some(bucket) = self.bucket(timestamp) else { return Ok(()) };
-        if let Some((series, value)) = self.sample(timestamp, line, stream, metadata)? {
-            self.add(series, bucket, timestamp, value);
+        let Some((series, value)) = self.sample(timestamp, line, stream, metadata)? else { return Ok(()) };
+        self.add(series, bucket, timestamp, value);
+        if let Some(spec) = &self.leaf.line_summary
+            && let Some(summary) = self.partial.buckets[series as usize].summary()
+        {
+            self.partial_bytes -= summary.memory_bytes() as isize;
+            if spec.shapes {
+                let line = if self.is_line_rewritten { self.task.line() } else { line };
+                summary.shapes.add(&mut self.shaper, timestamp, line, spec.step);
+            }
+            if spec.sample {
+                summary.sample.add(timestamp, line, stream, metadata);
+            }
+            self.partial_bytes += summary.memory_bytes() as isize;
         }
         Ok(())
     }
@@ -188,14 +206,16 @@ impl RangeObserver {
     ) -> Result<Option<(u32, f64)>, Error> {
         // Metadata that the query does not read would only slow down the pipeline and defeat the cache.
         let mut buffer = std::mem::take(&mut self.metadata);
-        let projected = project(metadata, self.leaf.labels(), &mut buffer);
-        let is_cacheable = self.leaf.is_line_independent();
+        let projected = project(metadata, &self.leaf.pipeline_labels, &mut buffer);
+        let is_cacheable = self.leaf.has_series_per_labels();
         let sample = match is_cacheable.then(|| self.stream_cache.get(stream, projected)).flatten() {
             Some(Sample::Value(series, _)) => Sample::Value(series, self.line_value(line.len())),
             Some(cached) => cached,
             None => {
                 // `run` returns whether a stage rewrote the line, or `None` if the entry did not pass.
-                let sample = match self.task.run(timestamp, line, stream, projected) {
+                let outcome = self.task.run(timestamp, line, stream, projected);
+                self.is_line_rewritten = outcome == Some(true);
+                let sample = match outcome {
                     Some(true) => self.take_sample(self.task.line().len()),
                     Some(false) => self.take_sample(line.len()),
                     None => self.task.take_failure().map(|()| Sample::Dropped)?,

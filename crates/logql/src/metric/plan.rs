@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use skald_model::{
-    ColumnProjection, Error, LabelProjection, LinePredicate, MatchOp, RequiredValue, Selector, TimeRange,
-    Timestamp,
+    ColumnProjection, Error, LabelProjection, LinePredicate, MatchOp, RequiredValue, Selector, SummarySpec,
+    TimeRange, Timestamp,
 };
 
-use super::aggregate::PartialAggregate;
+use super::aggregate::{AccumulatorKind, PartialAggregate};
 use super::window::{Steps, Windows};
 use crate::ast::*;
 use crate::error::ParseError;
-use crate::functions::{RangeFunction, SampleSource, VectorFunction};
+use crate::functions::{RangeFunction, SUMMARY, SampleSource, VectorFunction};
 use crate::pipeline::{
     ColumnFilter, ColumnPlan, ERROR, Filter, Pipeline, RequiredLabels, Unsupported, unsupported_stage,
     unwrap_labels,
@@ -59,7 +59,8 @@ pub struct RangeLeaf {
     /// The error of an invalid stage; see [`LogQuery::deferred_error`].
     pub deferred_error: Option<ParseError>,
     pub(crate) pipeline: Arc<Pipeline>,
-    labels: LabelProjection,
+    /// The labels that the pipeline reads.
+    pub(crate) pipeline_labels: LabelProjection,
     pub(crate) column_plan: Result<ColumnPlan, Unsupported>,
     pub(crate) function: &'static RangeFunction,
     pub(crate) parameter: f64,
@@ -71,6 +72,8 @@ pub struct RangeLeaf {
     pub(crate) grouping: Option<Grouping>,
     /// Whether the query groups by `__error__`, in which case a pipeline error does not fail it.
     pub(crate) keeps_errors: bool,
+    /// Set if the leaf is a summary that looks at each line.
+    pub(crate) line_summary: Option<SummarySpec>,
 }
 
 impl Node {
@@ -97,6 +100,30 @@ impl MetricQuery {
         Ok(Self { root, leaves: leaves.into_iter().map(Arc::new).collect() })
     }
 
+    /// Plans the summary of the entries of `log` in a window of `interval` nanoseconds.
+    ///
+    /// It runs as an instant query with one range aggregation, but is not [evaluated](Self::evaluate). Its
+    /// result is [`PartialAggregate::into_summaries`]. As in a log query, entries with pipeline errors count.
+    pub fn summary(log: &LogExpr, spec: &SummarySpec, interval: i64) -> Self {
+        let grouping = Some(Grouping { without: false, labels: spec.group_by.clone() });
+        let log = log.clone();
+        let range = RangeAggregation {
+            function: &SUMMARY,
+            parameter: None,
+            log,
+            unwrap: None,
+            interval,
+            offset: 0,
+            grouping,
+        };
+        let mut leaf = RangeLeaf { keeps_errors: true, ..plan_leaf(&range, None) };
+        if spec.shapes || spec.sample {
+            leaf.column_plan = Err("the summary reads lines");
+            leaf.line_summary = Some(spec.clone());
+        }
+        Self { root: Node::Leaf(0), leaves: vec![Arc::new(leaf)] }
+    }
+
     /// Returns the range aggregations, in the order in which [`Self::evaluate`] expects their partials.
     pub fn leaves(&self) -> &[Arc<RangeLeaf>] {
         &self.leaves
@@ -117,6 +144,11 @@ impl RangeLeaf {
     /// Returns `true` if the aggregation depends only on labels, timestamps and line lengths. If the predicate is
     /// also trivial, callers may use [`super::RangeObserver::observe_sums`].
     pub fn is_line_independent(&self) -> bool {
+        self.has_series_per_labels() && self.function.accumulator != AccumulatorKind::Summary
+    }
+
+    /// Returns `true` if the labels of an entry determine whether it counts, and in which series.
+    pub(crate) fn has_series_per_labels(&self) -> bool {
         !self.pipeline.reads_line() && self.unwrap.is_none()
     }
 
@@ -140,12 +172,18 @@ impl RangeLeaf {
 
     /// Returns `true` if the aggregation uses timestamps for more than assigning entries to windows.
     pub fn needs_timestamps(&self) -> bool {
+        self.is_order_sensitive() || self.function.accumulator == AccumulatorKind::Summary
+    }
+
+    /// Returns `true` if the result depends on the order of entries with equal timestamps.
+    pub fn is_order_sensitive(&self) -> bool {
         self.function.accumulator.is_order_sensitive()
     }
 
     /// Returns the stream labels and structured metadata that the aggregation reads.
     pub fn labels(&self) -> &LabelProjection {
-        &self.labels
+        let is_sampled = self.line_summary.as_ref().is_some_and(|spec| spec.sample);
+        if is_sampled { &LabelProjection::All } else { &self.pipeline_labels }
     }
 
     /// Returns an empty partial aggregate, the identity of [`PartialAggregate::merge`].
@@ -228,7 +266,7 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
         required_values: log.required_values,
         column_filters: log.column_filters,
         deferred_error: log.deferred_error,
-        labels: pipeline.label_projection(),
+        pipeline_labels: pipeline.label_projection(),
         pipeline,
         column_plan,
         function,
@@ -238,6 +276,7 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
         unwrap: range.unwrap.clone(),
         grouping,
         keeps_errors,
+        line_summary: None,
     }
 }
 

@@ -27,6 +27,12 @@ pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, String>
                 vec![custom_filter(LineCondition::Ip(IpMatcher::new(pattern)?), negated)]
             }
             (LineOperand::Ip(_), _) => return Err("ip: invalid operation".to_owned()),
+            (LineOperand::Pattern(text), LineOp::Contains | LineOp::NotContains) => {
+                let pattern = skald_patterns::Pattern::parse(text)?;
+                let literals = pattern.literals();
+                pattern_filters(filter, &literals, LineCondition::Mined(pattern))
+            }
+            (LineOperand::Pattern(_), _) => return Err("pattern() requires the operator |= or !=".to_owned()),
             (LineOperand::Regex(expression), _) => lower_regex(expression.clone(), negated),
             (LineOperand::Text(text), LineOp::Contains | LineOp::NotContains) => {
                 vec![literal_filter(&to_bytes(text), negated)]
@@ -36,15 +42,8 @@ pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, String>
             }
             (LineOperand::Text(text), LineOp::Pattern | LineOp::NotPattern) => {
                 let pattern = Pattern::for_line_filter(text)?;
-                let is_only_operand = filter.alternatives.len() == 1;
-                // Storage can prune by the literals of a single pattern.
-                let mut filters: Vec<LineFilter> = if is_only_operand && !negated {
-                    pattern.literals().map(|l| literal_filter(l, false)).collect()
-                } else {
-                    vec![]
-                };
-                filters.push(custom_filter(LineCondition::Pattern(pattern), negated));
-                filters
+                let literals: Vec<_> = pattern.literals().map(<[u8]>::to_vec).collect();
+                pattern_filters(filter, &literals, LineCondition::Pattern(pattern))
             }
         });
     }
@@ -53,6 +52,21 @@ pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, String>
         return Ok(out);
     }
     Ok(vec![LineFilter::Any(out)])
+}
+
+/// Lowers a pattern operand of `filter`. If it is the only one, storage can prune by its `literals`.
+fn pattern_filters(
+    filter: &ast::LineFilter,
+    literals: &[Vec<u8>],
+    pattern: LineCondition,
+) -> Vec<LineFilter> {
+    let negated = filter.op.is_negated();
+    let required = if filter.alternatives.len() == 1 && !negated { literals } else { &[] };
+    required
+        .iter()
+        .map(|literal| literal_filter(literal, false))
+        .chain([custom_filter(pattern, negated)])
+        .collect()
 }
 
 fn literal_filter(bytes: &[u8], negated: bool) -> LineFilter {
@@ -75,6 +89,7 @@ struct OpaqueFilter {
 enum LineCondition {
     Ip(IpMatcher),
     Pattern(Pattern),
+    Mined(skald_patterns::Pattern),
 }
 
 impl CustomFilter for OpaqueFilter {
@@ -83,6 +98,7 @@ impl CustomFilter for OpaqueFilter {
             != match &self.condition {
                 LineCondition::Ip(ip) => ip.is_match(line),
                 LineCondition::Pattern(pattern) => pattern.matches(line),
+                LineCondition::Mined(pattern) => pattern.matches(line),
             }
     }
 }

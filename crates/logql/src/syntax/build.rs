@@ -452,6 +452,9 @@ impl<'a> AstBuilder<'a> {
             SemanticAction::LineOperand => {
                 return Node::LineOperand(match children.0.next() {
                     Some(Node::String(text)) => LineOperand::Text(text),
+                    Some(Node::Token("pattern", _)) => {
+                        LineOperand::Pattern(children.next_text().expect(GRAMMAR_INVARIANT))
+                    }
                     _ => LineOperand::Ip(children.next_text().expect(GRAMMAR_INVARIANT)),
                 });
             }

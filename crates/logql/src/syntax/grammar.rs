@@ -254,9 +254,12 @@ const PRODUCTIONS: &[(&str, &str, SemanticAction)] = &[
     ("Grouping", "without ( )", Grouping),
 ];
 
-/// Skald's extensions to Loki's grammar: a trailing range on a log query.
-const EXTENSIONS: &[(&str, &str, SemanticAction)] =
-    &[("Query", "Selector RANGE", TrailingRange), ("Query", "Selector Pipeline RANGE", TrailingRange)];
+/// Skald's extensions to Loki's grammar: a trailing range on a log query, and more operands of line filters.
+const EXTENSIONS: &[(&str, &str, SemanticAction)] = &[
+    ("Query", "Selector RANGE", TrailingRange),
+    ("Query", "Selector Pipeline RANGE", TrailingRange),
+    ("LineOperand", "pattern ( STRING )", LineOperand),
+];
 
 /// A grammar with its parse tables.
 pub(crate) struct Grammar {

@@ -311,6 +311,7 @@ fn line_filter(filter: &LineFilter) -> String {
         .map(|a| match a {
             LineOperand::Text(text) => quote(text),
             LineOperand::Regex(regex) => quote(regex.pattern()),
+            LineOperand::Pattern(pattern) => format!("pattern({})", quote(pattern)),
             LineOperand::Ip(pattern) => format!("ip({})", quote(pattern)),
         })
         .collect();

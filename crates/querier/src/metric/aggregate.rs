@@ -122,7 +122,7 @@ impl Aggregate {
     /// fetch with other units. That changes the order in which rows are aggregated, so for an order-sensitive
     /// function it goes to the front instead.
     fn requeue(&self, queue: &mut Queue<Stage>, unit: Unit<Stage>) {
-        if self.leaf.needs_timestamps() { queue.push_front(unit) } else { queue.push_back(unit) }
+        if self.leaf.is_order_sensitive() { queue.push_front(unit) } else { queue.push_back(unit) }
     }
 
     fn projection(&self, stage: &Stage) -> &ColumnProjection {

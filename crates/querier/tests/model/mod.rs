@@ -268,6 +268,7 @@ pub(crate) fn log_task(query: &str, limit: usize) -> LogTask {
 
 pub(crate) fn metric_task(query: &str, steps: Steps) -> MetricTask {
     MetricTask {
+        summary: None,
         tenant: tenant(),
         query: query.into(),
         start: steps.start(),

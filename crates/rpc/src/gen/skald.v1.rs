@@ -305,6 +305,22 @@ pub struct MetricTask {
     /// Ingesters only: the time range in which entries are read; unset reads all.
     #[prost(message, optional, tag = "16")]
     pub range: ::core::option::Option<TimeRange>,
+    /// Set if the task summarizes the log query `query` over the `summary_interval` nanoseconds up to `end`.
+    #[prost(message, optional, tag = "17")]
+    pub summary: ::core::option::Option<SummarySpec>,
+    #[prost(int64, tag = "18")]
+    pub summary_interval: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummarySpec {
+    #[prost(string, repeated, tag = "1")]
+    pub group_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub shapes: bool,
+    #[prost(int64, tag = "3")]
+    pub step: i64,
+    #[prost(bool, tag = "4")]
+    pub sample: bool,
 }
 /// One chunk of the encoded partial aggregates. The last chunk carries the stats.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -335,23 +351,6 @@ pub struct DroppedEntry {
     /// Labels in the packed encoding of skald-model.
     #[prost(bytes = "bytes", tag = "2")]
     pub labels: ::prost::bytes::Bytes,
-}
-/// A pattern and its samples: timestamps in seconds, and the line count at each.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PatternSeries {
-    #[prost(string, tag = "1")]
-    pub pattern: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub level: ::prost::alloc::string::String,
-    #[prost(int64, repeated, tag = "3")]
-    pub seconds: ::prost::alloc::vec::Vec<i64>,
-    #[prost(uint64, repeated, tag = "4")]
-    pub counts: ::prost::alloc::vec::Vec<u64>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PatternChunk {
-    #[prost(message, repeated, tag = "1")]
-    pub series: ::prost::alloc::vec::Vec<PatternSeries>,
 }
 /// The field columns of a set of blocks: for each field, the number of entries in the blocks that have a
 /// column for it.
@@ -814,26 +813,6 @@ pub struct FlushProgressResponse {
     pub oldest_stamp: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PatternsRequest {
-    #[prost(string, tag = "1")]
-    pub tenant: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub selector: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub range: ::core::option::Option<TimeRange>,
-    #[prost(int64, tag = "4")]
-    pub step: i64,
-    #[prost(fixed64, repeated, tag = "5")]
-    pub exclude: ::prost::alloc::vec::Vec<u64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PatternStreams {
-    #[prost(fixed64, repeated, tag = "1")]
-    pub streams: ::prost::alloc::vec::Vec<u64>,
-    #[prost(uint64, repeated, tag = "2")]
-    pub counts: ::prost::alloc::vec::Vec<u64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
@@ -1125,55 +1104,6 @@ pub mod ingester_client {
             req.extensions_mut().insert(GrpcMethod::new("skald.v1.Ingester", "Volumes"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns, for each stream, the number of lines counted in patterns.
-        pub async fn count_pattern_streams(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PatternsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PatternStreams>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skald.v1.Ingester/CountPatternStreams",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skald.v1.Ingester", "CountPatternStreams"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        pub async fn patterns(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PatternsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PatternChunk>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skald.v1.Ingester/Patterns",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("skald.v1.Ingester", "Patterns"));
-            self.inner.server_streaming(req, path, codec).await
-        }
         /// Flushes the entries in memory to the table and waits for the commit.
         pub async fn flush(
             &mut self,
@@ -1289,30 +1219,6 @@ pub mod ingester_server {
             &self,
             request: tonic::Request<super::IngesterVolumesRequest>,
         ) -> std::result::Result<tonic::Response<Self::VolumesStream>, tonic::Status>;
-        /// Server streaming response type for the CountPatternStreams method.
-        type CountPatternStreamsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PatternStreams, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Returns, for each stream, the number of lines counted in patterns.
-        async fn count_pattern_streams(
-            &self,
-            request: tonic::Request<super::PatternsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::CountPatternStreamsStream>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Patterns method.
-        type PatternsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PatternChunk, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        async fn patterns(
-            &self,
-            request: tonic::Request<super::PatternsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::PatternsStream>, tonic::Status>;
         /// Flushes the entries in memory to the table and waits for the commit.
         async fn flush(
             &self,
@@ -1748,99 +1654,6 @@ pub mod ingester_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/skald.v1.Ingester/CountPatternStreams" => {
-                    #[allow(non_camel_case_types)]
-                    struct CountPatternStreamsSvc<T: Ingester>(pub Arc<T>);
-                    impl<
-                        T: Ingester,
-                    > tonic::server::ServerStreamingService<super::PatternsRequest>
-                    for CountPatternStreamsSvc<T> {
-                        type Response = super::PatternStreams;
-                        type ResponseStream = T::CountPatternStreamsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PatternsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ingester>::count_pattern_streams(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CountPatternStreamsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/skald.v1.Ingester/Patterns" => {
-                    #[allow(non_camel_case_types)]
-                    struct PatternsSvc<T: Ingester>(pub Arc<T>);
-                    impl<
-                        T: Ingester,
-                    > tonic::server::ServerStreamingService<super::PatternsRequest>
-                    for PatternsSvc<T> {
-                        type Response = super::PatternChunk;
-                        type ResponseStream = T::PatternsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PatternsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ingester>::patterns(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PatternsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2718,17 +2531,25 @@ pub struct MetadataRequest {
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PatternsQuery {
+pub struct SummaryRequest {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub query: ::prost::alloc::string::String,
-    #[prost(sfixed64, tag = "3")]
-    pub start: i64,
-    #[prost(sfixed64, tag = "4")]
-    pub end: i64,
-    #[prost(int64, tag = "5")]
-    pub step: i64,
+    #[prost(message, optional, tag = "3")]
+    pub range: ::core::option::Option<TimeRange>,
+    #[prost(message, optional, tag = "4")]
+    pub spec: ::core::option::Option<SummarySpec>,
+    #[prost(string, tag = "5")]
+    pub tags: ::prost::alloc::string::String,
+}
+/// One chunk of the encoded aggregate. The first chunk carries the warnings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummaryChunk {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub aggregate: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailRequest {
@@ -3092,11 +2913,11 @@ pub mod query_frontend_client {
                 .insert(GrpcMethod::new("skald.v1.QueryFrontend", "Series"));
             self.inner.server_streaming(req, path, codec).await
         }
-        pub async fn patterns(
+        pub async fn summarize(
             &mut self,
-            request: impl tonic::IntoRequest<super::PatternsQuery>,
+            request: impl tonic::IntoRequest<super::SummaryRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PatternChunk>>,
+            tonic::Response<tonic::codec::Streaming<super::SummaryChunk>>,
             tonic::Status,
         > {
             self.inner
@@ -3109,11 +2930,11 @@ pub mod query_frontend_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/skald.v1.QueryFrontend/Patterns",
+                "/skald.v1.QueryFrontend/Summarize",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("skald.v1.QueryFrontend", "Patterns"));
+                .insert(GrpcMethod::new("skald.v1.QueryFrontend", "Summarize"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Tails a log query until the client cancels the stream.
@@ -3352,16 +3173,16 @@ pub mod query_frontend_server {
             &self,
             request: tonic::Request<super::MetadataRequest>,
         ) -> std::result::Result<tonic::Response<Self::SeriesStream>, tonic::Status>;
-        /// Server streaming response type for the Patterns method.
-        type PatternsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PatternChunk, tonic::Status>,
+        /// Server streaming response type for the Summarize method.
+        type SummarizeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SummaryChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        async fn patterns(
+        async fn summarize(
             &self,
-            request: tonic::Request<super::PatternsQuery>,
-        ) -> std::result::Result<tonic::Response<Self::PatternsStream>, tonic::Status>;
+            request: tonic::Request<super::SummaryRequest>,
+        ) -> std::result::Result<tonic::Response<Self::SummarizeStream>, tonic::Status>;
         /// Server streaming response type for the Tail method.
         type TailStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TailChunk, tonic::Status>,
@@ -3740,26 +3561,26 @@ pub mod query_frontend_server {
                     };
                     Box::pin(fut)
                 }
-                "/skald.v1.QueryFrontend/Patterns" => {
+                "/skald.v1.QueryFrontend/Summarize" => {
                     #[allow(non_camel_case_types)]
-                    struct PatternsSvc<T: QueryFrontend>(pub Arc<T>);
+                    struct SummarizeSvc<T: QueryFrontend>(pub Arc<T>);
                     impl<
                         T: QueryFrontend,
-                    > tonic::server::ServerStreamingService<super::PatternsQuery>
-                    for PatternsSvc<T> {
-                        type Response = super::PatternChunk;
-                        type ResponseStream = T::PatternsStream;
+                    > tonic::server::ServerStreamingService<super::SummaryRequest>
+                    for SummarizeSvc<T> {
+                        type Response = super::SummaryChunk;
+                        type ResponseStream = T::SummarizeStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::PatternsQuery>,
+                            request: tonic::Request<super::SummaryRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as QueryFrontend>::patterns(&inner, request).await
+                                <T as QueryFrontend>::summarize(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -3770,7 +3591,7 @@ pub mod query_frontend_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = PatternsSvc(inner);
+                        let method = SummarizeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

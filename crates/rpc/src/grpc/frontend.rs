@@ -12,13 +12,12 @@ use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::query_frontend_client::QueryFrontendClient as Generated;
 use super::proto::query_frontend_server::{self, QueryFrontendServer};
-use super::{Connection, Reply, convert, patterns, proto, request_with_deadline, tail, volumes};
+use super::{Connection, Reply, convert, proto, request_with_deadline, summary, tail, volumes};
 use crate::QueryFrontend;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
-    QueryResponse, RangeQuery, VolumeQuery,
+    QueryResponse, RangeQuery, SummaryQuery, SummaryResponse, VolumeQuery,
 };
-use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
 use crate::tasks::{FieldColumnStats, StreamStats};
 
@@ -75,10 +74,10 @@ impl QueryFrontend for QueryFrontendClient {
         self.connection.query("series", client.series(req), chunks::receive_streams).await
     }
 
-    async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
+    async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse> {
         let mut client = self.client.clone();
-        let req = self.connection.query_request(patterns::query_to_proto(query));
-        self.connection.query("patterns", client.patterns(req), patterns::receive_patterns).await
+        let req = self.connection.query_request(summary::query_to_proto(query));
+        self.connection.query("summary", client.summarize(req), summary::receive_summary).await
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
@@ -144,7 +143,7 @@ impl query_frontend_server::QueryFrontend for Adapter {
     type LabelNamesStream = ChunkStream<proto::StringChunk>;
     type LabelValuesStream = ChunkStream<proto::StringChunk>;
     type SeriesStream = ChunkStream<proto::StreamChunk>;
-    type PatternsStream = ChunkStream<proto::PatternChunk>;
+    type SummarizeStream = ChunkStream<proto::SummaryChunk>;
     type TailStream = tail::TailChunkStream;
     type VolumeStream = ChunkStream<proto::QueryChunk>;
     type DetectedLabelsStream = ChunkStream<proto::DetectedLabelChunk>;
@@ -180,9 +179,9 @@ impl query_frontend_server::QueryFrontend for Adapter {
         chunks::send(self.0.series(metadata).await, chunks::chunk_streams)
     }
 
-    async fn patterns(&self, req: Request<proto::PatternsQuery>) -> Reply<Self::PatternsStream> {
-        let query = patterns::query_from_proto(req.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.patterns(query).await, patterns::chunk_patterns)
+    async fn summarize(&self, req: Request<proto::SummaryRequest>) -> Reply<Self::SummarizeStream> {
+        let query = summary::query_from_proto(req.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.summarize(query).await, summary::chunk_summary)
     }
 
     async fn tail(&self, req: Request<proto::TailRequest>) -> Reply<Self::TailStream> {

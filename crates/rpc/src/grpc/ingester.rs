@@ -16,11 +16,9 @@ use super::ingester_name::{AttachIngesterName, VerifyIngesterName};
 use super::proto::ingester_client::IngesterClient as Generated;
 use super::proto::ingester_server::{self, IngesterServer};
 use super::{
-    Connection, EncodedBatch, Reply, convert, patterns, proto, rejections, request_with_deadline, tail,
-    tasks, volumes,
+    Connection, EncodedBatch, Reply, convert, proto, rejections, request_with_deadline, tail, tasks, volumes,
 };
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
-use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -104,19 +102,6 @@ impl Ingester for IngesterClient {
         Ok(FlushProgress { name, oldest_stamp })
     }
 
-    async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(patterns::task_to_proto(task));
-        let response = client.count_pattern_streams(req);
-        self.connection.query("ingester pattern streams", response, patterns::receive_stream_counts).await
-    }
-
-    async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(patterns::task_to_proto(task));
-        self.connection.query("ingester patterns", client.patterns(req), patterns::receive_patterns).await
-    }
-
     async fn tail(&self, task: TailTask) -> Result<TailStream> {
         let mut client = self.client.clone();
         let message = tail::request(tail::task_to_proto(task));
@@ -163,8 +148,6 @@ impl ingester_server::Ingester for Adapter {
     type QueryMetricStream = ChunkStream<proto::MetricChunk>;
     type StreamsStream = ChunkStream<proto::IngesterStreamChunk>;
     type EntryKeysStream = ChunkStream<proto::EntryKeyChunk>;
-    type CountPatternStreamsStream = ChunkStream<proto::PatternStreams>;
-    type PatternsStream = ChunkStream<proto::PatternChunk>;
     type TailStream = tail::TailChunkStream;
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
@@ -210,19 +193,6 @@ impl ingester_server::Ingester for Adapter {
     async fn holding(&self, _: Request<proto::FlushProgressRequest>) -> Reply<proto::FlushProgressResponse> {
         let FlushProgress { name, oldest_stamp } = self.0.flush_progress().await.map_err(to_status)?;
         Ok(Response::new(proto::FlushProgressResponse { name, oldest_stamp }))
-    }
-
-    async fn count_pattern_streams(
-        &self,
-        req: Request<proto::PatternsRequest>,
-    ) -> Reply<Self::CountPatternStreamsStream> {
-        let task = patterns::task_from_proto(req.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.pattern_streams(task).await, patterns::chunk_stream_counts)
-    }
-
-    async fn patterns(&self, req: Request<proto::PatternsRequest>) -> Reply<Self::PatternsStream> {
-        let task = patterns::task_from_proto(req.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.patterns(task).await, patterns::chunk_patterns)
     }
 
     async fn tail(&self, req: Request<proto::TailTask>) -> Reply<Self::TailStream> {

@@ -15,9 +15,10 @@ use super::convert::{
 };
 use super::proto;
 use super::removals::{removals_from_proto, removals_to_proto};
+use super::summary::{spec_from_proto, spec_to_proto};
 use crate::ingester::MemorySource;
 use crate::querier::BlockRef;
-use crate::tasks::{EntryKeysTask, FindEntriesTask, LogTask, MetricTask, StreamsTask};
+use crate::tasks::{EntryKeysTask, FindEntriesTask, LogTask, MetricTask, StreamsTask, SummaryTask};
 
 pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
     let block = |b: BlockRef| proto::BlockRef {
@@ -110,8 +111,10 @@ pub(super) fn ingester_metric_task_to_proto(task: MetricTask, source: MemorySour
 
 /// Leaves the ingester's fields at their defaults.
 fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
-    let MetricTask { tenant, query, start, end, step, max_bytes, removals } = task;
+    let MetricTask { tenant, query, summary, start, end, step, max_bytes, removals } = task;
     proto::MetricTask {
+        summary_interval: summary.as_ref().map_or(0, |summary| summary.interval),
+        summary: summary.map(|summary| spec_to_proto(summary.spec)),
         tenant: tenant.as_str().to_owned(),
         query: query.to_string(),
         start,
@@ -128,7 +131,9 @@ fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
 }
 
 pub(super) fn metric_task_from_proto(task: proto::MetricTask) -> Result<MetricTask> {
+    let interval = task.summary_interval;
     Ok(MetricTask {
+        summary: task.summary.map(|spec| SummaryTask { spec: spec_from_proto(spec), interval }),
         tenant: parse_tenant(&task.tenant)?,
         query: Arc::from(task.query),
         start: task.start,

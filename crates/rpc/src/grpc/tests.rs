@@ -18,8 +18,8 @@ use skald_model::removal::{CutoffRule, DeleteRule, RemovalSpec};
 use skald_model::{
     Batch, BatchStream, CacheStats, Digest, Direction, EntryHash, EntryLabels, EntryRef, Error, Explain,
     GroupVolume, Kind, Labels, LabelsRef, LogEntry, MatchOp, Matcher, Push, PushLabels, PushStamp,
-    PushStream, QueryStats, Result, Selector, Step, StepStats, StepVolume, StreamId, TenantId, TimeRange,
-    VolumeGroups, VolumeSpec,
+    PushStream, QueryStats, Result, Selector, Step, StepStats, StepVolume, StreamId, SummarySpec, TenantId,
+    TimeRange, VolumeGroups, VolumeSpec,
 };
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
@@ -29,15 +29,14 @@ use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
 use super::*;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
-    QueryResponse, RangeQuery, Series, VolumeQuery,
+    QueryResponse, RangeQuery, Series, SummaryQuery, SummaryResponse, VolumeQuery,
 };
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
-use crate::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 use crate::querier::BlockRef;
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
 use crate::tasks::{
     EntryKey, EntryKeysTask, FieldColumnStats, FindEntriesTask, LogResult, LogTask, MetricResult, MetricTask,
-    StreamStats, StreamsTask, VolumesTask,
+    StreamStats, StreamsTask, SummaryTask, VolumesTask,
 };
 use crate::{DiscardReason, Rejections};
 use crate::{Distributor, Ingester, Querier, QueryFrontend};
@@ -175,12 +174,6 @@ impl Ingester for FakeService {
     async fn flush_progress(&self) -> Result<FlushProgress> {
         self.respond(&(), || FlushProgress { name: "i".into(), oldest_stamp: Some(-1) })
     }
-    async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        self.respond(&task, || (0..200_000).map(|i| (StreamId(i), i * 3)).collect())
-    }
-    async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-        self.respond(&task, patterns)
-    }
     async fn tail(&self, task: TailTask) -> Result<TailStream> {
         self.respond(&task, tail_stream)
     }
@@ -245,8 +238,8 @@ impl QueryFrontend for FakeService {
     async fn series(&self, request: MetadataRequest) -> Result<Vec<StreamStats>> {
         self.respond(&request, || self.streams())
     }
-    async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
-        self.respond(&query, patterns)
+    async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse> {
+        self.respond(&query, summary)
     }
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
         self.respond(&query, tail_stream)
@@ -280,13 +273,13 @@ impl QueryFrontend for FakeService {
     }
 }
 
-fn patterns() -> Vec<PatternSeries> {
-    let series = |i: i64| PatternSeries {
-        pattern: format!("took <_> of {i}"),
-        level: "info".into(),
-        samples: (0..300).map(|s| (s * 10 - i, i as u64)).collect(),
-    };
-    (0..500).map(series).collect()
+fn summary() -> SummaryResponse {
+    let aggregate = (0..3_000_000u32).map(|i| (i % 251) as u8).collect();
+    SummaryResponse { aggregate, warnings: vec!["incomplete".into()], memory: None }
+}
+
+fn summary_spec() -> SummarySpec {
+    SummarySpec { group_by: vec!["run".into()], shapes: true, step: 7, sample: false }
 }
 
 /// A tail that reports dropped entries and then fails.
@@ -425,6 +418,7 @@ fn log_task() -> LogTask {
 
 fn metric_task() -> MetricTask {
     MetricTask {
+        summary: Some(SummaryTask { spec: summary_spec(), interval: 9 }),
         tenant: tenant(),
         query: "count_over_time({app=\"a\"}[5m])".into(),
         start: 1,
@@ -574,15 +568,6 @@ async fn ingester_client_matches_local_service() {
     assert_same_response!(fake, client, Ingester, |s| s.streams(streams_task(), 5));
     assert_same_response!(fake, client, Ingester, |s| s.entry_keys(entry_keys_task(), 5, 7));
     assert_same_response!(fake, client, Ingester, |s| s.flush_progress());
-    let task = PatternsTask {
-        tenant: tenant(),
-        selector: streams_task().selectors[0].clone(),
-        range: TimeRange::new(-4, 9),
-        step: 7,
-        exclude: vec![StreamId(u64::MAX)],
-    };
-    assert_same_response!(fake, client, Ingester, |s| s.pattern_streams(task.clone()));
-    assert_same_response!(fake, client, Ingester, |s| s.patterns(task.clone()));
     let task = TailTask { tenant: tenant(), query: "{app=\"a\"}".into() };
     assert_same_response!(fake, client, Ingester, |s| collect_tail(s.tail(task.clone())));
     let names = volume_spec(VolumeGroups::Names(vec!["app".into()]));
@@ -629,8 +614,14 @@ async fn frontend_client_matches_local_service() {
     assert_same_response!(fake, client, QueryFrontend, |s| s.label_names(metadata()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.label_values(metadata(), "app"));
     assert_same_response!(fake, client, QueryFrontend, |s| s.series(metadata()));
-    let query = PatternsQuery { tenant: tenants(), query: "{a=\"b\"}".into(), start: -3, end: 4, step: 7 };
-    assert_same_response!(fake, client, QueryFrontend, |s| s.patterns(query.clone()));
+    let query = SummaryQuery {
+        tenant: tenants(),
+        query: "{a=\"b\"}".into(),
+        range: TimeRange::new(-3, 4),
+        spec: summary_spec(),
+        tags: "a=b".into(),
+    };
+    assert_same_response!(fake, client, QueryFrontend, |s| s.summarize(query.clone()));
     let delay = Duration::from_millis(1500);
     let query = TailQuery { tenant: tenant(), query: "{app=\"a\"}".into(), start: -5, limit: 10, delay };
     assert_same_response!(fake, client, QueryFrontend, |s| collect_tail(s.tail(query.clone())));

@@ -20,7 +20,7 @@ const MAX_FACTOR: f64 = 8.0;
 const QUERY_ROLES: &[Role] = &[Role::Querier, Role::QueryFrontend, Role::Ingester];
 
 /// The keys of the budgets, each with the roles that use it.
-const BUDGETS: [(&str, &[Role]); 17] = [
+const BUDGETS: [(&str, &[Role]); 16] = [
     ("server.max_inflight_form_bytes", &Role::ALL),
     ("server.max_inflight_header_bytes", &Role::ALL),
     ("server.max_response_bytes", &Role::ALL),
@@ -30,7 +30,6 @@ const BUDGETS: [(&str, &[Role]); 17] = [
     ("distributor.stream_cache_bytes", &[Role::Distributor]),
     ("ingester.memory_budget", &[Role::Ingester]),
     ("ingester.wal.queue_bytes", &[Role::Ingester]),
-    ("pattern_ingester.max_bytes", &[Role::Ingester]),
     ("querier.query_memory_budget", QUERY_ROLES),
     ("querier.max_fetch_bytes", &[Role::Querier]),
     ("querier.block_cache_bytes", &[Role::Querier]),

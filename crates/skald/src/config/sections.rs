@@ -492,6 +492,20 @@ impl QuerierSection {
     }
 }
 
+/// The `pattern_ingester` section. Patterns are mined at query time, so Skald has no such component.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PatternSection {
+    /// Advertises pattern queries to Grafana's Logs Drilldown.
+    pub(crate) enabled: bool,
+}
+
+impl Default for PatternSection {
+    fn default() -> Self {
+        Self { enabled: true }
+    }
+}
+
 /// The `query_range` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -70,12 +70,12 @@ impl Roles {
             runtime_config: _,
             ingester_client: _,
             tracing: _,
+            pattern_ingester: _,
             table,
             no_auth_tenant,
             // Used by the roles.
             distributor,
             ingester,
-            pattern_ingester,
             querier,
             query_range,
             frontend,
@@ -88,7 +88,7 @@ impl Roles {
 
         let mut starter = RoleStarter { targets: &context.targets, roles: Self::default() };
         // Roles stop in reverse order.
-        let create = ingester::create(ingester, pattern_ingester, replication_factor, compactor, context);
+        let create = ingester::create(ingester, replication_factor, compactor, context);
         starter.add(Role::Ingester, create).await?;
         starter.add(Role::Querier, querier::create(querier, query_range, context)).await?;
         let create = compactor::create(compactor, &common.storage, table, ingester, context);

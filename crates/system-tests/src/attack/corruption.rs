@@ -70,8 +70,6 @@ pub(super) const CASES: &[Case] = &[
     // The file `covered` holds the watermarks, which record how much of the WAL each tenant has flushed.
     case("corrupt-watermarks", "/wal/covered", Corruption::Garbage, Expected::AllEntries),
     case("corrupt-watermarks-truncated", "/wal/covered", Corruption::Truncate, Expected::AllEntries),
-    // The file `patterns` holds the log patterns that the ingester has detected.
-    case("corrupt-patterns", "/wal/patterns", Corruption::Garbage, Expected::AllEntries),
 ];
 
 const fn case(name: &'static str, pattern: &'static str, corruption: Corruption, expected: Expected) -> Case {

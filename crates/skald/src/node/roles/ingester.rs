@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use skald_ingester::delta::{DeltaTable, FlushDeletes};
 use skald_ingester::table::Table;
 use skald_ingester::takeover::{ReplicaRanker, RingRanker};
-use skald_ingester::{Config, Ingester, Instance, patterns};
+use skald_ingester::{Config, Ingester, Instance};
 use skald_storage::block::BlockOptions;
 
 use super::{RoleHandles, RunningRole};
@@ -31,12 +31,11 @@ pub(in crate::node) fn resolve_name(config: &Config, node_name: &str) -> Result<
 /// Starts the ingester, which opens and replays its WAL.
 pub(super) async fn create(
     config: &Config,
-    patterns: &patterns::Config,
     replication_factor: usize,
     compactor: &CompactorSection,
     context: &NodeContext,
 ) -> Result<Arc<Ingester>> {
-    let mut config = Config { patterns: patterns.clone(), ..config.clone() };
+    let mut config = config.clone();
     config.instance_id = context.ingester_name.clone().unwrap_or_default();
     // Cap the WAL on small disks. A full disk would block the flush that truncates the WAL.
     if let Ok((_, disk_bytes)) = skald_storage::store::disk_space(&config.wal.dir)

@@ -1,0 +1,116 @@
+//! The read access of an analysis.
+
+use std::sync::Arc;
+
+use skald_logql::PartialAggregate;
+use skald_model::{
+    Cancellation, Direction, Error, Labels, LogEntry, Result, SummarySpec, TenantId, TimeRange,
+};
+use skald_patterns::Summary;
+use skald_rpc::QueryFrontend;
+use skald_rpc::frontend::{QueryData, RangeQuery, SummaryQuery, SummaryResponse};
+use skald_rpc::memory::QueryReservation;
+use skald_runtime::pool::WorkPool;
+
+/// Runs the queries and computations of one request.
+#[derive(Clone)]
+pub struct Analyzer {
+    /// Executes the queries.
+    pub frontend: Arc<dyn QueryFrontend>,
+    /// Runs CPU-bound work.
+    pub pool: Arc<WorkPool>,
+    /// The tenant or tenants to query.
+    pub tenant: TenantId,
+    /// Client-supplied query tags, as in [`RangeQuery`].
+    pub tags: String,
+}
+
+/// A set of entries: the result of a log query in a time range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// A LogQL log query to which stages can be appended: it has no trailing range or comment.
+    pub query: String,
+    /// The time range.
+    pub range: TimeRange,
+}
+
+/// The summaries of a selection.
+#[derive(Debug)]
+pub struct Summaries {
+    /// The non-empty groups, sorted by the values of the labels in [`SummarySpec::group_by`].
+    pub groups: Vec<(Labels, Summary)>,
+    /// Warnings for the client, for example that the result is incomplete.
+    pub warnings: Vec<String>,
+    /// Holds the query memory of `groups`.
+    _memory: Option<Arc<QueryReservation>>,
+}
+
+impl Selection {
+    /// Returns the selection narrowed by more pipeline `stages`, such as `|= "error"`.
+    #[must_use]
+    pub fn with_stages(&self, stages: &str) -> Self {
+        Self { query: format!("{} {stages}", self.query), range: self.range }
+    }
+}
+
+impl Analyzer {
+    /// Summarizes the entries of `selection` in one scan.
+    ///
+    /// # Errors
+    /// Fails if the query is invalid or exceeds a limit, or if the data is unavailable.
+    pub async fn summarize(&self, selection: &Selection, spec: SummarySpec) -> Result<Summaries> {
+        let Selection { query, range } = selection.clone();
+        let query = SummaryQuery { tenant: self.tenant.clone(), query, range, spec, tags: self.tags.clone() };
+        let SummaryResponse { aggregate, warnings, memory } = self.frontend.summarize(query).await?;
+        self.compute(move |_| {
+            let aggregate =
+                PartialAggregate::decode(&aggregate).map_err(|e| Error::internal(e.to_string()))?;
+            Ok(Summaries { groups: aggregate.into_summaries(), warnings, _memory: memory })
+        })
+        .await
+    }
+
+    /// Returns the first `limit` entries of `selection` in `direction`, and any further ones that have the same
+    /// timestamp as the last.
+    ///
+    /// # Errors
+    /// See [`Self::summarize`].
+    pub async fn entries(
+        &self,
+        selection: &Selection,
+        direction: Direction,
+        limit: usize,
+    ) -> Result<Vec<LogEntry>> {
+        // The query frontend would widen an empty range to one nanosecond.
+        if selection.range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let query = RangeQuery {
+            tenant: self.tenant.clone(),
+            query: selection.query.clone(),
+            start: selection.range.start,
+            end: selection.range.end,
+            step: 1,
+            interval: 0,
+            limit,
+            direction,
+            with_ties: true,
+            tags: self.tags.clone(),
+        };
+        match self.frontend.query_range(query).await?.data {
+            QueryData::Streams(entries) => Ok(entries),
+            _ => Err(Error::invalid("expected a log query, got a metric query")),
+        }
+    }
+
+    /// Runs CPU-bound `work` on the pool, which serves tenants fairly.
+    ///
+    /// # Errors
+    /// Returns the error of `work`.
+    pub async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        Ok(self.pool.run_for(&self.tenant, work).await?.0)
+    }
+}

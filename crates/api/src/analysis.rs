@@ -1,0 +1,142 @@
+//! Analysis endpoints: parse the request, run one function of `skald_analysis`, and serialize its result.
+
+pub(crate) mod patterns;
+
+use std::ops::RangeInclusive;
+
+use axum::extract::Request;
+use serde::Serialize;
+use skald_analysis::{Analyzer, Selection};
+use skald_logql::{Expr, LogExpr, ParseOptions};
+use skald_model::regex::RegexBudget;
+use skald_model::{Error, QueryBounds, TimeRange, Timestamp};
+
+use crate::error::{ApiError, HandlerResult};
+use crate::query::limits::RequestLimits;
+use crate::query::params::Params;
+use crate::query::{QueryState, request, response, tags_from_headers};
+
+/// The parts that all analysis requests have.
+pub(crate) struct AnalysisRequest {
+    pub(crate) analyzer: Analyzer,
+    pub(crate) params: Params,
+    pub(crate) now: Timestamp,
+    state: QueryState,
+    limits: RequestLimits,
+}
+
+impl AnalysisRequest {
+    pub(crate) async fn parse(state: QueryState, request: Request) -> Result<Self, ApiError> {
+        let (tenant, parts, params) = state.parse_request(request).await?;
+        let (frontend, pool, tags) =
+            (state.frontend.clone(), state.pool.clone(), tags_from_headers(&parts.headers));
+        let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
+        Ok(Self {
+            analyzer: Analyzer { frontend, pool, tenant, tags },
+            params,
+            now: state.clock.now(),
+            state,
+            limits,
+        })
+    }
+
+    /// Returns the entries that the parameters `query`, `start`, `end` and `since` select.
+    pub(crate) async fn selection(&self) -> Result<Selection, ApiError> {
+        self.named_selection("query", self.time_range()?).await
+    }
+
+    /// Returns the range that the parameters `start`, `end` and `since` specify.
+    pub(crate) fn time_range(&self) -> Result<TimeRange, ApiError> {
+        let (start, end) = request::time_bounds(&self.params, self.now)?;
+        if end < start {
+            return Err(invalid("end", "it is before 'start'"));
+        }
+        Ok(TimeRange::new(start, end))
+    }
+
+    /// Returns the entries that the log query in the parameter `name` selects in `range`.
+    pub(crate) async fn named_selection(&self, name: &str, range: TimeRange) -> Result<Selection, ApiError> {
+        if self.params.first(name).trim().is_empty() {
+            return Err(invalid(name, "it is required; expected a log query such as {app=\"api\"}"));
+        }
+        match self.parse_query(name).await?.map_err(|e| invalid(name, e.message))? {
+            Expr::Log(log) => self.select(name, log, range).await,
+            Expr::Metric(_) => Err(invalid(name, "expected a log query, got a metric query")),
+        }
+    }
+
+    /// Parses the LogQL in the parameter `name`. The inner error is the parser's.
+    async fn parse_query(&self, name: &str) -> Result<Result<Expr, Error>, ApiError> {
+        let text = self.params.first(name).to_owned();
+        let parse = move |_: &_| {
+            let budget = &mut RegexBudget::new(QueryBounds::default().expression_bytes);
+            Ok(skald_logql::parse_with_budget(&text, ParseOptions::default(), budget).map_err(Error::from))
+        };
+        Ok(self.analyzer.compute(parse).await?)
+    }
+
+    /// Returns the selection of `log`, the parsed parameter `name`, within the request's limits.
+    async fn select(
+        &self,
+        name: &str,
+        mut log: LogExpr,
+        mut range: TimeRange,
+    ) -> Result<Selection, ApiError> {
+        let (text, trailing) = (self.params.first(name).trim(), log.range.take());
+        // Analyses append stages, which cannot follow a range, a comment or a closing parenthesis. Other queries
+        // stay as the user wrote them.
+        let is_open = trailing.is_none() && text.starts_with('{') && !text.contains(['#', '/']);
+        let query = if is_open { text.to_owned() } else { skald_logql::canonical(&Expr::Log(log)) };
+        range.start =
+            range.start.max(trailing.map_or(Timestamp::MIN, |nanos| range.end.saturating_sub(nanos)));
+        self.limits.check_query(&query)?;
+        Ok(Selection { query, range: self.limits.clamp(range, self.now)? })
+    }
+
+    /// Returns the integer parameter `name`, which must be within `bounds`.
+    pub(crate) fn count(
+        &self,
+        name: &str,
+        default: usize,
+        bounds: RangeInclusive<usize>,
+    ) -> Result<usize, ApiError> {
+        let text = self.params.first(name);
+        let value = if text.is_empty() { Some(default) } else { text.parse().ok() };
+        value.filter(|value| bounds.contains(value)).ok_or_else(|| {
+            invalid(
+                name,
+                format!("expected an integer from {} to {}, got {text:?}", bounds.start(), bounds.end()),
+            )
+        })
+    }
+
+    /// Returns the parameter `step` in nanoseconds.
+    pub(crate) fn step(&self, range: TimeRange) -> Result<i64, ApiError> {
+        request::step(&self.params, range.start, range.end).map_err(|e| invalid("step", e.message))
+    }
+
+    /// Awaits an analysis of `selection` as an active query that can be cancelled.
+    pub(crate) async fn run<T>(
+        &self,
+        route: &'static str,
+        selection: &Selection,
+        analysis: impl Future<Output = skald_model::Result<T>>,
+    ) -> Result<T, ApiError> {
+        let (Analyzer { tenant, tags, .. }, Selection { query, range }) = (&self.analyzer, selection);
+        let active_query =
+            self.state.active.register(route, tenant, query, tags, range.start..range.end, self.now);
+        active_query.run(self.limits.with_timeout(Box::pin(analysis))).await
+    }
+}
+
+/// Returns the 400 response for a bad value of the parameter `name`.
+pub(crate) fn invalid(name: &str, reason: impl std::fmt::Display) -> ApiError {
+    ApiError::bad_request(format!("invalid parameter '{name}': {reason}"))
+}
+
+/// Serializes the result of an analysis as JSON.
+pub(crate) fn respond(result: &impl Serialize) -> HandlerResult {
+    let mut body = serde_json::to_vec(result).map_err(|e| Error::internal(e.to_string()))?;
+    body.push(b'\n');
+    Ok(response::json_response(body))
+}

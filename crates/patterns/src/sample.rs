@@ -1,0 +1,226 @@
+//! A uniform sample of entries that does not depend on their order.
+//!
+//! The sample holds the entries with the smallest hashes that fit its budget, a *bottom-k sketch* (Cohen and
+//! Kaplan, 2007). Every partition of the same entries among blocks and ingesters yields the same sample.
+
+use std::collections::{BTreeMap, BinaryHeap};
+
+use skald_model::varint::{put_varint, take_varint};
+use skald_model::{Labels, LabelsRef, Timestamp};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::codec::{put_bytes, put_i64, take_bytes, take_i64};
+
+/// The budget of a sample. An entry is charged at least [`MIN_ENTRY_BYTES`], so there are at most 16,384.
+const MAX_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
+const MIN_ENTRY_BYTES: usize = 512;
+/// The estimated memory of a stream's count, in addition to its labels.
+const STREAM_OVERHEAD_BYTES: usize = 64;
+
+/// A uniform sample of entries, and the exact number of entries of each stream.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    /// The entries whose hash is below `threshold`, with the largest hash on top.
+    entries: BinaryHeap<(u64, SampledEntry)>,
+    threshold: u64,
+    entry_bytes: usize,
+    streams: BTreeMap<Labels, u64>,
+    stream_bytes: usize,
+    /// The stream of the latest entries and their number, which is not yet in `streams`. Entries arrive
+    /// grouped by stream, so this saves a lookup for each.
+    current: Option<(Labels, u64)>,
+}
+
+/// An entry as it is stored, before the query's pipeline has changed it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SampledEntry {
+    /// Nanoseconds since the Unix epoch.
+    pub timestamp: Timestamp,
+    /// The line.
+    pub line: Box<[u8]>,
+    /// The labels of its stream.
+    pub stream: Labels,
+    /// The structured metadata.
+    pub metadata: Labels,
+}
+
+impl SampledEntry {
+    fn charged_bytes(&self) -> usize {
+        let bytes = size_of::<Self>() + self.line.len() + self.metadata.packed().len();
+        bytes.max(MIN_ENTRY_BYTES)
+    }
+}
+
+impl Default for Sample {
+    fn default() -> Self {
+        Self {
+            entries: BinaryHeap::new(),
+            threshold: u64::MAX,
+            entry_bytes: 0,
+            streams: BTreeMap::new(),
+            stream_bytes: 0,
+            current: None,
+        }
+    }
+}
+
+impl PartialEq for Sample {
+    fn eq(&self, other: &Self) -> bool {
+        self.entries() == other.entries() && self.streams() == other.streams()
+    }
+}
+
+impl Sample {
+    /// Offers an entry to the sample.
+    pub fn add(&mut self, timestamp: Timestamp, line: &[u8], stream: &Labels, metadata: LabelsRef<'_>) {
+        match &mut self.current {
+            Some((labels, count)) if std::ptr::eq(labels.packed(), stream.packed()) || labels == stream => {
+                *count += 1;
+            }
+            current => {
+                if let Some((labels, count)) = current.replace((stream.clone(), 1)) {
+                    self.count_stream(labels, count);
+                }
+            }
+        }
+        let hash = xxh3_64_with_seed(line, timestamp as u64);
+        if hash < self.threshold {
+            let (stream, metadata) = (stream.clone(), metadata.to_owned());
+            self.insert(hash, SampledEntry { timestamp, line: line.into(), stream, metadata });
+        }
+    }
+
+    /// Adds the sample of a disjoint set of entries.
+    pub fn merge(&mut self, other: &Self) {
+        other.streams().into_iter().for_each(|(labels, count)| self.count_stream(labels, count));
+        self.lower_threshold(other.threshold);
+        for (hash, entry) in &other.entries {
+            if *hash < self.threshold {
+                self.insert(*hash, entry.clone());
+            }
+        }
+    }
+
+    /// Returns the sampled entries, oldest first.
+    pub fn entries(&self) -> Vec<&SampledEntry> {
+        let mut entries: Vec<_> = self.entries.iter().map(|(_, entry)| entry).collect();
+        entries.sort_unstable();
+        entries
+    }
+
+    /// Returns `true` if the sample holds every entry that was offered.
+    pub fn is_complete(&self) -> bool {
+        self.threshold == u64::MAX
+    }
+
+    /// Returns the exact number of offered entries of each stream.
+    pub fn streams(&self) -> BTreeMap<Labels, u64> {
+        let mut streams = self.streams.clone();
+        if let Some((labels, count)) = &self.current {
+            *streams.entry(labels.clone()).or_default() += count;
+        }
+        streams
+    }
+
+    #[inline]
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.entry_bytes + self.stream_bytes
+    }
+
+    fn count_stream(&mut self, labels: Labels, count: u64) {
+        let bytes = labels.packed().len() + STREAM_OVERHEAD_BYTES;
+        let total = self.streams.entry(labels).or_insert_with(|| {
+            self.stream_bytes += bytes;
+            0
+        });
+        *total = total.saturating_add(count);
+    }
+
+    fn insert(&mut self, hash: u64, entry: SampledEntry) {
+        self.entry_bytes += entry.charged_bytes();
+        self.entries.push((hash, entry));
+        while let Some((largest, _)) = self.entries.peek().filter(|_| self.entry_bytes > MAX_BYTES) {
+            self.lower_threshold(*largest);
+        }
+    }
+
+    fn lower_threshold(&mut self, threshold: u64) {
+        self.threshold = self.threshold.min(threshold);
+        while let Some((_, entry)) = self.entries.peek().filter(|(hash, _)| *hash >= self.threshold) {
+            self.entry_bytes -= entry.charged_bytes();
+            self.entries.pop();
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let streams = self.streams();
+        put_varint(out, streams.len() as u64);
+        for (labels, count) in &streams {
+            put_bytes(out, labels.packed());
+            put_varint(out, *count);
+        }
+        let streams: Vec<&Labels> = streams.keys().collect();
+        put_i64(out, self.threshold as i64);
+        put_varint(out, self.entries.len() as u64);
+        for (_, entry) in &self.entries {
+            put_varint(out, streams.partition_point(|labels| **labels < entry.stream) as u64);
+            put_i64(out, entry.timestamp);
+            put_bytes(out, &entry.line);
+            put_bytes(out, entry.metadata.packed());
+        }
+    }
+
+    pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
+        let (mut sample, mut streams) = (Self::default(), Vec::new());
+        for _ in 0..take_varint(input)? {
+            let labels = Labels::from_packed(take_bytes(input)?)?;
+            sample.count_stream(labels.clone(), take_varint(input)?);
+            streams.push(labels);
+        }
+        sample.threshold = take_i64(input)? as u64;
+        for _ in 0..take_varint(input)? {
+            let stream = streams.get(usize::try_from(take_varint(input)?).ok()?)?.clone();
+            let (timestamp, line) = (take_i64(input)?, take_bytes(input)?);
+            let metadata = Labels::from_packed(take_bytes(input)?)?;
+            let hash = xxh3_64_with_seed(line, timestamp as u64);
+            sample.insert(hash, SampledEntry { timestamp, line: line.into(), stream, metadata });
+        }
+        Some(sample)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn sample(entries: &[(i64, String, u8)]) -> Sample {
+        let mut sample = Sample::default();
+        for (timestamp, line, stream) in entries {
+            let stream = Labels::from_pairs([("app", stream.to_string().as_str())]);
+            sample.add(*timestamp, line.as_bytes(), &stream, LabelsRef::EMPTY);
+        }
+        sample
+    }
+
+    proptest! {
+        #[test]
+        fn sample_is_independent_of_order_and_partition(
+            (entries, shuffled) in prop::collection::vec((0i64..20, "a{0,3}|b{0,900}", 0u8..3), 0..60)
+                .prop_flat_map(|entries| (Just(entries.clone()), Just(entries).prop_shuffle())),
+            part_length in 1usize..30,
+        ) {
+            let mut merged = Sample::default();
+            for part in shuffled.chunks(part_length) {
+                let mut encoded = Vec::new();
+                sample(part).encode(&mut encoded);
+                merged.merge(&Sample::decode(&mut &encoded[..]).unwrap());
+            }
+            prop_assert_eq!(&merged, &sample(&entries));
+            prop_assert_eq!(merged.is_complete(), merged.entries().len() == entries.len());
+            prop_assert_eq!(merged.streams().values().sum::<u64>(), entries.len() as u64);
+            prop_assert!(merged.entry_bytes <= MAX_BYTES);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Protobuf conversions and chunking for summaries.
+
+use skald_model::{Result, SummarySpec};
+use tonic::Streaming;
+
+use super::chunks::receive_list;
+use super::entries::CHUNK_BYTES;
+use super::{GrpcResult, convert, proto};
+use crate::frontend::{SummaryQuery, SummaryResponse};
+
+pub(super) fn spec_to_proto(spec: SummarySpec) -> proto::SummarySpec {
+    let SummarySpec { group_by, shapes, step, sample } = spec;
+    proto::SummarySpec { group_by, shapes, step, sample }
+}
+
+pub(super) fn spec_from_proto(spec: proto::SummarySpec) -> SummarySpec {
+    let proto::SummarySpec { group_by, shapes, step, sample } = spec;
+    SummarySpec { group_by, shapes, step, sample }
+}
+
+pub(super) fn query_to_proto(query: SummaryQuery) -> proto::SummaryRequest {
+    let SummaryQuery { tenant, query, range, spec, tags } = query;
+    let (range, spec) = (convert::range_to_proto(range), Some(spec_to_proto(spec)));
+    proto::SummaryRequest { tenant: tenant.as_str().to_owned(), query, range, spec, tags }
+}
+
+pub(super) fn query_from_proto(request: proto::SummaryRequest) -> Result<SummaryQuery> {
+    let proto::SummaryRequest { tenant, query, range, spec, tags } = request;
+    let (tenant, range) = (convert::parse_tenants(&tenant)?, convert::range_from_proto(range)?);
+    Ok(SummaryQuery { tenant, query, range, spec: spec_from_proto(spec.unwrap_or_default()), tags })
+}
+
+pub(super) fn chunk_summary(response: SummaryResponse) -> impl Iterator<Item = proto::SummaryChunk> + Send {
+    let SummaryResponse { aggregate, mut warnings, memory } = response;
+    (0..aggregate.len().max(1)).step_by(CHUNK_BYTES).map(move |start| {
+        let _held_until_sent = &memory;
+        let aggregate = aggregate.slice(start..aggregate.len().min(start + CHUNK_BYTES));
+        proto::SummaryChunk { aggregate, warnings: std::mem::take(&mut warnings) }
+    })
+}
+
+pub(super) async fn receive_summary(stream: Streaming<proto::SummaryChunk>) -> GrpcResult<SummaryResponse> {
+    let chunks = receive_list(stream, |chunk| Ok(vec![(chunk.aggregate, chunk.warnings)])).await?;
+    let (parts, warnings): (Vec<_>, Vec<_>) = chunks.into_iter().unzip();
+    Ok(SummaryResponse { aggregate: parts.concat().into(), warnings: warnings.concat(), memory: None })
+}
