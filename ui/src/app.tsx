@@ -1,7 +1,7 @@
 /** Entry point and top-level layout: search bar, time picker, histogram, fields sidebar and tabs. */
 
 import { computed, effect, useSignal } from '@preact/signals'
-import { render } from 'preact'
+import { type ComponentType, render } from 'preact'
 import { useEffect, useLayoutEffect, useRef } from 'preact/hooks'
 import { labelNames, labelValues, needsTenant, offline, tenant } from './api'
 import { Chart } from './chart'
@@ -32,12 +32,23 @@ import {
 } from './state'
 import { SECOND, isLive, now, parseTime, resolveRange } from './time'
 
-const TABS: [Tab, string][] = [
-  ['lines', 'Lines'],
-  ['patterns', 'Patterns'],
-  ['runs', 'Runs'],
-  ['store', 'Status'],
-]
+interface TabSpec {
+  label: string
+  /** The content of the tab. `App` renders the Lines tab itself, because it owns the feed. */
+  Content?: ComponentType
+  /** True if the fields sidebar does not apply to the tab. */
+  hidesFields?: boolean
+}
+
+/** The tabs, in display order. */
+const TABS: Partial<Record<Tab, TabSpec>> = {
+  lines: { label: 'Lines' },
+  // Analyses of the current query.
+  patterns: { label: 'Patterns', Content: Patterns },
+  runs: { label: 'Runs', Content: Runs },
+  // The state of the server.
+  status: { label: 'Status', Content: Status, hidesFields: true },
+}
 const RETRY_INTERVAL_MS = 2000
 /** How long the first render waits for the initial query. */
 const INITIAL_RENDER_TIMEOUT_MS = 80
@@ -170,10 +181,12 @@ function App() {
     )
   const isFollowing = following.value && isLive(range) && !at
   const feedState = feed.value?.state.value
-  const hasFields = showFields.value && tab !== 'store'
+  const { Content, hidesFields } = TABS[tab] ?? {}
+  const hasFields = showFields.value && !hidesFields
   return (
     <>
       <header>
+        <h1 class="visually-hidden">Skald</h1>
         <a
           class="name"
           href="."
@@ -227,7 +240,7 @@ function App() {
             <nav class={showFields.value ? 'with-sidebar' : ''}>
               <button
                 class="toggle"
-                disabled={tab === 'store'}
+                disabled={hidesFields}
                 aria-pressed={showFields.value}
                 title="Fields"
                 onClick={() => (showFields.value = !showFields.value)}
@@ -236,12 +249,12 @@ function App() {
                 <span>Fields</span>
               </button>
               <div class="tabs" role="tablist">
-                {TABS.map(([name, label]) => (
+                {Object.entries(TABS).map(([name, { label }]) => (
                   <button
                     key={name}
                     role="tab"
                     aria-selected={tab === name}
-                    onClick={() => navigate({ tab: name, at })}
+                    onClick={() => navigate({ tab: name as Tab, at })}
                   >
                     {label}
                   </button>
@@ -255,12 +268,8 @@ function App() {
             </nav>
             {hasFields && isInitialLoadDone && <Fields />}
             <div class={`content${isSearching.value && showsLines ? ' searching' : ''}`}>
-              {tab === 'patterns' ? (
-                <Patterns />
-              ) : tab === 'runs' ? (
-                <Runs />
-              ) : tab === 'store' ? (
-                <Status />
+              {Content ? (
+                <Content />
               ) : !feed.value || !feedState ? (
                 <p class="empty muted">Loading…</p>
               ) : feedState.entries.length ? (

@@ -7,8 +7,13 @@ import { computed, effect, signal } from '@preact/signals'
 import { parseQuery, toLogQL } from './logql'
 import { type TimeRange, isLive } from './time'
 
-/** Values of the `tab` URL parameter. `store` is the Status tab. */
-export type Tab = 'lines' | 'patterns' | 'runs' | 'store'
+/** Values of the `tab` URL parameter. */
+const TAB_NAMES = ['lines', 'patterns', 'compare', 'runs', 'cost', 'alerts', 'status'] as const
+export type Tab = (typeof TAB_NAMES)[number]
+
+/** Parses the `tab` URL parameter. `store` is an alias of `status`. */
+const parseTab = (name: string): Tab =>
+  (name === 'store' ? 'status' : TAB_NAMES.find((tab) => tab === name)) ?? 'lines'
 
 export interface View {
   /** Raw text of the search field. Empty matches all logs. */
@@ -28,7 +33,7 @@ function viewFromUrl(): View {
     query: get('query', ''),
     range: { from: get('from', 'now-1h'), to: get('to', 'now') },
     at: get('at', ''),
-    tab: get('tab', 'lines') as Tab,
+    tab: parseTab(get('tab', '')),
     by: get('by', ''),
   }
 }
