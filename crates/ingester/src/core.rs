@@ -90,7 +90,6 @@ pub(crate) struct PushOutcome {
 }
 
 impl Core {
-    #[expect(clippy::too_many_arguments, reason = "each argument initializes a field")]
     pub(crate) fn new(
         config: Config,
         clock: Arc<dyn Clock>,

@@ -253,6 +253,12 @@ fn open_wal(
         return Ok((instance, OptionalWal::Disabled(AtomicU64::new(1)), None));
     }
     let mut instance = Instance::open(&config.wal.dir, &config.instance_id)?;
+    // Earlier versions saved patterns here. They contain text of lines, which delete requests no longer erase.
+    if let Err(error) = std::fs::remove_file(config.wal.dir.join("patterns"))
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "failed to remove the obsolete file `patterns` from the WAL directory");
+    }
     let (wal, replay) = Wal::open(&config.wal, &metrics.wal)?;
     instance.lineage.start_incarnation(replay.oldest_lsn(), wal.first_lsn());
     instance.lineage.write(&config.wal.dir)?;

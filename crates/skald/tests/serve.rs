@@ -70,38 +70,6 @@ fn deduplicates_retried_push_in_log_and_metric_queries() {
 }
 
 #[test]
-fn detected_patterns_survive_flush_and_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let start = now();
-    let patterns = |server: &Server| {
-        let path = "/loki/api/v1/patterns?query=%7Bservice_name%3D%22test%22%7D&step=1h";
-        let response = server.get_json(path);
-        let count = |p: &serde_json::Value| -> u64 {
-            p["samples"].as_array().unwrap().iter().map(|s| s[1].as_u64().unwrap()).sum()
-        };
-        let all = response["data"].as_array().unwrap().iter();
-        all.map(|p| (p["pattern"].as_str().unwrap().to_owned(), count(p))).collect::<Vec<_>>()
-    };
-    let expected = [("request <_> took <_>".to_owned(), 2), ("started".to_owned(), 1)];
-    let server = Server::start(dir.path(), &[]);
-    server.push(&[
-        (start, "request 17 took 5ms"),
-        (start + 1, "request 18 took 7ms"),
-        (start + 2, "started"),
-    ]);
-    poll_until(|| patterns(&server) == expected, || format!("{:?}", patterns(&server)));
-    server.flush();
-    assert_eq!(patterns(&server), expected);
-    let (status, log) = server.terminate();
-    assert_eq!(status.code(), Some(0), "{log}");
-    let server = Server::start(dir.path(), &[]);
-    assert_eq!(patterns(&server), expected);
-    assert_eq!(server.get("/loki/api/v1/patterns?query=%7B").0, 400);
-    let metric = "/loki/api/v1/patterns?query=rate(%7Ba%3D%22b%22%7D%5B1m%5D)";
-    assert_eq!(server.get(metric).1, "{\"status\":\"success\",\"data\":[]}\n");
-}
-
-#[test]
 fn inspects_block() {
     let (dir, server) = Server::start_temp(&[]);
     server.push(&[(now(), "one")]);
@@ -229,11 +197,10 @@ fn not_ready_while_object_store_is_unreachable() {
 fn rejects_second_process_on_same_data_directory() {
     let (dir, server) = Server::start_temp(&[]);
     server.push(&[(now(), "one")]);
-    // The comparison ignores the files that the running server writes in the background: its detected
-    // patterns, and `covered`, which records how much of the WAL is flushed.
+    // The comparison ignores `covered`, in which the running server records how much of the WAL is flushed.
     let wal_files = || {
         let all = list_files(&dir.path().join("wal")).into_iter();
-        all.filter(|(path, _)| !path.contains("patterns") && !path.contains("covered")).collect::<Vec<_>>()
+        all.filter(|(path, _)| !path.contains("covered")).collect::<Vec<_>>()
     };
     let before = wal_files();
     let error = expect_failure(&["serve", "--listen", "127.0.0.1:0", "--data", dir.path().to_str().unwrap()]);

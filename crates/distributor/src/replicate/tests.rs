@@ -16,7 +16,6 @@ use skald_model::batch::{BatchStream, EntryRef};
 use skald_model::ring::{RingMember, generate_tokens};
 use skald_model::{GroupVolume, Kind, Labels, StreamId};
 use skald_rpc::ingester::{FlushProgress, IngesterStreams, MemorySource};
-use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -98,12 +97,6 @@ impl Ingester for FakeIngester {
         Err(Error::internal("unexpected call"))
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        Err(Error::internal("unexpected call"))
-    }
-    async fn pattern_streams(&self, _: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        Err(Error::internal("unexpected call"))
-    }
-    async fn patterns(&self, _: PatternsTask) -> Result<Vec<PatternSeries>> {
         Err(Error::internal("unexpected call"))
     }
     async fn tail(&self, _: TailTask) -> Result<TailStream> {

@@ -13,7 +13,6 @@ use skald_model::ring::RingMember;
 use skald_model::time::SECOND;
 use skald_model::{Error, GroupVolume, Labels, Result, StreamId, TenantId};
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
-use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{DroppedEntries, TailQuery, TailStream, TailTask, TailWriter, buffer};
 use skald_rpc::tasks::{
@@ -73,12 +72,6 @@ impl Ingester for FakeIngester {
         Err(Error::internal("unexpected call"))
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        Err(Error::internal("unexpected call"))
-    }
-    async fn pattern_streams(&self, _: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        Err(Error::internal("unexpected call"))
-    }
-    async fn patterns(&self, _: PatternsTask) -> Result<Vec<PatternSeries>> {
         Err(Error::internal("unexpected call"))
     }
     async fn tail(&self, _: TailTask) -> Result<TailStream> {
