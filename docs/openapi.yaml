@@ -25,6 +25,7 @@ tags:
   - {name: Ingestion, description: Push log entries. Served by distributors.}
   - {name: Query, description: "Run LogQL queries, export entries and tail streams. Served by query frontends."}
   - {name: Metadata, description: "Discover labels, streams, fields, patterns and volumes. Served by query frontends."}
+  - {name: Analysis, description: "Find patterns and differences in the entries of a query. Served by query frontends. Not in Loki."}
   - {name: Active queries, description: List and cancel the queries that run on one query frontend.}
   - {name: Deletion, description: Manage delete requests. All return 403 if the tenant's `deletion_mode` is `disabled`.}
   - {name: Rules, description: Manage alerting and recording rules. Served by rulers unless `ruler.enable_api` is false.}
@@ -207,6 +208,17 @@ paths:
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/Formatted"}, "400": {$ref: "#/components/responses/InvalidQuery"},
         default: {$ref: "#/components/responses/Error"}}}
+  # Analysis
+  /api/v1/patterns:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Step"},
+      {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {name: limit, in: query, description: Maximum patterns., schema: {type: integer, minimum: 1, maximum: 5000, default: 200}}]
+    get: {operationId: getPatterns, summary: Group the lines of a log query into patterns, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/PatternReport"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getPatternsPost, summary: Group the lines of a log query into patterns (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/PatternReport"}, default: {$ref: "#/components/responses/Error"}}}
   # Metadata
   /loki/api/v1/labels:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
@@ -620,6 +632,15 @@ components:
     Since: {name: since, in: query, description: A Prometheus duration. Ignored if `start` is set., schema: {type: string, default: 1h}}
     Step: {name: step, in: query, description: "Defaults to 1/250 of the range in whole seconds, at least 1.",
       schema: {$ref: "#/components/schemas/Duration"}}
+    Baseline: {name: baseline, in: query, description: "The log query to compare with. Defaults to `query`.", schema: {type: string}}
+    BaselineStart:
+      name: baseline_start
+      in: query
+      description: >-
+        The start of the baseline. If only one bound is given, the baseline is as long as the selection. If neither is, it has the
+        selection's range if `baseline` is set, and otherwise ends where the selection starts.
+      schema: {$ref: "#/components/schemas/Time"}
+    BaselineEnd: {name: baseline_end, in: query, description: The exclusive end of the baseline., schema: {$ref: "#/components/schemas/Time"}}
     Interval: {name: interval, in: query, description: The minimum time between the entries returned.,
       schema: {$ref: "#/components/schemas/Duration"}}
     Limit: {name: limit, in: query, description: The maximum number of log entries., schema: {type: integer, minimum: 1, default: 100}}
@@ -740,6 +761,33 @@ components:
       content:
         application/json:
           schema: {type: object, properties: {status: {const: success}, data: {type: array, items: {$ref: "#/components/schemas/Pattern"}}}}
+    PatternReport:
+      description: The patterns, most frequent first.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              lines: {type: integer}
+              bytes: {type: integer}
+              total_patterns: {type: integer, description: Includes the patterns beyond `limit`.}
+              step_seconds: {type: number}
+              warnings: {$ref: "#/components/schemas/Strings"}
+              patterns:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    pattern: {type: string}
+                    query: {type: string, description: Returns exactly the counted lines.}
+                    level: {type: string}
+                    lines: {type: integer}
+                    bytes: {type: integer}
+                    first: {type: string, format: date-time}
+                    last: {type: string, format: date-time}
+                    examples: {type: array, items: {type: object, properties: {timestamp: {type: string}, line: {type: string}}}}
+                    histogram: {type: array, description: "`[Unix seconds, lines]` for each non-empty step.",
+                      items: {type: array, items: {type: number}}}
     IndexStats: {description: Totals for the matching streams.,
       content: {application/json: {schema: {$ref: "#/components/schemas/IndexStats"}}}}
     Shards:

@@ -1,5 +1,7 @@
 //! Analysis endpoints: parse the request, run one function of `skald_analysis`, and serialize its result.
 
+#[allow(dead_code, reason = "its endpoints follow")]
+mod baseline;
 pub(crate) mod patterns;
 
 use std::ops::RangeInclusive;
