@@ -11,17 +11,18 @@
 #[path = "../../querier/tests/model/mod.rs"]
 mod model;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use skald_logql::Steps;
+use skald_logql::{PartialAggregate, Steps};
 use skald_model::batch::{PushLabels, PushStream};
 use skald_model::removal::DeleteRule;
 use skald_model::time::SECOND;
-use skald_model::{Direction, EntryRef, Limits, LogEntry, Push, QueryStats, Result};
+use skald_model::{Direction, EntryRef, Labels, Limits, LogEntry, Push, QueryStats, Result, SummarySpec};
+use skald_patterns::{Shaper, Summary};
 use skald_rpc::deletes::NewDeleteRequest;
-use skald_rpc::frontend::{InstantQuery, QueryData, QueryResponse, RangeQuery};
+use skald_rpc::frontend::{InstantQuery, QueryData, QueryResponse, RangeQuery, SummaryQuery};
 use skald_rpc::tasks::{EntryKey, LogTask};
 use skald_sim::{Cluster, ClusterConfig, simulate};
 
@@ -235,6 +236,7 @@ impl<'a> Fixture<'a> {
         }
         for task in self.log_queries.clone() {
             self.check_log_query(&task).await;
+            self.check_summary(&task).await;
         }
         for (query, steps) in self.metric_queries.clone() {
             self.check_metric_query(&query, steps).await;
@@ -261,6 +263,52 @@ impl<'a> Fixture<'a> {
             let query = format!("{query}\n  {range:?} {direction:?}, limit {limit}");
             let expected = &expected[..limit.min(expected.len())];
             self.fail(&query, &difference, &describe(actual), &describe(Ok(expected)));
+        }
+    }
+
+    /// Checks that a summary covers exactly the entries that the log query returns.
+    async fn check_summary(&mut self, task: &LogTask) {
+        let name = self.random.pick(&["app", "level", "status"]);
+        let (shapes, sample) = (self.random.chance(50), self.random.chance(50));
+        let spec = SummarySpec { group_by: vec![name.to_owned()], shapes, step: 60 * SECOND, sample };
+        let stored: BTreeMap<_, _> = self.retained.iter().map(|entry| (entry.key(), entry)).collect();
+        let mut expected = BTreeMap::<Labels, Summary>::new();
+        for LogEntry { timestamp, line, labels, stream, identity, .. } in scan_logs(&self.entries(), task) {
+            let value = [&labels.parsed, &labels.structured_metadata, &labels.stream]
+                .iter()
+                .find_map(|labels| labels.get(name));
+            let summary = expected.entry(Labels::from_pairs(value.map(|value| (name, value)))).or_default();
+            summary.extent.add(timestamp);
+            if shapes {
+                summary.shapes.add(&mut Shaper::default(), timestamp, &line, spec.step);
+            }
+            if sample {
+                let entry = stored[&EntryKey { stream, timestamp, hash: identity }];
+                summary.sample.add(timestamp, &entry.line, &entry.stream, entry.metadata.as_ref());
+            }
+        }
+        let description = format!("{}\n  {:?} {spec:?}", task.query, task.range);
+        let query = SummaryQuery {
+            tenant: tenant(),
+            query: task.query.to_string(),
+            range: task.range,
+            spec,
+            tags: String::new(),
+        };
+        let response = self.cluster.frontend().summarize(query).await;
+        let actual =
+            response.map(|response| PartialAggregate::decode(&response.aggregate).unwrap().into_summaries());
+        let expected: Vec<_> = expected.into_iter().collect();
+        if actual.as_ref().ok() != Some(&expected) {
+            let extents = |groups: Vec<(Labels, Summary)>| {
+                groups.into_iter().map(|(labels, summary)| (labels, summary.extent)).collect::<Vec<_>>()
+            };
+            self.fail(
+                &description,
+                "the summaries differ",
+                &describe(actual.map(extents)),
+                &describe(Ok(extents(expected))),
+            );
         }
     }
 

@@ -57,7 +57,7 @@
   "queryScheduler" "query frontends schedule their own tasks" "indexGateway" "indexes are stored in the blocks"
   "bloomPlanner" "filters are stored in the blocks" "bloomBuilder" "filters are stored in the blocks"
   "bloomCompactor" "filters are stored in the blocks" "bloomGateway" "filters are stored in the blocks"
-  "patternIngester" "ingesters detect patterns" "chunksCache" "queriers have a built-in cache"
+  "patternIngester" "queriers mine patterns at query time" "chunksCache" "queriers have a built-in cache"
   "resultsCache" "queriers have a built-in cache" "minio" "set objectStore.enabled"
   "lokiCanary" "see monitoring.alerts" "test" "see deploy/tests" -}}
 {{- range $key, $reason := $reasons -}}
