@@ -290,7 +290,7 @@ impl Ingester for FakeIngester {
         for s in stream_stats(&unflushed, &task.streams, false) {
             if !skip.contains(&s.id) {
                 let (min_ts, max_ts, entries, bytes) = (s.min_ts, s.max_ts, s.entries, s.bytes);
-                collector.add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes })?;
+                collector.add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes, stored_bytes: 0 })?;
             }
         }
         Ok(collector.finish())

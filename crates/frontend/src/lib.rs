@@ -62,7 +62,8 @@ use skald_model::{Error, Kind, Limits, QueryStats, Result, TenantId, TenantLimit
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
-    PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, SummaryQuery, SummaryResponse, VolumeQuery,
+    PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, StoredVolumes, SummaryQuery,
+    SummaryResponse, VolumeQuery,
 };
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tail::{TailQuery, TailStream};
@@ -339,6 +340,10 @@ impl skald_rpc::QueryFrontend for Frontend {
 
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse> {
         volume::volume(self, query).await
+    }
+
+    async fn stored_volumes(&self, request: MetadataRequest, label: &str) -> Result<StoredVolumes> {
+        volume::stored_volumes(self, request, label).await
     }
 
     async fn detected_labels(&self, request: MetadataRequest) -> Result<Vec<DetectedLabel>> {

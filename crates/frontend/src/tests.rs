@@ -71,7 +71,8 @@ fn stream_stats(rows: &[Row]) -> Vec<StreamStats> {
 fn add_volume(collector: &mut VolumeCollector, rows: &[Row]) -> Result<()> {
     stream_stats(rows).iter().try_for_each(|s| {
         let (min_ts, max_ts, entries) = (s.min_ts, s.max_ts, s.entries);
-        collector.add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes: entries * 10 })
+        collector
+            .add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes: entries * 10, stored_bytes: 0 })
     })
 }
 

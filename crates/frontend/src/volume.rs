@@ -1,7 +1,7 @@
-//! Size queries: `index/stats`, `index/volume` and `index/volume_range`.
+//! Size queries: `index/stats`, `index/volume`, `index/volume_range`, and stored bytes.
 //!
 //! The numbers come from the stream indexes (per-block statistics of each stream) of one table snapshot and
-//! from the ingesters. No log lines are read from blocks. An entry that is duplicated across blocks counts
+//! from the ingesters. No log lines are read from blocks, except a few pages for stored bytes. An entry that is duplicated across blocks counts
 //! once per block until compaction.
 
 use std::collections::{BTreeSet, HashSet};
@@ -14,7 +14,9 @@ use skald_model::{
     TimeRange, VolumeCollector, VolumeGroups, VolumeSpec,
 };
 use skald_removal::RemovalRules;
-use skald_rpc::frontend::{IndexStats, MetadataRequest, QueryData, QueryResponse, Series, VolumeQuery};
+use skald_rpc::frontend::{
+    IndexStats, MetadataRequest, QueryData, QueryResponse, Series, StoredVolumes, VolumeQuery,
+};
 use skald_rpc::ingester::IngesterStreams;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{StreamsTask, VolumesTask};
@@ -31,6 +33,8 @@ use crate::{Frontend, multi_tenant, replicas, with_timeout};
 /// Maximum number of series in a response if the request sets no limit.
 const DEFAULT_LIMIT: usize = 100;
 const MILLISECOND: i64 = 1_000_000;
+const PENDING_DELETE_WARNING: &str = "a delete request with a filter is pending; the lines that it deletes are \
+    still stored, and count until the compactor removes them";
 
 pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -> Result<IndexStats> {
     let limits = frontend.limits.for_tenant(&request.tenant);
@@ -38,7 +42,7 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
         return Err(Error::invalid("index stats require exactly one selector"));
     };
     let (selector, _reservation) = parse_selector(frontend, &request.tenant, text, &limits, false).await?;
-    let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false };
+    let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
         return Ok(IndexStats::default());
     };
@@ -71,7 +75,7 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
         }
     }
     let range = apply_range_limits(TimeRange::new(query.start, query.end), &limits, frontend.clock.now())?;
-    let spec = VolumeSpec { step: query.step, groups, round_to_kib: limits.loki_strict };
+    let spec = VolumeSpec { step: query.step, groups, round_to_kib: limits.loki_strict, stored: false };
     let (volumes, warnings) = match range {
         Some(range) => {
             sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec.clone()).await?
@@ -82,6 +86,26 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
     let limit = if limits.volume_max_series == 0 { limit } else { limit.min(limits.volume_max_series) };
     let data = build_result(&query, &spec, top_by_bytes(volumes, limit));
     Ok(QueryResponse { warnings, ..QueryResponse::new(data, QueryStats::default()) })
+}
+
+pub(crate) async fn stored_volumes(
+    frontend: &Frontend,
+    request: MetadataRequest,
+    label: &str,
+) -> Result<StoredVolumes> {
+    let limits = frontend.limits.for_query(&request.tenant);
+    let [text] = &request.selectors[..] else {
+        return Err(Error::invalid("stored volumes require exactly one selector"));
+    };
+    let (mut selector, _reservation) = parse_selector(frontend, &request.tenant, text, &limits, true).await?;
+    let tenants = split_tenants(&request.tenant, &mut selector);
+    let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
+        return Ok(StoredVolumes::default());
+    };
+    let groups = VolumeGroups::Labels(vec![label.to_owned()]);
+    let spec = VolumeSpec { step: 0, groups, round_to_kib: false, stored: true };
+    let (groups, warnings) = sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec).await?;
+    Ok(StoredVolumes { groups, warnings })
 }
 
 async fn parse_selector(
@@ -195,7 +219,7 @@ async fn tenant_volumes(
     let task = VolumesTask { streams: StreamsTask { tenant, range, selectors, removals: None }, spec };
     let warnings = Warnings::default();
     let query = frontend.with_snapshot(&task.streams.tenant, &warnings, |replicas, snapshot, rules| {
-        volumes_at(frontend, &task, replicas, snapshot, rules)
+        volumes_at(frontend, &task, replicas, snapshot, rules, &warnings)
     });
     Ok((with_timeout(limits, query).await?, warnings.to_vec()))
 }
@@ -208,6 +232,7 @@ async fn volumes_at(
     replicas: Arc<Replicas>,
     snapshot: Arc<Snapshot>,
     rules: RemovalRules,
+    warnings: &Warnings,
 ) -> Result<Vec<GroupVolume>> {
     let VolumesTask { streams, spec } = task;
     let task_for = |range, removals| VolumesTask {
@@ -227,6 +252,11 @@ async fn volumes_at(
         clamp_to_blocks(streams.range, remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts)));
     let key = TableKey::new(&streams.tenant, range, &streams.selectors, Some(spec), &remaining);
     let RemainingBlocks { blocks, removals, .. } = remaining;
+    let mut deletes = removals.iter().flat_map(|removals| &removals.deletes);
+    // A stream selector alone ends with its closing brace.
+    if spec.stored && deletes.any(|delete| !delete.query.trim_end().ends_with('}')) {
+        warnings.add(PENDING_DELETE_WARNING.to_owned());
+    }
     let table = match frontend.table_cache.get(&key) {
         Some(TableResult::Volumes(table)) => table,
         _ => {

@@ -9,6 +9,7 @@ mod merge;
 mod metric;
 pub(crate) mod removals;
 mod sources;
+mod stored;
 mod streams;
 mod volumes;
 

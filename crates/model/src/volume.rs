@@ -35,6 +35,8 @@ pub struct VolumeSpec {
     pub groups: VolumeGroups,
     /// Rounds each chunk's bytes to the nearest KiB, like Loki's index.
     pub round_to_kib: bool,
+    /// Whether to compute [`StepVolume::stored_bytes`], which takes longer than the other counts.
+    pub stored: bool,
 }
 
 /// The volume of a group in one step.
@@ -48,6 +50,10 @@ pub struct StepVolume {
     pub entries: u64,
     /// Bytes of lines and structured metadata.
     pub bytes: u64,
+    /// The entries' share of the size of their blocks. 0 without [`VolumeSpec::stored`].
+    pub stored_bytes: u64,
+    /// The part of `stored_bytes` that is an estimate for unflushed entries.
+    pub estimated_bytes: u64,
 }
 
 /// The volume of a group.
@@ -60,7 +66,7 @@ pub struct GroupVolume {
 }
 
 /// Statistics for the part of a stream stored in one block or segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
     /// Timestamp of the oldest entry.
     pub min_ts: Timestamp,
@@ -70,6 +76,8 @@ pub struct Chunk {
     pub entries: u64,
     /// Bytes of lines and structured metadata.
     pub bytes: u64,
+    /// The chunk's share of the size of its block, or 0 if it was not computed.
+    pub stored_bytes: u64,
 }
 
 impl VolumeSpec {
@@ -178,7 +186,7 @@ impl VolumeCollector {
 
     /// Distributes a chunk's totals evenly over the steps that it overlaps.
     fn prorate(&self, chunk: &Chunk) -> Vec<StepVolume> {
-        let Chunk { min_ts, max_ts, entries, .. } = *chunk;
+        let Chunk { min_ts, max_ts, entries, stored_bytes, .. } = *chunk;
         let bytes = self.spec.round_bytes(chunk.bytes);
         let (from, to) = (self.range.start.max(min_ts), self.range.end.min(max_ts.saturating_add(1)));
         let span = i128::from(max_ts) - i128::from(min_ts) + 1;
@@ -197,6 +205,8 @@ impl VolumeCollector {
                 chunks: 1,
                 entries: prefix(entries, end) - prefix(entries, start),
                 bytes: prefix(bytes, end) - prefix(bytes, start),
+                stored_bytes: prefix(stored_bytes, end) - prefix(stored_bytes, start),
+                estimated_bytes: 0,
             };
             if part.entries > 0 || part.bytes > 0 || self.spec.step <= 0 {
                 steps.push(part);
@@ -220,6 +230,8 @@ fn merge_steps(existing: &mut Vec<StepVolume>, additional: &[StepVolume]) {
                 s.chunks += new.chunks;
                 s.entries += new.entries;
                 s.bytes += new.bytes;
+                s.stored_bytes += new.stored_bytes;
+                s.estimated_bytes += new.estimated_bytes;
             }
             Err(index) => existing.insert(index, *new),
         }
@@ -241,25 +253,27 @@ mod tests {
     }
 
     fn collector(step: i64, groups: VolumeGroups, range: TimeRange) -> VolumeCollector {
-        VolumeCollector::new(VolumeSpec { step, groups, round_to_kib: false }, range)
+        VolumeCollector::new(VolumeSpec { step, groups, round_to_kib: false, stored: false }, range)
     }
 
     #[test]
     fn prorates_chunks_across_steps() {
         let mut c = collector(10, VolumeGroups::Streams, TimeRange::new(0, 30));
         let a = labels(&[("app", "a")]);
-        c.add_chunk(&a, &Chunk { min_ts: 12, max_ts: 19, entries: 3, bytes: 100 }).unwrap();
-        c.add_chunk(&a, &Chunk { min_ts: 15, max_ts: 34, entries: 20, bytes: 200 }).unwrap();
+        c.add_chunk(&a, &Chunk { min_ts: 12, max_ts: 19, entries: 3, bytes: 100, ..Chunk::default() })
+            .unwrap();
+        c.add_chunk(&a, &Chunk { min_ts: 15, max_ts: 34, entries: 20, bytes: 200, ..Chunk::default() })
+            .unwrap();
         let steps = vec![
-            StepVolume { step: 1, chunks: 2, entries: 3 + 5, bytes: 100 + 50 },
-            StepVolume { step: 2, chunks: 1, entries: 10, bytes: 100 },
+            StepVolume { step: 1, chunks: 2, entries: 3 + 5, bytes: 100 + 50, ..StepVolume::default() },
+            StepVolume { step: 2, chunks: 1, entries: 10, bytes: 100, ..StepVolume::default() },
         ];
         assert_eq!(c.finish(), [GroupVolume { labels: a, steps }]);
     }
 
     #[test]
     fn groups_by_labels_or_names() {
-        let chunk = Chunk { min_ts: 0, max_ts: 5, entries: 1, bytes: 10 };
+        let chunk = Chunk { min_ts: 0, max_ts: 5, entries: 1, bytes: 10, ..Chunk::default() };
         let streams = [
             labels(&[("app", "a"), ("pod", "1")]),
             labels(&[("app", "a"), ("pod", "2")]),
@@ -280,10 +294,14 @@ mod tests {
 
     #[test]
     fn rounds_each_chunk_to_kib() {
-        let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: true };
+        let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: true, stored: false };
         let mut c = VolumeCollector::new(spec, TimeRange::ALL);
         for bytes in [511, 512, 2000] {
-            c.add_chunk(&Labels::empty(), &Chunk { min_ts: 0, max_ts: 0, entries: 1, bytes }).unwrap();
+            c.add_chunk(
+                &Labels::empty(),
+                &Chunk { min_ts: 0, max_ts: 0, entries: 1, bytes, ..Chunk::default() },
+            )
+            .unwrap();
         }
         assert_eq!(c.finish()[0].steps[0].bytes, 1024 + 2048);
     }
@@ -292,7 +310,7 @@ mod tests {
     fn rejects_too_many_points() {
         let mut c = collector(1, VolumeGroups::Streams, TimeRange::ALL);
         let n = MAX_POINTS as i64;
-        let chunk = Chunk { min_ts: 0, max_ts: n, entries: n as u64 + 1, bytes: 1 };
+        let chunk = Chunk { min_ts: 0, max_ts: n, entries: n as u64 + 1, bytes: 1, ..Chunk::default() };
         let error = c.add_chunk(&Labels::empty(), &chunk).unwrap_err();
         assert!(error.message.contains("larger step"), "{error}");
     }
@@ -303,7 +321,7 @@ mod tests {
             start in -100i64..100, length in 0i64..100, step in 1i64..50, entries in 0u64..1000, bytes in 0u64..1000,
             split in -50i64..150,
         ) {
-            let chunk = Chunk { min_ts: start, max_ts: start + length, entries, bytes };
+            let chunk = Chunk { min_ts: start, max_ts: start + length, entries, bytes, ..Chunk::default() };
             let total = |ranges: &[TimeRange]| {
                 let mut sum = (0, 0);
                 for range in ranges {

@@ -297,8 +297,10 @@ impl Block {
         let index = self.meta.streams();
         for ordinal in self.check(index.select_any(selectors, range))? {
             let info = self.check(collector.read(index, ordinal))?;
-            let Some(chunk) = removals::remaining_chunk(rules, source, &info, info.bytes) else { continue };
-            let Chunk { min_ts, max_ts, entries, bytes } = chunk;
+            let Some(chunk) = removals::remaining_chunk(rules, source, &info, info.bytes, 0) else {
+                continue;
+            };
+            let Chunk { min_ts, max_ts, entries, bytes, .. } = chunk;
             if range.overlaps(min_ts, max_ts) {
                 let (id, labels, digest) = (info.id, info.labels, info.digest);
                 collector.add(StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest });

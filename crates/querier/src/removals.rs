@@ -142,8 +142,9 @@ pub(crate) fn remaining_chunk(
     source: &EntrySource,
     info: &StreamInfo,
     bytes: u64,
+    stored_bytes: u64,
 ) -> Option<Chunk> {
     let entries = u64::from(info.rows.end - info.rows.start);
-    let chunk = Chunk { min_ts: info.min_ts, max_ts: info.max_ts, entries, bytes };
+    let chunk = Chunk { min_ts: info.min_ts, max_ts: info.max_ts, entries, bytes, stored_bytes };
     estimate_remaining(&rules.stream_verdict(source, info.labels.as_ref(), info.min_ts, info.max_ts), chunk)
 }

@@ -2,7 +2,8 @@
 //!
 //! A block's stream index has the total entries and bytes of each stream. These suffice for a stream that
 //! lies within one step and within the time range. For any other stream, the task reads the timestamps to
-//! count the entries per step, and divides the bytes in proportion to those counts.
+//! count the entries per step, and divides the bytes in proportion to those counts. Stored bytes are divided
+//! in the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use skald_model::{Cancellation, Result, StepVolume, TimeRange, Timestamp, Volume
 use skald_removal::RemovalRules;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::VolumesTask;
-use skald_storage::block::{RowRun, RowSelection};
+use skald_storage::block::{RowRun, RowSelection, StreamSizes};
 
 use crate::blocks::Block;
 use crate::executor::BlockTask;
@@ -30,14 +31,15 @@ impl BlockTask<'_> {
     ) -> Result<VolumeCollector> {
         let (streams, spec, rules, source) =
             (task.streams.clone(), task.spec.clone(), rules.clone(), entry_source(reference));
+        let stored = if spec.stored { self.stream_sizes(reference, &block).await? } else { Vec::new() };
         let opened = block.clone();
         let add_totals = move |cancellation: &Cancellation| {
             let (index, mut split_rows) = (opened.meta.streams(), RowSelection::default());
             for stream in opened.check(index.select_any(&streams.selectors, streams.range))? {
                 cancellation.check()?;
                 let info = opened.check(index.get(stream))?;
-                let Some(chunk) = remaining_chunk(&rules, &source, &info, info.bytes + info.metadata_bytes)
-                else {
+                let (bytes, stored_bytes) = (info.bytes + info.metadata_bytes, stream_size(&stored, stream));
+                let Some(chunk) = remaining_chunk(&rules, &source, &info, bytes, stored_bytes) else {
                     continue;
                 };
                 let is_split = !streams.range.covers(info.min_ts, info.max_ts)
@@ -52,14 +54,15 @@ impl BlockTask<'_> {
                     collector.add_chunk(&info.labels, &chunk)?;
                 }
             }
-            Ok((collector, split_rows))
+            Ok((collector, split_rows, stored))
         };
-        let (collector, split_rows) = self.compute(false, add_totals).await?;
+        let (collector, split_rows, stored) = self.compute(false, add_totals).await?;
         let counter = StepCounter {
             block: block.clone(),
             range: task.streams.range,
             spec: task.spec.clone(),
             collector,
+            stored,
             stream: 0,
             counts: BTreeMap::new(),
         };
@@ -67,6 +70,24 @@ impl BlockTask<'_> {
         counter.finish_stream()?;
         Ok(counter.collector)
     }
+
+    /// Returns each stream's share of the size of the block, by ordinal.
+    async fn stream_sizes(&mut self, reference: &BlockRef, block: &Arc<Block>) -> Result<Vec<u64>> {
+        let opened = block.clone();
+        let plan = self.compute(false, move |_| opened.check(StreamSizes::plan(&opened.meta))).await?;
+        let pages = self.querier.blocks.fetch(block, plan.ranges(&block.meta), &mut self.stats).await?;
+        let (block, file_size) = (block.clone(), reference.size);
+        let apportion = move |_: &_| {
+            // Capturing all of `pages` holds their share of the fetch budget.
+            let pages = pages;
+            block.check(plan.compute(&block.meta, &pages.fetched, file_size))
+        };
+        self.compute(false, apportion).await
+    }
+}
+
+fn stream_size(stored: &[u64], stream: u32) -> u64 {
+    stored.get(stream as usize).copied().unwrap_or(0)
 }
 
 /// Counts the entries per time step of the streams that a step or the time range splits.
@@ -75,6 +96,8 @@ struct StepCounter {
     range: TimeRange,
     spec: VolumeSpec,
     collector: VolumeCollector,
+    /// The stored bytes of each stream. Empty unless the task needs them.
+    stored: Vec<u64>,
     /// The current stream, and its number of entries by step.
     stream: u32,
     counts: BTreeMap<i64, u64>,
@@ -105,14 +128,15 @@ impl StepCounter {
         let info = self.block.check(self.block.meta.streams().get(self.stream))?;
         // Prorate cumulatively and take differences, so that rounding errors do not accumulate over the
         // steps.
-        let prefix_bytes = |entries: u64| {
-            (u128::from(info.bytes + info.metadata_bytes) * u128::from(entries) / info.rows.len() as u128)
-                as u64
+        let prefix = |total: u64, entries: u64| {
+            (u128::from(total) * u128::from(entries) / info.rows.len() as u128) as u64
         };
-        let mut seen = 0;
+        let (stored_bytes, mut seen) = (stream_size(&self.stored, self.stream), 0);
         let steps = std::mem::take(&mut self.counts).into_iter().map(|(step, entries)| {
             seen += entries;
-            StepVolume { step, chunks: 1, entries, bytes: prefix_bytes(seen) - prefix_bytes(seen - entries) }
+            let part = |total| prefix(total, seen) - prefix(total, seen - entries);
+            let (bytes, stored_bytes) = (part(info.bytes + info.metadata_bytes), part(stored_bytes));
+            StepVolume { step, chunks: 1, entries, bytes, stored_bytes, estimated_bytes: 0 }
         });
         self.collector.add_exact(&info.labels, steps.collect())
     }

@@ -227,7 +227,12 @@ fn streams_task(range: TimeRange) -> StreamsTask {
 }
 
 fn volume_spec(step_seconds: i64) -> VolumeSpec {
-    VolumeSpec { step: step_seconds * SECOND, groups: VolumeGroups::Streams, round_to_kib: false }
+    VolumeSpec {
+        step: step_seconds * SECOND,
+        groups: VolumeGroups::Streams,
+        round_to_kib: false,
+        stored: false,
+    }
 }
 
 impl Fixture {

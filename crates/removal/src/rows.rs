@@ -43,5 +43,11 @@ pub fn estimate_remaining(verdict: &Verdict<RowRules>, chunk: Chunk) -> Option<C
     let kept_nanos: i128 = rules.kept_ranges.iter().map(length).sum();
     let total_nanos = i128::from(chunk.max_ts) - i128::from(chunk.min_ts) + 1;
     let scale = |total: u64| u64::try_from(i128::from(total) * kept_nanos / total_nanos).unwrap_or(0);
-    Some(Chunk { min_ts, max_ts, entries: scale(chunk.entries), bytes: scale(chunk.bytes) })
+    Some(Chunk {
+        min_ts,
+        max_ts,
+        entries: scale(chunk.entries),
+        bytes: scale(chunk.bytes),
+        stored_bytes: scale(chunk.stored_bytes),
+    })
 }

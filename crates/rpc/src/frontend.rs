@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_model::{
-    Direction, Labels, LogEntry, QueryStats, Result, SummarySpec, TenantId, TimeRange, Timestamp,
+    Direction, GroupVolume, Labels, LogEntry, QueryStats, Result, SummarySpec, TenantId, TimeRange, Timestamp,
 };
 
 use crate::memory::QueryReservation;
@@ -199,6 +199,15 @@ pub struct VolumeQuery {
     pub by_name: bool,
 }
 
+/// The volumes of groups of streams, with their stored bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredVolumes {
+    /// The groups, sorted by labels. Each has one step.
+    pub groups: Vec<GroupVolume>,
+    /// Warnings for the client, for example that the result is incomplete.
+    pub warnings: Vec<String>,
+}
+
 /// A label and its cardinality.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetectedLabel {
@@ -271,6 +280,10 @@ pub trait QueryFrontend: Send + Sync + 'static {
 
     /// Returns the volume of streams, largest series first: a vector, or a matrix if there are several steps.
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse>;
+
+    /// Returns the raw and stored bytes of the streams that match the request's single selector, for each value
+    /// of `label`. Streams without the label form a group without labels.
+    async fn stored_volumes(&self, request: MetadataRequest, label: &str) -> Result<StoredVolumes>;
 
     /// Returns labels with their cardinality, sorted by name.
     async fn detected_labels(&self, request: MetadataRequest) -> Result<Vec<DetectedLabel>>;

@@ -38,6 +38,7 @@ mod scan;
 mod sections;
 mod selection;
 mod stream_index;
+mod stream_sizes;
 mod summary;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -66,6 +67,7 @@ pub use sections::{Section, SectionDirectory, SectionKind};
 pub use selection::{RowRun, RowSelection};
 pub use stream_index::{BlockTotals, StreamIndex, StreamInfo};
 pub(crate) use stream_index::{BuiltStream, StreamIndexBuilder};
+pub use stream_sizes::StreamSizes;
 pub(crate) use summary::is_zero;
 pub use summary::{BlockSummary, MAX_LOW_CARDINALITY_VALUES};
 pub use writer::{BlockOptions, BlockWriter, FinishedBlock};

@@ -20,7 +20,7 @@ use skald_rpc::compaction::TableStatus;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
-    QueryResponse, RangeQuery, SummaryQuery, SummaryResponse, VolumeQuery,
+    QueryResponse, RangeQuery, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
 };
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::rules::{GroupFilter, RuleFilter};
@@ -173,6 +173,10 @@ impl QueryFrontend for MockServices {
             q.tenant, q.query, q.start, q.end, q.step, q.limit, q.target_labels, q.by_name
         );
         self.record_call(call, self.response())
+    }
+
+    async fn stored_volumes(&self, r: MetadataRequest, label: &str) -> Result<StoredVolumes> {
+        self.record_call(describe_metadata_call(label, &r), StoredVolumes::default())
     }
 
     async fn detected_labels(&self, r: MetadataRequest) -> Result<Vec<DetectedLabel>> {

@@ -343,7 +343,7 @@ fn computes_exact_volumes() {
         segment(2, &[("a", &[(13, "zzz", "")]), ("b", &[(14, "q", "")])]),
     ];
     let count = |step, selector: &str, range| {
-        let spec = VolumeSpec { step, groups: VolumeGroups::Streams, round_to_kib: false };
+        let spec = VolumeSpec { step, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task(&[selector], range), spec };
         volumes(&segments, task, &HashSet::new(), &Cancellation::default()).unwrap()
     };
@@ -353,14 +353,14 @@ fn computes_exact_volumes() {
     assert!(metadata > 4);
     let all = count(0, r#"{app=~".+"}"#, TimeRange::ALL);
     // A step length of 0 puts everything into one step. A stream counts as one chunk per segment.
-    let a = StepVolume { step: 0, chunks: 2, entries: 4, bytes: 7 + metadata };
-    let b = StepVolume { step: 0, chunks: 1, entries: 1, bytes: 1 };
+    let a = StepVolume { step: 0, chunks: 2, entries: 4, bytes: 7 + metadata, ..StepVolume::default() };
+    let b = StepVolume { step: 0, chunks: 1, entries: 1, bytes: 1, ..StepVolume::default() };
     assert_eq!(all.iter().map(|g| g.steps.clone()).collect::<Vec<_>>(), [[a], [b]]);
     let stepped = count(10, r#"{app="a"}"#, TimeRange::new(2, 26));
     // `step` is an index: with a length of 10, step 1 covers the timestamps from 10 to 19.
     let steps = [
-        StepVolume { step: 1, chunks: 2, entries: 2, bytes: 4 + metadata },
-        StepVolume { step: 2, chunks: 1, entries: 1, bytes: 1 },
+        StepVolume { step: 1, chunks: 2, entries: 2, bytes: 4 + metadata, ..StepVolume::default() },
+        StepVolume { step: 2, chunks: 1, entries: 1, bytes: 1, ..StepVolume::default() },
     ];
     assert_eq!(stepped[0].steps, steps);
 }

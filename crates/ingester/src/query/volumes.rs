@@ -3,13 +3,16 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use skald_model::{GroupVolume, Result, StepVolume, StreamId, VolumeCollector, VolumeSpec};
+use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeCollector, VolumeSpec};
 use skald_rpc::tasks::VolumesTask;
 use skald_runtime::pool::Cancellation;
 
-use super::removals;
+use super::{removals, stored};
 use crate::segment::{Row, Segment, StreamRows};
 use crate::wal::Lsn;
+
+/// The uncompressed bytes that one task compresses to estimate stored bytes.
+const SAMPLE_BYTES: u64 = 8 << 20;
 
 /// Computes exact volumes for the task's streams, excluding those in `skip`.
 pub(crate) fn volumes(
@@ -22,10 +25,26 @@ pub(crate) fn volumes(
     let is_selected = |s: &StreamRows| !skip.contains(&s.id) && task.matches(s.labels.as_ref());
     let mut collector = VolumeCollector::new(spec, task.range);
     for segment in segments {
+        let mut streams = Vec::new();
         for stream in segment.streams().iter().filter(|s| is_selected(s)) {
             cancellation.check()?;
             let rows = removals::retained_rows(&mut delete_filter, segment, stream, &task.range, Lsn::MAX);
-            let steps = step_volumes(segment, stream, &rows, collector.spec());
+            streams.extend((!rows.is_empty()).then_some((stream, rows)));
+        }
+        let mut ratios = Vec::new();
+        if collector.spec().stored && !streams.is_empty() {
+            streams.sort_unstable_by_key(|&(stream, _)| (&stream.labels, stream.id));
+            ratios = stored::compression_ratios(segment, &streams, SAMPLE_BYTES / segments.len() as u64)
+                .map_err(|e| Error::internal(format!("failed to estimate stored bytes: {e}")))?;
+        }
+        for (index, (stream, rows)) in streams.iter().enumerate() {
+            cancellation.check()?;
+            let mut steps = step_volumes(segment, stream, rows, collector.spec());
+            let ratio = ratios.get(index).copied().unwrap_or(0.0);
+            for step in &mut steps {
+                step.stored_bytes = (stored::weight(step.entries, step.bytes) as f64 * ratio).round() as u64;
+                step.estimated_bytes = step.stored_bytes;
+            }
             collector.add_exact(&stream.labels, steps)?;
         }
     }
@@ -51,7 +70,13 @@ fn step_volumes(
             let batches = segment.batches();
             step_rows.iter().map(|r| batches.line_len(r) + batches.metadata_text_len(r)).sum()
         };
-        steps.push(StepVolume { step, chunks: 1, entries: step_rows.len() as u64, bytes });
+        steps.push(StepVolume {
+            step,
+            chunks: 1,
+            entries: step_rows.len() as u64,
+            bytes,
+            ..StepVolume::default()
+        });
         rows = rest;
     }
     steps

@@ -228,7 +228,13 @@ fn spec_contains_only_rules_in_query_range() {
 
 #[test]
 fn estimate_is_proportional_to_time() {
-    let chunk = |min_ts, max_ts, entries| Chunk { min_ts, max_ts, entries, bytes: 10 * entries };
+    let chunk = |min_ts, max_ts, entries| Chunk {
+        min_ts,
+        max_ts,
+        entries,
+        bytes: 10 * entries,
+        stored_bytes: 2 * entries,
+    };
     let whole = chunk(0, 9, 100);
     let half = Verdict::Check(keep_range(5, 10));
     assert_eq!(estimate_remaining(&half, whole), Some(chunk(5, 9, 50)));

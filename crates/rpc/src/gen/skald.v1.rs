@@ -159,6 +159,8 @@ pub struct VolumeSpec {
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "4")]
     pub whole_kib: bool,
+    #[prost(bool, tag = "5")]
+    pub stored: bool,
 }
 /// The volume of a group, as columns with one value per step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -175,11 +177,17 @@ pub struct GroupVolume {
     pub entries: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "5")]
     pub bytes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "6")]
+    pub stored_bytes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "7")]
+    pub estimated_bytes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChunk {
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupVolume>,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A reference to a block, with enough metadata to open it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3010,6 +3018,30 @@ pub mod query_frontend_client {
                 .insert(GrpcMethod::new("skald.v1.QueryFrontend", "Volume"));
             self.inner.server_streaming(req, path, codec).await
         }
+        pub async fn stored_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LabelValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::VolumeChunk>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skald.v1.QueryFrontend/StoredVolumes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skald.v1.QueryFrontend", "StoredVolumes"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         pub async fn detected_labels(
             &mut self,
             request: impl tonic::IntoRequest<super::MetadataRequest>,
@@ -3211,6 +3243,19 @@ pub mod query_frontend_server {
             &self,
             request: tonic::Request<super::VolumeRequest>,
         ) -> std::result::Result<tonic::Response<Self::VolumeStream>, tonic::Status>;
+        /// Server streaming response type for the StoredVolumes method.
+        type StoredVolumesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::VolumeChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn stored_volumes(
+            &self,
+            request: tonic::Request<super::LabelValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::StoredVolumesStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the DetectedLabels method.
         type DetectedLabelsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::DetectedLabelChunk, tonic::Status>,
@@ -3729,6 +3774,52 @@ pub mod query_frontend_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/skald.v1.QueryFrontend/StoredVolumes" => {
+                    #[allow(non_camel_case_types)]
+                    struct StoredVolumesSvc<T: QueryFrontend>(pub Arc<T>);
+                    impl<
+                        T: QueryFrontend,
+                    > tonic::server::ServerStreamingService<super::LabelValuesRequest>
+                    for StoredVolumesSvc<T> {
+                        type Response = super::VolumeChunk;
+                        type ResponseStream = T::StoredVolumesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LabelValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as QueryFrontend>::stored_volumes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StoredVolumesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

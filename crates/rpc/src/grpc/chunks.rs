@@ -10,7 +10,7 @@ use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
 use super::error::to_status;
 use super::proto::{self, DetectedFieldChunk, DetectedLabelChunk, QueryChunk, ResultKind};
 use super::{GrpcResult, Reply, convert, volumes};
-use crate::frontend::{DetectedField, DetectedLabel, QueryData, QueryResponse, Series};
+use crate::frontend::{DetectedField, DetectedLabel, QueryData, QueryResponse, Series, StoredVolumes};
 use crate::ingester::IngesterStreams;
 use crate::tasks::{EntryKey, LogResult, MetricResult, StreamStats};
 
@@ -169,12 +169,32 @@ pub(super) async fn receive_streams(stream: Streaming<proto::StreamChunk>) -> Gr
 }
 
 pub(super) fn chunk_volumes(groups: Vec<GroupVolume>) -> impl Iterator<Item = proto::VolumeChunk> + Send {
-    split_by_size(groups, |g| g.labels.packed().len() + 16 * g.steps.len())
-        .map(|part| proto::VolumeChunk { groups: part.iter().map(volumes::group_to_proto).collect() })
+    split_by_size(groups, |g| g.labels.packed().len() + 16 * g.steps.len()).map(|part| proto::VolumeChunk {
+        groups: part.iter().map(volumes::group_to_proto).collect(),
+        warnings: Vec::new(),
+    })
 }
 
 pub(super) async fn receive_volumes(stream: Streaming<proto::VolumeChunk>) -> GrpcResult<Vec<GroupVolume>> {
     receive_list(stream, |chunk| chunk.groups.iter().map(volumes::group_from_proto).collect()).await
+}
+
+pub(super) fn chunk_stored_volumes(
+    volumes: StoredVolumes,
+) -> impl Iterator<Item = proto::VolumeChunk> + Send {
+    let StoredVolumes { groups, warnings } = volumes;
+    chunk_volumes(groups).chain([proto::VolumeChunk { groups: Vec::new(), warnings }])
+}
+
+pub(super) async fn receive_stored_volumes(
+    stream: Streaming<proto::VolumeChunk>,
+) -> GrpcResult<StoredVolumes> {
+    let decode = |chunk: proto::VolumeChunk| {
+        let groups = chunk.groups.iter().map(volumes::group_from_proto).collect::<Result<Vec<_>>>()?;
+        Ok(vec![(groups, chunk.warnings)])
+    };
+    let (groups, warnings): (Vec<_>, Vec<_>) = receive_list(stream, decode).await?.into_iter().unzip();
+    Ok(StoredVolumes { groups: groups.concat(), warnings: warnings.concat() })
 }
 
 pub(super) fn chunk_labels(labels: Vec<DetectedLabel>) -> impl Iterator<Item = DetectedLabelChunk> + Send {

@@ -16,7 +16,7 @@ use super::{Connection, Reply, convert, proto, request_with_deadline, summary, t
 use crate::QueryFrontend;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
-    QueryResponse, RangeQuery, SummaryQuery, SummaryResponse, VolumeQuery,
+    QueryResponse, RangeQuery, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
 };
 use crate::tail::{TailQuery, TailStream};
 use crate::tasks::{FieldColumnStats, StreamStats};
@@ -60,11 +60,7 @@ impl QueryFrontend for QueryFrontendClient {
 
     async fn label_values(&self, metadata: MetadataRequest, name: &str) -> Result<Vec<String>> {
         let mut client = self.client.clone();
-        let message = proto::LabelValuesRequest {
-            request: Some(convert::metadata_to_proto(metadata)),
-            name: name.to_owned(),
-        };
-        let req = self.connection.query_request(message);
+        let req = self.connection.query_request(label_request_to_proto(metadata, name));
         self.connection.query("label values", client.label_values(req), chunks::receive_strings).await
     }
 
@@ -100,6 +96,14 @@ impl QueryFrontend for QueryFrontendClient {
         self.connection.query("volume", client.volume(req), chunks::receive_query_response).await
     }
 
+    async fn stored_volumes(&self, metadata: MetadataRequest, label: &str) -> Result<StoredVolumes> {
+        let mut client = self.client.clone();
+        let req = self.connection.query_request(label_request_to_proto(metadata, label));
+        self.connection
+            .query("stored volumes", client.stored_volumes(req), chunks::receive_stored_volumes)
+            .await
+    }
+
     async fn detected_labels(&self, metadata: MetadataRequest) -> Result<Vec<DetectedLabel>> {
         let mut client = self.client.clone();
         let req = self.connection.query_request(convert::metadata_to_proto(metadata));
@@ -128,6 +132,15 @@ impl QueryFrontend for QueryFrontendClient {
     }
 }
 
+fn label_request_to_proto(metadata: MetadataRequest, name: &str) -> proto::LabelValuesRequest {
+    proto::LabelValuesRequest { request: Some(convert::metadata_to_proto(metadata)), name: name.to_owned() }
+}
+
+fn label_request_from_proto(message: proto::LabelValuesRequest) -> Result<(MetadataRequest, String)> {
+    let request = message.request.ok_or_else(|| Error::invalid("request is missing the time range"))?;
+    Ok((convert::metadata_from_proto(request)?, message.name))
+}
+
 pub(super) fn server(service: Arc<dyn QueryFrontend>, limits: MessageLimits) -> QueryFrontendServer<Adapter> {
     QueryFrontendServer::new(Adapter(service))
         .max_decoding_message_size(limits.receive)
@@ -146,6 +159,7 @@ impl query_frontend_server::QueryFrontend for Adapter {
     type SummarizeStream = ChunkStream<proto::SummaryChunk>;
     type TailStream = tail::TailChunkStream;
     type VolumeStream = ChunkStream<proto::QueryChunk>;
+    type StoredVolumesStream = ChunkStream<proto::VolumeChunk>;
     type DetectedLabelsStream = ChunkStream<proto::DetectedLabelChunk>;
     type DetectedFieldsStream = ChunkStream<proto::DetectedFieldChunk>;
     type DetectedFieldValuesStream = ChunkStream<proto::StringChunk>;
@@ -166,11 +180,7 @@ impl query_frontend_server::QueryFrontend for Adapter {
     }
 
     async fn label_values(&self, req: Request<proto::LabelValuesRequest>) -> Reply<Self::LabelValuesStream> {
-        let proto::LabelValuesRequest { request, name } = req.into_inner();
-        let metadata = request
-            .ok_or_else(|| Error::invalid("request is missing the time range"))
-            .and_then(convert::metadata_from_proto)
-            .map_err(to_status)?;
+        let (metadata, name) = label_request_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.label_values(metadata, &name).await, chunks::chunk_strings)
     }
 
@@ -198,6 +208,14 @@ impl query_frontend_server::QueryFrontend for Adapter {
     async fn volume(&self, req: Request<proto::VolumeRequest>) -> Reply<Self::VolumeStream> {
         let query = volumes::volume_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.volume(query).await, chunks::chunk_query_response)
+    }
+
+    async fn stored_volumes(
+        &self,
+        req: Request<proto::LabelValuesRequest>,
+    ) -> Reply<Self::StoredVolumesStream> {
+        let (metadata, label) = label_request_from_proto(req.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.stored_volumes(metadata, &label).await, chunks::chunk_stored_volumes)
     }
 
     async fn detected_labels(

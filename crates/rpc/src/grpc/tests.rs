@@ -29,7 +29,7 @@ use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
 use super::*;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
-    QueryResponse, RangeQuery, Series, SummaryQuery, SummaryResponse, VolumeQuery,
+    QueryResponse, RangeQuery, Series, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
 };
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use crate::querier::BlockRef;
@@ -251,6 +251,9 @@ impl QueryFrontend for FakeService {
         let data = QueryData::Matrix(series(3));
         self.respond(&query, || QueryResponse::new(data, stats()))
     }
+    async fn stored_volumes(&self, request: MetadataRequest, label: &str) -> Result<StoredVolumes> {
+        self.respond(&(request, label), || StoredVolumes { groups: volumes(), warnings: vec!["w".into()] })
+    }
     async fn detected_labels(&self, request: MetadataRequest) -> Result<Vec<DetectedLabel>> {
         let label = |i: u64| DetectedLabel { name: format!("label-{i}"), cardinality: i };
         self.respond(&request, || (0..30_000).map(label).collect())
@@ -303,8 +306,14 @@ fn field_columns() -> FieldColumnStats {
 }
 
 fn volumes() -> Vec<GroupVolume> {
-    let step =
-        |n: i64| StepVolume { step: n * 3 - 5, chunks: 1, entries: n as u64, bytes: u64::MAX - n as u64 };
+    let step = |n: i64| StepVolume {
+        step: n * 3 - 5,
+        chunks: 1,
+        entries: n as u64,
+        bytes: u64::MAX - n as u64,
+        stored_bytes: 7,
+        estimated_bytes: 2,
+    };
     let group = |i: usize| GroupVolume {
         labels: Labels::from_pairs([("app", format!("app-{i}").as_str())]),
         steps: (0..20).map(step).collect(),
@@ -313,7 +322,7 @@ fn volumes() -> Vec<GroupVolume> {
 }
 
 fn volume_spec(groups: VolumeGroups) -> VolumeSpec {
-    VolumeSpec { step: 60, groups, round_to_kib: true }
+    VolumeSpec { step: 60, groups, round_to_kib: true, stored: true }
 }
 
 fn volume_query() -> VolumeQuery {
@@ -628,6 +637,7 @@ async fn frontend_client_matches_local_service() {
     assert_same_response!(fake, client, QueryFrontend, |s| s.index_stats(metadata()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.volume(volume_query()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.detected_labels(metadata()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.stored_volumes(metadata(), "app"));
     assert_same_response!(fake, client, QueryFrontend, |s| s.detected_fields(fields_query()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.detected_field_values(fields_query(), "status"));
     assert_same_response!(fake, client, QueryFrontend, |s| s.field_columns(metadata()));

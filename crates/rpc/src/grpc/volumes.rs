@@ -54,13 +54,13 @@ fn missing_field() -> Error {
 }
 
 fn spec_to_proto(spec: VolumeSpec) -> proto::VolumeSpec {
-    let VolumeSpec { step, groups, round_to_kib } = spec;
+    let VolumeSpec { step, groups, round_to_kib, stored } = spec;
     let (grouping, names) = match groups {
         VolumeGroups::Streams => (proto::VolumeGrouping::Streams, Vec::new()),
         VolumeGroups::Labels(names) => (proto::VolumeGrouping::Labels, names),
         VolumeGroups::Names(names) => (proto::VolumeGrouping::Names, names),
     };
-    proto::VolumeSpec { step, grouping: grouping.into(), names, whole_kib: round_to_kib }
+    proto::VolumeSpec { step, grouping: grouping.into(), names, whole_kib: round_to_kib, stored }
 }
 
 fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {
@@ -69,7 +69,7 @@ fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {
         proto::VolumeGrouping::Labels => VolumeGroups::Labels(spec.names),
         proto::VolumeGrouping::Names => VolumeGroups::Names(spec.names),
     };
-    VolumeSpec { step: spec.step, groups, round_to_kib: spec.whole_kib }
+    VolumeSpec { step: spec.step, groups, round_to_kib: spec.whole_kib, stored: spec.stored }
 }
 
 pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {
@@ -86,11 +86,14 @@ pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {
         chunks: steps.iter().map(|s| s.chunks).collect(),
         entries: steps.iter().map(|s| s.entries).collect(),
         bytes: steps.iter().map(|s| s.bytes).collect(),
+        stored_bytes: steps.iter().map(|s| s.stored_bytes).collect(),
+        estimated_bytes: steps.iter().map(|s| s.estimated_bytes).collect(),
     }
 }
 
 pub(super) fn group_from_proto(group: &proto::GroupVolume) -> Result<GroupVolume> {
-    let proto::GroupVolume { labels, step_deltas, chunks, entries, bytes } = group;
+    let proto::GroupVolume { labels, step_deltas, chunks, entries, bytes, stored_bytes, estimated_bytes } =
+        group;
     let n = step_deltas.len();
     if [chunks.len(), entries.len(), bytes.len()] != [n; 3] {
         return Err(Error::internal("peer sent a volume with mismatched column lengths"));
@@ -98,7 +101,17 @@ pub(super) fn group_from_proto(group: &proto::GroupVolume) -> Result<GroupVolume
     let mut step = 0i64;
     let steps = (0..n).map(|i| {
         step = step.wrapping_add(step_deltas[i]);
-        StepVolume { step, chunks: chunks[i], entries: entries[i], bytes: bytes[i] }
+        // A peer of an older version sends no stored bytes.
+        let [stored_bytes, estimated_bytes] =
+            [stored_bytes, estimated_bytes].map(|column| column.get(i).copied().unwrap_or(0));
+        StepVolume {
+            step,
+            chunks: chunks[i],
+            entries: entries[i],
+            bytes: bytes[i],
+            stored_bytes,
+            estimated_bytes,
+        }
     });
     Ok(GroupVolume { steps: steps.collect(), labels: decode_labels(labels)? })
 }

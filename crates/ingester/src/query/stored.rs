@@ -1,0 +1,55 @@
+//! Estimates what unflushed entries will occupy in a block, by writing a sample of them as one.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use skald_storage::block::{self, BlockMeta, BlockOptions, BlockWriter, FetchedBytes, StreamSizes};
+
+use crate::segment::{Row, Segment, StreamRows};
+
+/// The sample consists of runs of consecutive rows, because neighbors compress better than distant rows.
+const RUN_BYTES: u64 = 8 << 10;
+
+/// Returns the stored bytes per [`weight`] of each of `streams`, which must be sorted as in a block. Samples about
+/// `budget` bytes at equal distances. A stream that falls between two runs gets the ratio of its predecessor,
+/// which usually belongs to the same service.
+pub(super) fn compression_ratios(
+    segment: &Segment,
+    streams: &[(&StreamRows, Cow<'_, [Row]>)],
+    budget: u64,
+) -> block::Result<Vec<f64>> {
+    let batches = segment.batches();
+    let row_weight = |row: &Row| weight(1, batches.line_len(row) + batches.metadata_text_len(row));
+    let total: u64 = streams.iter().flat_map(|(_, rows)| rows.iter()).map(row_weight).sum();
+    let stride = total.div_ceil(budget.max(RUN_BYTES)).max(1);
+    let mut writer = BlockWriter::new(&BlockOptions::default())?;
+    let (mut position, mut sampled) = (0, vec![0; streams.len()]);
+    for ((stream, rows), sampled) in streams.iter().zip(&mut sampled) {
+        writer.begin_stream(&stream.labels, stream.id)?;
+        for row in rows.iter() {
+            let weight = row_weight(row);
+            if (position / RUN_BYTES).is_multiple_of(stride) {
+                writer.add_row(row.timestamp, batches.line(row), batches.metadata(row))?;
+                *sampled += weight;
+            }
+            position += weight;
+        }
+    }
+    let file = Bytes::from(writer.finish()?.output);
+    let meta = BlockMeta::parse(&file, file.len() as u64)?;
+    let sizes = StreamSizes::plan(&meta)?.compute(&meta, &FetchedBytes::from_file(file), meta.file_size())?;
+    // The block omits the streams without sampled rows.
+    let (mut sizes, mut ratio) = (sizes.into_iter(), 0.0);
+    let next_ratio = |sampled: u64| {
+        if sampled > 0 {
+            ratio = sizes.next().unwrap_or(0) as f64 / sampled as f64;
+        }
+        ratio
+    };
+    Ok(sampled.into_iter().map(next_ratio).collect())
+}
+
+/// Returns the uncompressed size of entries with their timestamps. It is positive even for empty lines.
+pub(super) fn weight(entries: u64, bytes: u64) -> u64 {
+    bytes + entries * size_of::<skald_model::Timestamp>() as u64
+}

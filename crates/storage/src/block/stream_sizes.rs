@@ -1,0 +1,227 @@
+//! Apportions the size of a block to its streams.
+//!
+//! Rows are sorted by stream, so most pages belong to one stream, and the page index has their compressed sizes.
+//! A *shared* page has rows of several streams, which may compress very differently. If it is a noticeable part
+//! of the block, each stream's rows in it are compressed again to find their shares. Otherwise it is divided by
+//! uncompressed size. Value columns, line indexes and the footer are spread in proportion to the pages.
+
+use std::io::Write;
+use std::ops::Range;
+
+use super::decode::ScanBuffers;
+use super::error::Result;
+use super::fetched::FetchedBytes;
+use super::format::STREAMS;
+use super::meta::{BlockMeta, PageLocations};
+use super::scan::{BlockDecoder, select_all};
+use super::selection::{RowRun, RowSelection};
+use super::writer::BlockOptions;
+
+/// A shared page is compressed again if it is at least this fraction (1/N) of the block. That bounds both the
+/// pages read, and the error from each other page. Blocks above about 30 MB have no such page.
+const MAX_MEASURED_PAGES: u64 = 100;
+
+/// The plan for apportioning one block.
+pub struct StreamSizes {
+    /// Each line page with its rows.
+    pages: Vec<(usize, RowSelection)>,
+}
+
+impl StreamSizes {
+    /// Plans from the stream index and the page index.
+    ///
+    /// # Errors
+    /// Fails if the stream index is corrupt.
+    pub fn plan(meta: &BlockMeta) -> Result<Self> {
+        Ok(Self { pages: select_all(meta)?.split_by_page(meta) })
+    }
+
+    /// Returns the byte ranges that [`Self::compute`] needs.
+    pub fn ranges(&self, meta: &BlockMeta) -> Vec<Range<u64>> {
+        let measured = self.pages.iter().filter(|(page, rows)| is_measured(meta, *page, rows));
+        measured.flat_map(|(_, rows)| rows.entry_ranges(meta)).collect()
+    }
+
+    /// Returns the bytes of each stream by ordinal. They sum to exactly `file_size`.
+    ///
+    /// # Errors
+    /// Fails if the block is corrupt, or if `fetched` lacks one of [`Self::ranges`].
+    pub fn compute(&self, meta: &BlockMeta, fetched: &FetchedBytes, file_size: u64) -> Result<Vec<u64>> {
+        let streams = meta.streams().len();
+        // The stream index grows with the number of streams, whatever their size.
+        let index_bytes = meta.sections().get(STREAMS).map_or(1, |section| section.length);
+        let mut sizes = vec![index_bytes as f64 / streams as f64; streams];
+        let mut buffers = ScanBuffers::default();
+        for (page, rows) in &self.pages {
+            let weights = if is_measured(meta, *page, rows) {
+                compressed_weights(&mut BlockDecoder::new(meta, fetched, &mut buffers), rows)?
+            } else {
+                rows.runs().iter().map(|run| raw_weights(meta, run)).collect::<Result<_>>()?
+            };
+            for (column, bytes) in page_bytes(meta, *page).into_iter().enumerate() {
+                let total: f64 = weights.iter().map(|weight| weight[column]).sum();
+                for (run, weight) in rows.runs().iter().zip(&weights) {
+                    sizes[run.stream as usize] += bytes as f64 * weight[column] / total;
+                }
+            }
+            for run in rows.runs() {
+                sizes[run.stream as usize] += timestamp_bytes(meta, &run.rows);
+            }
+        }
+        Ok(scale_to(&sizes, file_size))
+    }
+}
+
+fn is_measured(meta: &BlockMeta, page: usize, rows: &RowSelection) -> bool {
+    let [lines, metadata] = page_bytes(meta, page);
+    rows.runs().len() > 1 && (lines + metadata) * MAX_MEASURED_PAGES >= meta.file_size()
+}
+
+/// Returns the compressed sizes of a line page, and of the structured metadata of its rows.
+fn page_bytes(meta: &BlockMeta, page: usize) -> [u64; 2] {
+    let pages = &meta.pages;
+    let metadata = pages.metadata_key.page_for_row(pages.line.rows(page).start);
+    [size(&pages.line, page), size(&pages.metadata_key, metadata) + size(&pages.metadata_value, metadata)]
+}
+
+fn timestamp_bytes(meta: &BlockMeta, rows: &Range<u32>) -> f64 {
+    let (timestamps, nanos) = (&meta.pages.timestamp, &meta.pages.nanos);
+    let share = |(page, part): (usize, Range<u32>)| {
+        (size(timestamps, page) + size(nanos, page)) as f64 * part.len() as f64
+            / timestamps.rows(page).len() as f64
+    };
+    timestamps.split(rows).map(share).sum()
+}
+
+fn size(column: &PageLocations, page: usize) -> u64 {
+    let range = column.byte_range(page);
+    range.end - range.start
+}
+
+/// Estimates the uncompressed sizes of the lines and the metadata of `run`. Both are positive.
+fn raw_weights(meta: &BlockMeta, run: &RowRun) -> Result<[f64; 2]> {
+    let stream = meta.streams().get(run.stream)?;
+    let fraction = run.rows.len() as f64 / stream.rows.len() as f64;
+    Ok([stream.bytes, stream.metadata_bytes].map(|bytes| 1.0 + bytes as f64 * fraction))
+}
+
+/// Returns the compressed sizes of the lines and the metadata of each run. Both are positive. As in the page, a
+/// stream can refer to text of the preceding ones.
+fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Result<Vec<[f64; 2]>> {
+    let new_encoder = || zstd::Encoder::new(Vec::new(), BlockOptions::default().zstd_level);
+    let (mut lines, mut metadata, mut weights) = (new_encoder()?, new_encoder()?, Vec::new());
+    let flush = |encoder: &mut zstd::Encoder<'_, Vec<u8>>| {
+        encoder.flush().map(|()| 1.0 + std::mem::take(encoder.get_mut()).len() as f64)
+    };
+    for run in rows.runs() {
+        let mut selection = RowSelection::default();
+        selection.push(run.stream, run.rows.clone());
+        decoder.for_each_row(&selection, |row| {
+            lines.write_all(row.line)?;
+            Ok(metadata.write_all(row.metadata.packed())?)
+        })?;
+        weights.push([flush(&mut lines)?, flush(&mut metadata)?]);
+    }
+    Ok(weights)
+}
+
+/// Scales `weights` to integers that sum to `total`.
+fn scale_to(weights: &[f64], total: u64) -> Vec<u64> {
+    let (sum, mut prefix, mut assigned) = (weights.iter().sum::<f64>(), 0.0, 0);
+    // The last prefix equals `sum` exactly, because it adds the same numbers in the same order.
+    let next = |weight: &f64| {
+        prefix += weight;
+        let previous = std::mem::replace(&mut assigned, (prefix / sum * total as f64) as u64);
+        assigned - previous
+    };
+    weights.iter().map(next).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proptest::prelude::*;
+    use skald_model::{Labels, StreamId};
+    use xxhash_rust::xxh3::xxh3_128;
+
+    use super::*;
+    use crate::block::BlockWriter;
+    use crate::block::tests::fixtures::fetch;
+
+    const SERVICES: [&str; 4] = ["ids", "probes", "random", "requests"];
+
+    fn entry(service: &str, index: u64) -> (String, Labels) {
+        let random = |salt: u64| xxh3_128(&(index * 8 + salt).to_le_bytes());
+        let line = match service {
+            "probes" => "GET /healthz 200 from the kubelet, all dependencies are reachable. ".repeat(6),
+            "random" => format!("payload {:032x}{:032x}{:032x}", random(0), random(1), random(2)),
+            "requests" => format!("user {} waited {} ms for a response", random(3) % 9000, random(4) % 700),
+            _ => "span finished".to_owned(),
+        };
+        let id = format!("{:032x}", random(5));
+        (line, Labels::from_pairs((service == "ids").then_some(("trace_id", id.as_str()))))
+    }
+
+    /// Writes `pods` streams of `rows` rows for each service.
+    fn write(services: &[&str], pods: u64, rows: u64, options: &BlockOptions) -> Bytes {
+        let mut writer = BlockWriter::new(options).unwrap();
+        for (service, pod) in services.iter().flat_map(|s| (0..pods).map(move |pod| (*s, pod))) {
+            let labels = Labels::from_pairs([("app", service), ("pod", format!("{pod:04}").as_str())]);
+            writer.begin_stream(&labels, StreamId(pod)).unwrap();
+            for row in 0..rows {
+                let (line, metadata) = entry(service, pod * rows + row);
+                let timestamp = row * 1_000_000 + row * row * 7919 % 900_000;
+                writer.add_row(timestamp as i64, line.as_bytes(), metadata.as_ref()).unwrap();
+            }
+        }
+        writer.finish().unwrap().output.into()
+    }
+
+    fn stream_sizes(file: &Bytes) -> Vec<u64> {
+        let meta = BlockMeta::parse(file, file.len() as u64).unwrap();
+        let plan = StreamSizes::plan(&meta).unwrap();
+        plan.compute(&meta, &fetch(file, plan.ranges(&meta)), meta.file_size()).unwrap()
+    }
+
+    #[test]
+    fn shares_are_close_to_the_sizes_of_services_stored_alone() {
+        // All services in one page, many small streams, a few pages each, and pages that are too small to measure.
+        for (pods, rows, line_page_bytes) in
+            [(1, 300, 256 << 10), (60, 20, 256 << 10), (2, 5000, 256 << 10), (1, 20_000, 16 << 10)]
+        {
+            let options = BlockOptions { line_page_bytes, ..BlockOptions::default() };
+            let file = write(&SERVICES, pods, rows, &options);
+            let overhead = write(&["probes"], 1, 1, &options).len();
+            let alone = SERVICES.map(|s| (write(&[s], pods, rows, &options).len() - overhead) as f64);
+            for (index, sizes) in stream_sizes(&file).chunks(pods as usize).enumerate() {
+                let share = sizes.iter().sum::<u64>() as f64 / file.len() as f64;
+                let expected = alone[index] / alone.iter().sum::<f64>();
+                eprintln!("ACC {pods}x{rows} {} {share:.3} {expected:.3} {}", SERVICES[index], file.len());
+                assert!((share - expected).abs() < 0.05, "{pods}x{rows} {index}: {share} for {expected}");
+            }
+        }
+    }
+
+    #[test]
+    fn reads_no_page_that_is_small_or_has_one_stream() {
+        let small_pages = BlockOptions { line_page_bytes: 2 << 10, ..BlockOptions::default() };
+        for file in
+            [write(&SERVICES, 1, 4000, &small_pages), write(&["random"], 1, 10, &BlockOptions::default())]
+        {
+            let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
+            assert_eq!(StreamSizes::plan(&meta).unwrap().ranges(&meta), []);
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn sizes_sum_to_the_file_size(
+            pods in 1u64..5, rows in 1u64..40, line_page_bytes in 1usize..9000, row_group_rows in 9usize..500,
+        ) {
+            let options = BlockOptions { line_page_bytes, row_group_rows, page_rows: 7, zstd_level: 1 };
+            let file = write(&SERVICES, pods, rows, &options);
+            prop_assert_eq!(stream_sizes(&file).iter().sum::<u64>(), file.len() as u64);
+        }
+    }
+}
