@@ -13,6 +13,10 @@ export const offline = signal(false)
 
 export type Labels = Record<string, string>
 
+/** Merges label sets into an object without a prototype, so that `constructor` is a name like any other. */
+export const toLabels = <T = string>(...sets: (Record<string, T> | undefined)[]): Record<string, T> =>
+  Object.assign(Object.create(null), ...sets)
+
 export interface Entry {
   /** Unix timestamp in nanoseconds. */
   ts: string
@@ -21,6 +25,8 @@ export interface Entry {
   stream: Labels
   /** Structured metadata and labels extracted by the query's parsers. */
   fields: Labels
+  /** True for an entry from the WebSocket, whose split into `stream` and `fields` is a guess. */
+  isTailed?: boolean
 }
 
 export interface Series {
@@ -91,8 +97,8 @@ export async function queryLogs(query: LogQuery, abort?: AbortSignal): Promise<E
     result.values.map(([ts, line, extra]) => ({
       ts,
       line,
-      stream: result.stream,
-      fields: { ...extra?.structuredMetadata, ...extra?.parsed },
+      stream: toLabels(result.stream),
+      fields: toLabels(extra?.structuredMetadata, extra?.parsed),
     })),
   )
   const sign = query.direction === 'forward' ? 1 : -1
@@ -117,7 +123,12 @@ export async function fetchEntries(
     .filter((line) => line)
     .map((line): Entry => {
       const { timestamp, line: logLine, labels, metadata, parsed } = JSON.parse(line)
-      return { ts: rfc3339ToNanos(timestamp), line: logLine, stream: labels, fields: { ...metadata, ...parsed } }
+      return {
+        ts: rfc3339ToNanos(timestamp),
+        line: logLine,
+        stream: toLabels(labels),
+        fields: toLabels(metadata, parsed),
+      }
     })
   return { entries, next }
 }
@@ -171,7 +182,7 @@ export async function queryRange(
   const body = await getJson('loki/api/v1/query_range', params, abort)
   onPlan?.(body.data.stats.explain)
   return body.data.result.map((result: { metric: Labels; values: [number, string][] }) => ({
-    metric: result.metric,
+    metric: toLabels(result.metric),
     values: result.values.map(([time, value]) => [time, Number(value)]),
   }))
 }
@@ -180,7 +191,7 @@ export async function queryRange(
 export async function queryInstant(query: string, time: bigint, abort?: AbortSignal): Promise<[Labels, number][]> {
   const body = await getJson('loki/api/v1/query', { query, time }, abort)
   const samples = body.data.result.map((result: { metric: Labels; value: [number, string] }) => [
-    result.metric,
+    toLabels(result.metric),
     Number(result.value[1]),
   ])
   return samples.sort((a: [Labels, number], b: [Labels, number]) => b[1] - a[1])
@@ -233,7 +244,7 @@ export async function fieldColumns(
   end: bigint,
   abort?: AbortSignal,
 ): Promise<Record<string, number>> {
-  return (await getJson('api/v1/field-columns', { query, start, end }, abort)).fields
+  return toLabels((await getJson('api/v1/field-columns', { query, start, end }, abort)).fields)
 }
 
 /** Returns the log volume in bytes for each value of `label`, largest first. */

@@ -3,6 +3,7 @@
 import { computed, effect, useSignal } from '@preact/signals'
 import { type ComponentType, render } from 'preact'
 import { useEffect, useLayoutEffect, useRef } from 'preact/hooks'
+import { Alerts, AlertsBadge } from './alerts'
 import { labelNames, labelValues, needsTenant, offline, tenant } from './api'
 import { Chart } from './chart'
 import { Feed } from './feed'
@@ -30,6 +31,7 @@ import {
   toast,
   view,
 } from './state'
+import { plainText } from './terminal'
 import { SECOND, isLive, now, parseTime, resolveRange } from './time'
 
 interface TabSpec {
@@ -47,6 +49,7 @@ const TABS: Partial<Record<Tab, TabSpec>> = {
   patterns: { label: 'Patterns', Content: Patterns },
   runs: { label: 'Runs', Content: Runs },
   // The state of the server.
+  alerts: { label: 'Alerts', Content: Alerts, hidesFields: true },
   status: { label: 'Status', Content: Status, hidesFields: true },
 }
 const RETRY_INTERVAL_MS = 2000
@@ -257,6 +260,7 @@ function App() {
                     onClick={() => navigate({ tab: name as Tab, at })}
                   >
                     {label}
+                    {name === 'alerts' && isInitialLoadDone && <AlertsBadge />}
                   </button>
                 ))}
               </div>
@@ -331,24 +335,26 @@ function FilterChips() {
   const { filters } = parseQuery(text)
   if (!filters.length) return null
   return (
-    <ul class="filters" aria-label="Filters">
-      {filters.map((filter) => {
-        const remaining = removeFilter(text, filter)
-        return (
-          <li key={filter.from} class={filter.kind}>
-            {filter.description && <span>{filter.description}</span>}
-            <code>{filter.value}</code>
-            <button
-              aria-label={`Remove ${filter.text}`}
-              title="Remove"
-              onClick={() => navigate({ query: remaining === matchAllSelector.value ? '' : remaining })}
-            >
-              <Icon name="close" />
-            </button>
-          </li>
-        )
-      })}
-    </ul>
+    <section aria-label="Filters">
+      <ul class="filters">
+        {filters.map((filter) => {
+          const remaining = removeFilter(text, filter)
+          return (
+            <li key={filter.from} class={filter.kind}>
+              {filter.description && <span>{filter.description}</span>}
+              <code>{plainText(filter.value)}</code>
+              <button
+                aria-label={`Remove ${filter.text}`}
+                title="Remove"
+                onClick={() => navigate({ query: remaining === matchAllSelector.value ? '' : remaining })}
+              >
+                <Icon name="close" />
+              </button>
+            </li>
+          )
+        })}
+      </ul>
+    </section>
   )
 }
 
@@ -381,19 +387,21 @@ function Welcome() {
   const command = `curl ${baseUrl}loki/api/v1/push -H 'Content-Type: application/json' -d '{"streams": [{
   "stream": {"app": "hello"}, "values": [["'$(date +%s%N)'", "the first line"]]}]}'`
   return (
-    <div class="empty welcome">
-      <h2>Skald is ready to receive logs</h2>
-      <p>Push a test line, and it will appear here:</p>
-      <pre>{command}</pre>
-      <button class="primary" onClick={() => copyToClipboard(command, 'Command')}>
-        <Icon name="copy" />
-        Copy command
-      </button>
-      <p class="muted">
-        Point Promtail, Alloy, Fluent Bit, Vector or OpenTelemetry at <code>{baseUrl}loki/api/v1/push</code> or{' '}
-        <code>{baseUrl}otlp/v1/logs</code>. To explore sample data, run <code>skald demo</code>.
-      </p>
-    </div>
+    <main class="single">
+      <div class="empty welcome">
+        <h2>Skald is ready to receive logs</h2>
+        <p>Push a test line, and it will appear here:</p>
+        <pre>{command}</pre>
+        <button class="primary" onClick={() => copyToClipboard(command, 'Command')}>
+          <Icon name="copy" />
+          Copy command
+        </button>
+        <p class="muted">
+          Point Promtail, Alloy, Fluent Bit, Vector or OpenTelemetry at <code>{baseUrl}loki/api/v1/push</code> or{' '}
+          <code>{baseUrl}otlp/v1/logs</code>. To explore sample data, run <code>skald demo</code>.
+        </p>
+      </div>
+    </main>
   )
 }
 

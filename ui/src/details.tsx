@@ -1,22 +1,53 @@
 /** Details of an expanded log line: its fields and the actions on it. */
 
-import type { Entry } from './api'
-import { Icon } from './icons'
+import { useSignal } from '@preact/signals'
+import { useEffect } from 'preact/hooks'
+import { type Entry, fetchEntries } from './api'
+import { type EntryField, entryFields } from './clicks'
+import { Icon, type IconName } from './icons'
 import { correlationIds, parseEntry } from './line'
-import { type Condition, filterBy, matchAllSelector, streamSelector } from './logql'
+import { filterBy, matchAllSelector, streamQuery } from './logql'
+import { LogText } from './logtext'
 import { copyToClipboard, navigate, query, toggleColumn, utc, view, viewToUrl } from './state'
+import { plainText } from './terminal'
 import { SECOND, dateTimeParts, formatAgo, now } from './time'
 
-/** Navigates to the entry's stream, from one hour before the entry to one hour after it. */
-export function showContext(entry: Entry) {
-  const at = BigInt(entry.ts)
-  const [hourLater, currentTime] = [at + 3600n * SECOND, now()]
-  const range = { from: String(at - 3600n * SECOND), to: String(hourLater < currentTime ? hourLater : currentTime) }
-  navigate({ query: streamSelector(entry.stream), at: entry.ts, tab: 'lines', range })
+/** Fetches a tailed entry again, to learn which of its fields are stream labels. */
+async function categorize(entry: Entry): Promise<Entry> {
+  if (!entry.isTailed) return entry
+  const start = BigInt(entry.ts)
+  const request = {
+    query: query.value,
+    start,
+    end: start + 1n,
+    limit: 1000,
+    direction: 'forward',
+    cursor: '',
+  } as const
+  const { entries } = await fetchEntries(request).catch(() => ({ entries: [] }))
+  const labels = Object.entries({ ...entry.stream, ...entry.fields })
+  const isSame = ({ line, stream, fields }: Entry) =>
+    line === entry.line && labels.every(([name, value]) => (fields[name] ?? stream[name]) === value)
+  return entries.find(isSame) ?? entry
 }
 
-export function Details({ entry }: { entry: Entry }) {
-  const { message, pairs, parser } = parseEntry(entry)
+/** Navigates to the entry's stream, from one hour before the entry to one hour after it. */
+export async function showContext(entry: Entry) {
+  const at = BigInt(entry.ts)
+  const [hourLater, currentTime] = [at + 3600n * SECOND, now()]
+  // An entry is in the future if its sender's clock is ahead.
+  const end = at < currentTime && currentTime < hourLater ? currentTime : hourLater
+  const range = { from: String(at - 3600n * SECOND), to: String(end) }
+  const { stream } = await categorize(entry)
+  navigate({ query: streamQuery(stream, query.value), at: entry.ts, tab: 'lines', range })
+}
+
+export function Details(props: { entry: Entry }) {
+  const categorized = useSignal(props.entry)
+  useEffect(() => void categorize(props.entry).then((entry) => (categorized.value = entry)), [])
+  const entry = categorized.value
+  const { message } = parseEntry(entry)
+  const { parsed, metadata, labels } = entryFields(entry, query.value)
   const at = BigInt(entry.ts)
   const permalink = () => {
     const range = { from: String(at - 1800n * SECOND), to: String(at + 1800n * SECOND) }
@@ -64,60 +95,51 @@ export function Details({ entry }: { entry: Entry }) {
           {dateTimeParts(at, utc.value).date} {dateTimeParts(at, utc.value).time}, {formatAgo(at)}
         </span>
       </div>
-      {(message.length > 140 || message.includes('\n')) && <pre class="message">{message}</pre>}
+      {!parsed.length && (message.length > 80 || /[\n\r]./.test(message)) && (
+        <pre class="message" tabIndex={0}>
+          <LogText text={message} />
+        </pre>
+      )}
       <div class="tables">
-        {pairs.length > 0 && <FieldTable title="Parsed fields" entry={entry} pairs={pairs} parser={parser} />}
-        <FieldTable title="Structured metadata" entry={entry} pairs={Object.entries(entry.fields)} />
-        <FieldTable title="Labels" entry={entry} pairs={Object.entries(entry.stream)} isLabel />
+        <FieldTable title="Parsed fields" fields={parsed} />
+        <FieldTable title="Structured metadata" fields={metadata} />
+        <FieldTable title="Labels" fields={labels} />
       </div>
     </div>
   )
 }
 
-function FieldTable(props: {
-  title: string
-  entry: Entry
-  pairs: [string, string][]
-  isLabel?: boolean
-  parser?: string
-}) {
-  const { title, pairs, isLabel = false, parser } = props
-  if (!pairs.length) return null
-  const addFilter = (condition: Pick<Condition, 'name' | 'value' | 'exclude'>) =>
-    navigate({ query: filterBy(query.value, { ...condition, isLabel, parser }) })
+function FieldTable({ title, fields }: { title: string; fields: EntryField[] }) {
+  if (!fields.length) return null
+  // A long value, such as a traceback, gets the full width.
+  const isWide = fields.some(({ value }) => value.length > 140 || /\n./.test(value))
   return (
-    <section>
-      <h3>{title}</h3>
+    <section class={isWide ? 'wide' : ''}>
+      <h2>{title}</h2>
       <dl>
-        {pairs.map(([name, value]) => (
-          <div key={name}>
-            <dt>{name}</dt>
-            <dd>{value}</dd>
-            <span class="tools">
-              <button
-                title={`Filter by ${name} = ${value}`}
-                aria-label={`Filter by ${name} = ${value}`}
-                onClick={() => addFilter({ name, value })}
-              >
-                <Icon name="include" />
-              </button>
-              <button
-                title={`Exclude ${name} = ${value}`}
-                aria-label={`Exclude ${name} = ${value}`}
-                onClick={() => addFilter({ name, value, exclude: true })}
-              >
-                <Icon name="exclude" />
-              </button>
-              <button
-                title={`Show ${name} as a column`}
-                aria-label={`Show ${name} as a column`}
-                onClick={() => toggleColumn(name)}
-              >
-                <Icon name="column" />
-              </button>
-            </span>
-          </div>
-        ))}
+        {fields.map(({ key, name, value, filter }, i) => {
+          // The label name of a key in another script is only underscores.
+          const spokenName = /^[ -~]+$/.test(key) ? name : key
+          const condition = `${spokenName} = ${plainText(value).slice(0, 200)}`
+          const tool = (icon: IconName, label: string, onClick: () => void) => (
+            <button title={label} aria-label={label} onClick={onClick}>
+              <Icon name={icon} />
+            </button>
+          )
+          return (
+            <div key={i}>
+              <dt>{plainText(key)}</dt>
+              <dd>
+                <LogText text={value || '""'} />
+              </dd>
+              <dd class="tools">
+                {tool('include', `Filter by ${condition}`, () => navigate({ query: filter(false) }))}
+                {tool('exclude', `Exclude ${condition}`, () => navigate({ query: filter(true) }))}
+                {tool('column', `Show ${spokenName} as a column`, () => toggleColumn(name))}
+              </dd>
+            </div>
+          )
+        })}
       </dl>
     </section>
   )

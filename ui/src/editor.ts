@@ -25,6 +25,7 @@ import { EditorState, Prec } from '@codemirror/state'
 import { EditorView, keymap, placeholder } from '@codemirror/view'
 import { parser } from '@grafana/lezer-logql'
 import { styleTags, tags } from '@lezer/highlight'
+import { quote } from './logql'
 
 /** Supplies label names, label values and field names for autocompletion. */
 export interface CompletionProvider {
@@ -146,7 +147,7 @@ function completionSource(completions: CompletionProvider) {
       const values = await completions.values(value[1], otherMatchers.length > 1 ? `${otherMatchers}}` : '')
       // Reuse the closing quote if there is one, and place the cursor after it.
       const apply = (view: EditorView, { label }: Completion, from: number, to: number) => {
-        const insert = `${JSON.stringify(label).slice(1, -1)}"`
+        const insert = `${quote(label).slice(1, -1)}"`
         const end = view.state.sliceDoc(to, to + 1) === '"' ? to + 1 : to
         view.dispatch({ changes: { from, to: end, insert }, selection: { anchor: from + insert.length } })
       }

@@ -5,7 +5,7 @@
  */
 
 import { signal } from '@preact/signals'
-import { type Entry, fetchEntries, isAbort, queryLogs, tail } from './api'
+import { type Entry, fetchEntries, isAbort, queryLogs, tail, toLabels } from './api'
 import { SECOND, type TimeSpan, now } from './time'
 
 const PAGE_SIZE = 300
@@ -201,10 +201,10 @@ export class Feed {
   }) {
     const labels = this.labels()
     for (const { stream: merged, values } of frame.streams ?? []) {
-      const stream: Record<string, string> = {}
-      const fields: Record<string, string> = {}
+      const stream = toLabels()
+      const fields = toLabels()
       for (const [name, value] of Object.entries(merged)) (labels.has(name) ? stream : fields)[name] = value
-      for (const [ts, line] of values) this.pending.push({ ts, line, stream, fields })
+      for (const [ts, line] of values) this.pending.push({ ts, line, stream, fields, isTailed: true })
     }
     const dropped = frame.dropped_entries?.length ?? 0
     if (dropped) this.update({ dropped: this.state.value.dropped + dropped })

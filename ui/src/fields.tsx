@@ -4,8 +4,10 @@ import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import * as api from './api'
 import { Icon } from './icons'
-import { extractSelector, filterBy } from './logql'
+import { countBy, extractSelector, filterBy } from './logql'
+import { planShortening, shorten } from './shorten'
 import { columns, navigate, query, refreshCount, toggleColumn, view } from './state'
+import { plainText } from './terminal'
 import { SECOND, resolveRange } from './time'
 import { formatCount } from './histogram'
 
@@ -13,12 +15,16 @@ interface FieldInfo {
   name: string
   cardinality: number
   isLabel: boolean
+  /** True for a label that other streams have as metadata or as a parsed field, which a selector cannot match. */
+  isAlsoField?: boolean
   parser?: string
 }
 
 /** Maximum number of fields listed per section. Users find the rest by searching. */
 const MAX_FIELDS = 60
 const MAX_VALUES = 10
+/** In characters. A value wraps over up to three lines. */
+const MAX_VALUE_WIDTH = 64
 /** Listed first, in this order. The first one with more than one value starts expanded. */
 const PREFERRED_LABELS = ['app', 'service_name', 'job', 'namespace', 'container']
 
@@ -31,7 +37,7 @@ export let detectedFieldNames: string[] = []
 
 export function Fields() {
   const allFields = useSignal<FieldInfo[] | undefined>(undefined)
-  const columnCoverage = useSignal<Record<string, number>>({})
+  const columnCoverage = useSignal(api.toLabels<number>())
   const nameFilter = useSignal('')
   const text = query.value
   const range = view.value.range
@@ -50,6 +56,7 @@ export function Fields() {
           name: label,
           cardinality,
           isLabel: true,
+          isAlsoField: fields.some((field) => field.label === label),
         }))
         merged.sort((a, b) => rank(a.name) - rank(b.name) || (a.name < b.name ? -1 : 1))
         const names = new Set(merged.map(({ name }) => name))
@@ -68,7 +75,7 @@ export function Fields() {
       .fieldColumns(extractSelector(text), start, end, abort.signal)
       .then((coverage) => (columnCoverage.value = coverage))
       .catch((error) => {
-        if (!api.isAbort(error)) columnCoverage.value = {}
+        if (!api.isAbort(error)) columnCoverage.value = api.toLabels()
       })
     return () => abort.abort()
   }, [text, range.from, range.to, refreshCount.value])
@@ -132,7 +139,8 @@ function FieldItem({
   initiallyOpen: boolean
   hasFieldColumn: boolean
 }) {
-  const { name, cardinality, isLabel, parser } = field
+  const { name, cardinality, parser } = field
+  const isLabel = field.isLabel && !field.isAlsoField
   const by = parser ? `${name}.${parser}` : name
   const isOpen = useSignal(initiallyOpen)
   const values = useSignal<[string, number][] | undefined>(undefined)
@@ -145,13 +153,12 @@ function FieldItem({
     const abort = new AbortController()
     const { start, end } = resolveRange(range)
     const seconds = Math.max(1, Number((end - start) / SECOND))
-    const parserStage = parser && !text.includes(`| ${parser}`) ? ` | ${parser}` : ''
-    const countQuery = `topk(${MAX_VALUES}, sum by (${name}) (count_over_time(${text}${parserStage} | drop __error__, __error_details__ [${seconds}s])))`
+    const counts = countBy(text, name, parser, seconds)
     api
-      .queryInstant(countQuery, end, abort.signal)
+      .queryInstant(`topk(${MAX_VALUES}, ${counts.query})`, end, abort.signal)
       .then((samples) => {
         values.value = samples.flatMap(([labels, count]) =>
-          labels[name] ? [[labels[name], count] as [string, number]] : [],
+          labels[counts.label] ? [[labels[counts.label], count] as [string, number]] : [],
         )
         error.value = ''
       })
@@ -163,6 +170,7 @@ function FieldItem({
 
   const isGrouping = view.value.by === by
   const isColumn = columns.value.includes(name)
+  const shortening = planShortening(values.value?.map(([value]) => plainText(value)) ?? [], MAX_VALUE_WIDTH)
   const total = values.value?.reduce((sum, [, count]) => sum + count, 0) || 1
   return (
     <div class="field">
@@ -200,17 +208,17 @@ function FieldItem({
             <li key={value}>
               <button
                 class="value"
-                title={`Filter by ${name} = ${value}`}
+                title={`Filter by ${name} = ${plainText(value)}`}
                 onClick={() => navigate({ query: filterBy(text, { name, value, isLabel, parser }) })}
               >
                 <span class="value-bar" style={{ width: `${(count / total) * 100}%` }} />
-                <span class="value-text">{value}</span>
+                <span class="value-text">{shorten(plainText(value), shortening)}</span>
                 <small>{formatCount(count)}</small>
               </button>
               <button
                 class="overlay tool"
-                title={`Exclude ${name} = ${value}`}
-                aria-label={`Exclude ${value}`}
+                title={`Exclude ${name} = ${plainText(value)}`}
+                aria-label={`Exclude ${plainText(value)}`}
                 onClick={() => navigate({ query: filterBy(text, { name, value, isLabel, parser, exclude: true }) })}
               >
                 <Icon name="exclude" />

@@ -3,15 +3,27 @@
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef } from 'preact/hooks'
-import { isAbort, queryRange } from './api'
-import { LEVELS, type Level, filterBy, parseLevel, toggleLevel } from './logql'
+import { isAbort, queryRange, toLabels } from './api'
+import { LEVELS, countBy, filterBy, parseLevel, toggleLevel } from './logql'
+import { planShortening, shorten } from './shorten'
 import { following, navigate, query, refreshCount, utc, view } from './state'
-import { SECOND, type TimeSpan, axisTicks, dateTimeParts, formatTick, isLive, niceStep, resolveRange } from './time'
+import { plainText } from './terminal'
+import {
+  SECOND,
+  type TimeSpan,
+  axisTicks,
+  formatDuration,
+  formatTick,
+  formatTimeInput,
+  isLive,
+  niceStep,
+  resolveRange,
+} from './time'
 
 interface Bar {
   /** Unix time in seconds. */
   start: number
-  /** Line count per level or field value. */
+  /** Line count per value of the field, or of `detected_level`. */
   counts: Record<string, number>
 }
 
@@ -27,9 +39,12 @@ const SPLIT_INTERVAL_SECONDS = 6 * 3600
 const REFRESH_INTERVAL_MS = 10_000
 /** Number of field values that get their own color. The rest are merged into `OTHERS`. */
 const MAX_GROUPS = 8
-const OTHERS = 'others'
+/** No value can be equal to this, because values are valid Unicode. */
+const OTHERS = '\ud800'
 /** Group of the lines that do not have the field. */
-const NONE = 'none'
+const NONE = ''
+/** In characters. */
+const MAX_GROUP_WIDTH = 48
 
 /**
  * Formats an integer with spaces as thousands separators. Avoids `toLocaleString`, whose first call takes longer
@@ -42,13 +57,27 @@ function emptyBars(span: TimeSpan, step: number): Bar[] {
   const last = Math.ceil(Number(span.end / SECOND) / step) * step
   return Array.from({ length: Math.max(1, (last - first) / step) }, (_, i) => ({
     start: first + i * step,
-    counts: {},
+    counts: toLabels<number>(),
   }))
 }
 
+/** Adds up the counts of the values that belong to the same group. */
+const regroup = (bars: Bar[], groupFor: (value: string) => string): Bar[] =>
+  bars.map(({ start, counts }) => {
+    const merged = toLabels<number>()
+    for (const [value, count] of Object.entries(counts))
+      merged[groupFor(value)] = (merged[groupFor(value)] ?? 0) + count
+    return { start, counts: merged }
+  })
+
 /** Selects the groups to display and their color classes, and merges all other groups into `OTHERS`. */
 function limitGroups(bars: Bar[], field: string) {
-  if (!field) return { bars, groups: [...LEVELS] as string[], colorClass: (group: string) => `level-${group}` }
+  if (!field)
+    return {
+      bars: regroup(bars, parseLevel),
+      groups: [...LEVELS] as string[],
+      colorClass: (group: string) => `level-${group}`,
+    }
   const totals = new Map<string, number>()
   for (const { counts } of bars)
     for (const [group, count] of Object.entries(counts)) totals.set(group, (totals.get(group) ?? 0) + count)
@@ -59,14 +88,7 @@ function limitGroups(bars: Bar[], field: string) {
   const colorClass = (group: string) =>
     group === OTHERS || group === NONE ? 'level-unknown' : `series-${groups.indexOf(group)}`
   if (ranked.length <= MAX_GROUPS) return { bars, groups, colorClass }
-  const merged = bars.map(({ start, counts }) => {
-    const mergedCounts: Record<string, number> = {}
-    for (const [group, count] of Object.entries(counts)) {
-      const name = groups.includes(group) ? group : OTHERS
-      mergedCounts[name] = (mergedCounts[name] ?? 0) + count
-    }
-    return { start, counts: mergedCounts }
-  })
+  const merged = regroup(bars, (value) => (groups.includes(value) ? value : OTHERS))
   return { bars: merged, groups: [...groups, OTHERS], colorClass }
 }
 
@@ -89,8 +111,7 @@ export function Histogram({ children }: { children: ComponentChildren }) {
       const bars = emptyBars(span, step)
       const indexByStart = new Map(bars.map((bar, i) => [bar.start, i]))
       if (isInitial) data.value = { step, bars, loading: true, error: '' }
-      const parserStage = parser && !text.includes(`| ${parser}`) ? ` | ${parser}` : ''
-      const countQuery = `sum by (${field || 'detected_level'}) (count_over_time(${text}${parserStage} | drop __error__, __error_details__ [${step}s]))`
+      const { query: countQuery, label } = countBy(text, field || 'detected_level', parser, step)
       const splitCount = Math.max(1, Math.min(8, Math.ceil((bars.length * step) / SPLIT_INTERVAL_SECONDS)))
       const barsPerSplit = Math.ceil(bars.length / splitCount)
       try {
@@ -100,10 +121,10 @@ export function Histogram({ children }: { children: ComponentChildren }) {
           const from = BigInt(split[0].start + step) * SECOND
           const to = BigInt(split[split.length - 1].start + step) * SECOND
           for (const { metric, values } of await queryRange(countQuery, from, to, step, abort.signal)) {
-            const group = field ? metric[field] || NONE : parseLevel(metric.detected_level)
+            const group = metric[label] ?? NONE
             for (const [time, count] of values) {
               const bar = bars[indexByStart.get(time - step) ?? -1]
-              if (bar) bar.counts = { ...bar.counts, [group]: (bar.counts[group] ?? 0) + count }
+              if (bar) bar.counts[group] = (bar.counts[group] ?? 0) + count
             }
           }
           if (isInitial || end <= barsPerSplit)
@@ -126,11 +147,14 @@ export function Histogram({ children }: { children: ComponentChildren }) {
   const { step, loading, error } = data.value
   const { bars, groups, colorClass } = limitGroups(data.value.bars, field)
   const sum = (bar: Bar) => Object.values(bar.counts).reduce((acc, count) => acc + count, 0)
-  const maxCount = Math.max(1, ...bars.map(sum))
+  const maxCount = scaleMaximum(Math.max(...bars.map(sum)))
   const totals = groups.map(
     (group) => [group, bars.reduce((acc, bar) => acc + (bar.counts[group] ?? 0), 0)] as const,
   )
   const total = totals.reduce((acc, [, count]) => acc + count, 0)
+  const shortening = planShortening(groups.map(plainText), MAX_GROUP_WIDTH)
+  const groupName = (group: string) =>
+    group === OTHERS ? 'others' : group === NONE ? `no ${field}` : shorten(plainText(group), shortening)
 
   const barAt = (event: PointerEvent) => {
     const rect = plot.current!.getBoundingClientRect()
@@ -145,11 +169,15 @@ export function Histogram({ children }: { children: ComponentChildren }) {
     navigate({ range: { from: String(from), to: String(to) } })
   }
   const filterByGroup = (group: string) => {
-    if (!field) navigate({ query: toggleLevel(text, group as Level) })
-    else if (group !== OTHERS)
-      navigate({
-        query: filterBy(text, { name: field, value: group === NONE ? '' : group, isLabel: false, parser }),
-      })
+    const values = new Set(data.value.bars.flatMap(({ counts }) => Object.keys(counts)))
+    navigate({
+      query: field
+        ? filterBy(text, { name: field, value: group, isLabel: false, parser })
+        : toggleLevel(
+            text,
+            [...values].filter((value) => parseLevel(value) === group),
+          ),
+    })
   }
   const selected = drag.value && [Math.min(...drag.value), Math.max(...drag.value)]
   const hovered = bars[hoverIndex.value]
@@ -157,13 +185,14 @@ export function Histogram({ children }: { children: ComponentChildren }) {
 
   return (
     <section class="histogram" aria-label="Log volume">
+      {total > 0 && <Scale maximum={maxCount} />}
       <div
         class={`plot${loading ? ' loading' : ''}`}
         ref={plot}
         role="img"
         aria-label={`${formatCount(total)} lines, ${totals
           .filter(([, count]) => count)
-          .map(([level, count]) => `${count} ${level}`)
+          .map(([group, count]) => `${count} ${groupName(group)}`)
           .join(', ')}`}
         onPointerDown={(event) => {
           if (event.button || !bars.length) return
@@ -206,12 +235,12 @@ export function Histogram({ children }: { children: ComponentChildren }) {
             class={`tooltip${hoverIndex.value > bars.length / 2 ? ' left' : ''}`}
             style={{ left: percent(hoverIndex.value + 0.5) }}
           >
-            <b>{dateTimeParts(BigInt(hovered.start) * SECOND, utc.value).time.slice(0, 8)}</b>
+            <b>{formatTimeInput(BigInt(hovered.start) * SECOND, utc.value)}</b>
             {groups.map((group) =>
               hovered.counts[group] ? (
                 <span key={group}>
                   <i class={`dot ${colorClass(group)}`} />
-                  {group} {formatCount(hovered.counts[group])}
+                  {groupName(group)} {formatCount(hovered.counts[group])}
                 </span>
               ) : null,
             )}
@@ -227,12 +256,18 @@ export function Histogram({ children }: { children: ComponentChildren }) {
         <span class="total">
           {loading && !total ? 'Counting…' : `${formatCount(total)} line${total === 1 ? '' : 's'}`}
         </span>
+        {total > 0 && <span class="muted">{formatDuration(step)} per bar</span>}
         {totals
           .filter(([, count]) => count)
           .map(([group, count]) => (
-            <button key={group} onClick={() => filterByGroup(group)} title={`Show only ${group}`}>
+            <button
+              key={group}
+              onClick={() => filterByGroup(group)}
+              disabled={group === OTHERS}
+              title={group === OTHERS ? undefined : `Show only ${groupName(group)}`}
+            >
               <i class={`dot ${colorClass(group)}`} />
-              {group} <b>{formatCount(count)}</b>
+              {groupName(group)} <b>{formatCount(count)}</b>
             </button>
           ))}
         {field && (
@@ -243,6 +278,24 @@ export function Histogram({ children }: { children: ComponentChildren }) {
         {children}
       </div>
     </section>
+  )
+}
+
+/** Rounds up to a number whose half is also round, for the top of the scale. */
+function scaleMaximum(count: number): number {
+  const unit = 10 ** Math.floor(Math.log10(Math.max(1, count)))
+  return [1, 2, 3, 4, 6, 8, 10].map((factor) => factor * unit).find((top) => top >= count && top % 2 === 0)!
+}
+
+/** The vertical axis, in lines per bar. */
+function Scale({ maximum }: { maximum: number }) {
+  const format = (count: number) => (count >= 1e6 ? `${count / 1e6}M` : count >= 1e4 ? `${count / 1e3}k` : count)
+  return (
+    <div class="scale" aria-hidden="true">
+      {[maximum, maximum / 2, 0].map((count) => (
+        <span key={count}>{format(count)}</span>
+      ))}
+    </div>
   )
 }
 

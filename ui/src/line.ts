@@ -3,58 +3,104 @@
 import type { Entry, Labels } from './api'
 import { type Level, parseLevel } from './logql'
 
+export interface Pair {
+  /** The key as written. The keys of nested objects are joined with dots. */
+  key: string
+  /** The label name that LogQL's parser derives from the key. */
+  name: string
+  /** The content of a string. Any other value is exactly as written, so numbers keep all their digits. */
+  value: string
+  /** The key and the value as they appear in the line. */
+  source: string
+  /** True if LogQL's parser sets the label `name` to `value`. It skips arrays, nulls and repeated keys, for example. */
+  isExtracted: boolean
+}
+
 export interface ParsedLine {
   /** The human-readable message. Empty if the line has only key-value pairs. */
   message: string
-  /** The remaining pairs, in their original order. */
-  pairs: [string, string][]
+  /** All pairs, in their original order. */
+  pairs: Pair[]
+  /** The pair that `message` comes from. */
+  messagePair?: Pair
   /** The LogQL parser that extracts `pairs`. */
   parser?: 'json' | 'logfmt'
 }
 
 const MESSAGE_KEYS = ['message', 'msg', 'event', 'log', 'text', 'body', 'error', 'err']
-/** Keys that a row omits because it already shows the level and timestamp. */
-const REDUNDANT_KEYS = new Set([
-  'level',
-  'lvl',
-  'severity',
-  'time',
-  'ts',
-  'timestamp',
-  '@timestamp',
-  'levelname',
-  'asctime',
-])
+/** Longer lines are displayed as text. */
+const MAX_PARSED_LENGTH = 100_000
+/** Objects that are nested more deeply are displayed as written. */
+const MAX_DEPTH = 16
 
-/** Flattens nested objects, joining keys with `_` like the LogQL `json` parser. */
-function flatten(value: object, prefix: string, out: [string, string][]) {
-  for (const [key, child] of Object.entries(value)) {
-    const name = prefix + key.replace(/\W/g, '_')
-    if (child !== null && typeof child === 'object' && !Array.isArray(child)) flatten(child, `${name}_`, out)
-    else out.push([name, typeof child === 'string' ? child : JSON.stringify(child)])
-  }
+/** Returns the label name for a key path, or '' if LogQL's parsers skip it. */
+function labelName(path: string[]): string {
+  const parts = path.map((key) => key.replace(/^\p{White_Space}+|\p{White_Space}+$/gu, '').replace(/\W/gu, '_'))
+  return parts.includes('') ? '' : parts.join('_').replace(/^\d/, '_$&')
 }
 
-const LOGFMT_PAIR = /([\w.\-/@]+)=("(?:[^"\\]|\\.)*"|[^\s"]*)(?:\s+|$)/y
+/** Returns the pair for a key path. `text` is the value as written. */
+function toPair(path: string[], text: string, source: string, isScalar: boolean): Pair {
+  const name = labelName(path)
+  const value = text.startsWith('"') ? JSON.parse(text) : text
+  // The server replaces U+FFFD and unpaired surrogates, and an empty label is the same as a missing one.
+  const isExtracted = isScalar && name !== '' && value !== '' && !/[\ufffd\p{Cs}]/u.test(value)
+  return { key: path.join('.'), name, value, source, isExtracted }
+}
 
-function parseLogfmt(line: string): [string, string][] | undefined {
-  const pairs: [string, string][] = []
-  LOGFMT_PAIR.lastIndex = 0
-  while (LOGFMT_PAIR.lastIndex < line.length) {
-    const match = LOGFMT_PAIR.exec(line)
-    if (!match) return undefined
-    let value = match[2]
-    if (value.startsWith('"')) {
-      try {
-        value = JSON.parse(value)
-      } catch {
-        value = value.slice(1, -1)
-      }
-    }
-    pairs.push([match[1].replace(/\W/g, '_'), value])
-    if (LOGFMT_PAIR.lastIndex === 0) break
+const JSON_TOKEN = /[ \t\r\n]*("[^"\\]*(?:\\.[^"\\]*)*"|[{}[\]:,]|-?\d[\d.eE+-]*|true|false|null|NaN|-?Infinity)/y
+
+/**
+ * Flattens a JSON object, and throws if `line` is not one. `JSON.parse` would round numbers, drop repeated keys,
+ * reorder numeric keys, and reject the `NaN` that Python writes.
+ */
+function parseJson(line: string): Pair[] {
+  const pairs: Pair[] = []
+  let end = 0
+  const next = (expected?: RegExp) => {
+    JSON_TOKEN.lastIndex = end
+    const token = JSON_TOKEN.exec(line)?.[1]
+    if (!token || expected?.test(token) === false) throw new SyntaxError()
+    end = JSON_TOKEN.lastIndex
+    return token
   }
-  return pairs.length > 1 ? pairs : undefined
+  const parseMembers = (parent: string[]) => {
+    for (let key = next(/^["}]/); key !== '}'; key = next(/^[,}]/) === ',' ? next(/^"/) : '}') {
+      const keyStart = end - key.length
+      const path = [...parent, JSON.parse(key)]
+      next(/^:/)
+      const first = next(/^[^\]}:,]/)
+      const [valueStart, count] = [end - first.length, pairs.length]
+      if (first === '{' && path.length < MAX_DEPTH) parseMembers(path)
+      else
+        for (let depth = Number(/^[[{]/.test(first)); depth > 0;) {
+          const token = next()
+          depth += Number(/^[[{]/.test(token)) - Number(/^[\]}]/.test(token))
+        }
+      if (pairs.length === count)
+        pairs.push(toPair(path, line.slice(valueStart, end), line.slice(keyStart, end), !/^[[{n]/.test(first)))
+    }
+  }
+  next(/^\{/)
+  parseMembers([])
+  if (line.slice(end).trim()) throw new SyntaxError()
+  return pairs
+}
+
+const LOGFMT_PAIR = /(([\p{L}\p{N}_.\-/@]+)=("[^"\\]*(?:\\.[^"\\]*)*"|[^\0- "]*))(?:[ \t\r\n]+|$)/uy
+
+/** Parses a line of two or more logfmt pairs, and throws if `line` has anything else. */
+function parseLogfmt(line: string): Pair[] {
+  const pairs: Pair[] = []
+  for (LOGFMT_PAIR.lastIndex = 0; LOGFMT_PAIR.lastIndex < line.length;) {
+    const match = LOGFMT_PAIR.exec(line)
+    if (!match) throw new SyntaxError()
+    const [, source, key, text] = match
+    // The server skips an unquoted value that contains `=`.
+    pairs.push(toPair([key], text, source, /^"|^[^=]*$/.test(text)))
+  }
+  if (pairs.length < 2) throw new SyntaxError()
+  return pairs
 }
 
 const cache = new WeakMap<Entry, ParsedLine>()
@@ -66,29 +112,39 @@ export function parseEntry(entry: Entry): ParsedLine {
 }
 
 export function parseLine(line: string): ParsedLine {
-  let pairs: [string, string][] | undefined
-  let parser: ParsedLine['parser']
-  if (line.startsWith('{') && line.length < 100_000) {
-    try {
-      pairs = []
-      flatten(JSON.parse(line), '', pairs)
-      parser = 'json'
-    } catch {
-      pairs = undefined
-    }
-  } else if (/^[\w.\-/@]+=/.test(line) && line.length < 20_000) {
-    pairs = parseLogfmt(line)
-    parser = pairs && 'logfmt'
+  const parser = /^\s*\{/.test(line) ? 'json' : 'logfmt'
+  let pairs: Pair[] = []
+  try {
+    if (line.length < MAX_PARSED_LENGTH && (parser === 'json' || /^\S+=/.test(line)))
+      pairs = parser === 'json' ? parseJson(line) : parseLogfmt(line)
+  } catch {
+    // The line is displayed as text.
   }
-  if (!pairs) return { message: line.trimEnd(), pairs: [] }
-  const messageKey = MESSAGE_KEYS.find((name) => pairs.some(([key, value]) => key === name && value !== ''))
-  const message = pairs.find(([key]) => key === messageKey)?.[1] ?? ''
-  return { message, pairs: pairs.filter(([key]) => key !== messageKey), parser }
+  if (!pairs.length) return { message: line, pairs }
+  // Of several keys with the same label name, at most the first is extracted.
+  const names = new Set<string>()
+  for (const pair of pairs) {
+    pair.isExtracted &&= !names.has(pair.name)
+    names.add(pair.name)
+  }
+  const isText = ({ source, value }: Pair) => value.trim() !== '' && (parser === 'logfmt' || source.endsWith('"'))
+  const messagePair = MESSAGE_KEYS.map((name) => pairs.find((pair) => pair.key === name && isText(pair))).find(
+    Boolean,
+  )
+  return { message: messagePair?.value ?? '', pairs, messagePair, parser }
 }
 
+/** Returns true if a row shows this information anyway. `time=0.53` and `level=3` are not redundant. */
+const isRedundant = ({ key, value }: Pair) =>
+  /^(level|lvl|severity|levelname)$/i.test(key)
+    ? parseLevel(value) !== 'unknown'
+    : /^(time|ts|@?timestamp|asctime)$/i.test(key) && /^(\d{4}-\d\d-\d\d|1\d{9})/.test(value)
+
 /** Returns the pairs that a row displays after the message. */
-export const visiblePairs = ({ pairs }: ParsedLine) =>
-  pairs.filter(([name]) => !REDUNDANT_KEYS.has(name.toLowerCase()))
+export function visiblePairs({ pairs, messagePair }: ParsedLine): Pair[] {
+  const visible = pairs.filter((pair) => pair !== messagePair && !isRedundant(pair))
+  return visible.length || messagePair ? visible : pairs
+}
 
 export const entryLevel = ({ stream, fields }: Entry): Level =>
   parseLevel(fields.detected_level ?? stream.detected_level ?? stream.level ?? fields.level)
@@ -96,7 +152,10 @@ export const entryLevel = ({ stream, fields }: Entry): Level =>
 /** Looks up `name` in the entry's labels, then its fields, then its parsed line. Returns '' if it is missing. */
 export function fieldValue(entry: Entry, name: string): string {
   return (
-    entry.stream[name] ?? entry.fields[name] ?? parseEntry(entry).pairs.find(([key]) => key === name)?.[1] ?? ''
+    entry.stream[name] ??
+    entry.fields[name] ??
+    parseEntry(entry).pairs.find((pair) => pair.name === name)?.value ??
+    ''
   )
 }
 
@@ -143,7 +202,7 @@ export function correlationIds(entry: Entry): CorrelationId[] {
   const candidates: CorrelationId[] = [
     ...toIds(entry.fields),
     ...toIds(entry.stream),
-    ...pairs.map(([name, value]) => ({ name, value, parser })),
+    ...pairs.map(({ name, value }) => ({ name, value, parser })),
   ]
   const seen = new Set<string>()
   return candidates.filter(

@@ -1,7 +1,7 @@
 /** Parses and edits LogQL queries. Every filter control works by rewriting the query text. */
 
-import { parser } from '@grafana/lezer-logql'
 import { signal } from '@preact/signals'
+import { KEYWORD, scanQuery } from './stages'
 
 /** Selects all streams. Each stream gets a `service_name` label on ingestion, unless that is disabled. */
 export const matchAllSelector = signal('{service_name=~".+"}')
@@ -19,8 +19,6 @@ export function parseLevel(text: string | undefined): Level {
   if (word.startsWith('debug')) return 'debug'
   return word.startsWith('trace') ? 'trace' : 'unknown'
 }
-
-const LEVEL_ALIASES: Partial<Record<Level, string[]>> = { critical: ['critical', 'fatal'] }
 
 /** A matcher or pipeline stage that can be removed from a query. */
 export interface Filter {
@@ -43,6 +41,8 @@ export interface ParsedQuery {
 
 export const quote = (text: string) => JSON.stringify(text)
 
+export const escapeRegExp = (text: string) => text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')
+
 function unquote(text: string): string {
   if (text.startsWith('`')) return text.slice(1, -1)
   try {
@@ -62,52 +62,39 @@ const LINE_FILTER_NAMES: Record<string, string> = {
 }
 const MATCHER_NAMES: Record<string, string> = { '=': 'is', '!=': 'is not', '=~': 'is one of', '!~': 'is none of' }
 
+const STRING = /("(?:[^"\\]|\\.)*"|`[^`]*`)/.source
+const LINE_FILTER = new RegExp(`^([|!][=~>])\\s*${STRING}$`)
+const MATCHER = new RegExp(`^(\\w+)\\s*(=~|!~|!=|=)\\s*${STRING}$`)
+
 /** Describes a simple filter in plain English. Other filters are returned verbatim in `value`. */
 function describeFilter(text: string): { description: string; value: string } {
-  const line = text.match(/^(\|=|!=|\|~|!~|\|>|!>)\s*(["`][^"`]*["`])$/)
+  const line = text.match(LINE_FILTER)
   if (line) return { description: LINE_FILTER_NAMES[line[1]], value: unquote(line[2]) }
-  const field = text.match(/^(\w+)\s*(=~|!~|!=|=)\s*("[^"]*")$/)
-  if (field)
-    return { description: `${field[1]} ${MATCHER_NAMES[field[2]]}`, value: unquote(field[3]).replace(/\|/g, ', ') }
-  return { description: '', value: text }
+  const [, name, operator, operand] = text.match(MATCHER) ?? []
+  if (!name) return { description: '', value: text }
+  const value = unquote(operand)
+  if (!operator.endsWith('~')) return { description: `${name} ${MATCHER_NAMES[operator]}`, value: value || '""' }
+  return /^[\w|-]+$/.test(value)
+    ? { description: `${name} ${MATCHER_NAMES[operator]}`, value: value.replaceAll('|', ', ') }
+    : { description: `${name} ${operator === '=~' ? 'matches' : 'does not match'}`, value }
 }
 
 export function parseQuery(query: string): ParsedQuery {
-  const parsed: ParsedQuery = { isMetric: false, selector: { from: 0, to: 0 }, end: query.length, filters: [] }
-  let inSelector = false
-  parser.parse(query).iterate({
-    enter(node) {
-      const { name, from, to } = node
-      const text = query.slice(from, to)
-      if (name === 'MetricExpr') parsed.isMetric = true
-      if (name === 'Selector') {
-        parsed.selector = { from, to }
-        inSelector = true
-      } else if (name === 'Matcher' && inSelector) {
-        if (text !== matchAllSelector.value.slice(1, -1))
-          parsed.filters.push({ kind: 'label', text, ...describeFilter(text), from, to })
-      } else if (name === 'LineFilter') {
-        parsed.filters.push({ kind: 'text', text, ...describeFilter(text), from, to })
-        return false
-      } else if (name === 'PipelineStage' && text.startsWith('|') && !/^\|[=~>]/.test(text)) {
-        const isFilter = node.node.getChild('LabelFilter') !== null
-        const stage = text.replace(/^\|\s*/, '')
-        parsed.filters.push({
-          kind: isFilter ? 'field' : 'stage',
-          text: stage,
-          ...(isFilter ? describeFilter(stage) : { description: 'stage', value: stage }),
-          from,
-          to,
-        })
-        return false
-      } else if (name === 'Range') parsed.end = from
-      return undefined
-    },
-    leave(node) {
-      if (node.name === 'Selector') inSelector = false
-    },
-  })
-  return parsed
+  const { isMetric, selector, matchers, stages } = scanQuery(query)
+  const filters: Filter[] = []
+  for (const { from, to } of matchers) {
+    const text = query.slice(from, to)
+    if (`{${text}}` !== matchAllSelector.value)
+      filters.push({ kind: 'label', text, ...describeFilter(text), from, to })
+  }
+  for (const { from, to } of stages) {
+    const stage = query.slice(from, to)
+    const text = stage.replace(/^\|(?![=~>])\s*/, '')
+    if (KEYWORD.test(text.match(/^\w*/)![0]))
+      filters.push({ kind: 'stage', text, description: 'stage', value: text, from, to })
+    else filters.push({ kind: text === stage ? 'text' : 'field', text, ...describeFilter(text), from, to })
+  }
+  return { isMetric, selector, end: (stages.at(-1) ?? selector).to || query.length, filters }
 }
 
 /** Converts a plain-text search to LogQL. Input that is already LogQL is only trimmed. */
@@ -122,10 +109,21 @@ export function toLogQL(input: string): string {
   return `${matchAllSelector.value} ${isCaseSensitive ? `|= ${quote(text)}` : `|~ ${quote(`(?i)${escaped}`)}`}`
 }
 
+/** Returns true if a stream without the label cannot match. A selector needs at least one such matcher. */
+function requiresLabel(matcher: string): boolean {
+  const [, , operator, operand = '""'] = matcher.match(MATCHER) ?? []
+  const value = unquote(operand)
+  try {
+    return operator === '=' ? value !== '' : operator === '=~' && !new RegExp(`^(?:${value})$`).test('')
+  } catch {
+    return false
+  }
+}
+
 function withMatchers(query: string, matchers: string[]): string {
   const { selector } = parseQuery(query)
-  const text = matchers.length ? `{${matchers.join(', ')}}` : matchAllSelector.value
-  return query.slice(0, selector.from) + text + query.slice(selector.to)
+  const all = matchers.some(requiresLabel) ? matchers : [matchAllSelector.value.slice(1, -1), ...matchers]
+  return `${query.slice(0, selector.from)}{${all.join(', ')}}${query.slice(selector.to)}`
 }
 
 const labelMatchers = (query: string) => parseQuery(query).filters.filter((filter) => filter.kind === 'label')
@@ -139,12 +137,54 @@ export function removeFilter(query: string, filter: Filter): string {
         .map((m) => m.text),
     )
   }
-  return `${query.slice(0, filter.from).trimEnd()} ${query.slice(filter.to).trimStart()}`.trim()
+  // A line break before the stage may end a comment, so it stays.
+  return (query.slice(0, filter.from).replace(/ $/, '') + query.slice(filter.to)).trim()
 }
 
-function appendStage(query: string, stage: string): string {
-  const { end } = parseQuery(query)
-  return `${query.slice(0, end).trimEnd()} ${stage} ${query.slice(end)}`.trim()
+/** Appends `stage` to the pipeline, before any trailing comment. */
+export function appendStage(query: string, stage: string): string {
+  const { end, filters } = parseQuery(query)
+  // After `drop a`, the line filter `!= "b"` would be read as the matcher `a != "b"`.
+  const needsSeparator = stage.startsWith('!') && /^(drop|keep)\s[^]*\w$/i.test(filters.at(-1)?.text ?? '')
+  return `${query.slice(0, end)} ${needsSeparator ? '|= "" ' : ''}${stage}${query.slice(end)}`
+}
+
+/** Returns the stages that are not filters, such as `json` and `drop pod`. */
+export const transformingStages = (query: string) =>
+  parseQuery(query).filters.flatMap(({ kind, text }) => (kind === 'stage' ? [text.toLowerCase()] : []))
+
+/** Longer values are matched by their ends, because the query has to fit in a URL. */
+const MAX_LITERAL_LENGTH = 400
+
+/** Returns a regular expression that matches `value` if the value is too long for a string literal. */
+export function approximate(value: string): string | undefined {
+  const characters = [...value]
+  if (characters.length <= MAX_LITERAL_LENGTH) return undefined
+  const ends = [characters.slice(0, MAX_LITERAL_LENGTH / 2), characters.slice(-MAX_LITERAL_LENGTH / 2)]
+  return `(?s)${ends.map((end) => escapeRegExp(end.join(''))).join('.*')}`
+}
+
+/** Extends `query` so that a stage after it can read the field, and returns the label that then has its value. */
+export function exposeField(query: string, name: string, parser?: string): { query: string; label: string } {
+  const stages = transformingStages(query)
+  const lastChange = stages
+    .map((stage) => !/^(json|logfmt|regexp|pattern|label_format)\b/.test(stage))
+    .lastIndexOf(true)
+  if (parser && stages.lastIndexOf(parser) <= lastChange) query = appendStage(query, `| ${parser}`)
+  if (!KEYWORD.test(name)) return { query, label: name }
+  // Only a template can refer to a label that is named like a keyword.
+  const label = `_${name}`
+  const stage = `label_format ${label}=${quote(`{{.${name}}}`)}`
+  return { query: stages.at(-1) === stage.toLowerCase() ? query : appendStage(query, `| ${stage}`), label }
+}
+
+/** Returns a query that counts the lines of each value of a field, and the label that has the value. */
+export function countBy(logQuery: string, name: string, parser: string | undefined, seconds: number) {
+  const { query, label } = exposeField(extractLogQuery(logQuery), name, parser)
+  return {
+    query: `sum by (${label}) (count_over_time(${query} | drop __error__, __error_details__ [${seconds}s]))`,
+    label,
+  }
 }
 
 export interface Condition {
@@ -158,30 +198,30 @@ export interface Condition {
   parser?: string
 }
 
-/** Adds a condition to the query, replacing a conflicting condition on the same name. */
-export function filterBy(query: string, { name, value, exclude, isLabel, parser }: Condition): string {
-  const condition = `${name}${exclude ? '!=' : '='}${quote(value)}`
-  const hasSameName = (text: string) => new RegExp(`^${name}\\s*(=|=~|!=|!~)\\s*["\`]`).test(text)
-  if (isLabel) {
-    const others = labelMatchers(query).filter((m) => !hasSameName(m.text) || (exclude && m.text.includes('!=')))
-    return withMatchers(query, [...new Set([...others.map((m) => m.text), condition])])
+/** Adds a condition to the query. It replaces its own negation, which would leave no lines. */
+export function filterBy(original: string, { name, value, exclude, isLabel, parser }: Condition): string {
+  const { query, label } = exposeField(original, name, parser)
+  const pattern = approximate(value)
+  const [positive, negative] = pattern ? ['=~', '!~'] : ['=', '!=']
+  const matcher = (operator: string) => label + operator + quote(pattern ?? value)
+  const condition = matcher(exclude ? negative : positive)
+  const isReplaced = ({ text }: Filter) => text === matcher(positive) || text === matcher(negative)
+  // The selector sees the labels as they are stored, not as the pipeline has rewritten them.
+  const isRewritten = transformingStages(query).some((stage) => /^(label_format|drop|keep)\b/.test(stage))
+  if (isLabel && !isRewritten) {
+    const others = labelMatchers(query).filter((filter) => !isReplaced(filter))
+    return withMatchers(query, [...others.map(({ text }) => text), condition])
   }
-  const existing = parseQuery(query).filters.find(
-    (f) => f.kind === 'field' && hasSameName(f.text) && !(exclude && f.text.includes('!=')),
-  )
-  const rest = existing ? removeFilter(query, existing) : query
-  const hasParser = !parser || parseQuery(rest).filters.some((f) => f.kind === 'stage' && f.text.startsWith(parser))
-  return appendStage(rest, `${hasParser ? '' : `| ${parser} `}| ${condition}`)
+  const existing = parseQuery(query).filters.find((filter) => filter.kind === 'field' && isReplaced(filter))
+  return appendStage(existing ? removeFilter(query, existing) : query, `| ${condition}`)
 }
 
-/** Filters by `level`, or removes the filter if the query already has it. */
-export function toggleLevel(query: string, level: Level): string {
-  const existing = parseQuery(query).filters.find((f) => f.kind === 'field' && f.text.startsWith('detected_level'))
-  const aliases = LEVEL_ALIASES[level] ?? [level]
-  const condition =
-    aliases.length > 1 ? `detected_level=~${quote(aliases.join('|'))}` : `detected_level=${quote(level)}`
-  const rest = existing ? removeFilter(query, existing) : query
-  return existing?.text === condition ? rest : appendStage(rest, `| ${condition}`)
+/** Selects the lines with one of the given values of `detected_level`, or removes that filter if the query has it. */
+export function toggleLevel(query: string, values: string[]): string {
+  const operand = values.length > 1 ? `~${quote(values.map(escapeRegExp).sort().join('|'))}` : quote(values[0])
+  const condition = `detected_level=${operand}`
+  const existing = parseQuery(query).filters.find(({ kind, text }) => kind === 'field' && text === condition)
+  return existing ? removeFilter(query, existing) : appendStage(query, `| ${condition}`)
 }
 
 export function addPattern(query: string, pattern: string, exclude: boolean): string {
@@ -198,7 +238,7 @@ export function highlightPattern(query: string): RegExp | undefined {
     if (!match) return []
     const text = unquote(match[2])
     if (!text) return []
-    return [match[1] === '=' ? text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&') : text.replace(/^\(\?i\)/, '')]
+    return [match[1] === '=' ? escapeRegExp(text) : text.replace(/^\(\?i\)/, '')]
   })
   if (!parts.length) return undefined
   try {
@@ -208,16 +248,28 @@ export function highlightPattern(query: string): RegExp | undefined {
   }
 }
 
-/** Returns the log query inside a metric query. */
-export const extractLogQuery = (query: string) => query.match(/\{[^}]*\}[^[]*/)?.[0].trim() ?? ''
+/** Returns the first log query inside `query`, without an `unwrap` stage and what follows it. */
+export function extractLogQuery(query: string): string {
+  const { selector, stages } = scanQuery(query)
+  const unwrap = stages.findIndex(({ from, to }) => /^\|\s*unwrap\b/i.test(query.slice(from, to)))
+  const last = (unwrap < 0 ? stages : stages.slice(0, unwrap)).at(-1) ?? selector
+  return query.slice(selector.from, last.to)
+}
 
 export const extractSelector = (query: string) => {
   const { selector } = parseQuery(query)
   return query.slice(selector.from, selector.to) || matchAllSelector.value
 }
 
-/** Builds a selector from a stream's labels. */
-export const streamSelector = (labels: Record<string, string>) =>
-  `{${Object.entries(labels)
-    .map(([name, value]) => `${name}=${quote(value)}`)
-    .join(', ')}}`
+/** Returns a query for the stream that has `labels`, or for the streams of `query` if it has removed them all. */
+export function streamQuery(labels: Record<string, string>, query: string): string {
+  // The shards of a stream are one stream to the reader.
+  const pairs = Object.entries(labels).filter(([name]) => name !== '__stream_shard__')
+  if (!pairs.length) return extractSelector(query)
+  // Keywords go last, because they add a stage after which labels no longer go in the selector.
+  pairs.sort(([a], [b]) => Number(KEYWORD.test(a)) - Number(KEYWORD.test(b)))
+  return pairs.reduce(
+    (text, [name, value]) => filterBy(text, { name, value, isLabel: true }),
+    matchAllSelector.value,
+  )
+}

@@ -332,19 +332,21 @@ export function TenantForm({ onDone }: { onDone: () => void }) {
     onDone()
   }
   return (
-    <form class="empty tenant" onSubmit={submit}>
-      <h2>Select a tenant</h2>
-      <p>This server is multi-tenant. Enter a tenant ID to continue.</p>
-      <label>
-        Tenant
-        <input
-          autofocus
-          required
-          value={name.value}
-          onInput={(event) => (name.value = event.currentTarget.value)}
-        />
-      </label>
-      <button class="primary">Show logs</button>
-    </form>
+    <main class="single">
+      <form class="empty tenant" onSubmit={submit}>
+        <h1>Select a tenant</h1>
+        <p>This server is multi-tenant. Enter a tenant ID to continue.</p>
+        <label>
+          Tenant
+          <input
+            autofocus
+            required
+            value={name.value}
+            onInput={(event) => (name.value = event.currentTarget.value)}
+          />
+        </label>
+        <button class="primary">Show logs</button>
+      </form>
+    </main>
   )
 }

@@ -1,7 +1,7 @@
 /** The log list: infinite scrolling in both directions, with rows that expand to show their fields. */
 
 import { useSignal } from '@preact/signals'
-import { Component, type ComponentChildren } from 'preact'
+import { Component } from 'preact'
 import { useEffect, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import type { Entry } from './api'
 import { Details, showContext } from './details'
@@ -9,17 +9,23 @@ import type { Feed } from './feed'
 import { formatCount } from './histogram'
 import { entryLevel, fieldValue, parseEntry, sourceLabel, visiblePairs } from './line'
 import { highlightPattern } from './logql'
+import { LogText } from './logtext'
+import { type Shortening, planShortening, shorten } from './shorten'
 import { columns, nextPaint, oldestFirst, query, raw, relative, showToast, utc, view, wrap } from './state'
-import { dateTimeParts, formatAgo } from './time'
+import { plainText } from './terminal'
+import { dateTimeParts, formatAgo, needsDate, resolveRange } from './time'
 
 /** The next page is loaded when the remaining scroll distance falls below this. */
 const PREFETCH_DISTANCE_PX = 1200
 /** How long tailed entries are held back after the pointer moves, so that rows do not shift under it. */
 const POINTER_PAUSE_MS = 2500
+/** In characters. */
+const MAX_COLUMN_WIDTH = 36
 
 interface RowOptions {
-  source: string
-  columns: string[]
+  /** The source label, followed by the fields that the user has chosen. */
+  columns: (Shortening & { name: string })[]
+  showDate: boolean
   highlight?: RegExp
   utc: boolean
   raw: boolean
@@ -45,7 +51,15 @@ export function Rows({ feed, onJumpToNewest }: { feed: Feed; onJumpToNewest: () 
   const isReversed = oldestFirst.value
   const at = view.value.at
 
-  const source = useMemo(() => sourceLabel(entries), [entries])
+  const layout = useMemo(
+    () =>
+      [sourceLabel(entries), ...columns.value].map((name) => {
+        const values = entries.map((entry) => plainText(fieldValue(entry, name)))
+        return { name, ...planShortening(values, MAX_COLUMN_WIDTH) }
+      }),
+    [entries, columns.value],
+  )
+  const showDate = !relative.value && needsDate(resolveRange(view.value.range), utc.value)
   const highlight = useMemo(() => highlightPattern(query.value), [query.value])
   const tick = useSignal(0)
   useEffect(() => {
@@ -54,14 +68,15 @@ export function Rows({ feed, onJumpToNewest }: { feed: Feed; onJumpToNewest: () 
   }, [])
   const options = useMemo<RowOptions>(
     () => ({
-      source,
-      columns: columns.value,
+      columns: layout,
+      showDate,
       highlight,
       utc: utc.value,
       raw: raw.value,
       tick: relative.value ? tick.value : undefined,
     }),
-    [source, columns.value, highlight, utc.value, raw.value, relative.value, tick.value],
+    // New options re-render every row, so compare the layout by value.
+    [JSON.stringify(layout), showDate, highlight, utc.value, raw.value, relative.value, tick.value],
   )
   const ordered = isReversed ? [...entries].reverse() : entries
 
@@ -150,8 +165,12 @@ export function Rows({ feed, onJumpToNewest }: { feed: Feed; onJumpToNewest: () 
         onPointerLeave={() => (feed.pausedUntil = 0)}
         tabIndex={0}
         role="list"
-        aria-label="Log lines"
-        style={{ '--columns': `var(--time-width) ${'minmax(70px, 130px) '.repeat(options.columns.length + 1)}` }}
+        aria-label="Lines"
+        style={{
+          '--columns': [showDate ? 23 : 12, ...layout.map(({ width }) => width)]
+            .map((width) => `minmax(0, ${width + 0.5}ch)`)
+            .join(' '),
+        }}
       >
         {isReversed && (
           <EndMarker done={hasOldest} loading={loading === 'older'} text="No older logs in this time range" />
@@ -247,25 +266,23 @@ class Row extends Component<RowProps> {
             aria-label={`${severity}, ${date} ${time}`}
             title={`${date} ${time}, ${severity}`}
           >
-            {options.tick === undefined ? time : formatAgo(BigInt(entry.ts))}
+            {options.tick !== undefined ? formatAgo(BigInt(entry.ts)) : options.showDate ? `${date} ${time}` : time}
           </button>
-          <span class="cell source" title={entry.stream[options.source]}>
-            {entry.stream[options.source] ?? ''}
-          </span>
-          {options.columns.map((name) => (
-            <span key={name} class="cell" title={name}>
-              {fieldValue(entry, name)}
-            </span>
-          ))}
+          {options.columns.map((column, i) => {
+            const value = plainText(fieldValue(entry, column.name))
+            return (
+              <span key={i} class={i ? 'cell' : 'cell source'} title={`${column.name}: ${value}`}>
+                {shorten(value, column)}
+              </span>
+            )
+          })}
           <span class="text">
-            {options.raw
-              ? highlightMatches(entry.line, options.highlight)
-              : parsed.message && highlightMatches(parsed.message, options.highlight)}
-            {pairs.map(([name, value], i) => (
-              <span key={name} class="pair">
+            <LogText text={options.raw ? entry.line : parsed.message} highlight={options.highlight} compact />
+            {pairs.map(({ key, value }, i) => (
+              <span key={i} class="pair">
                 {(i > 0 || parsed.message) && ' '}
-                <i>{name}=</i>
-                {highlightMatches(value, options.highlight)}
+                <i>{plainText(key)}=</i>
+                <LogText text={value || '""'} highlight={options.highlight} compact />
               </span>
             ))}
           </span>
@@ -274,17 +291,4 @@ class Row extends Component<RowProps> {
       </div>
     )
   }
-}
-
-/** Wraps each match of `pattern` in a `<mark>`. */
-function highlightMatches(text: string, pattern: RegExp | undefined): ComponentChildren {
-  if (!pattern) return text
-  const parts: ComponentChildren[] = []
-  let end = 0
-  for (const match of text.matchAll(pattern)) {
-    if (!match[0]) break
-    parts.push(text.slice(end, match.index), <mark>{match[0]}</mark>)
-    end = match.index + match[0].length
-  }
-  return parts.length ? [...parts, text.slice(end)] : text
 }

@@ -1,11 +1,11 @@
-/** Status tab for operators: alerts, active queries, ingestion, storage, delete requests and cluster members. */
+/** Status tab for operators: active queries, ingestion, storage, delete requests and cluster members. */
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
 import { useEffect } from 'preact/hooks'
 import * as api from './api'
 import { formatCount } from './histogram'
-import { extractLogQuery, matchAllSelector } from './logql'
+import { matchAllSelector } from './logql'
 import { navigate, refreshCount, showToast, utc, view } from './state'
 import { SECOND, formatAgo, formatDuration, formatShort, parseTime, resolveRange } from './time'
 
@@ -34,22 +34,7 @@ interface DeleteRequest {
   status: string
 }
 
-interface Alert {
-  labels: api.Labels
-  annotations: api.Labels
-  state: string
-  activeAt: string
-}
-
-interface Rule {
-  name: string
-  query: string
-  lastError?: string
-}
-
 interface StatusData {
-  alerts: Alert[]
-  rules: Rule[]
   volumes: [string, number][]
   streams: number
   tables: TableStatus[]
@@ -90,17 +75,7 @@ async function loadStatus(from: string, to: string, abort: AbortSignal): Promise
   const withFallback = <T,>(response: Promise<T>, fallback: T) => response.catch(() => fallback)
   const get = <T,>(path: string) => api.get<T>(path, abort)
   const { start, end } = resolveRange({ from, to })
-  const [alerts, groups, volumes, streams, tables, retention, members, deleteRequests] = await Promise.all([
-    withFallback(
-      get<{ data: { alerts: Alert[] } }>('prometheus/api/v1/alerts').then(({ data }) => data.alerts ?? []),
-      [],
-    ),
-    withFallback(
-      get<{ data: { groups: { rules: Rule[] }[] } }>('prometheus/api/v1/rules').then(
-        ({ data }) => data.groups ?? [],
-      ),
-      [],
-    ),
+  const [volumes, streams, tables, retention, members, deleteRequests] = await Promise.all([
     withFallback(api.volumes(matchAllSelector.value, 'service_name', start, end, abort), []),
     withFallback(api.streamCount(matchAllSelector.value, start, end, abort), 0),
     withFallback(
@@ -114,16 +89,7 @@ async function loadStatus(from: string, to: string, abort: AbortSignal): Promise
     ),
     withFallback(get<DeleteRequest[]>('loki/api/v1/delete'), []),
   ])
-  return {
-    alerts,
-    rules: groups.flatMap(({ rules }) => rules),
-    volumes,
-    streams,
-    tables,
-    retention,
-    members,
-    deleteRequests,
-  }
+  return { volumes, streams, tables, retention, members, deleteRequests }
 }
 
 export function Status() {
@@ -145,10 +111,9 @@ export function Status() {
   }, [from, to, refreshCount.value])
 
   if (!state.value) return <p class="empty muted">Loading…</p>
-  const { alerts, rules, volumes, streams, tables, members, deleteRequests } = state.value
+  const { volumes, streams, tables, members, deleteRequests } = state.value
   return (
     <div class="status">
-      <Alerts alerts={alerts} rules={rules} />
       <ActiveQueries />
       <Ingestion volumes={volumes} streams={streams} />
       {(tables.length > 0 || state.value.retention) && (
@@ -188,7 +153,7 @@ export function Status() {
   )
 }
 
-function Section({
+export function Section({
   title,
   description,
   children,
@@ -207,9 +172,9 @@ function Section({
 }
 
 /** A table. A `#` prefix marks the header of a right-aligned column. */
-function Table({ headers, children }: { headers: string[]; children: ComponentChildren }) {
+export function Table({ headers, children }: { headers: string[]; children: ComponentChildren }) {
   return (
-    <div class="table-scroll">
+    <div class="table-scroll" tabIndex={0}>
       <table>
         <thead>
           <tr>
@@ -223,54 +188,6 @@ function Table({ headers, children }: { headers: string[]; children: ComponentCh
         <tbody>{children}</tbody>
       </table>
     </div>
-  )
-}
-
-function Alerts({ alerts, rules }: { alerts: Alert[]; rules: Rule[] }) {
-  const failing = rules.filter(({ lastError }) => lastError)
-  if (!alerts.length && !failing.length) return null
-  const sorted = [...alerts].sort((a, b) => a.state.localeCompare(b.state) || (a.activeAt < b.activeAt ? 1 : -1))
-  return (
-    <Section title="Alerts">
-      <Table headers={['Alert', 'Summary', 'State', '#Active since']}>
-        {sorted.map(({ labels: { alertname, ...labels }, annotations, state, activeAt }) => (
-          <tr key={JSON.stringify(labels) + alertname}>
-            <td>
-              <button
-                class="link"
-                title="Show the logs that this rule queries"
-                onClick={() =>
-                  navigate({
-                    query: extractLogQuery(rules.find(({ name }) => name === alertname)?.query ?? ''),
-                    tab: 'lines',
-                  })
-                }
-              >
-                {alertname}
-              </button>
-            </td>
-            <td>
-              {annotations.summary ?? annotations.description}{' '}
-              <span class="muted">
-                {Object.entries(labels)
-                  .map(([name, value]) => `${name}=${value}`)
-                  .join(' ')}
-              </span>
-            </td>
-            <td class={state === 'firing' ? 'errors' : ''}>{state}</td>
-            <td class="number">{formatAgo(parseTimestamp(activeAt))}</td>
-          </tr>
-        ))}
-        {failing.map(({ name, lastError }) => (
-          <tr key={`rule ${name}`}>
-            <td>{name}</td>
-            <td>{lastError}</td>
-            <td class="errors">evaluation failed</td>
-            <td />
-          </tr>
-        ))}
-      </Table>
-    </Section>
   )
 }
 
@@ -302,7 +219,7 @@ function ActiveQueries() {
   if (!queries.value.length) return <Section title="Active queries" description="No queries are running." />
   return (
     <Section title="Active queries">
-      <Table headers={['Query', 'Tenant', '#Duration', '#Lines', '']}>
+      <Table headers={['Query', 'Tenant', '#Duration', '#Lines', '#Action']}>
         {queries.value.map((query) => (
           <tr key={query.id}>
             <td>

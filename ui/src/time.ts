@@ -79,6 +79,10 @@ export function formatShort(timestamp: bigint, utc: boolean): string {
   return `${Number(date.slice(8))} ${MONTHS[Number(date.slice(5, 7)) - 1]} ${time.slice(0, 5)}`
 }
 
+/** Returns true if a time of day does not identify a moment in `span`: the span is long, or it ended before today. */
+export const needsDate = ({ start, end }: TimeSpan, utc: boolean) =>
+  end - start > 12n * 3600n * SECOND || dateTimeParts(end, utc).date !== dateTimeParts(now(), utc).date
+
 /** Formats a timestamp for the time picker, as `YYYY-MM-DD HH:mm:ss`. */
 export function formatTimeInput(timestamp: bigint, utc: boolean): string {
   const { date, time } = dateTimeParts(timestamp, utc)

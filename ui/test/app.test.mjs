@@ -263,13 +263,9 @@ export default {
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 20)
   },
 
-  async 'status tab shows alerts and cancels a query'({ page }) {
+  async 'status tab cancels a query'({ page }) {
     const server = await Server.start('queries')
     try {
-      const labels = { alertname: 'TooManyErrors' }
-      const alert = { labels, annotations: {}, state: 'firing', activeAt: '2026-01-01T00:00:00Z' }
-      const response = { json: { status: 'success', data: { alerts: [alert] } } }
-      await page.route('**/prometheus/api/v1/alerts', (route) => route.fulfill(response))
       for (let batch = 0; batch < 15; batch++) {
         const start = START + BigInt(batch) * 2_000_000_000n
         await server.push([
@@ -280,7 +276,6 @@ export default {
       const query = encodeURIComponent('{app="long"}')
       const stalled = await new Promise((resolve) => get(`${server.url}/api/v1/entries?query=${query}`, resolve))
       await page.goto(`${server.url}/?tab=status`)
-      await waitVisible(page.getByText('TooManyErrors'))
       const row = page.locator('.status tr', { hasText: 'app="long"' })
       await row.getByRole('button', { name: 'Cancel' }).click()
       await row.waitFor({ state: 'detached' })

@@ -6,6 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import axe from 'axe-core'
+import { build } from 'esbuild'
 
 export const binary = process.argv[2]
 export const tempDir = mkdtempSync(join(tmpdir(), 'skald-ui-'))
@@ -100,6 +101,15 @@ export const search = async (page, text) => {
 }
 export const rows = (page, text) => page.locator('.row', { hasText: text })
 export const waitVisible = (locator) => locator.first().waitFor({ timeout: 15_000 })
+
+/** Imports the exports of modules in src/ that do not need a browser. */
+export async function importSources(...names) {
+  const stdin = { contents: names.map((name) => `export * from './${name}'`).join('\n'), resolveDir: 'src' }
+  const { outputFiles } = await build({ stdin, bundle: true, format: 'esm', write: false })
+  const path = join(mkdtempSync(join(tempDir, 'sources-')), 'bundle.mjs')
+  writeFileSync(path, outputFiles[0].contents)
+  return import(path)
+}
 
 /** Calls `visit` with the page in the light theme and in the dark theme. */
 async function inBothThemes(page, visit) {

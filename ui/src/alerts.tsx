@@ -1,0 +1,249 @@
+/** Alerts tab: the firing and pending alerts with links to their logs, and the health of all rules. */
+
+import { signal } from '@preact/signals'
+import { useEffect } from 'preact/hooks'
+import { type Labels, apiUrl, tenant } from './api'
+import { extractLogQuery, filterBy } from './logql'
+import { LogText } from './logtext'
+import { scanQuery } from './stages'
+import { type View, navigate, nextPaint, refreshCount, utc, view, viewToUrl } from './state'
+import { Section, Table } from './status'
+import { SECOND, formatAgo, formatDuration, formatShort, parseTime } from './time'
+
+interface Alert {
+  labels: Labels
+  annotations: Labels
+  state: string
+  /** When the rule's condition became true. The alert fires `Rule.duration` later. */
+  activeAt: string
+  value: string
+}
+
+interface Rule {
+  name: string
+  query: string
+  labels?: Labels
+  /** The `for` duration, in seconds. */
+  duration?: number
+  health: 'ok' | 'err' | 'unknown'
+  lastError?: string
+  lastEvaluation: string
+  /** Unset for a recording rule. */
+  state?: string
+  alerts?: Alert[]
+  group: Group
+}
+
+interface Group {
+  name: string
+  /** In seconds. */
+  queryOffset?: number
+  rules: Omit<Rule, 'group'>[]
+}
+
+const REFRESH_INTERVAL_MS = 15_000
+/** The number of rows in each table. */
+const MAX_ROWS = 200
+
+const rules = signal<Rule[] | undefined>(undefined)
+const error = signal('')
+
+async function loadRules() {
+  try {
+    // `request` would report the whole server as unreachable if a gateway cannot reach the ruler.
+    const headers: Labels = tenant.value ? { 'X-Scope-OrgID': tenant.value } : {}
+    const response = await fetch(apiUrl('prometheus/api/v1/rules', {}), { headers })
+    if (!response.ok) throw new Error((await response.text()).trim() || `status ${response.status}`)
+    const groups: Group[] = (await response.json()).data.groups ?? []
+    rules.value = groups.flatMap((group) => group.rules.map((rule) => ({ ...rule, group })))
+    error.value = ''
+  } catch (cause) {
+    error.value = (cause as Error).message
+  }
+}
+
+/** The number of firing alerts. It is always mounted, and keeps the rules up to date. */
+export function AlertsBadge() {
+  useEffect(() => {
+    void nextPaint().then(loadRules)
+    const timer = setInterval(() => !document.hidden && void loadRules(), REFRESH_INTERVAL_MS)
+    return () => clearInterval(timer)
+  }, [tenant.value])
+  const count = rules.value?.flatMap(({ alerts }) => alerts ?? []).filter(isFiring).length
+  return count ? (
+    <span class="badge">
+      {count}
+      <span class="visually-hidden"> firing</span>
+    </span>
+  ) : null
+}
+
+const isFiring = ({ state }: Alert) => state === 'firing'
+const parseTimestamp = (text: string) => parseTime(text, 0n) ?? 0n
+const toNanos = (seconds = 0) => BigInt(Math.round(seconds)) * SECOND
+
+export function Alerts() {
+  useEffect(() => void loadRules(), [refreshCount.value])
+  const failure = error.value && (
+    <p class="note" role="alert">
+      Failed to load the rules: {error.value}
+    </p>
+  )
+  if (!rules.value) return failure || <p class="empty muted">Loading…</p>
+  if (!rules.value.length)
+    return (
+      <div class="empty">
+        <h2>No alerting rules</h2>
+        <p>
+          Add rules with <code>skald rules sync FILE</code>, or set <code>ruler_storage.local.directory</code>.
+        </p>
+      </div>
+    )
+  const alerts = rules.value
+    .flatMap((rule) => (rule.alerts ?? []).map((alert) => ({ rule, alert, since: parseTimestamp(alert.activeAt) })))
+    .sort((a, b) => Number(isFiring(b.alert)) - Number(isFiring(a.alert)) || Number(b.since - a.since))
+  const firing = alerts.filter(({ alert }) => isFiring(alert)).length
+  const failing = rules.value.filter(({ health }) => health === 'err')
+  const sortedRules = [...failing, ...rules.value.filter(({ health }) => health !== 'err')]
+  const limitNote = ({ length }: unknown[]) => (length > MAX_ROWS ? ` The first ${MAX_ROWS} are listed.` : '')
+  return (
+    <div class="status alerts">
+      {failure}
+      <Section
+        title="Alerts"
+        description={
+          alerts.length
+            ? `${firing} firing, ${alerts.length - firing} pending.${limitNote(alerts)}`
+            : 'No alerts are firing.'
+        }
+      >
+        <ul>
+          {alerts.slice(0, MAX_ROWS).map(({ rule, alert }, i) => (
+            <AlertItem key={i} rule={rule} alert={alert} />
+          ))}
+        </ul>
+      </Section>
+      <Section
+        title="Rules"
+        description={`${failing.length} of ${sortedRules.length} failed in their last evaluation.${limitNote(sortedRules)}`}
+      >
+        <Table headers={['Rule', 'State', 'Health', '#Last evaluation']}>
+          {sortedRules.slice(0, MAX_ROWS).map((rule, i) => (
+            <tr key={i}>
+              <td>
+                <ViewLink
+                  change={{ query: rule.query, tab: 'lines' }}
+                  title="Chart the rule's query"
+                  text={rule.name}
+                />{' '}
+                <span class="muted">{rule.group.name}</span>
+                <code>{rule.query}</code>
+              </td>
+              <td class={rule.state === 'firing' ? 'errors' : ''}>{rule.state ?? 'recording'}</td>
+              <td>
+                {rule.health === 'err' ? (
+                  <>
+                    <span class="errors">failed</span> {rule.lastError}
+                  </>
+                ) : (
+                  rule.health
+                )}
+              </td>
+              <td class="number">
+                {rule.health === 'unknown' ? 'never' : formatAgo(parseTimestamp(rule.lastEvaluation))}
+              </td>
+            </tr>
+          ))}
+        </Table>
+      </Section>
+    </div>
+  )
+}
+
+function AlertItem({ rule, alert }: { rule: Rule; alert: Alert }) {
+  const { alertname: _, ...labels } = alert.labels
+  const { summary, description, lines } = alert.annotations ?? {}
+  const activeAt = parseTimestamp(alert.activeAt)
+  const since = activeAt + toNanos(isFiring(alert) ? rule.duration : 0)
+  const query = alertQuery(rule, labels)
+  // The first evaluation that met the condition read the rule's range before `activeAt`.
+  const offset = toNanos(rule.group.queryOffset)
+  const from = String(activeAt - offset - toNanos(rangeSeconds(rule.query)))
+  return (
+    <li class={alert.state}>
+      <div class="heading">
+        <h3>{rule.name}</h3>
+        <span class={isFiring(alert) ? 'errors' : ''}>{alert.state}</span>
+        <span class="muted">
+          since {formatShort(since, utc.value)} ({formatAgo(since)}), value{' '}
+          {Number(Number(alert.value).toPrecision(4))}
+          {!isFiring(alert) && `, fires after ${formatDuration(rule.duration ?? 0)}`}
+        </span>
+        {query && (
+          <span class="links">
+            <ViewLink change={{ query, tab: 'lines', range: { from, to: 'now' } }} text="Show lines" />
+            <ViewLink
+              change={{ query, tab: 'compare', range: { from, to: String(since - offset + SECOND) } }}
+              title="Compare the time at which the alert started with the time before"
+              text="What changed?"
+            />
+          </span>
+        )}
+      </div>
+      {[summary, description].map(
+        (text) =>
+          text && (
+            <div>
+              <LogText text={text} />
+            </div>
+          ),
+      )}
+      <code class="muted">
+        {Object.entries(labels)
+          .map(([name, value]) => `${name}=${value}`)
+          .join(' ')}
+      </code>
+      {lines && (
+        <pre>
+          <LogText text={lines} compact />
+        </pre>
+      )}
+    </li>
+  )
+}
+
+/** Returns the rule's log query, narrowed to the series that `labels` identify. */
+function alertQuery(rule: Rule, labels: Labels): string {
+  const query = extractLogQuery(rule.query)
+  // The lines have neither the rule's own labels nor those that `label_replace` creates.
+  if (!query || /\blabel_replace\s*\(/.test(rule.query)) return query
+  return Object.entries(labels)
+    .filter(([name]) => !Object.hasOwn(rule.labels ?? {}, name))
+    .reduce((text, [name, value]) => filterBy(text, { name, value, isLabel: false }), query)
+}
+
+const UNIT_SECONDS: Record<string, number> = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86400, w: 604800, y: 31536000 }
+
+/** Returns the length of the range, such as `[1h30m]`, that follows the first log query. */
+function rangeSeconds(query: string): number {
+  const { selector, stages } = scanQuery(query)
+  const range = query.slice((stages.at(-1) ?? selector).to).match(/\[(.*?)\]/)?.[1] ?? '5m'
+  return [...range.matchAll(/(\d+)(ms|[smhdwy])/g)].reduce(
+    (sum, [, count, unit]) => sum + Number(count) * UNIT_SECONDS[unit],
+    0,
+  )
+}
+
+/** A link to another view. It can also be copied, or opened in a new tab. */
+function ViewLink({ change, text, title }: { change: Partial<View>; text: string; title?: string }) {
+  const onClick = (event: MouseEvent) => {
+    if (event.ctrlKey || event.metaKey || event.shiftKey) return
+    event.preventDefault()
+    navigate(change)
+  }
+  return (
+    <a class="link" href={viewToUrl({ ...view.value, at: '', ...change })} title={title} onClick={onClick}>
+      {text}
+    </a>
+  )
+}

@@ -1,0 +1,56 @@
+/** The fields of an expanded line, and the queries that clicking them builds. Each query finds the line again. */
+
+import type { Entry, Labels } from './api'
+import { type Pair, parseEntry } from './line'
+import { appendStage, approximate, escapeRegExp, filterBy, quote, transformingStages } from './logql'
+
+export interface EntryField {
+  /** The key as displayed. */
+  key: string
+  /** The label name. */
+  name: string
+  value: string
+  /** Returns the query, narrowed to the lines with this value, or to those without it. */
+  filter: (exclude: boolean) => string
+}
+
+/** Lists the fields of `entry`, which `query` has returned. */
+export function entryFields(entry: Entry, query: string): Record<'parsed' | 'metadata' | 'labels', EntryField[]> {
+  const fromLabels = (labels: Labels, isLabel: boolean) =>
+    Object.entries(labels).map(([name, value]): EntryField => {
+      return { key: name, name, value, filter: (exclude) => filterBy(query, { name, value, isLabel, exclude }) }
+    })
+  const parsed = parseEntry(entry).pairs.map((pair): EntryField => {
+    const { key, name, value } = pair
+    return { key, name, value, filter: (exclude) => filterByPair(entry, query, pair, exclude) }
+  })
+  // The query's parsers add the line's pairs to the metadata. List those once.
+  const listed = new Set(
+    transformingStages(query).length ? parsed.map(({ name, value }) => `${name}=${value}`) : [],
+  )
+  const metadata = fromLabels(entry.fields, false).filter(({ name, value }) => !listed.has(`${name}=${value}`))
+  return { parsed, metadata, labels: fromLabels(entry.stream, true) }
+}
+
+/** Uses a label filter if the label is certain to have the pair's value, and otherwise a line filter. */
+function filterByPair(entry: Entry, query: string, pair: Pair, exclude: boolean): string {
+  const { value, source } = pair
+  const { pairs, parser } = parseEntry(entry)
+  const isTaken = (name: string) => name in entry.stream || name in entry.fields
+  // A parser adds this suffix to a name that collides with a label or with metadata.
+  const suffixed = `${pair.name}_extracted`
+  if (pair.isExtracted) {
+    const isTransformed = transformingStages(query).length > 0
+    const extracted = isTransformed && [suffixed, pair.name].find((name) => entry.fields[name] === value)
+    if (extracted) return filterBy(query, { name: extracted, value, exclude, isLabel: false })
+    const name = isTaken(pair.name) ? suffixed : pair.name
+    // With a label `a`, the keys `a` and `a_extracted` compete for one name.
+    const first = pairs.find((other) => (isTaken(other.name) ? `${other.name}_extracted` : other.name) === name)
+    if (!isTransformed && !isTaken(name) && first === pair && !name.startsWith('__error'))
+      return filterBy(query, { name, value, exclude, isLabel: false, parser })
+  }
+  // Without the boundaries, `n=1` would also match `n=10` and `min=1`.
+  const isDelimited = parser === 'json' && /(["\]}]|null)$/.test(source)
+  const pattern = approximate(source) ?? (isDelimited ? '' : `(^|[\\s{,])${escapeRegExp(source)}($|[\\s,}])`)
+  return appendStage(query, `${exclude ? '!' : '|'}${pattern ? '~' : '='} ${quote(pattern || source)}`)
+}

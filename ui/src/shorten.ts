@@ -1,0 +1,30 @@
+/** Shortens names so that they can still be told apart. Pod names, for example, often differ only at the end. */
+
+export interface Shortening {
+  /** The length of the longest result. */
+  width: number
+  /** The offset of the excerpt that is kept. If it is unset, both ends are kept. */
+  start?: number
+}
+
+/** Chooses how to fit `names` into `maxWidth` characters: by their ends, or else where they start to differ. */
+export function planShortening(names: Iterable<string>, maxWidth: number): Shortening {
+  const sorted = [...new Set(names)].sort()
+  const longest = Math.max(0, ...sorted.map((name) => name.length))
+  if (longest <= maxWidth) return { width: longest }
+  const long = sorted.filter((name) => name.length > maxWidth)
+  let common = 0
+  while (common < long[0].length && long[0][common] === long.at(-1)![common]) common++
+  const ends = { width: maxWidth }
+  const excerpt = { width: maxWidth, start: Math.max(0, common - 8) }
+  const countDistinct = (plan: Shortening) => new Set(long.map((name) => shorten(name, plan))).size
+  return countDistinct(excerpt) > countDistinct(ends) ? excerpt : ends
+}
+
+export function shorten(name: string, { width, start }: Shortening): string {
+  if (name.length <= width) return name
+  const head = Math.floor(width / 3)
+  if (start === undefined) return `${name.slice(0, head)}…${name.slice(head + 1 - width)}`
+  const end = start + width - 2
+  return `${start ? '…' : ''}${name.slice(start, end)}${end < name.length ? '…' : ''}`
+}
