@@ -391,7 +391,7 @@ function Welcome() {
       <div class="empty welcome">
         <h2>Skald is ready to receive logs</h2>
         <p>Push a test line, and it will appear here:</p>
-        <pre>{command}</pre>
+        <pre tabIndex={0}>{command}</pre>
         <button class="primary" onClick={() => copyToClipboard(command, 'Command')}>
           <Icon name="copy" />
           Copy command

@@ -46,7 +46,7 @@ function filterByPair(entry: Entry, query: string, pair: Pair, exclude: boolean)
     const name = isTaken(pair.name) ? suffixed : pair.name
     // With a label `a`, the keys `a` and `a_extracted` compete for one name.
     const first = pairs.find((other) => (isTaken(other.name) ? `${other.name}_extracted` : other.name) === name)
-    if (!isTransformed && !isTaken(name) && first === pair && !name.startsWith('__error'))
+    if (!isTransformed && !isTaken(name) && first === pair)
       return filterBy(query, { name, value, exclude, isLabel: false, parser })
   }
   // Without the boundaries, `n=1` would also match `n=10` and `min=1`.

@@ -44,7 +44,9 @@ function toPair(path: string[], text: string, source: string, isScalar: boolean)
   const name = labelName(path)
   const value = text.startsWith('"') ? JSON.parse(text) : text
   // The server replaces U+FFFD and unpaired surrogates, and an empty label is the same as a missing one.
-  const isExtracted = isScalar && name !== '' && value !== '' && !/[\ufffd\p{Cs}]/u.test(value)
+  // Filters on `__error__` see the pipeline's error, not a key of that name.
+  const isExtracted =
+    isScalar && !/^(__error(_details)?__)?$/.test(name) && value !== '' && !/[\ufffd\p{Cs}]/u.test(value)
   return { key: path.join('.'), name, value, source, isExtracted }
 }
 

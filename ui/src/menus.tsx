@@ -245,7 +245,7 @@ export function ShareMenu() {
           >
             Copy link to this view
           </button>
-          <h3>Download all results</h3>
+          <h2>Download all results</h2>
           {FORMATS.map(([format, , label]) => (
             <button
               key={format}

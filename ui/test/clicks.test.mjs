@@ -109,7 +109,7 @@ export default {
       for (let round = 0; round < 2; round++) {
         const [entry] = await find(query, index)
         const check = async (built, expected) => {
-          const message = `seed ${SEED}: ${built} finds ${expected} of ${JSON.stringify(entry).slice(0, 2000)}`
+          const message = `seed ${SEED}: ${built} finds ${expected} of ${JSON.stringify(entry).replaceAll('😀\\\\n', '')}`
           expect((await find(built, index)).length === expected, message)
           clicks++
         }
