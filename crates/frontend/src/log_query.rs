@@ -336,7 +336,7 @@ impl WaveSchedule {
         // `keys` holds what a querier can look up in a block's line indexes for this query. If there is
         // nothing to look up, the indexes prune no blocks, so grouping blocks has no benefit.
         let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
-        let values = required_values.iter().map(|required| LineIndexKeys::for_value(&required.value));
+        let values = required_values.iter().map(LineIndexKeys::for_value);
         let keys: Vec<_> = values.chain([LineIndexKeys::new(&predicate)]).collect();
         let has_ids = keys.iter().any(LineIndexKeys::requires_id);
         if keys.iter().all(LineIndexKeys::is_empty) {

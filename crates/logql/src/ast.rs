@@ -120,6 +120,13 @@ pub struct LineFilter {
     pub alternatives: Vec<LineOperand>,
 }
 
+impl LineFilter {
+    /// Returns `true` if an operand also tests the entry's labels.
+    pub fn is_entry_filter(&self) -> bool {
+        self.alternatives.iter().any(|a| matches!(a, LineOperand::Anywhere(_) | LineOperand::Field(_)))
+    }
+}
+
 /// The operand of a line filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineOperand {
@@ -132,6 +139,10 @@ pub enum LineOperand {
     Ip(String),
     /// `pattern("…")`, a mined pattern. Skald's extension.
     Pattern(String),
+    /// `anywhere("…")`: text in the line, in structured metadata or in a stream label. Skald's extension.
+    Anywhere(String),
+    /// `field("status=500")`: a condition on a field, structured metadata or a stream label. Skald's extension.
+    Field(String),
 }
 
 /// `name="expression"` in a `json` or `logfmt` stage. A bare `name` is short for `name="name"`.

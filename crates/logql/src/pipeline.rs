@@ -7,6 +7,7 @@
 
 mod columnar;
 mod compile;
+mod entry_filter;
 mod extract;
 mod field_reader;
 mod filter;
@@ -37,6 +38,8 @@ pub use columnar::{ColumnFilter, Unsupported};
 pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, unsupported_stage};
 pub use compile::ANSI_ESCAPE_PATTERN;
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
+pub(crate) use entry_filter::EntryFilter;
+pub use entry_filter::is_field_condition;
 pub use field_reader::field_readers;
 pub(crate) use filter::Filter;
 pub(crate) use json_paths::json_paths;
@@ -53,6 +56,8 @@ const TEMPLATE_ERROR: &str = "TemplateFormatErr";
 /// A compiled pipeline.
 #[derive(Debug)]
 pub struct Pipeline {
+    /// Evaluated before `stages`.
+    entry_filters: Vec<EntryFilter>,
     stages: Vec<Op>,
     /// The label names that the stages reference, indexed by [`NameId`].
     names: Vec<String>,
@@ -202,7 +207,7 @@ impl Pipeline {
 
     /// Returns `true` if a stage may drop an entry.
     pub fn has_filters(&self) -> bool {
-        self.stages.iter().any(|stage| matches!(stage, Op::Line(_) | Op::Filter(_)))
+        self.has_filters
     }
 
     /// Creates a task for this pipeline. [`PipelineTask::set_bounds`] sets its limits and cancellation.
@@ -359,6 +364,11 @@ impl PipelineTask {
             failure,
             needs_line,
         } = self;
+        if !pipeline.entry_filters.is_empty()
+            && !EntryFilter::all_match(&pipeline.entry_filters, input, stream.as_ref(), metadata, scratch)
+        {
+            return None;
+        }
         state.start_entry(stream, metadata);
         // A long line may legitimately yield long labels, so the budget grows with it.
         state.set_value_budget(bounds.entry_bytes.saturating_add(2 * input.len()));

@@ -6,7 +6,9 @@ use skald_model::{LinePredicate, MatchOp, RequiredValue, Selector};
 
 use crate::ast::{LabelFilter, LogExpr, Stage};
 use crate::error::ParseError;
-use crate::pipeline::{ColumnFilter, DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, Pipeline, RequiredLabels, line};
+use crate::pipeline::{
+    ColumnFilter, DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, EntryFilter, Pipeline, RequiredLabels, line,
+};
 
 /// Maximum number of label values that a query looks up in indexes.
 const MAX_REQUIRED_VALUES: usize = 8;
@@ -85,12 +87,14 @@ impl PushdownFilters {
         for stage in stages {
             match stage {
                 // Line filters commute with all stages that do not rewrite the line.
-                Stage::LineFilter(filter) if line_is_unmodified => match line::lower(filter) {
-                    Ok(filters) => predicate.all.extend(filters),
-                    Err(reason) => {
-                        deferred_error.get_or_insert_with(|| ParseError::invalid_stage(stage, reason));
+                Stage::LineFilter(filter) if line_is_unmodified && !filter.is_entry_filter() => {
+                    match line::lower(filter) {
+                        Ok(filters) => predicate.all.extend(filters),
+                        Err(reason) => {
+                            deferred_error.get_or_insert_with(|| ParseError::invalid_stage(stage, reason));
+                        }
                     }
-                },
+                }
                 stage => {
                     if let Stage::LineFormat(_) | Stage::Unpack | Stage::Decolorize = stage {
                         line_is_unmodified = false;
@@ -103,7 +107,7 @@ impl PushdownFilters {
     }
 }
 
-/// Collects the `label="value"` filters whose value storage can look up in an index.
+/// Collects the values that storage can look up in an index: those of `label="value"` filters and entry filters.
 ///
 /// The index knows only stored labels and the complete values of JSON or logfmt keys. The search therefore
 /// ends at the first stage that could produce any other value, such as `regexp` or `label_format`.
@@ -123,7 +127,12 @@ fn required_values(stages: &[Stage]) -> Vec<RequiredValue> {
         let is_stored = ![ERROR, ERROR_DETAILS].contains(&&*m.name) && !m.name.ends_with(DUPLICATE_SUFFIX);
         let is_usable =
             is_stored && m.op == MatchOp::Equal && m.value.bytes().all(RequiredValue::is_verbatim);
-        is_usable.then(|| RequiredValue { name: m.name.to_string(), value: m.value.to_string() })
+        is_usable.then(|| RequiredValue { name: Some(m.name.to_string()), value: m.value.to_string() })
     });
-    required.take(MAX_REQUIRED_VALUES).collect()
+    let texts = stages.iter().filter_map(|stage| {
+        let Stage::LineFilter(filter) = stage else { return None };
+        let value = String::from_utf8(EntryFilter::new(filter).ok()?.required_text()?.to_vec()).ok()?;
+        Some(RequiredValue { name: None, value })
+    });
+    required.chain(texts).take(MAX_REQUIRED_VALUES).collect()
 }

@@ -138,9 +138,11 @@ fn run_parser(
             Some(Action::Accept) => return builder.finish(),
             Some(Action::Default) | None => {
                 let mut message = format!("syntax error: unexpected {}", grammar.name(lexeme.token));
-                for (i, token) in grammar.tables.expected(state).into_iter().enumerate() {
+                let expected = grammar.tables.expected(state).into_iter().map(|token| grammar.name(token));
+                // Loki's messages do not list Skald's operands of line filters.
+                for (i, name) in expected.filter(|name| !["pattern", "OPERAND"].contains(name)).enumerate() {
                     message.push_str(if i == 0 { ", expecting " } else { " or " });
-                    message.push_str(grammar.name(token));
+                    message.push_str(name);
                 }
                 return Err(ParseError::at(message, lexeme.line, lexeme.column));
             }

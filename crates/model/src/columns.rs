@@ -168,9 +168,10 @@ impl LabelProjection {
 /// entry's structured metadata or as a whole field of its line, so an index can locate it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequiredValue {
-    /// The name of the label.
-    pub name: String,
-    /// The value, for which [`RequiredValue::is_verbatim`] holds byte by byte.
+    /// The name of the label. If `None`, the value is a substring of the line, of a structured metadata value or
+    /// of a stream label value, after ASCII lowercasing.
+    pub name: Option<String>,
+    /// The value. If it has a name, [`RequiredValue::is_verbatim`] holds byte by byte.
     pub value: String,
 }
 

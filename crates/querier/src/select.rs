@@ -32,10 +32,10 @@ pub(crate) struct RowFilter {
 /// Strings that an entry must contain.
 struct Search {
     keys: LineIndexKeys,
-    /// The name of the label, if the string comes from a label filter such as `| json | user="eve"`. The
-    /// search does not apply to streams that have a stream label of this name, because their entries can pass
-    /// the filter without containing the value.
-    unless_label: Option<String>,
+    /// Set if the string comes from a filter such as `| json | user="eve"` or `|= anywhere("eve")`. The search
+    /// does not apply to streams whose labels may satisfy the filter, because their entries can pass it without
+    /// containing the value.
+    unless_label: Option<RequiredValue>,
 }
 
 /// The candidate rows of a block.
@@ -54,7 +54,7 @@ impl RowFilter {
         let line = Search { keys: predicate.keys().clone(), unless_label: None };
         let values = values
             .iter()
-            .map(|v| Search { keys: LineIndexKeys::for_value(&v.value), unless_label: Some(v.name.clone()) });
+            .map(|v| Search { keys: LineIndexKeys::for_value(v), unless_label: Some(v.clone()) });
         let searches = values.chain([line]).filter(|search| !search.keys.is_empty()).collect();
         Self { selector: selector.clone(), predicate, searches }
     }
@@ -185,10 +185,14 @@ impl SelectedRows {
         for (search, pages) in
             filter.searches.iter().zip(probes).filter_map(|(s, probe)| Some((s, probe.pages()?)))
         {
-            let lacks_label =
-                |stream, name: &String| matches!(meta.streams().label_value(stream, name), Ok(None));
+            let lacks_label = |stream, RequiredValue { name, value }: &RequiredValue| match name {
+                Some(name) => matches!(meta.streams().label_value(stream, name), Ok(None)),
+                None => meta.streams().get(stream).is_ok_and(|info| {
+                    !info.labels.iter().any(|(_, label)| label.to_ascii_lowercase().contains(value))
+                }),
+            };
             self.rows.retain_pages(meta, &pages, |stream| {
-                search.unless_label.iter().all(|name| lacks_label(stream, name))
+                search.unless_label.iter().all(|value| lacks_label(stream, value))
             });
         }
     }

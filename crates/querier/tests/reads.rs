@@ -99,6 +99,22 @@ async fn id_filter_prunes_blocks_before_opening() {
     assert!(querier.query_logs(task(&id(2, 77)), blocks).await.is_err(), "the corrupt block must be opened");
 }
 
+#[tokio::test]
+async fn entry_filters_read_only_the_pages_with_the_id() {
+    for id in ["4bf92f3577b34da6a3ce929d0e0e4736", "550e8400-e29b-41d4-a716-446655440000", "req-8f3a"] {
+        let mut entries: Vec<_> = (0..2000).map(|row| Entry::new(row, "a request was served")).collect();
+        entries[100].line = format!("request {} failed", id.to_uppercase()).into();
+        entries[900].metadata = Labels::from_pairs([("parent", &*format!("00-{id}-01"))]);
+        entries[1500].stream = Labels::from_pairs([("app", "a"), ("request", id)]);
+        let (mut table, options) =
+            (Table::new(), BlockOptions { line_page_bytes: 2000, ..BlockOptions::default() });
+        table.flush_with(entries, &options, None, 0).await;
+        let task = log_task(&format!(r#"{{app="a"}} |= anywhere("{id}")"#), 10);
+        let mut result = table.querier(&Config::default()).query_logs(task, table.blocks()).await.unwrap();
+        assert_eq!((result.entries.len(), result.stats.explain.step(Step::Lines).pages), (3, 3), "{id}");
+    }
+}
+
 /// Returns a querier over a block of several pages. Its stream `a` has JSON lines, and `b` has logfmt lines.
 async fn structured_block() -> (Querier, Vec<BlockRef>) {
     let entries = (0..600).flat_map(|row| {

@@ -116,6 +116,7 @@ pub(crate) fn unsupported_stage(stage: &Stage) -> Option<Unsupported> {
         Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => {
             Some("regexp, pattern and unpack need the line")
         }
+        Stage::LineFilter(filter) if filter.is_entry_filter() => Some("anywhere() and field() need the line"),
         Stage::LineFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => Some("a stage rewrites the line"),
         Stage::LabelFormat(formats) => formats
             .iter()
@@ -429,8 +430,10 @@ pub struct ColumnFilter {
 impl ColumnFilter {
     /// Returns a column filter for each conjunct of the label filters that precede all unsupported stages.
     pub(crate) fn for_stages(stages: &[Stage]) -> Vec<Self> {
-        let supported =
-            &stages[..stages.iter().take_while(|stage| unsupported_stage(stage).is_none()).count()];
+        let is_entry_filter = |stage: &Stage| matches!(stage, Stage::LineFilter(f) if f.is_entry_filter());
+        let stages = stages.iter().filter(|stage| !is_entry_filter(stage));
+        let supported: Vec<Stage> =
+            stages.take_while(|stage| unsupported_stage(stage).is_none()).cloned().collect();
         let filters = supported.iter().enumerate().flat_map(|(index, stage)| match stage {
             Stage::LabelFilter(filter) => {
                 filter.conjuncts().into_iter().map(|part| (index, filter, part)).collect()

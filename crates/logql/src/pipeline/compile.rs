@@ -7,8 +7,8 @@ use super::parsers::Parser;
 use super::path::{parse_json_path, parse_logfmt_key};
 use super::prefilter::Prefilter;
 use super::{
-    Assignment, ERROR, NameId, NamedMatcher, Op, ParserHints, ParserStage, Pipeline, Probe, check_pattern,
-    check_regexp, line, sanitize, source_names,
+    Assignment, ERROR, EntryFilter, NameId, NamedMatcher, Op, ParserHints, ParserStage, Pipeline, Probe,
+    check_pattern, check_regexp, line, sanitize, source_names,
 };
 use crate::ast::{Extraction, LabelFormatValue, NameOrMatcher, Stage, Unwrap};
 use crate::error::ParseError;
@@ -34,6 +34,7 @@ pub const ANSI_ESCAPE_PATTERN: &str = concat!(
 struct Compiler {
     names: Vec<String>,
     parser_count: usize,
+    entry_filters: Vec<EntryFilter>,
 }
 
 impl Pipeline {
@@ -71,11 +72,15 @@ impl Pipeline {
             skald_model::regex::Regex::new(ANSI_ESCAPE_PATTERN, skald_model::regex::Mode::Search)
                 .expect("ANSI escape pattern is valid")
         });
-        let has_filters = ops.iter().any(|op| matches!(op, Op::Line(_) | Op::Filter(_)));
-        let reads_line = ops.iter().any(Op::reads_line);
-        let Compiler { names, parser_count } = compiler;
-        let input_labels = input_labels.map(|ids| ids.iter().map(|id| names[*id as usize].clone()).collect());
+        let Compiler { names, parser_count, entry_filters } = compiler;
+        let reads_entry = !entry_filters.is_empty();
+        let has_filters = reads_entry || ops.iter().any(|op| matches!(op, Op::Line(_) | Op::Filter(_)));
+        let reads_line = reads_entry || ops.iter().any(Op::reads_line);
+        let input_labels = input_labels
+            .filter(|_| !reads_entry)
+            .map(|ids| ids.iter().map(|id| names[*id as usize].clone()).collect());
         Ok(Arc::new(Pipeline {
+            entry_filters,
             stages: ops,
             names,
             parser_count,
@@ -106,6 +111,10 @@ impl Compiler {
 
     fn compile_stage(&mut self, stage: &Stage, ops: &mut Vec<Op>) -> Result<(), String> {
         let op = match stage {
+            Stage::LineFilter(filter) if filter.is_entry_filter() => {
+                self.entry_filters.push(EntryFilter::new(filter)?);
+                return Ok(());
+            }
             Stage::LineFilter(filter) => {
                 ops.extend(line::lower(filter)?.into_iter().map(Op::Line));
                 return Ok(());

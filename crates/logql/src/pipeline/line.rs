@@ -33,6 +33,9 @@ pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, String>
                 pattern_filters(filter, &literals, LineCondition::Mined(pattern))
             }
             (LineOperand::Pattern(_), _) => return Err("pattern() requires the operator |= or !=".to_owned()),
+            (LineOperand::Anywhere(_) | LineOperand::Field(_), _) => {
+                return Err("an entry filter needs more than the line".to_owned());
+            }
             (LineOperand::Regex(expression), _) => lower_regex(expression.clone(), negated),
             (LineOperand::Text(text), LineOp::Contains | LineOp::NotContains) => {
                 vec![literal_filter(&to_bytes(text), negated)]

@@ -70,7 +70,7 @@ fn string(rng: &mut Rng) -> String {
 }
 
 fn stage(rng: &mut Rng) -> String {
-    match rng.below(22) {
+    match rng.below(24) {
         0 | 1 => format!("|= {}", string(rng)),
         2 => format!("!= {} or {}", string(rng), string(rng)),
         3 => format!("|~ {}", regex(rng)),
@@ -98,6 +98,8 @@ fn stage(rng: &mut Rng) -> String {
         18 => "| decolorize".into(),
         19 => format!("| drop {}, {}={}", name(rng), name(rng), string(rng)),
         20 => format!("| keep {}, {}=~{}", name(rng), name(rng), regex(rng)),
+        21 => format!("|= anywhere({})", string(rng)),
+        22 => format!("!= field(`{}{}`)", name(rng), rng.choose(&["=1", "=", "=é", ">1", "<=5ms", ">1KB"])),
         _ => format!("| {} | {}", rng.choose(&["json", "logfmt"]), label_filter(rng, 1)),
     }
 }

@@ -455,6 +455,14 @@ impl<'a> AstBuilder<'a> {
                     Some(Node::Token("pattern", _)) => {
                         LineOperand::Pattern(children.next_text().expect(GRAMMAR_INVARIANT))
                     }
+                    Some(Node::Token("OPERAND", name)) => {
+                        let text = children.next_text().expect(GRAMMAR_INVARIANT);
+                        if name.eq_ignore_ascii_case("field") {
+                            LineOperand::Field(text)
+                        } else {
+                            LineOperand::Anywhere(text)
+                        }
+                    }
                     _ => LineOperand::Ip(children.next_text().expect(GRAMMAR_INVARIANT)),
                 });
             }

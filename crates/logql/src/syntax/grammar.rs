@@ -64,6 +64,8 @@ const FUNCTION_TOKENS: &[(&str, &str)] = &[
     ("label_replace", "LABEL_REPLACE"),
     ("vector", "VECTOR"),
     ("ip", "ip"),
+    ("anywhere", "OPERAND"),
+    ("field", "OPERAND"),
 ];
 
 /// Returns the nonterminal, function name and token name of every aggregation.
@@ -75,15 +77,15 @@ fn aggregations() -> impl Iterator<Item = (&'static str, &'static str, &'static 
 }
 
 /// All terminals, in the order in which Loki's syntax errors list them. Lowercase names are keywords, unless
-/// they are in [`FUNCTION_TOKENS`]. Aggregations that Loki does not have are appended when the grammar is
-/// built.
+/// they are in [`FUNCTION_TOKENS`]. `OPERAND` is Skald's. Aggregations that Loki does not have are appended
+/// when the grammar is built.
 const TOKENS: &str = "$end IDENTIFIER STRING NUMBER FUNCTION_FLAG DURATION RANGE BYTES \
     = =~ !~ !> { } [ ] , . |~ |= |> ( ) by without COUNT_OVER_TIME RATE RATE_COUNTER SUM SORT SORT_DESC AVG MAX MIN \
     COUNT STDDEV STDVAR BOTTOMK TOPK APPROX_TOPK BYTES_OVER_TIME BYTES_RATE bool json regexp logfmt | line_format \
     label_format unwrap AVG_OVER_TIME SUM_OVER_TIME MIN_OVER_TIME MAX_OVER_TIME STDVAR_OVER_TIME STDDEV_OVER_TIME \
     QUANTILE_OVER_TIME BYTES_CONV DURATION_CONV DURATION_SECONDS_CONV FIRST_OVER_TIME LAST_OVER_TIME \
     ABSENT_OVER_TIME VECTOR LABEL_REPLACE unpack offset pattern ip on ignoring group_left group_right decolorize \
-    drop keep or and unless == != < <= > >= + - * / % ^";
+    drop keep or and unless == != < <= > >= + - * / % ^ OPERAND";
 
 /// Operators from lowest to highest precedence. Only the last level is right-associative.
 const PRECEDENCE: &[&str] = &["or", "and unless", "== != < <= > >=", "+ -", "* / %", "^"];
@@ -165,6 +167,9 @@ const PRODUCTIONS: &[(&str, &str, SemanticAction)] = &[
     ("LineFilter", "LineFilter or LineOperand", LineOr),
     ("LineOperand", "STRING", LineOperand),
     ("LineOperand", "ip ( STRING )", LineOperand),
+    // Searches and analyses generate these operands for every tenant, so the strict grammar has them too.
+    ("LineOperand", "pattern ( STRING )", LineOperand),
+    ("LineOperand", "OPERAND ( STRING )", LineOperand),
     ("LineOp", "|~", Pass),
     ("LineOp", "|=", Pass),
     ("LineOp", "|>", Pass),
@@ -254,12 +259,9 @@ const PRODUCTIONS: &[(&str, &str, SemanticAction)] = &[
     ("Grouping", "without ( )", Grouping),
 ];
 
-/// Skald's extensions to Loki's grammar: a trailing range on a log query, and more operands of line filters.
-const EXTENSIONS: &[(&str, &str, SemanticAction)] = &[
-    ("Query", "Selector RANGE", TrailingRange),
-    ("Query", "Selector Pipeline RANGE", TrailingRange),
-    ("LineOperand", "pattern ( STRING )", LineOperand),
-];
+/// Skald's extensions to Loki's grammar: a trailing range on a log query.
+const EXTENSIONS: &[(&str, &str, SemanticAction)] =
+    &[("Query", "Selector RANGE", TrailingRange), ("Query", "Selector Pipeline RANGE", TrailingRange)];
 
 /// A grammar with its parse tables.
 pub(crate) struct Grammar {

@@ -312,6 +312,8 @@ fn line_filter(filter: &LineFilter) -> String {
             LineOperand::Text(text) => quote(text),
             LineOperand::Regex(regex) => quote(regex.pattern()),
             LineOperand::Pattern(pattern) => format!("pattern({})", quote(pattern)),
+            LineOperand::Anywhere(text) => format!("anywhere({})", quote(text)),
+            LineOperand::Field(condition) => format!("field({})", quote(condition)),
             LineOperand::Ip(pattern) => format!("ip({})", quote(pattern)),
         })
         .collect();

@@ -189,7 +189,8 @@ impl Generator {
                 Some(("level", "warn")),
             ]));
             if self.chance(5) {
-                labels.push(self.pick(&[("status", "500"), ("user", "eve"), ("req_ms", "3")]));
+                let trace = ("trace", "00000000000000000000000000000000");
+                labels.push(self.pick(&[("status", "500"), ("user", "eve"), ("req_ms", "3"), trace]));
             }
             // Many entries are on or next to the edge of a window, or share their timestamp.
             let unit = self.pick(&[1, SECOND, SECOND, MINUTE]);
@@ -409,8 +410,19 @@ impl Generator {
             }
         };
         let text = escape(&text);
-        match self.rng.u32(..10) {
+        let (name, op) = (self.name(), self.pick(&["|=", "|=", "|=", "!="]));
+        match self.rng.u32(..15) {
             0 => format!(r#" != "{text}""#),
+            10 => format!(r#" {op} anywhere("{text}")"#),
+            11 => {
+                format!(r#" {op} anywhere("{}")"#, self.known_trace()[self.pick(&[0, 0, 5])..].to_uppercase())
+            }
+            12 => format!(
+                r#" {op} anywhere("{}")"#,
+                self.pick(&["u_1042", "steve", "warn", "eve", "500", "logfmt"])
+            ),
+            13 => format!(r#" {op} field("{name}={}")"#, escape(&self.value(name))),
+            14 => format!(r#" {op} field("status>=404") or field("took<1s")"#),
             1 => format!(r#" |= "{text}" or "{}""#, self.known_trace()),
             2 | 3 => {
                 let filters = [

@@ -488,7 +488,7 @@ fn line_index_prunes_by_metadata_id() {
     let block = TestBlock { streams: one_row().streams, rows };
     let opened = open(&block, &BlockOptions { line_page_bytes: 4096, ..BlockOptions::default() });
     let mut selection = opened.select(&Selector::default(), TimeRange::ALL);
-    opened.prune(&mut selection, &LineIndexKeys::for_value(&trace(2500))).unwrap();
+    opened.prune(&mut selection, &value_keys(&trace(2500))).unwrap();
     assert!(selection.split_by_page(&opened.meta).len() < 4, "{selection:?}");
     assert!((2499..2502).all(|row| selection.to_indexes(0).contains(&row)), "{selection:?}");
 }

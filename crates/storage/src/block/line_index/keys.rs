@@ -2,7 +2,7 @@
 
 use std::ops::{BitAnd, BitOr};
 
-use skald_model::LinePredicate;
+use skald_model::{LinePredicate, RequiredValue};
 
 use super::{IndexKind, LINE_INDEXES, LoadedIndex, PageSet, ids};
 use crate::block::fetched::FetchedBytes;
@@ -30,6 +30,8 @@ pub(super) enum LiteralKind {
     FoldedSubstring,
     /// As a whole structured metadata value or field of the line.
     Value,
+    /// Anywhere in the ASCII-lowercased line or structured metadata values.
+    Anywhere,
 }
 
 impl LineIndexKeys {
@@ -43,9 +45,10 @@ impl LineIndexKeys {
         Self::from_clauses(clauses.map(|clause| clause.into_iter().map(to_literal).collect()).collect())
     }
 
-    /// Extracts the keys of a [`skald_model::RequiredValue`].
-    pub fn for_value(value: &str) -> Self {
-        Self::from_clauses(vec![vec![Literal { text: value.as_bytes().into(), kind: LiteralKind::Value }]])
+    /// Extracts the keys of a required value.
+    pub fn for_value(RequiredValue { name, value }: &RequiredValue) -> Self {
+        let kind = if name.is_some() { LiteralKind::Value } else { LiteralKind::Anywhere };
+        Self::from_clauses(vec![vec![Literal { text: value.as_bytes().into(), kind }]])
     }
 
     fn from_clauses(mut clauses: Vec<Vec<Literal>>) -> Self {

@@ -16,11 +16,13 @@
 //! dictionary term must start or end at the same place: `" code"` matches `codec`, but not `unicode`.
 //!
 //! A page whose terms of one class would be too expensive, such as the "words" of Base64, is recorded as an
-//! *overflow page* for that class, which then never prunes it.
+//! *overflow page* for that class, which then never prunes it. The terms of structured metadata values have one
+//! more budget and set of overflow pages, which only searches of structured metadata consult. If that set is
+//! missing, it has all pages.
 //!
 //! ```text
 //! pages · dictionary · lengths · postings; each as u32 raw length · u32 compressed length · zstd
-//! pages:      varint page count · per class: bitmap of overflow pages
+//! pages:      varint page count · per class, and for metadata: bitmap of overflow pages
 //! dictionary: newline · sorted terms, each followed by a newline
 //! lengths:    per term: varint length of its posting list
 //! postings:   per term and page: varint gap to the previous page
@@ -54,14 +56,16 @@ pub(super) static TERM_INDEX: IndexKind = IndexKind {
 };
 
 const SEPARATOR: u8 = b'\n';
+/// The index of the budget for structured metadata. It follows those of the classes.
+const METADATA: usize = TermClass::COUNT;
 /// Maximum number of terms of one search string that are looked up. The longest are the most selective.
 const MAX_PATTERNS: usize = 8;
 
 #[derive(Debug)]
 struct TermIndex {
     pages: usize,
-    /// The overflow pages of each class.
-    overflow: [PageSet; TermClass::COUNT],
+    /// The overflow pages of each class, and of structured metadata.
+    overflow: [PageSet; METADATA + 1],
     dictionary: Vec<u8>,
     /// The offset of each separator in `dictionary`. Term `i` follows separator `i`.
     separators: Vec<u32>,
@@ -72,7 +76,7 @@ struct TermIndex {
 
 /// Returns the terms of a search string, each with a separator on the sides where it must end a dictionary term.
 fn patterns(literal: &Literal) -> Vec<(TermClass, Vec<u8>)> {
-    // A value may be structured metadata, which is not indexed.
+    // A field may spell the value with JSON escapes.
     if literal.kind == LiteralKind::Value {
         return Vec::new();
     }
@@ -115,9 +119,13 @@ impl TermIndex {
         postings: Vec<u8>,
     ) -> Option<Self> {
         let pages = usize::try_from(take_varint(&mut bitmaps)?).ok()?;
-        let mut overflow = [const { PageSet::EMPTY }; TermClass::COUNT];
-        for set in &mut overflow {
-            *set = PageSet::from_bitmap(bitmaps.split_off(..pages.div_ceil(8))?);
+        let mut overflow = [const { PageSet::EMPTY }; METADATA + 1];
+        for (budget, set) in overflow.iter_mut().enumerate() {
+            *set = if budget == METADATA && bitmaps.is_empty() {
+                (0..pages).collect()
+            } else {
+                PageSet::from_bitmap(bitmaps.split_off(..pages.div_ceil(8))?)
+            };
         }
         let separators: Vec<u32> =
             memchr::memchr_iter(SEPARATOR, &dictionary).map(|offset| offset as u32).collect();
@@ -161,8 +169,8 @@ impl PageIndex for TermIndex {
     }
 
     fn candidate_pages(&self, literal: &Literal, _: &FetchedBytes) -> PageSet {
-        let lowercase =
-            (literal.kind == LiteralKind::FoldedSubstring).then(|| self.dictionary.to_ascii_lowercase());
+        let is_folded = matches!(literal.kind, LiteralKind::FoldedSubstring | LiteralKind::Anywhere);
+        let lowercase = is_folded.then(|| self.dictionary.to_ascii_lowercase());
         let dictionary = lowercase.as_ref().unwrap_or(&self.dictionary);
         let pattern_pages = |(class, pattern): (TermClass, Vec<u8>)| {
             let (finder, mut pages) = (memmem::Finder::new(&pattern), self.overflow[class as usize].clone());
@@ -175,7 +183,8 @@ impl PageIndex for TermIndex {
             pages
         };
         let sets = patterns(literal).into_iter().map(pattern_pages);
-        sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages).collect())
+        let found = sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages).collect());
+        if literal.kind == LiteralKind::Anywhere { found | self.overflow[METADATA].clone() } else { found }
     }
 
     fn memory_bytes(&self) -> usize {

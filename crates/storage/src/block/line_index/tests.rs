@@ -11,13 +11,15 @@
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use skald_model::LinePredicate;
 use skald_model::line_filter::LineFilter;
+use skald_model::{LinePredicate, RequiredValue};
 
 use super::ids::ID_FILTER;
 use super::terms::TERM_INDEX;
 use super::*;
-use crate::block::tests::fixtures::{arb_corruption, contains, fetch, folded_keys, substring_keys};
+use crate::block::tests::fixtures::{
+    arb_corruption, contains, fetch, folded_keys, substring_keys, value_keys,
+};
 
 /// The lines of a page.
 type Page = Vec<String>;
@@ -125,6 +127,19 @@ fn matches_words_case_insensitively() {
     assert_eq!(probe("connection refused"), [0]);
     assert_eq!(probe("used"), [0, 1]);
     assert_eq!(probe(" used"), [0; 0]);
+}
+
+#[test]
+fn metadata_has_its_own_term_budget() {
+    let mut builder = TERM_INDEX.new_builder();
+    let random = Vec::from_iter((0..20_000).map(|n| format!("x{n} "))).concat();
+    for metadata in ["", "REQ-8f3a ", &random] {
+        add_page(&mut *builder, &page(&["worker-17"]), metadata);
+    }
+    let index = finish(&TERM_INDEX, builder);
+    let anywhere = |value: &str| LineIndexKeys::for_value(&RequiredValue { name: None, value: value.into() });
+    assert_eq!(candidates(&[&index], &anywhere("req-8f3a")), [1, 2], "the last page overflows");
+    assert_eq!(search(&index, "worker-18"), [0; 0], "which does not affect line filters");
 }
 
 /// Each of `kinds` generates a typical search string from a number. Line `n` has a timestamp and string `n`
@@ -238,7 +253,7 @@ fn finds_values_in_metadata_and_behind_escapes() {
     add_page(&mut *builder, &page(&[r#"{"id":"4bf92f3577b34da6"}"#]), "");
     add_page(&mut *builder, &page(&[r#"{"id":"4bf92f3577b34da6ff \u003c"}"#]), "");
     let (filter, terms) = (finish(&ID_FILTER, builder), build(&TERM_INDEX, &vec![page(&["none"]); 4]));
-    let probe = |value| candidates(&[&filter, &terms], &LineIndexKeys::for_value(value));
+    let probe = |value| candidates(&[&filter, &terms], &value_keys(value));
     assert_eq!(probe("4bf92f3577b34da6"), [0, 1, 2]);
     assert_eq!(probe("info"), [0, 1, 2, 3], "the term index has no metadata");
 }
@@ -345,7 +360,7 @@ proptest! {
             finish(kind, builder)
         });
         for (n, value) in values.iter().enumerate() {
-            let pages = candidates(&indexes.each_ref(), &LineIndexKeys::for_value(value));
+            let pages = candidates(&indexes.each_ref(), &value_keys(value));
             prop_assert!(pages.contains(&(2 * n)) && pages.contains(&(2 * n + 1)), "{value}");
         }
     }

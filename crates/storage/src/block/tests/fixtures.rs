@@ -151,7 +151,7 @@ pub(crate) fn assert_sections_match_rows(file: &Bytes) {
     for (entry, row) in entries.iter().zip(0..) {
         let page = meta.pages.line.page_for_row(row);
         let values = entry.metadata.iter().map(|(_, value)| value);
-        let values = values.chain(PairReader::pairs(&entry.line).into_values()).map(LineIndexKeys::for_value);
+        let values = values.chain(PairReader::pairs(&entry.line).into_values()).map(value_keys);
         for keys in entry.line.split(' ').chain([&*entry.line]).map(substring_keys).chain(values) {
             assert!(meta.probe(&keys).is_none_or(|pages| pages.contains(page)), "{keys:?} prunes {entry:?}");
         }
@@ -274,4 +274,9 @@ impl Corruption {
         parts.iter().for_each(|part| put_compressed(part, &mut compressor, &mut out).unwrap());
         out
     }
+}
+
+/// Returns the keys of a label filter for `value`.
+pub(crate) fn value_keys(value: &str) -> LineIndexKeys {
+    LineIndexKeys::for_value(&skald_model::RequiredValue { name: Some("id".into()), value: value.into() })
 }

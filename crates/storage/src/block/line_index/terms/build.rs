@@ -9,10 +9,9 @@ use std::ops::Range;
 use skald_model::varint::put_varint;
 use skald_model::{PREFETCH_BATCH, StringInterner};
 
-use super::{SEPARATOR, TermIndex};
+use super::{METADATA, SEPARATOR, TermIndex};
 use crate::block::error::Result;
-use crate::block::line_index::tokenizer::TermClass;
-use crate::block::line_index::{IndexBuilder, LoadedIndex, PageSet, PageText};
+use crate::block::line_index::{IndexBuilder, LoadedIndex, PageMasks, PageSet, PageText};
 use crate::block::page::{Compressor, put_compressed};
 
 /// Sorted terms compress better at this level than at the one for lines, and there are few of them.
@@ -38,7 +37,9 @@ pub(super) struct TermIndexBuilder {
     postings: Vec<(u32, u32)>,
     /// For each term, one past the last page for which it was staged.
     staged_until: Vec<u32>,
-    classes: [ClassState; TermClass::COUNT],
+    /// Structured metadata counts as one more class.
+    classes: [ClassState; METADATA + 1],
+    metadata_masks: PageMasks,
     /// Zero-padded terms that occurred in the current page. Most terms repeat, and a hit saves a hash lookup.
     recent: Vec<u128>,
 }
@@ -54,20 +55,56 @@ struct ClassState {
 }
 
 impl TermIndexBuilder {
+    /// Indexes the lines or the structured metadata values of the current page.
+    fn add_terms(&mut self, text: &[u8], masks: &PageMasks, is_metadata: bool) {
+        let mut batch = Vec::with_capacity(PREFETCH_BATCH);
+        masks.for_each_term(text, |class, term| {
+            if let Some(bytes) = text[term.start..].first_chunk().filter(|_| term.len() <= MAX_RECENT_LEN) {
+                // Load 16 bytes, and zero those after the term.
+                let padded = u128::from_le_bytes(*bytes) & (u128::MAX >> (128 - 8 * term.len()));
+                let hash = (padded as u64 ^ ((padded >> 64) as u64).rotate_left(29))
+                    .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                if std::mem::replace(&mut self.recent[(hash >> 48) as usize % RECENT_SLOTS], padded) == padded
+                {
+                    return;
+                }
+            }
+            if class.is_indexed(&text[term.clone()]) {
+                batch.push((if is_metadata { METADATA } else { class as usize }, term));
+            }
+            if batch.len() == PREFETCH_BATCH {
+                self.stage_batch(text, &mut batch);
+            }
+        });
+        self.stage_batch(text, &mut batch);
+
+        let budget = BASE_BUDGET_BYTES + (self.pages + 1) * BUDGET_BYTES_PER_PAGE;
+        for class in if is_metadata { METADATA..METADATA + 1 } else { 0..METADATA } {
+            let mut state = std::mem::take(&mut self.classes[class]);
+            if state.staged_bytes <= MAX_BYTES_PER_PAGE.min(budget - state.spent_bytes) {
+                state.spent_bytes += state.staged_bytes;
+                state.known_terms.extend(state.new_terms.iter().map(|term| self.intern(&text[term.clone()])));
+                self.postings.extend(state.known_terms.iter().map(|id| (*id, self.pages as u32)));
+            } else {
+                state.overflow.insert(self.pages);
+            }
+            state.known_terms.clear();
+            state.new_terms.clear();
+            self.classes[class] = ClassState { staged_bytes: 0, ..state };
+        }
+    }
+
     /// Stages and removes a batch of the terms of `text`.
     #[inline(never)]
-    fn stage_batch(&mut self, text: &[u8], batch: &mut Vec<(TermClass, Range<usize>)>) {
-        batch.retain(|(class, term)| {
-            self.classes[*class as usize].staged_bytes <= MAX_BYTES_PER_PAGE
-                && class.is_indexed(&text[term.clone()])
-        });
+    fn stage_batch(&mut self, text: &[u8], batch: &mut Vec<(usize, Range<usize>)>) {
+        batch.retain(|(class, _)| self.classes[*class].staged_bytes <= MAX_BYTES_PER_PAGE);
         self.dictionary.prefetch(batch.iter().map(|(_, term)| &text[term.clone()]));
         batch.drain(..).for_each(|(class, term)| self.stage(class, text, term));
     }
 
     /// Stages the term at `term` in `text` for the current page, and adds its estimated encoded size.
-    fn stage(&mut self, class: TermClass, text: &[u8], term: Range<usize>) {
-        let state = &mut self.classes[class as usize];
+    fn stage(&mut self, class: usize, text: &[u8], term: Range<usize>) {
+        let state = &mut self.classes[class];
         let Some(id) = self.dictionary.find(&text[term.clone()]) else {
             state.staged_bytes += 1 + term.len() / 2;
             return state.new_terms.push(term);
@@ -88,42 +125,14 @@ impl TermIndexBuilder {
 
 impl IndexBuilder for TermIndexBuilder {
     fn add_page(&mut self, page: &PageText<'_>) {
-        let text = page.lines;
         self.recent.clear();
         self.recent.resize(RECENT_SLOTS, 0);
-        let mut batch = Vec::with_capacity(PREFETCH_BATCH);
-        page.masks.for_each_term(text, |class, term| {
-            if let Some(bytes) = text[term.start..].first_chunk().filter(|_| term.len() <= MAX_RECENT_LEN) {
-                // Load 16 bytes, and zero those after the term.
-                let padded = u128::from_le_bytes(*bytes) & (u128::MAX >> (128 - 8 * term.len()));
-                let hash = (padded as u64 ^ ((padded >> 64) as u64).rotate_left(29))
-                    .wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                if std::mem::replace(&mut self.recent[(hash >> 48) as usize % RECENT_SLOTS], padded) == padded
-                {
-                    return;
-                }
-            }
-            batch.push((class, term));
-            if batch.len() == PREFETCH_BATCH {
-                self.stage_batch(text, &mut batch);
-            }
-        });
-        self.stage_batch(text, &mut batch);
-
-        let budget = BASE_BUDGET_BYTES + (self.pages + 1) * BUDGET_BYTES_PER_PAGE;
-        for class in 0..TermClass::COUNT {
-            let mut state = std::mem::take(&mut self.classes[class]);
-            if state.staged_bytes <= MAX_BYTES_PER_PAGE.min(budget - state.spent_bytes) {
-                state.spent_bytes += state.staged_bytes;
-                state.known_terms.extend(state.new_terms.iter().map(|term| self.intern(&text[term.clone()])));
-                self.postings.extend(state.known_terms.iter().map(|id| (*id, self.pages as u32)));
-            } else {
-                state.overflow.insert(self.pages);
-            }
-            state.known_terms.clear();
-            state.new_terms.clear();
-            self.classes[class] = ClassState { staged_bytes: 0, ..state };
-        }
+        self.add_terms(page.lines, page.masks, false);
+        // This skips terms that the lines have too. Those are indexed, or the page overflows for their class.
+        let mut masks = std::mem::take(&mut self.metadata_masks);
+        masks.fill(page.metadata, &[]);
+        self.add_terms(page.metadata, &masks, true);
+        self.metadata_masks = masks;
         self.pages += 1;
     }
 
