@@ -159,6 +159,14 @@ paths:
     post: {operationId: queryPost, summary: Run an instant query (form), tags: [Query], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/QueryResult"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/search:
+    parameters: [{$ref: "#/components/parameters/Tenant"},
+      {name: text, in: query, description: A search or a LogQL query. Empty matches all entries., schema: {type: string}}]
+    get: {operationId: translateSearch, summary: Translate a search to LogQL, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Translation"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: translateSearchPost, summary: Translate a search to LogQL (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Translation"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/entries:
     parameters:
       - {$ref: "#/components/parameters/Tenant"}
@@ -761,6 +769,15 @@ components:
       content:
         application/json:
           schema: {type: object, properties: {status: {const: success}, data: {type: array, items: {$ref: "#/components/schemas/Pattern"}}}}
+    Translation:
+      description: The LogQL for a search.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              query: {type: string}
+              is_logql: {type: boolean, description: Whether the text already was LogQL.}
     PatternReport:
       description: The patterns, most frequent first.
       content:

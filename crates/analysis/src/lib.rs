@@ -21,6 +21,7 @@
 
 mod analyzer;
 pub mod patterns;
+pub mod search;
 mod timestamp;
 
 pub use analyzer::{Analyzer, Selection, Summaries};

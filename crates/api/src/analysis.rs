@@ -3,6 +3,7 @@
 #[allow(dead_code, reason = "its endpoints follow")]
 mod baseline;
 pub(crate) mod patterns;
+pub(crate) mod search;
 
 use std::ops::RangeInclusive;
 

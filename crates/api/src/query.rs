@@ -18,7 +18,7 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::request::Parts;
 use http::{HeaderMap, header};
-use skald_model::TenantId;
+use skald_model::{TenantId, TenantLimits};
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{QueryData, QueryResponse};
 use skald_runtime::Clock;
@@ -40,6 +40,7 @@ pub(crate) struct QueryState {
     pub(crate) config: Arc<Config>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) frontend: Arc<dyn QueryFrontend>,
+    pub(crate) tenant_limits: Arc<dyn TenantLimits>,
     pub(crate) parquet_encoders: Option<Arc<dyn ResultEncoderFactory>>,
     /// Runs Parquet encoding and analyses off the async runtime.
     pub(crate) pool: Arc<WorkPool>,

@@ -156,6 +156,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
             config: config.clone(),
             clock: clock.clone(),
             frontend: frontend.clone(),
+            tenant_limits: limits.clone(),
             parquet_encoders,
             pool: Arc::new(WorkPool::new(0)),
             active: Arc::default(),

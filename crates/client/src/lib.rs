@@ -41,6 +41,7 @@ mod push;
 mod query;
 mod reporter;
 mod response;
+mod search;
 mod series;
 mod session;
 mod stats;
@@ -67,7 +68,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 /// A client subcommand.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a LogQL query and print the results.
+    /// Run a search or a LogQL query and print the results.
     Query(query::Args),
     /// Stream new log entries as they arrive.
     Tail(tail::Args),

@@ -18,13 +18,14 @@ use crate::output::{DisplayFlags, Printer};
 use crate::pagination::{PageRequest, Pager, parse_entry_limit};
 use crate::reporter::{format_count, format_quantity};
 use crate::response::{self, Entry, QueryResponse, QueryResult, QueryStats};
+use crate::search;
 use crate::session::Session;
 use crate::time;
 
 /// Arguments of `skald query`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// LogQL query, for example '{app="checkout"} |= "failed"'
+    /// Words to search for, or a LogQL query such as '{app="checkout"} |= "failed"'
     query: String,
     /// Evaluate a metric query at a single time, given by --to
     #[arg(long, conflicts_with_all = ["since", "from", "forward", "step"])]
@@ -70,11 +71,12 @@ impl Args {
 
 /// Runs the query and prints the results.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let mut stats = QueryStats::default();
+    let (mut stats, mut args) = (QueryStats::default(), args.clone());
     if args.instant {
-        run_instant(args, &mut session, &mut stats).await?;
+        run_instant(&args, &mut session, &mut stats).await?;
     } else {
-        run_range(args, &mut session, &mut stats).await?;
+        args.query = search::to_logql(&session, &args.query, RetryMode::FailFast).await?;
+        run_range(&args, &mut session, &mut stats).await?;
     }
     session.out.flush().context("failed to write")?;
     session.reporter.clear_progress();

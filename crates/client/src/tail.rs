@@ -23,6 +23,7 @@ use crate::pagination::Pager;
 use crate::query::fetch_next_page;
 use crate::reporter::{Reporter, format_count};
 use crate::response::{self, Entry, QueryResponse, QueryResult};
+use crate::search;
 use crate::session::Session;
 
 use frame::Frame;
@@ -38,7 +39,7 @@ const STABLE_CONNECTION_AFTER: Duration = Duration::from_secs(10);
 /// Arguments of `skald tail`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// LogQL log query, for example '{app="checkout"} |= "failed"'
+    /// Words to search for, or a LogQL log query such as '{app="checkout"} |= "failed"'
     query: String,
     /// Start with entries from this long ago or from this time: 5m, 14:30, yesterday
     #[arg(long, value_name = "DURATION|TIME", default_value = "1h")]
@@ -60,15 +61,16 @@ pub struct Args {
 
 /// Tails the query until it is interrupted, fails, or runs out of reconnect attempts.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<()> {
+    let query = search::to_logql(&session, &args.query, RetryMode::WaitForServer).await?;
     let Session { client, mut out, reporter, now, use_color, .. } = session;
     // Don't omit common labels, because later entries may not share them.
     let display = DisplayFlags { include_common_labels: true, ..args.display.clone() };
     let mut printer = Printer::new(args.output, display, use_color);
-    validate_query(&client, &args.query, now).await?;
+    validate_query(&client, &query, now).await?;
     let tailer = Tailer {
         client,
         reporter,
-        query: args.query.clone(),
+        query,
         limit: args.limit,
         delay_for: args.delay_for,
         start: args.since.resolve(now, now).map_err(|error| anyhow::anyhow!("--since: {error}"))?,

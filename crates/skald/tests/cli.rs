@@ -178,6 +178,7 @@ not json
         ],
     );
     assert_eq!(client_stdout(&server, &["query", r#"{app="demo"}"#, "-o", "raw"], ""), "good\n");
+    assert_eq!(client_stdout(&server, &["query", "GOOD app=demo -bad", "-o", "raw"], ""), "good\n");
 
     let invalid = run_client(&server, &["query", r#"{app="demo"#], "");
     assert_eq!(invalid.status.code(), Some(1));

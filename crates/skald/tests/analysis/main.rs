@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod patterns;
+mod search;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -1,0 +1,53 @@
+//! `/api/v1/search`.
+
+use serde_json::json;
+use skald_model::time::SECOND;
+
+use crate::support::{Server, now};
+use crate::url;
+
+const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
+
+fn translate(server: &Server, text: &str) -> String {
+    server.get_json(&url("/api/v1/search", &[("text", text)]))["query"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn id_is_found_in_every_place_whatever_the_limits() {
+    let (strict, required) = ("limits_config.loki_strict=true", "limits_config.required_labels=[env]");
+    let unnamed = "limits_config.discover_service_name=[]";
+    for settings in [&[][..], &[strict, required], &[unnamed], &[strict, unnamed]] {
+        let flags: Vec<_> = settings.iter().flat_map(|setting| ["--set", *setting]).collect();
+        let (_dir, server) = Server::start_temp(&flags);
+        let at = (now() - 60 * SECOND).to_string();
+        let streams = json!([
+            {"stream": {"app": "a"}, "values": [
+                [at, format!("started trace {TRACE}")],
+                [at, json!({"traceId": TRACE.to_uppercase()}).to_string()],
+                [at, "order failed", {"trace_id": TRACE}],
+                [at, "retrying", {"traceparent": format!("00-{TRACE}-b7ad6b7169203331-01")}],
+                [at, "another request", {"trace_id": "4bf92f3577b34da6a3ce929d0e0e4736"}],
+            ]},
+            {"stream": {"app": "b", "trace": TRACE}, "values": [[at, "job done"]]},
+        ]);
+        let body = json!({ "streams": streams }).to_string();
+        assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+        for _ in ["in memory", "in a block"] {
+            let query = translate(&server, TRACE);
+            assert_eq!(server.export_lines(&[("query", &query)]).len(), 5, "{query}");
+            let count = format!("sum(count_over_time({query} [1h]))");
+            let response = server.get_json(&url("/loki/api/v1/query", &[("query", &count)]));
+            assert_eq!(response["data"]["result"][0]["value"][1], "5", "{count}");
+            server.flush();
+        }
+    }
+}
+
+#[test]
+fn logql_is_recognized_and_validated() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let response = server.get_json(&url("/api/v1/search", &[("text", r#" {app="a"} "#)]));
+    assert_eq!(response, json!({"query": r#"{app="a"}"#, "is_logql": true}));
+    let (status, body) = server.get(&url("/api/v1/search", &[("text", "{app=a}")]));
+    assert!(status == 400 && body.contains("invalid parameter 'text': parse error"), "{body}");
+}
