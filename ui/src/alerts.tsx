@@ -143,7 +143,7 @@ export function Alerts() {
               <td>
                 {rule.health === 'err' ? (
                   <>
-                    <span class="errors">failed</span> {rule.lastError}
+                    <span class="errors">error:</span> {rule.lastError}
                   </>
                 ) : (
                   rule.health

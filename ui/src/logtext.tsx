@@ -1,7 +1,7 @@
 /** Displays text from a log with its colors, indentation and line breaks. Use it wherever such text is shown. */
 
 import type { ComponentChildren, JSX } from 'preact'
-import { type Rgb, type Span, type Style, interpret } from './terminal'
+import { type Rgb, type Span, type Style, interpret, joinSpans } from './terminal'
 
 interface LogTextProps {
   text: string
@@ -16,7 +16,11 @@ const HEAD_LINES = 14
 const TAIL_LINES = 6
 
 export function LogText({ text, highlight, compact }: LogTextProps) {
-  const lines = interpret(text).filter(({ isOverwritten }) => !(compact && isOverwritten))
+  // An overwritten line stays if it is what the search found.
+  const lines = interpret(text).filter(
+    ({ spans, isOverwritten }) =>
+      !(compact && isOverwritten) || (highlight && joinSpans(spans).search(highlight) >= 0),
+  )
   const omitted = lines.length - HEAD_LINES - TAIL_LINES
   if (compact && omitted > 1) {
     const note = { text: `… ${omitted} more lines`, style: { dim: true, italic: true } }
@@ -27,7 +31,7 @@ export function LogText({ text, highlight, compact }: LogTextProps) {
 
 /** Renders the spans of one line. A match of `highlight` may extend over several spans. */
 function renderLine(spans: Span[], highlight: RegExp | undefined): ComponentChildren {
-  const line = spans.map(({ text }) => text).join('')
+  const line = joinSpans(spans)
   const matches = highlight ? [...line.matchAll(highlight)].filter((match) => match[0]) : []
   let next = 0
   let offset = 0

@@ -80,12 +80,14 @@ export function interpret(text: string): TerminalLine[] {
   return lines
 }
 
+export const joinSpans = (spans: Span[]) => spans.map(({ text }) => text).join('')
+
 /** Returns `text` on one line and without styles, for a label or a table cell. */
 export const plainText = (text: string) =>
   text.search(CONTROL) < 0
     ? text
     : interpret(text)
-        .map(({ spans }) => spans.map(({ text }) => text).join(''))
+        .map(({ spans }) => joinSpans(spans))
         .join(' ')
 
 /** Names a character that is invisible, or that would reorder the text around it (a bidirectional override). */

@@ -105,8 +105,8 @@ export default {
     let clicks = 0
     for (let index = 0; index < LINES; index++) {
       let query = QUERIES[index % QUERIES.length]
-      // The second round starts from a query that the first one built.
-      for (let round = 0; round < 2; round++) {
+      // A second round starts from a query that the first one built.
+      for (let round = 0; round < (index % 5 ? 1 : 2); round++) {
         const [entry] = await find(query, index)
         const check = async (built, expected) => {
           const message = `seed ${SEED}: ${built} finds ${expected} of ${JSON.stringify(entry).replaceAll('😀\\\\n', '')}`

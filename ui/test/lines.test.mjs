@@ -102,6 +102,12 @@ export default {
     await waitVisible(page.locator('mark', { hasText: 'redgr' }))
   },
 
+  async 'a match in an overwritten line stays visible'({ page, server }) {
+    await server.push([{ stream: { app: 'bar' }, values: makeEntries(1, () => '1%\rloss is nan\r2%\r3%') }])
+    await open(page, server, { query: '{app="bar"} |= "nan"' })
+    strictEqual(await page.locator('.row .text').innerText(), 'loss is nan\n3%')
+  },
+
   async 'long entries keep both ends'({ page, server }) {
     const line = Array.from({ length: 100 }, (_, i) => `frame ${i}.`).join('\n')
     await server.push([{ stream: { app: 'tall' }, values: makeEntries(1, () => line) }])
@@ -151,7 +157,7 @@ export default {
     const views = [
       [{ query: '{app="shop"} |= ' }, 'parse error'],
       [{ query: '{app="absent"}' }, 'No logs in this time range'],
-      [{ query: 'sum(count_over_time({app="shop"}[1m]))' }, 'lines behind'],
+      [{ query: 'sum by (service_name) (count_over_time({app=~"sh.p"}[1m]))' }, 'shop'],
       [{ tab: 'status' }, 'Ingestion'],
       [{ tab: 'alerts' }, 'No alerting rules'],
     ]
