@@ -331,6 +331,42 @@ paths:
     post: {operationId: listDetectedFieldValuesPost, summary: List the values of a detected field (form), tags: [Metadata], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/FieldValues"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/curves:
+    parameters: [{$ref: "#/components/parameters/Tenant"},
+      {name: query, in: query, required: true, description: One log query for each run., schema: {type: array, maxItems: 20, items: {type: string}}},
+      {name: field, in: query, description: The numeric field to chart. The default is each run's loss., schema: {type: string}},
+      {name: x, in: query, description: "`step`, `epoch`, `time`, `index` or a numeric field.", schema: {type: string, default: step}},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get:
+      operationId: getCurves
+      summary: Chart a numeric field of several runs
+      tags: [Metadata]
+      x-access: read
+      responses:
+        "200": &curves
+          description: The numeric fields, and one downsampled series for each query.
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  field: {type: string}
+                  x: {type: string}
+                  fields: {type: array, items: {type: string}}
+                  warnings: {type: array, items: {type: string}}
+                  series:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        field: {type: string}
+                        last: {type: [number, string, "null"]}
+                        points: {type: array, items: {type: object, properties: {x: {type: number}, y: {type: [number, string]},
+                          min: {type: number}, max: {type: number}, count: {type: integer}, timestamp: {type: string, format: date-time}}}}
+        default: {$ref: "#/components/responses/Error"}
+    post: {operationId: getCurvesPost, summary: Chart a numeric field of several runs (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": *curves, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/field-columns:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
       {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]

@@ -2,6 +2,7 @@
 
 #[allow(dead_code, reason = "its endpoints follow")]
 mod baseline;
+pub(crate) mod curves;
 pub(crate) mod patterns;
 pub(crate) mod search;
 
@@ -59,18 +60,23 @@ impl AnalysisRequest {
 
     /// Returns the entries that the log query in the parameter `name` selects in `range`.
     pub(crate) async fn named_selection(&self, name: &str, range: TimeRange) -> Result<Selection, ApiError> {
-        if self.params.first(name).trim().is_empty() {
+        self.parse_selection(name, self.params.first(name), range).await
+    }
+
+    /// Returns the entries that `text`, a value of the parameter `name`, selects in `range`.
+    async fn parse_selection(&self, name: &str, text: &str, range: TimeRange) -> Result<Selection, ApiError> {
+        if text.trim().is_empty() {
             return Err(invalid(name, "it is required; expected a log query such as {app=\"api\"}"));
         }
-        match self.parse_query(name).await?.map_err(|e| invalid(name, e.message))? {
-            Expr::Log(log) => self.select(name, log, range).await,
+        match self.parse_logql(text).await?.map_err(|e| invalid(name, e.message))? {
+            Expr::Log(log) => self.select_log(text, log, range).await,
             Expr::Metric(_) => Err(invalid(name, "expected a log query, got a metric query")),
         }
     }
 
-    /// Parses the LogQL in the parameter `name`. The inner error is the parser's.
-    async fn parse_query(&self, name: &str) -> Result<Result<Expr, Error>, ApiError> {
-        let text = self.params.first(name).to_owned();
+    /// Parses LogQL. The inner error is the parser's.
+    async fn parse_logql(&self, text: &str) -> Result<Result<Expr, Error>, ApiError> {
+        let text = text.to_owned();
         let parse = move |_: &_| {
             let budget = &mut RegexBudget::new(QueryBounds::default().expression_bytes);
             Ok(skald_logql::parse_with_budget(&text, ParseOptions::default(), budget).map_err(Error::from))
@@ -78,14 +84,14 @@ impl AnalysisRequest {
         Ok(self.analyzer.compute(parse).await?)
     }
 
-    /// Returns the selection of `log`, the parsed parameter `name`, within the request's limits.
-    async fn select(
+    /// Returns the selection of `log`, the parsed `text`, within the request's limits.
+    async fn select_log(
         &self,
-        name: &str,
+        text: &str,
         mut log: LogExpr,
         mut range: TimeRange,
     ) -> Result<Selection, ApiError> {
-        let (text, trailing) = (self.params.first(name).trim(), log.range.take());
+        let (text, trailing) = (text.trim(), log.range.take());
         // Analyses append stages, which cannot follow a range, a comment or a closing parenthesis. Other queries
         // stay as the user wrote them.
         let is_open = trailing.is_none() && text.starts_with('{') && !text.contains(['#', '/']);

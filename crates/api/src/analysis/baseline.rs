@@ -53,7 +53,7 @@ impl AnalysisRequest {
 
     /// Returns the query in the parameter `name` in a form that does not depend on its spacing or quotes.
     async fn canonical(&self, name: &str) -> Result<Option<String>, ApiError> {
-        Ok(self.parse_query(name).await?.ok().map(|expr| skald_logql::canonical(&expr)))
+        Ok(self.parse_logql(self.params.first(name)).await?.ok().map(|expr| skald_logql::canonical(&expr)))
     }
 }
 

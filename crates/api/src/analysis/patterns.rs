@@ -28,8 +28,9 @@ pub(crate) async fn loki_patterns(State(state): State<QueryState>, request: Requ
     let range = request.time_range()?;
     let step = request::step(&request.params, range.start, range.end)?;
     let mut series = Vec::new();
-    if let Expr::Log(log) = request.parse_query("query").await?? {
-        let selection = request.select("query", log, range).await?;
+    let text = request.params.first("query");
+    if let Expr::Log(log) = request.parse_logql(text).await?? {
+        let selection = request.select_log(text, log, range).await?;
         let mine = patterns::loki_series(&request.analyzer, &selection, step);
         series = request.run("patterns", &selection, mine).await?;
     }

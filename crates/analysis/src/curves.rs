@@ -1,0 +1,235 @@
+//! Curves of a numeric field of several runs, against step or time.
+//!
+//! Each run is read twice. A survey finds its numeric fields in a uniform sample and in the examples of its
+//! patterns, which include rare kinds of lines. A scan then pages through all lines that have the chosen field,
+//! and downsamples their values as it goes.
+
+mod axes;
+mod downsample;
+mod extract;
+mod survey;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use skald_model::{Cancellation, Direction, EntryLabels, Labels, LogEntry, Result, SummarySpec, rfc3339};
+
+pub use self::axes::Axis;
+use self::axes::Tracks;
+pub use self::downsample::{Point, Value};
+use self::extract::{MAX_NAME_BYTES, PROGRESS, push_name};
+use self::survey::Survey;
+use crate::patterns::mine_groups;
+use crate::{Analyzer, Selection};
+
+/// The maximum number of runs in one request.
+pub const MAX_RUNS: usize = 20;
+/// The maximum length of [`Report::fields`].
+const MAX_FIELDS: usize = 300;
+/// The name that stands for each run's own loss field.
+const LOSS: &str = "loss";
+/// The total size of the entries that the scans of one request may read. The runs share it equally.
+const MAX_SCAN_BYTES: usize = 4 << 30;
+/// The target size of a page of a scan.
+const PAGE_BYTES: usize = 8 << 20;
+/// The number of entries that are read before their size is known.
+const FIRST_PAGE_ENTRIES: usize = 200;
+
+/// The response of `/api/v1/curves`.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// The charted field. It is `loss` if the runs have different names for their loss.
+    pub field: String,
+    /// The [name](Axis::name) of the horizontal axis.
+    pub x: String,
+    /// The most frequent numeric fields of the runs, sorted by name.
+    pub fields: Vec<String>,
+    /// One curve for each run, in the order of the request.
+    pub series: Vec<Series>,
+    /// Notes on missing or reinterpreted data. One that concerns a single run starts with `query N`, from 1.
+    pub warnings: Vec<String>,
+}
+
+/// The curve of one run.
+#[derive(Debug, Serialize)]
+pub struct Series {
+    /// The run's name for the field.
+    pub field: String,
+    /// The newest value.
+    pub last: Option<Value>,
+    /// The points, sorted by position.
+    pub points: Vec<Point>,
+}
+
+/// Returns the field name that `text` denotes, such as `train_loss` for `Train/Loss`, or `None` if it has no
+/// letters or digits, or is too long.
+pub fn field_name(text: &str) -> Option<String> {
+    let mut name = String::new();
+    push_name(&mut name, text.as_bytes());
+    (1..=MAX_NAME_BYTES).contains(&name.len()).then_some(name)
+}
+
+/// Returns the curves of `field`, a [field name](field_name), for `runs`. The default field is the loss.
+///
+/// If `axis` is [`Axis::Step`] and a run has no steps, the first of the other built-in axes that suits all runs
+/// is used instead.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn report(
+    analyzer: &Analyzer,
+    runs: &[Selection],
+    field: Option<&str>,
+    axis: Axis,
+) -> Result<Report> {
+    let (mut surveys, mut warnings) = (Vec::new(), Vec::new());
+    for run in runs {
+        surveys.push(survey(analyzer, run, &mut warnings).await?);
+    }
+    let has_loss = surveys.iter().any(|survey| survey.loss().is_some());
+    let fallback = surveys.iter().find_map(Survey::most_frequent).filter(|_| !has_loss);
+    let wanted = field.or(fallback).unwrap_or(LOSS);
+    let axes =
+        if axis == Axis::Step { vec![Axis::Step, Axis::Epoch, Axis::Time, Axis::Index] } else { vec![axis] };
+    let mut curves = Vec::new();
+    for ((run, survey), number) in runs.iter().zip(&surveys).zip(1..) {
+        let is_exact = wanted != LOSS || (field.is_some() && survey.fields.contains_key(LOSS));
+        let name = survey.loss().filter(|_| !is_exact).unwrap_or(wanted);
+        let is_in_line = name != PROGRESS && survey.fields.get(name).is_some_and(|stats| !stats.is_label);
+        let lines = if is_in_line { run.with_stages(&line_filter(name)) } else { run.clone() };
+        let tracks = Tracks::new(name.to_owned(), &axes);
+        let (tracks, rest) = scan(analyzer, lines, tracks, MAX_SCAN_BYTES / runs.len()).await?;
+        if let Some(rest) = rest {
+            warnings.push(format!(
+                "query {number} has too many lines, so its curve ends at {}; chart fewer runs, or filter for one \
+                 rank",
+                rfc3339::format_seconds(rest.range.start)
+            ));
+        }
+        curves.push(tracks);
+    }
+    Ok(assemble(wanted, &axes, curves, field_names(&surveys), warnings))
+}
+
+/// Finds the fields of `run`.
+async fn survey(analyzer: &Analyzer, run: &Selection, warnings: &mut Vec<String>) -> Result<Survey> {
+    let spec = SummarySpec { shapes: true, sample: true, ..SummarySpec::default() };
+    let summaries = analyzer.summarize(run, spec).await?;
+    for warning in &summaries.warnings {
+        if !warnings.contains(warning) {
+            warnings.push(warning.clone());
+        }
+    }
+    // Summaries lack the labels that the query extracts.
+    let newest = analyzer.entries(run, Direction::Backward, FIRST_PAGE_ENTRIES).await?;
+    let build = move |cancellation: &Cancellation| {
+        let mut survey = Survey::default();
+        let mut labels = EntryLabels {
+            stream: Labels::empty(),
+            structured_metadata: Labels::empty(),
+            parsed: Labels::empty(),
+        };
+        for mined in mine_groups(&summaries.groups, cancellation)?.patterns {
+            for example in mined.stats.iter().flat_map(|(_, stats)| &stats.examples) {
+                survey.add(&example.line, &labels);
+            }
+        }
+        for entry in summaries.groups.iter().flat_map(|(_, summary)| summary.sample.entries()) {
+            labels.structured_metadata = entry.metadata.clone();
+            survey.add(&entry.line, &labels);
+        }
+        newest.iter().take(FIRST_PAGE_ENTRIES).for_each(|entry| survey.add(&entry.line, &entry.labels));
+        Ok(survey)
+    };
+    analyzer.compute(build).await
+}
+
+/// Returns line filters that pass every line in which the extractor finds the field `name`.
+fn line_filter(name: &str) -> String {
+    name.split('_').map(|word| format!(r#"|~ "(?i){word}""#)).collect::<Vec<_>>().join(" ")
+}
+
+/// Adds the entries of `lines` to `tracks`. Also returns the unread entries if they exceed `max_bytes`.
+async fn scan(
+    analyzer: &Analyzer,
+    mut lines: Selection,
+    mut tracks: Tracks,
+    max_bytes: usize,
+) -> Result<(Tracks, Option<Selection>)> {
+    let (mut limit, mut bytes) = (FIRST_PAGE_ENTRIES, 0);
+    while bytes < max_bytes {
+        let page = analyzer.entries(&lines, Direction::Forward, limit).await?;
+        let Some(last) = page.last() else { return Ok((tracks, None)) };
+        lines.range.start = last.timestamp.saturating_add(1);
+        let (entries, page_bytes) = (page.len(), page.iter().map(LogEntry::memory_bytes).sum::<usize>());
+        let add = move |cancellation: &Cancellation| {
+            for entry in page {
+                cancellation.check()?;
+                tracks.add(entry.timestamp, &entry.line, &entry.labels);
+            }
+            Ok(tracks)
+        };
+        tracks = analyzer.compute(add).await?;
+        if entries < limit {
+            return Ok((tracks, None));
+        }
+        bytes += page_bytes;
+        limit = (PAGE_BYTES / page_bytes.div_ceil(entries)).max(1);
+    }
+    Ok((tracks, Some(lines)))
+}
+
+/// Returns the names of the most frequent fields, and of all losses.
+fn field_names(surveys: &[Survey]) -> Vec<String> {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for (name, stats) in surveys.iter().flat_map(|survey| &survey.fields) {
+        *counts.entry(name).or_default() += stats.count;
+    }
+    let mut fields: Vec<_> = counts.into_iter().collect();
+    fields.sort_by_key(|(name, count)| (!name.contains(LOSS), Reverse(*count)));
+    let mut names: Vec<_> = fields.into_iter().take(MAX_FIELDS).map(|(name, _)| name.to_owned()).collect();
+    names.sort();
+    names
+}
+
+/// Builds the report on the first of `axes` that suits all `curves`, or else on the last.
+fn assemble(
+    field: &str,
+    axes: &[Axis],
+    curves: Vec<Tracks>,
+    fields: Vec<String>,
+    mut warnings: Vec<String>,
+) -> Report {
+    let last = axes.len() - 1;
+    let chosen = (0..last).find(|index| curves.iter().all(|tracks| tracks.is_spread(*index))).unwrap_or(last);
+    let x = axes[chosen].name();
+    let mut names = curves.iter().filter(|tracks| tracks.values > 0).map(|tracks| tracks.field.as_str());
+    let field = names.next().filter(|first| names.all(|name| name == *first)).unwrap_or(field).to_owned();
+    let mut series = Vec::new();
+    for (mut tracks, number) in curves.into_iter().zip(1..) {
+        if chosen > 0 && !tracks.is_spread(0) {
+            let instead = match axes[chosen] {
+                Axis::Time => "the time since each run's first value",
+                Axis::Index => "the number of each value",
+                _ => "the epoch",
+            };
+            warnings.push(format!("query {number} logs no step with {field}, so the chart uses {instead}"));
+        }
+        let track = tracks.tracks.swap_remove(chosen);
+        if track.axis == Axis::Step && tracks.steps.is_cumulative() {
+            warnings.push(format!("query {number} counts steps per epoch, so the chart adds them up"));
+        }
+        if track.values < tracks.values {
+            let (missing, all) = (tracks.values - track.values, tracks.values);
+            warnings
+                .push(format!("query {number} has no {x} for {missing} of {all} values, which are omitted"));
+        }
+        series.push(Series {
+            field: tracks.field,
+            last: tracks.last.map(Value),
+            points: track.curve.into_points(),
+        });
+    }
+    Report { field, x: x.to_owned(), fields, series, warnings }
+}

@@ -1,0 +1,272 @@
+//! Positions the values of one field of one run on horizontal axes.
+//!
+//! Whether an axis suits a run is known only after reading all of it, so a curve is built on each candidate.
+
+use rustc_hash::FxHashMap;
+use skald_model::time::SECOND;
+use skald_model::{EntryLabels, Timestamp};
+
+use super::downsample::{Downsampler, Observation};
+use super::extract::{Extractor, Field, Number, PROGRESS};
+
+/// The names of step counters, best first. A name may have a prefix, as in `trainer_global_step`.
+const STEP_NAMES: &[&str] = &[
+    "global_step",
+    "global_steps",
+    "step",
+    "step_num",
+    "iteration",
+    "iter",
+    "num_updates",
+    "timesteps",
+    "steps",
+    "it",
+    "batch",
+    "batch_idx",
+    PROGRESS,
+];
+const EPOCH_NAMES: &[&str] = &["epoch", "epoch_num"];
+/// The maximum number of ranks whose values are numbered separately.
+const MAX_RANKS: u64 = 65_536;
+
+/// A horizontal axis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Axis {
+    /// The step counter, under any common name.
+    Step,
+    /// The epoch, under any common name.
+    Epoch,
+    /// Seconds since the run's first value.
+    Time,
+    /// The number of the value among those of its rank, from 1.
+    Index,
+    /// Another field of the same line.
+    Field(String),
+}
+
+/// The curves of one run.
+#[derive(Debug)]
+pub(super) struct Tracks {
+    extractor: Extractor,
+    pub(super) field: String,
+    pub(super) tracks: Vec<Track>,
+    pub(super) values: u64,
+    /// The newest value.
+    pub(super) last: Option<f64>,
+    pub(super) steps: StepCounter,
+    start: Option<Timestamp>,
+    counts_by_rank: FxHashMap<Option<u64>, u64>,
+}
+
+/// The curve of a run on one axis.
+#[derive(Debug)]
+pub(super) struct Track {
+    pub(super) axis: Axis,
+    pub(super) curve: Downsampler,
+    /// The number of values that have a position on the axis.
+    pub(super) values: u64,
+    /// How many of them have a different position than their predecessor.
+    moves: u64,
+    position: Option<f64>,
+}
+
+/// Makes a step counter that restarts in each epoch cumulative.
+#[derive(Debug, Default)]
+pub(super) struct StepCounter {
+    /// The latest epoch, and its highest step.
+    latest: Option<(f64, Number)>,
+    /// Once the counter has restarted: the epoch before that, and the number of steps per epoch.
+    period: Option<(f64, f64)>,
+}
+
+impl Axis {
+    /// Returns the name of the axis in the API.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Step => "step",
+            Self::Epoch => "epoch",
+            Self::Time => "time",
+            Self::Index => "index",
+            Self::Field(name) => name,
+        }
+    }
+}
+
+impl Tracks {
+    pub(super) fn new(field: String, axes: &[Axis]) -> Self {
+        let track = |axis: &Axis| Track {
+            axis: axis.clone(),
+            curve: Downsampler::default(),
+            values: 0,
+            moves: 0,
+            position: None,
+        };
+        Self {
+            extractor: Extractor::default(),
+            field,
+            tracks: axes.iter().map(track).collect(),
+            values: 0,
+            last: None,
+            steps: StepCounter::default(),
+            start: None,
+            counts_by_rank: FxHashMap::default(),
+        }
+    }
+
+    /// Adds the values of an entry. Entries must be added oldest first.
+    pub(super) fn add(&mut self, timestamp: Timestamp, line: &[u8], labels: &EntryLabels) {
+        self.extractor.extract(line, labels, |fields| {
+            let get = |name: &str| fields.iter().find(|field| field.name == name).map(|f| f.number.value);
+            let Some(y) = get(&self.field) else { return };
+            self.values += 1;
+            self.last = Some(y);
+            let start = *self.start.get_or_insert(timestamp);
+            let epoch = find_counter(fields, EPOCH_NAMES).map(|field| field.number.value);
+            for track in &mut self.tracks {
+                let x = match &track.axis {
+                    Axis::Step => find_counter(fields, STEP_NAMES).map(|step| self.steps.count(step, epoch)),
+                    Axis::Epoch => epoch,
+                    Axis::Time => Some(timestamp.saturating_sub(start) as f64 / SECOND as f64),
+                    Axis::Index => {
+                        let rank = get("rank").or_else(|| labels.stream.get("rank")?.parse().ok());
+                        let rank = rank.map(|rank| rank as u64 % MAX_RANKS);
+                        let count = self.counts_by_rank.entry(rank).or_default();
+                        *count += 1;
+                        Some(*count as f64)
+                    }
+                    Axis::Field(name) => get(name),
+                };
+                // A message such as "loss is NaN" has no step, but must be marked.
+                if let Some(x) = x.filter(|x| x.is_finite()).or(track.position.filter(|_| !y.is_finite())) {
+                    track.values += 1;
+                    track.moves += u64::from(track.position != Some(x));
+                    track.position = Some(x);
+                    track.curve.add(Observation { x, y, timestamp });
+                }
+            }
+        });
+    }
+
+    /// Returns `true` if the track at `index` spreads out most of the values.
+    pub(super) fn is_spread(&self, index: usize) -> bool {
+        let track = &self.tracks[index];
+        let covers_most = track.values * 2 >= self.values;
+        match track.axis {
+            Axis::Step => covers_most && track.moves >= track.values.min(2),
+            // Whole epochs are too coarse for a run that logs many values in each.
+            Axis::Epoch => covers_most && track.moves >= track.values.min(2).max(track.values / 20),
+            // The lines of an imported file have the times of the import.
+            Axis::Time => self.values <= 1 || track.position.is_some_and(|seconds| seconds >= 10.0),
+            Axis::Index | Axis::Field(_) => true,
+        }
+    }
+}
+
+impl StepCounter {
+    pub(super) fn is_cumulative(&self) -> bool {
+        self.period.is_some()
+    }
+
+    /// Returns the position of `step` in the whole run.
+    fn count(&mut self, step: &Field, epoch: Option<f64>) -> f64 {
+        let Number { value, total } = step.number;
+        let (latest_epoch, highest) = *self.latest.get_or_insert((epoch.unwrap_or(0.0), step.number));
+        let epoch = match epoch {
+            Some(epoch) if epoch.fract() == 0.0 => epoch,
+            // A progress bar that starts again shows the next epoch.
+            None if step.name == PROGRESS => latest_epoch + f64::from(value * 2.0 < highest.value),
+            _ if self.period.is_some() => latest_epoch,
+            _ => return value,
+        };
+        if epoch > latest_epoch && (value < highest.value || (value == highest.value && Some(value) == total))
+        {
+            let length = highest.total.unwrap_or(highest.value + f64::from(value == 0.0));
+            self.period.get_or_insert((latest_epoch, length));
+        }
+        if epoch > latest_epoch || (epoch == latest_epoch && value > highest.value) {
+            self.latest = Some((epoch, step.number));
+        }
+        self.period.map_or(value, |(first_epoch, length)| (epoch - first_epoch) * length + value)
+    }
+}
+
+/// Returns `true` if `name` counts progress or identifies a process, rather than measuring something.
+pub(super) fn is_counter(name: &str) -> bool {
+    STEP_NAMES.iter().chain(EPOCH_NAMES).chain(&["rank", "pid", "ts", "timestamp"]).any(|n| has_name(name, n))
+}
+
+fn find_counter<'a>(fields: &'a [Field], names: &[&str]) -> Option<&'a Field> {
+    let mut candidates =
+        names.iter().flat_map(|name| fields.iter().filter(move |field| has_name(&field.name, name)));
+    // A fractional `step` is a duration.
+    candidates.find(|field| field.number.value.fract() == 0.0 || names == EPOCH_NAMES)
+}
+
+/// Returns `true` if `name` is `counter`, possibly with a prefix that does not make it a rate or a setting.
+fn has_name(name: &str, counter: &str) -> bool {
+    let Some(prefix) = name.strip_suffix(counter) else { return false };
+    let is_other = |word| ["per", "max", "best", "warmup", "accumulation", "accum", "total"].contains(&word);
+    prefix.is_empty()
+        || (prefix.ends_with('_') && (counter == "timesteps" || !prefix.split('_').any(is_other)))
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::Labels;
+
+    use super::*;
+
+    /// Returns the points of `loss` on `axis`, and whether the axis suits the lines.
+    fn curve(axis: Axis, lines: &[&str]) -> (String, bool) {
+        let labels = EntryLabels {
+            stream: Labels::empty(),
+            structured_metadata: Labels::empty(),
+            parsed: Labels::empty(),
+        };
+        let mut tracks = Tracks::new("loss".to_owned(), &[axis]);
+        for (line, seconds) in lines.iter().zip(100..) {
+            tracks.add(seconds * SECOND, line.as_bytes(), &labels);
+        }
+        let is_spread = tracks.is_spread(0);
+        let points = tracks.tracks.remove(0).curve.into_points();
+        (
+            points.iter().map(|point| format!("{}:{}", point.x, point.y.0)).collect::<Vec<_>>().join(" "),
+            is_spread,
+        )
+    }
+
+    #[test]
+    fn ranks_and_restarts_share_a_step() {
+        let lines = ["step=1 loss=4", "step=2 loss=nan", "step=1 loss=2", "step=2 loss=1", "step=3 loss=0"];
+        assert_eq!(curve(Axis::Step, &lines), ("1:3 2:1 2:NaN 3:0".to_owned(), true));
+    }
+
+    #[test]
+    fn steps_that_restart_in_each_epoch_are_cumulative() {
+        let lines = ["epoch 1 iter 8/10 loss 3", "epoch 2 iter 2/10 loss 2", "epoch 1 iter 9/10 loss 4"];
+        assert_eq!(curve(Axis::Step, &lines).0, "8:3 9:4 12:2");
+        assert_eq!(curve(Axis::Step, &["Epoch 0: 9/9 loss=2", "Epoch 1: 9/9 loss=1"]).0, "9:2 18:1");
+        assert_eq!(curve(Axis::Step, &["8/9 loss: 2", "1/9 loss: 1"]).0, "8:2 10:1");
+        assert_eq!(curve(Axis::Step, &["epoch 1 step 8 loss 2", "epoch 2 step 9 loss 1"]).0, "8:2 9:1");
+    }
+
+    #[test]
+    fn rates_and_settings_are_not_steps() {
+        let lines = ["tokens_per_step=9 max_steps=7 trainer/iter=1 loss=2"];
+        assert_eq!(curve(Axis::Step, &lines).0, "1:2");
+    }
+
+    #[test]
+    fn nan_without_a_step_is_marked_at_the_latest_step() {
+        assert_eq!(curve(Axis::Step, &["step=5 loss=1", "loss is nan"]).0, "5:1 5:NaN");
+    }
+
+    #[test]
+    fn lines_without_steps_have_other_axes() {
+        let lines = ["starting", "{'loss': 2, 'epoch': 0.5}", "{'loss': 1, 'epoch': 1.0}"];
+        assert_eq!(curve(Axis::Step, &lines), (String::new(), false));
+        assert_eq!(curve(Axis::Epoch, &lines), ("0.5:2 1:1".to_owned(), true));
+        assert_eq!(curve(Axis::Time, &lines), ("0:2 1:1".to_owned(), false));
+        assert_eq!(curve(Axis::Index, &["rank=0 loss=1", "rank=1 loss=3", "rank=0 loss=5"]).0, "1:2 2:5");
+    }
+}

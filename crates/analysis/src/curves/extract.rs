@@ -1,0 +1,412 @@
+//! Extracts named numbers from a line, whatever its format.
+//!
+//! One grammar covers JSON, logfmt, Python's `repr`, progress bars and prose: a name, optionally `:` or `=`, and
+//! a number, which may be quoted or wrapped, as in `tensor(0.5)`. All other text is skipped.
+//!
+//! Names are lowercase and otherwise follow LogQL's parsers: `_` replaces punctuation and joins nested keys.
+//! Every word of a name but [`PROGRESS`] occurs in the line, so that a line filter can select the lines that have
+//! a field.
+
+use skald_model::EntryLabels;
+
+/// The name of a fraction that has none in the line, such as the `450/1000` of a progress bar.
+pub(super) const PROGRESS: &str = "progress";
+/// The maximum length of a name.
+pub(super) const MAX_NAME_BYTES: usize = 128;
+/// The maximum number of fields in one record.
+const MAX_FIELDS: usize = 256;
+/// Words that form one name with the next word, as in `val loss 0.5`.
+const QUALIFIERS: &str = "train training val valid validation eval test avg average mean total best lm global \
+                          grad learning loss batch step";
+/// Words that precede a number in prose without naming it.
+const STOP_WORDS: &str = "a an and are as at by for from in of on or the to with info debug warning error";
+/// Keys whose value names the number under the key `value`, as in `{"key": "accuracy", "value": 0.7}`.
+const NAMING_KEYS: &str = "key name metric tag";
+
+/// A number in a line.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Number {
+    pub(super) value: f64,
+    /// The denominator, if the number is written as a fraction such as `3/10`.
+    pub(super) total: Option<f64>,
+}
+
+/// A named number.
+#[derive(Debug)]
+pub(super) struct Field {
+    pub(super) name: String,
+    pub(super) number: Number,
+    /// Whether the field comes from structured metadata or an extracted label, and is not in the line.
+    pub(super) is_label: bool,
+}
+
+/// Extracts fields. It reuses its buffers, so it does not allocate for each line.
+#[derive(Debug, Default)]
+pub(super) struct Extractor {
+    text: Vec<u8>,
+    /// The first `len` are the fields of the current record.
+    fields: Vec<Field>,
+    len: usize,
+    /// The keys of the enclosing objects, each followed by `_`, and then the current name.
+    name: String,
+    /// The length of the prefix of `name` for each enclosing object.
+    prefixes: Vec<usize>,
+    /// The value of the latest of the [`NAMING_KEYS`].
+    alias: String,
+}
+
+impl Extractor {
+    /// Calls `visit` with the fields of each record of an entry. Each redraw of a progress bar is a record. If a
+    /// name occurs twice, the first number counts.
+    pub(super) fn extract(&mut self, line: &[u8], labels: &EntryLabels, mut visit: impl FnMut(&[Field])) {
+        let mut text = std::mem::take(&mut self.text);
+        remove_escapes(line, &mut text);
+        // Only the last record has the labels, so that they count once.
+        let mut records = text.trim_ascii().split(|byte| *byte == b'\r').peekable();
+        while let Some(record) = records.next() {
+            self.len = 0;
+            self.scan(record);
+            if records.peek().is_none() {
+                for (name, value) in labels.structured_metadata.iter().chain(labels.parsed.iter()) {
+                    if let Ok(value) = value.parse() {
+                        self.name.clear();
+                        push_name(&mut self.name, name.as_bytes());
+                        self.emit(0, Number { value, total: None }, true);
+                    }
+                }
+            }
+            visit(&self.fields[..self.len]);
+        }
+        self.text = text;
+    }
+
+    fn scan(&mut self, mut rest: &[u8]) {
+        self.name.clear();
+        self.prefixes.clear();
+        self.alias.clear();
+        let mut previous = b' ';
+        while let Some(&byte) = rest.first() {
+            self.name.truncate(self.prefixes.last().copied().unwrap_or(0));
+            rest = if let Some((key, after)) = quoted_key(rest) {
+                self.scan_value(key, after)
+            } else if byte.is_ascii_alphabetic() || byte == b'_' {
+                let (mut word, mut after) = split_word(rest);
+                // After `=`, the word is a value.
+                while previous != b'='
+                    && is_in(QUALIFIERS, word)
+                    && matches!(after, [b' ', next, ..] if next.is_ascii_alphabetic())
+                    && number(&after[1..]).is_none()
+                    && !after.starts_with(b" is ")
+                {
+                    (word, after) = split_word(&after[1..]);
+                }
+                self.scan_value(&rest[..rest.len() - after.len()], after)
+            } else if byte.is_ascii_digit() {
+                if let Some((number, after)) = number(rest)
+                    && number.total.is_some_and(|total| number.value <= total)
+                    // A date is followed by a time.
+                    && !matches!(after, [b' ', b'0'..=b'9', ..])
+                {
+                    let prefix = self.name.len();
+                    self.name.push_str(PROGRESS);
+                    self.emit(prefix, number, false);
+                }
+                split_word(rest).1
+            } else {
+                match byte {
+                    b'{' => self.prefixes.push(self.name.len()),
+                    b'}' => _ = self.prefixes.pop(),
+                    _ => {}
+                }
+                &rest[1..]
+            };
+            previous = byte;
+        }
+    }
+
+    /// Scans the value of `key` at the start of `text`, and returns the text that remains to be scanned.
+    fn scan_value<'a>(&mut self, key: &[u8], text: &'a [u8]) -> &'a [u8] {
+        let (is_assignment, value) = match text.trim_ascii_start() {
+            // A source location or an address, such as `train.py:12`.
+            [b':', b'0'..=b'9', ..] if key.contains(&b'.') => return text,
+            [b':' | b'=', value @ ..] | [b'i', b's', b' ', value @ ..] => (true, value.trim_ascii_start()),
+            value if value.len() < text.len() => (false, value),
+            _ => return text,
+        };
+        if let Some((number, rest)) = wrapped_number(value, is_assignment) {
+            if key == b"value" && !self.alias.is_empty() {
+                self.name.push_str(&self.alias);
+            } else {
+                push_name(&mut self.name, key);
+            }
+            if is_assignment || !is_in(STOP_WORDS, key) {
+                self.emit(0, number, false);
+            }
+            return rest;
+        }
+        if is_assignment && value.starts_with(b"{") && self.name.len() < MAX_NAME_BYTES {
+            // In prose, the word before an object introduces it and is not a key.
+            if !self.prefixes.is_empty() {
+                push_name(&mut self.name, key);
+                self.name.push('_');
+            }
+            self.prefixes.push(self.name.len());
+            return &value[1..];
+        }
+        if is_assignment && is_in(NAMING_KEYS, key) {
+            self.alias.clear();
+            push_name(&mut self.alias, split_word(strip_quote(value)).0);
+        }
+        text
+    }
+
+    /// Adds a field that has the current name, without its first `skip` bytes.
+    fn emit(&mut self, skip: usize, number: Number, is_label: bool) {
+        let (name, known) = (&self.name[skip..], &self.fields[..self.len]);
+        let is_valid = (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.ends_with('_');
+        if !is_valid || known.len() == MAX_FIELDS || known.iter().any(|field| field.name == name) {
+            return;
+        }
+        if let Some(field) = self.fields.get_mut(self.len) {
+            name.clone_into(&mut field.name);
+            (field.number, field.is_label) = (number, is_label);
+        } else {
+            self.fields.push(Field { name: name.to_owned(), number, is_label });
+        }
+        self.len += 1;
+    }
+}
+
+/// Appends the lowercase words of `key`, joined by `_`.
+pub(super) fn push_name(name: &mut String, key: &[u8]) {
+    let words = key.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    for (index, word) in words.enumerate() {
+        name.extend((index > 0).then_some('_'));
+        name.extend(word.iter().map(|byte| char::from(byte.to_ascii_lowercase())));
+    }
+}
+
+/// Copies `text` without ANSI control sequences, and without the escapes of a string nested in JSON.
+fn remove_escapes(mut text: &[u8], out: &mut Vec<u8>) {
+    out.clear();
+    while let Some(index) = memchr::memchr2(0x1b, b'\\', text) {
+        out.extend_from_slice(&text[..index]);
+        text = match &text[index..] {
+            [0x1b, b'[', sequence @ ..]
+            | [b'\\', b'u', b'0', b'0', b'1', b'b' | b'B', b'[', sequence @ ..] => {
+                let last = sequence.iter().position(|byte| (0x40..=0x7e).contains(byte));
+                // A space keeps each word of a name a substring of the stored line.
+                out.push(b' ');
+                last.map_or(&[], |last| &sequence[last + 1..])
+            }
+            [b'\\', b'n' | b'r' | b't', rest @ ..] => {
+                out.push(b' ');
+                rest
+            }
+            [_, rest @ ..] => {
+                out.extend((!matches!(rest, [b'"' | b'\'' | b'\\', ..])).then_some(b' '));
+                rest
+            }
+            [] => &[],
+        };
+    }
+    out.extend_from_slice(text);
+}
+
+/// Splits a quoted key that is followed by `:` off the start of `text`.
+fn quoted_key(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (quote, rest) = text.split_first().filter(|(quote, _)| matches!(quote, b'"' | b'\''))?;
+    let end = rest.iter().take(MAX_NAME_BYTES).position(|byte| byte == quote || b":={,".contains(byte))?;
+    let after = rest[end..].strip_prefix(&[*quote])?;
+    after.trim_ascii_start().starts_with(b":").then_some((&rest[..end], after))
+}
+
+/// Splits a word such as `train/loss` or `np.float32` off the start of `text`.
+fn split_word(text: &[u8]) -> (&[u8], &[u8]) {
+    let is_letter = |index: usize| text.get(index).is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
+    let mut end = 0;
+    while is_letter(end) || (text.get(end).is_some_and(|byte| b"./-@".contains(byte)) && is_letter(end + 1)) {
+        end += 1;
+    }
+    text.split_at(end)
+}
+
+fn strip_quote(text: &[u8]) -> &[u8] {
+    if let [b'"' | b'\'', rest @ ..] = text { rest } else { text }
+}
+
+fn is_in(words: &str, word: &[u8]) -> bool {
+    words.as_bytes().split(|byte| *byte == b' ').any(|known| known.eq_ignore_ascii_case(word))
+}
+
+/// Parses a number that may be alone in brackets, and in an assignment also quoted or the argument of a call.
+fn wrapped_number(mut text: &[u8], is_assignment: bool) -> Option<(Number, &[u8])> {
+    let mut closing = None;
+    if is_assignment {
+        if let [quote @ (b'"' | b'\''), rest @ ..] = text {
+            (text, closing) = (rest, Some(quote));
+        }
+        if let ([first, ..], [b'(', argument @ ..]) = split_word(text)
+            && first.is_ascii_alphabetic()
+        {
+            (text, closing) = (argument, None);
+        }
+    }
+    if let [b'[', rest @ ..] = text {
+        (text, closing) = (rest.trim_ascii_start(), Some(&b']'));
+    }
+    number(text).filter(|(_, rest)| closing.is_none() || rest.first() == closing)
+}
+
+/// Parses a number with its unit or denominator. Rejects the start of a time, an address or an ID.
+fn number(text: &[u8]) -> Option<(Number, &[u8])> {
+    let count = |from: usize, is_member: fn(&u8) -> bool| {
+        text.iter().skip(from).take_while(|byte| is_member(byte)).count()
+    };
+    let digits = |from| count(from, u8::is_ascii_digit);
+    let sign = |at: usize| usize::from(matches!(text.get(at), Some(b'-' | b'+')));
+    let parse = |bytes: &[u8]| {
+        let text = std::str::from_utf8(bytes).ok()?;
+        if text.contains(',') { text.replace(',', "").parse::<f64>().ok() } else { text.parse().ok() }
+    };
+    let start = sign(0);
+    if matches!(text.get(start), Some(b'n' | b'N' | b'i' | b'I')) {
+        let (word, rest) = text.split_at(start + split_word(&text[start..]).0.len());
+        return Some((Number { value: parse(word)?, total: None }, rest));
+    }
+    let mut end = start + digits(start);
+    if (1..=3).contains(&(end - start)) {
+        while text.get(end) == Some(&b',') && digits(end + 1) == 3 {
+            end += 4;
+        }
+    }
+    if text.get(end) == Some(&b'.') {
+        end += 1 + digits(end + 1);
+    }
+    if matches!(text.get(end), Some(b'e' | b'E')) && digits(end + 1 + sign(end + 1)) > 0 {
+        end += 1 + sign(end + 1);
+        end += digits(end);
+    }
+    let mut number = Number { value: parse(&text[..end])?, total: None };
+    if text.get(end) == Some(&b'/') {
+        let from = end + 1 + count(end + 1, |byte| *byte == b' ');
+        number.total = parse(&text[from..from + digits(from)]);
+        end = if number.total.is_some() { from + digits(from) } else { end };
+    }
+    let (unit, rest) = text[end..].split_at(count(end, u8::is_ascii_alphabetic));
+    match unit {
+        b"ns" => number.value /= 1e9,
+        b"us" => number.value /= 1e6,
+        b"ms" => number.value /= 1e3,
+        b"k" | b"K" => number.value *= 1e3,
+        b"M" => number.value *= 1e6,
+        _ => {}
+    }
+    let continues = matches!(rest, [b'0'..=b'9' | b'_', ..] | [b'.' | b':' | b'-' | b'/', b'0'..=b'9', ..]);
+    (!continues && unit.len() <= 6).then_some((number, rest.strip_prefix(b"%").unwrap_or(rest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use skald_model::Labels;
+
+    use super::*;
+
+    fn describe(line: &str, metadata: &[(&str, &str)]) -> String {
+        let structured_metadata = Labels::from_pairs(metadata.iter().copied());
+        let labels = EntryLabels { stream: Labels::empty(), structured_metadata, parsed: Labels::empty() };
+        let mut found = Vec::new();
+        Extractor::default().extract(line.as_bytes(), &labels, |fields| {
+            found.extend(fields.iter().map(|field| format!("{}={}", field.name, field.number.value)));
+        });
+        found.join(" ")
+    }
+
+    #[test]
+    fn extracts_fields_of_common_formats() {
+        let cases = [
+            (
+                r#"{"step":3,"train":{"loss":NaN,"n":2},"lr":-1.5E-3}"#,
+                "step=3 train_loss=NaN train_n=2 lr=-0.0015",
+            ),
+            (r#"{"msg": "5 items, step 5 loss 0.3", "tokens per s": 7}"#, "step=5 loss=0.3 tokens_per_s=7"),
+            (r#"{"log":"{\"loss\": 0.5}\n"}"#, "loss=0.5"),
+            (r#"{"a": {"msg": "3/10 done", "b": 1}}"#, "progress=3 a_b=1"),
+            (r#":::LOG {"key": "eval_accuracy", "value": 0.72}"#, "eval_accuracy=0.72"),
+            (
+                r#"phase=val loss=-inf took=35ms acc="0.5" train/ppl=1,200.5"#,
+                "loss=-inf took=0.035 acc=0.5 train_ppl=1200.5",
+            ),
+            (
+                "{'loss': 0.69, 'learning_rate': 1e-05, 'epoch': 0.5}",
+                "loss=0.69 learning_rate=0.00001 epoch=0.5",
+            ),
+            ("{'loss': '0.69', 'grad_norm': 'nan'}", "loss=0.69 grad_norm=NaN"),
+            (
+                "metrics: {'a': tensor(0.5, device='cuda:x'), 'b': np.float32(2.), 'c': tensor([inf])}",
+                "a=0.5 b=2 c=inf",
+            ),
+            ("[rank0]: Epoch 3/10 | step 200 | loss .41", "epoch=3 step=200 loss=0.41"),
+            ("step 100: train loss 2.1, val loss nan.", "step=100 train_loss=2.1 val_loss=NaN"),
+            (
+                " iteration   10/  500 | lm loss: 1.2E+01 | loss scale: 1.0",
+                "iteration=10 lm_loss=12 loss_scale=1",
+            ),
+            (
+                "Epoch 1:  45%|██▌ | 450/1000 [00:10<00:12, 9.8it/s, loss=0.4]",
+                "epoch=1 progress=450 loss=0.4",
+            ),
+            (
+                "100/100 [====] - 1s 5ms/step - loss: 0.5 - val_loss: 0.6",
+                "progress=100 loss=0.5 val_loss=0.6",
+            ),
+            ("Epoch: [3][100/5005]\tLoss 0.41 (0.5)", "epoch=3 progress=100 loss=0.41"),
+            ("\x1b[32mstep\x1b[0m: \x1b[1m7\x1b[0m loss is NaN", "step=7 loss=NaN"),
+            ("\r1/9 loss=3\r2/9 loss=2\r\n", "progress=1 loss=3 progress=2 loss=2"),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(describe(line, &[]), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn ignores_times_addresses_and_ids() {
+        let lines = [
+            "INFO 2026-01-31 12:00:01,123 train.py:12 ip=10.0.0.1 at=12:30 on 2026/01/31",
+            "10/19 12:00:00 id=3fa85f64 version=1.2.3 shape=[1, 128] level=info device=nano, reduced to 5",
+        ];
+        for line in lines {
+            assert_eq!(describe(line, &[]), "", "{line}");
+        }
+    }
+
+    #[test]
+    fn metadata_adds_fields_that_the_line_lacks() {
+        assert_eq!(describe("loss=1", &[("loss", "2"), ("pod", "a"), ("step", "3")]), "loss=1 step=3");
+    }
+
+    proptest! {
+        #[test]
+        fn finds_any_number_in_any_syntax(value in any::<f64>(), syntax in 0..4usize) {
+            let lines = [
+                format!("x_y={value:?} z"),
+                format!("{{'x': {{'y': '{value:e}'}}}}"),
+                format!("[X/y: {value:E}]"),
+                format!("| x.y {value:?} |"),
+            ];
+            prop_assert_eq!(describe(&lines[syntax], &[]), format!("x_y={value}"));
+        }
+
+        /// The line filter of a scan relies on this.
+        #[test]
+        fn each_word_of_a_name_is_in_the_line(
+            line in r#"([a-cé_./0-2 :={}"'\[\](),\\\r-]|\x1b\[1m|loss|key|value|nan|is ){0,40}"#,
+        ) {
+            for field in describe(&line, &[]).split_whitespace() {
+                let name = field.split('=').next().unwrap();
+                prop_assert!(name == PROGRESS || name.split('_').all(|word| line.contains(word)), "{name}");
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds out which numeric fields a run has, and which of them is its loss.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use skald_model::EntryLabels;
+
+use super::axes::is_counter;
+use super::extract::Extractor;
+
+/// The maximum number of names that a survey tracks.
+const MAX_NAMES: usize = 20_000;
+
+/// The fields of some lines of a run.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    extractor: Extractor,
+    pub(super) fields: BTreeMap<String, FieldStats>,
+}
+
+#[derive(Debug)]
+pub(super) struct FieldStats {
+    pub(super) count: u64,
+    /// Whether an entry has the field only as a label, so that a line filter would miss it.
+    pub(super) is_label: bool,
+    first_value: f64,
+    varies: bool,
+}
+
+impl Survey {
+    pub(super) fn add(&mut self, line: &[u8], labels: &EntryLabels) {
+        self.extractor.extract(line, labels, |fields| {
+            for field in fields {
+                let (value, is_label) = (field.number.value, field.is_label);
+                if let Some(stats) = self.fields.get_mut(&field.name) {
+                    stats.count += 1;
+                    stats.is_label |= is_label;
+                    stats.varies |= value != stats.first_value;
+                } else if self.fields.len() < MAX_NAMES {
+                    let stats = FieldStats { count: 1, is_label, first_value: value, varies: false };
+                    self.fields.insert(field.name.clone(), stats);
+                }
+            }
+        });
+    }
+
+    /// Returns the field that is most likely the training loss.
+    pub(super) fn loss(&self) -> Option<&str> {
+        let has_word = |name: &str, words: &[&str]| name.split('_').any(|word| words.contains(&word));
+        let losses = self.fields.iter().filter(|(name, _)| {
+            name.split('_').any(|word| word.ends_with("loss"))
+                && !has_word(name, &["scale", "scaler", "weight", "coef"])
+        });
+        let most = losses.clone().map(|(_, stats)| stats.count).max()?;
+        let best = losses.min_by_key(|(name, stats)| {
+            // A rare one is a setting or a final summary.
+            let is_rare = stats.count * 4 < most;
+            let is_evaluation = has_word(name, &["eval", "val", "valid", "validation", "test"]);
+            let is_main = *name == "loss" || has_word(name, &["train", "training", "total"]);
+            (is_rare, is_evaluation, !is_main, !name.ends_with("loss"), name.len())
+        });
+        best.map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the most frequent field, preferring measurements to counters and constants.
+    pub(super) fn most_frequent(&self) -> Option<&str> {
+        let fields = self.fields.iter();
+        let best = fields.min_by_key(|(name, stats)| (is_counter(name), !stats.varies, Reverse(stats.count)));
+        best.map(|(name, _)| name.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::Labels;
+
+    use super::*;
+
+    fn survey(lines: &[&str]) -> Survey {
+        let labels = EntryLabels {
+            stream: Labels::empty(),
+            structured_metadata: Labels::empty(),
+            parsed: Labels::empty(),
+        };
+        let mut survey = Survey::default();
+        lines.iter().for_each(|line| survey.add(line.as_bytes(), &labels));
+        survey
+    }
+
+    #[test]
+    fn prefers_the_training_loss() {
+        assert_eq!(survey(&["val_loss=1 loss_mask=1 loss=1 train_loss=1"]).loss(), Some("loss"));
+        assert_eq!(survey(&["eval/loss=1 aux_loss=1 Loss/train=1"]).loss(), Some("loss_train"));
+        assert_eq!(survey(&["loss_scale=1 eval_loss=1"]).loss(), Some("eval_loss"));
+        assert_eq!(survey(&[&["lm_loss=1"; 5][..], &["loss=1"]].concat()).loss(), Some("lm_loss"));
+        assert_eq!(survey(&["loss_scale=1"]).loss(), None);
+    }
+
+    #[test]
+    fn falls_back_to_a_measurement() {
+        assert_eq!(
+            survey(&["step=1 gpus=8 reward=1", "step=2 gpus=8 reward=3"]).most_frequent(),
+            Some("reward")
+        );
+    }
+}
