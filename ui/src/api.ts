@@ -134,7 +134,7 @@ export async function fetchEntries(
 }
 
 /** Converts a UTC timestamp such as `2026-01-31T03:15:00.123456789Z` to Unix nanoseconds. */
-function rfc3339ToNanos(text: string): string {
+export function rfc3339ToNanos(text: string): string {
   const [date, fraction = ''] = text.slice(0, -1).split('.')
   return `${Date.parse(`${date}Z`) / 1000}${fraction.padEnd(9, '0')}`
 }
@@ -183,7 +183,7 @@ export async function queryRange(
   onPlan?.(body.data.stats.explain)
   return body.data.result.map((result: { metric: Labels; values: [number, string][] }) => ({
     metric: toLabels(result.metric),
-    values: result.values.map(([time, value]) => [time, Number(value)]),
+    values: result.values.map(([time, value]) => [time, Number(value.replace('Inf', 'Infinity'))]),
   }))
 }
 

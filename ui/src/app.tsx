@@ -5,13 +5,13 @@ import { type ComponentType, render } from 'preact'
 import { useEffect, useLayoutEffect, useRef } from 'preact/hooks'
 import { Alerts, AlertsBadge } from './alerts'
 import { labelNames, labelValues, needsTenant, offline, tenant } from './api'
-import { Chart } from './chart'
 import { Feed } from './feed'
 import { Fields, detectedFieldNames } from './fields'
 import { Histogram } from './histogram'
 import { Icon } from './icons'
 import { matchAllSelector, parseQuery, removeFilter } from './logql'
 import { Help, ShareMenu, TenantForm, TimeMenu, ViewMenu } from './menus'
+import { MetricChart } from './metric'
 import { Patterns } from './patterns'
 import { LogPlan, PlanDisclosure } from './plan'
 import { Rows, isTyping } from './rows'
@@ -230,7 +230,7 @@ function App() {
         <Welcome />
       ) : isMetric.value ? (
         <main class="single">
-          <Chart onError={(message) => (error.value = message)} />
+          <MetricChart onError={(message) => (error.value = message)} />
         </main>
       ) : (
         <>

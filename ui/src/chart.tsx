@@ -1,248 +1,339 @@
-/** Displays the result of a metric query as a line chart and a legend table. Clicking a series isolates it. */
+/** A line chart with a legend table, for metric queries and training curves. Clicking a series isolates it. */
 
 import { useSignal } from '@preact/signals'
-import { useEffect, useRef } from 'preact/hooks'
-import * as api from './api'
-import { extractLogQuery } from './logql'
-import { PlanDisclosure, PlanTables } from './plan'
-import { following, navigate, query, refreshCount, utc, view } from './state'
-import { SECOND, type TimeSpan, axisTicks, dateTimeParts, formatTick, isLive, niceStep, resolveRange } from './time'
+import type { ComponentChildren } from 'preact'
+import { useMemo } from 'preact/hooks'
+import { type Axis, formatValue, valueAxis } from './scale'
+import { navigate, view } from './state'
 
-const MAX_SERIES = 40
+const MAX_DRAWN_SERIES = 40
+const MAX_LISTED_SERIES = 200
 const COLOR_COUNT = 12
-const HEIGHT = 260
-const REFRESH_INTERVAL_MS = 10_000
+/** The size of the SVG coordinate system, which is stretched to fit. */
+const WIDTH = 1000
+const HEIGHT = 300
+/** The horizontal distance within which the pointer is on a point. */
+const HIT_DISTANCE = 6
+/** The horizontal space that the label of a marker needs. */
+const LABEL_DISTANCE = 80
 
-const seriesName = (metric: api.Labels) =>
-  Object.entries(metric)
-    .map(([name, value]) => `${name}=${value}`)
-    .join(' ') || 'value'
+export interface Point {
+  x: number
+  /** NaN and infinities are marked instead of drawn. */
+  y: number
+  /** For a point that is the mean of several values: their number and their extremes, which are drawn as a band. */
+  count?: number
+  min?: number
+  max?: number
+  /** Timestamp of the line behind the point, in nanoseconds. */
+  at?: string
+}
 
-export function formatValue(value: number): string {
-  if (!Number.isFinite(value)) return String(value)
-  const magnitude = Math.abs(value)
-  for (const [unit, suffix] of [
-    [1e12, 'T'],
-    [1e9, 'G'],
-    [1e6, 'M'],
-    [1e4, 'k'],
-  ] as const) {
-    if (magnitude >= unit) return `${Number((value / (suffix === 'k' ? 1e3 : unit)).toPrecision(3))} ${suffix}`
+export interface Series {
+  name: string
+  /** Sorted by `x`. */
+  points: Point[]
+  /** The newest value. Defaults to that of the last point. */
+  last?: number
+  /** Text after the name in the legend. */
+  note?: string
+}
+
+export interface HorizontalAxis extends Axis {
+  /** The inverse of `position`. */
+  value: (position: number) => number
+  /** Describes a value for the legend, such as `step 120`. */
+  describe: (value: number) => string
+  /** A curve is interrupted between points that are further apart. */
+  maxGap?: number
+}
+
+interface Props {
+  label: string
+  series: Series[]
+  axis: HorizontalAxis
+  /** Shown above the chart. */
+  controls?: ComponentChildren
+  /** Shown between the chart and the legend. */
+  children?: ComponentChildren
+  /** Called after a drag across the chart. */
+  onZoom?: (from: number, to: number) => void
+  /** Called for a click on a point, with the index of its series. */
+  onPick?: (series: number, point: Point) => void
+}
+
+const isFinitePoint = ({ y }: Point) => Number.isFinite(y)
+
+/** Returns the point with the smallest `distance`. */
+const nearest = <T,>(items: T[], distance: (item: T) => number) =>
+  items.reduce<T | undefined>((best, item) => (best && distance(best) <= distance(item) ? best : item), undefined)
+
+/** Splits `points` wherever `isBoundary` holds for two neighbors. */
+function split(points: Point[], isBoundary: (before: Point, after: Point) => boolean): Point[][] {
+  const parts: Point[][] = []
+  points.forEach((point, i) =>
+    i && !isBoundary(points[i - 1], point) ? parts.at(-1)!.push(point) : parts.push([point]),
+  )
+  return parts
+}
+
+function summarize(series: Series, index: number) {
+  const finite = series.points.filter(isFinitePoint)
+  const count = (points: Point[]) => points.reduce((sum, point) => sum + (point.count ?? 1), 0)
+  const total = count(finite)
+  const statistic = (start: number, step: (value: number, point: Point) => number) =>
+    total ? finite.reduce(step, start) : undefined
+  return {
+    ...series,
+    index,
+    color: `series-${index % COLOR_COUNT}`,
+    last: series.last ?? series.points.at(-1)?.y,
+    min: statistic(Infinity, (min, point) => Math.min(min, point.min ?? point.y)),
+    max: statistic(-Infinity, (max, point) => Math.max(max, point.max ?? point.y)),
+    mean: statistic(0, (mean, point) => mean + point.y * ((point.count ?? 1) / total)),
+    firstNonFinite: series.points.find((point) => !isFinitePoint(point)),
+    nonFiniteCount: count(series.points) - total,
   }
-  return String(Number(value.toPrecision(4)))
 }
 
-/** Rounds up to a number such as 0.2, 5 or 40, so that the top and middle axis labels are both round. */
-function niceCeiling(value: number): number {
-  const unit = 10 ** Math.floor(Math.log10(value))
-  return (
-    [1, 2, 3, 4, 5, 6, 8, 10].map((factor) => factor * unit).find((candidate) => candidate >= value * 0.999) ??
-    value
+/** Computes the vertical axis, and the paths and markers of each series. */
+function layOut(visible: ReturnType<typeof summarize>[], axis: HorizontalAxis, isLogarithmic: boolean) {
+  const isDrawable = (value: number) => Number.isFinite(value) && (!isLogarithmic || value > 0)
+  const all = visible.flatMap(({ points }) => points)
+  const values = all.flatMap(({ y, min = y, max = y }) => [y, min, max]).filter(isDrawable)
+  const vertical = valueAxis(
+    values.reduce((a, b) => Math.min(a, b), Infinity),
+    values.reduce((a, b) => Math.max(a, b), -Infinity),
+    isLogarithmic,
   )
-}
-
-export function Chart({ onError }: { onError: (message: string) => void }) {
-  const result = useSignal<{ series: api.Series[]; span: TimeSpan; step: number } | undefined>(undefined)
-  /** The plan of the first load. Refreshes mostly read the results cache. */
-  const plan = useSignal<api.Plan | undefined>(undefined)
-  const isolated = useSignal('')
-  const hoverTime = useSignal<number | undefined>(undefined)
-  /** Start of the current drag, in Unix seconds. */
-  const dragStart = useSignal<number | undefined>(undefined)
-  const plot = useRef<SVGSVGElement>(null)
-  const text = query.value
-  const { from, to } = view.value.range
-
-  useEffect(() => {
-    const abort = new AbortController()
-    const load = () => {
-      const span = resolveRange({ from, to })
-      const step = niceStep(span, 240)
-      api
-        .queryRange(text, span.start, span.end, step, abort.signal, (executed) => (plan.value ??= executed))
-        .then((series) => (result.value = { series, span, step }))
-        .catch((error) => {
-          // If a refresh fails, keep the previous result.
-          if (api.isAbort(error) || result.value) return
-          onError(error.message)
-          result.value = { series: [], span, step }
-        })
-    }
-    result.value = plan.value = undefined
-    isolated.value = ''
-    onError('')
-    load()
-    const timer = setInterval(() => {
-      if (isLive({ from, to }) && following.value && !document.hidden) load()
-    }, REFRESH_INTERVAL_MS)
-    return () => {
-      abort.abort()
-      clearInterval(timer)
-    }
-  }, [text, from, to, refreshCount.value])
-
-  if (!result.value) return <p class="empty muted">Loading…</p>
-  const { span, step } = result.value
-  const allSeries = result.value.series
-    .map((series, i) => {
-      const numbers = series.values.map(([, value]) => value).filter(Number.isFinite)
-      const sum = numbers.reduce((total, value) => total + value, 0)
-      return {
-        ...series,
-        name: seriesName(series.metric),
-        color: i % COLOR_COUNT,
-        last: series.values.at(-1)?.[1] ?? 0,
-        max: Math.max(0, ...numbers),
-        min: Math.min(0, ...numbers),
-        mean: sum / (numbers.length || 1),
-      }
-    })
-    .sort((a, b) => b.mean - a.mean)
-  const planDisclosure = plan.value && (
-    <div class="legend">
-      <PlanDisclosure>
-        <PlanTables plan={plan.value} caption="Steps to evaluate the query" />
-      </PlanDisclosure>
-    </div>
-  )
-  if (!allSeries.length)
-    return (
-      <div class="chart">
-        {planDisclosure}
-        <div class="empty">No data in this time range.</div>
-      </div>
+  const x = (value: number) => axis.position(value) * WIDTH
+  const y = (value: number) => (isDrawable(value) ? (1 - vertical.position(value)) * HEIGHT : HEIGHT)
+  const coordinates = (points: Point[], key: 'y' | 'min' | 'max') =>
+    points.map((point) => `${x(point.x).toFixed(1)} ${y(point[key] ?? point.y).toFixed(1)}`).join('L')
+  const labels: { left: number; text: string; color: string }[] = []
+  const curves = visible.map(({ index, color, points }) => {
+    // Gaps are found first, so that the curve bridges values that cannot be drawn.
+    const parts = split(points, (a, b) => b.x - a.x > (axis.maxGap ?? Infinity))
+      .map((part) => part.filter((point) => isDrawable(point.y)))
+      .filter((part) => part.length)
+    const markers = split(
+      points,
+      (a, b) => isFinitePoint(a) || isFinitePoint(b) || b.x - a.x > (axis.maxGap ?? Infinity),
     )
-  const visible = allSeries.filter(({ name }) => !isolated.value || name === isolated.value).slice(0, MAX_SERIES)
-  const max = niceCeiling(Math.max(1e-9, ...visible.map((series) => series.max)))
-  const min = Math.min(...visible.map((series) => series.min))
-  const [start, end] = [Number(span.start / SECOND), Number(span.end / SECOND)]
-  const x = (time: number) => ((time - start) / (end - start)) * 1000
-  const y = (value: number) => HEIGHT - ((value - min) / (max - min || 1)) * (HEIGHT - 8)
-  const path = (values: [number, number][]) =>
-    values
-      .map(
-        ([time, value], i) =>
-          `${i && time - values[i - 1][0] <= step * 1.5 ? 'L' : 'M'}${x(time).toFixed(1)} ${y(value).toFixed(1)}`,
-      )
-      .join('')
-  const timeAt = (event: PointerEvent) => {
-    const rect = plot.current!.getBoundingClientRect()
-    const fraction = Math.max(0, Math.min(1, (event.clientX - rect.left) / rect.width))
-    return start + fraction * (end - start)
+      .filter(([first]) => !isFinitePoint(first))
+      .map((region) => ({ left: x(region[0].x), right: x(region.at(-1)!.x), text: formatValue(region[0].y) }))
+    for (const { left, text } of markers)
+      if (labels.every((label) => Math.abs(label.left - left) > LABEL_DISTANCE)) labels.push({ left, text, color })
+    const banded = parts.filter((part) => part.some(({ min, max }) => min !== max))
+    const dots = parts.filter((part) => part.length === 1 || (points.length <= 30 && !axis.maxGap)).flat()
+    return {
+      index,
+      color,
+      markers,
+      line: parts.map((part) => `M${coordinates(part, 'y')}`).join(''),
+      band: banded.map((part) => `M${coordinates(part, 'max')}L${coordinates(part.toReversed(), 'min')}Z`).join(''),
+      dots: dots.map((point) => `M${coordinates([point], 'y')}h0`).join(''),
+    }
+  })
+  const hasHiddenValues = all.some((point) => isFinitePoint(point) && !isDrawable(point.y))
+  return { vertical, x, y, curves, labels, hasHiddenValues }
+}
+
+export function Chart({ label, series, axis, controls, children, onZoom, onPick }: Props) {
+  const isolatedName = useSignal<string | undefined>(undefined)
+  /** The pointer, in SVG coordinates. */
+  const pointer = useSignal<{ x: number; y: number } | undefined>(undefined)
+  const dragStart = useSignal<number | undefined>(undefined)
+  const isLogarithmic = view.value.scale === 'log'
+  const rows = useMemo(() => series.map(summarize), [series])
+  const isolated = rows.find(({ name }) => name === isolatedName.value)
+  const visible = isolated ? [isolated] : rows.slice(0, MAX_DRAWN_SERIES)
+  const { vertical, x, y, curves, labels, hasHiddenValues } = useMemo(
+    () => layOut(visible, axis, isLogarithmic),
+    [rows, isolated, axis, isLogarithmic],
+  )
+
+  /** Returns the point of a series at the horizontal position `left`. A marker takes precedence. */
+  const pointAt = ({ points }: Series, left: number) => {
+    const distance = (point: Point) => Math.abs(x(point.x) - left)
+    const point = nearest(points, (point) => distance(point) - (isFinitePoint(point) ? 0 : HIT_DISTANCE / 2))
+    if (!point || distance(point) <= HIT_DISTANCE) return point
+    const isCovered = axis.maxGap
+      ? Math.abs(point.x - axis.value(left / WIDTH)) <= axis.maxGap / 2
+      : left >= x(points[0].x) && left <= x(points.at(-1)!.x)
+    return isCovered ? point : undefined
   }
-  const toNanos = (time: number) => String(BigInt(Math.round(time)) * SECOND)
-  const cursorTime = hoverTime.value
-  const valueAt = (series: api.Series) =>
-    series.values.find(([time]) => cursorTime !== undefined && Math.abs(time - cursorTime) <= step / 2)?.[1]
+  const hitsAt = (at: { x: number; y: number }) => {
+    const hits = visible.flatMap((row) => [pointAt(row, at.x)].flatMap((point) => (point ? [{ row, point }] : [])))
+    const distance = ({ point }: { point: Point }) =>
+      isFinitePoint(point) ? Math.hypot(x(point.x) - at.x, y(point.y) - at.y) : Math.abs(x(point.x) - at.x)
+    return { hits, closest: nearest(hits, distance) }
+  }
+  const locate = (event: PointerEvent) => {
+    const { left, top, width, height } = (event.currentTarget as Element).getBoundingClientRect()
+    const fraction = Math.max(0, Math.min(1, (event.clientX - left) / width))
+    return { x: fraction * WIDTH, y: ((event.clientY - top) / height) * HEIGHT }
+  }
+  const onPointerUp = (event: PointerEvent) => {
+    const [start, end] = [dragStart.value, locate(event)]
+    dragStart.value = undefined
+    if (start === undefined) return
+    const { closest } = hitsAt(end)
+    if (Math.abs(end.x - start) > HIT_DISTANCE)
+      onZoom?.(axis.value(Math.min(start, end.x) / WIDTH), axis.value(Math.max(start, end.x) / WIDTH))
+    else if (closest) onPick?.(closest.row.index, closest.point)
+  }
+  const cursor = pointer.value
+  const hover = cursor && hitsAt(cursor)
+  const hasNonFinite = rows.some((row) => row.firstNonFinite)
+  const cell = (value: number | undefined) => (
+    <td class="number">{value === undefined ? '–' : formatValue(value)}</td>
+  )
 
   return (
-    <div class="chart">
+    <>
+      <div class="chart-controls">
+        {controls}
+        <label>
+          <input
+            type="checkbox"
+            checked={isLogarithmic}
+            onChange={() => navigate({ scale: isLogarithmic ? '' : 'log' })}
+          />
+          Log scale
+        </label>
+        {hasHiddenValues && <span class="muted">Zero and negative values are not drawn on a log scale.</span>}
+        {!isolated && rows.length > visible.length && (
+          <span class="muted">The chart shows the first {visible.length} series. Click another to see it.</span>
+        )}
+      </div>
       <div class="chart-plot">
         <div class="y-axis" aria-hidden="true">
-          {[1, 0.5, 0].map((fraction) => (
-            <span key={fraction}>{formatValue(min + (max - min) * fraction)}</span>
-          ))}
-        </div>
-        <svg
-          ref={plot}
-          viewBox={`0 0 1000 ${HEIGHT}`}
-          preserveAspectRatio="none"
-          role="img"
-          aria-label={`${allSeries.length} series`}
-          onPointerDown={(event) => {
-            if (event.button) return
-            plot.current!.setPointerCapture(event.pointerId)
-            dragStart.value = hoverTime.value = timeAt(event)
-          }}
-          onPointerMove={(event) => (hoverTime.value = timeAt(event))}
-          onPointerUp={(event) => {
-            const [from, to] = [dragStart.value ?? 0, timeAt(event)].sort((a, b) => a - b)
-            dragStart.value = undefined
-            if (to - from >= step) navigate({ range: { from: toNanos(from), to: toNanos(to) } })
-          }}
-          onPointerCancel={() => (dragStart.value = undefined)}
-          onPointerLeave={() => (hoverTime.value = undefined)}
-        >
-          {[0, 0.5, 1].map((fraction) => (
-            <line
-              key={fraction}
-              class="grid"
-              x1="0"
-              x2="1000"
-              y1={8 + fraction * (HEIGHT - 8.5)}
-              y2={8 + fraction * (HEIGHT - 8.5)}
-            />
-          ))}
-          {visible.map((series) => (
-            <path
-              key={series.name}
-              class={`series-${series.color}`}
-              d={path(series.values)}
-              fill="none"
-              vector-effect="non-scaling-stroke"
-            />
-          ))}
-          {dragStart.value !== undefined && cursorTime !== undefined && (
-            <rect
-              class="selection"
-              x={x(Math.min(dragStart.value, cursorTime))}
-              width={Math.abs(x(cursorTime) - x(dragStart.value))}
-              y="0"
-              height={HEIGHT}
-            />
-          )}
-          {cursorTime !== undefined && (
-            <line class="crosshair" x1={x(cursorTime)} x2={x(cursorTime)} y1="0" y2={HEIGHT} />
-          )}
-        </svg>
-        <div class="axis" aria-hidden="true">
-          {axisTicks(start, end - (end - start) * 0.03, innerWidth < 600 ? 4 : 8, utc.value).map((time) => (
-            <span key={time} style={{ left: `${x(time) / 10}%` }}>
-              {formatTick(time, end - start, utc.value)}
+          {vertical.ticks.map(([value, text]) => (
+            <span key={value} style={{ translate: `0 ${y(value)}px` }}>
+              {text}
             </span>
           ))}
         </div>
-      </div>
-      {planDisclosure}
-      <table>
-        <thead>
-          <tr>
-            <th>
-              {cursorTime === undefined
-                ? `${allSeries.length} series`
-                : dateTimeParts(BigInt(Math.round(cursorTime)) * SECOND, utc.value).time.slice(0, 8)}
-            </th>
-            <th class="number">{cursorTime === undefined ? 'Last' : 'Value'}</th>
-            <th class="number">Mean</th>
-            <th class="number">Max</th>
-          </tr>
-        </thead>
-        <tbody>
-          {allSeries.slice(0, 200).map((series) => (
-            <tr key={series.name} class={isolated.value && isolated.value !== series.name ? 'dimmed' : ''}>
-              <td>
-                <button
-                  class="link"
-                  onClick={() => (isolated.value = isolated.value === series.name ? '' : series.name)}
-                >
-                  <i class={`dot series-${series.color}`} />
-                  {series.name}
-                </button>
-              </td>
-              <td class="number">
-                {formatValue((cursorTime === undefined ? series.last : valueAt(series)) ?? NaN).replace('NaN', '–')}
-              </td>
-              <td class="number">{formatValue(series.mean)}</td>
-              <td class="number">{formatValue(series.max)}</td>
-            </tr>
+        <div class="chart-area">
+          <svg
+            viewBox={`0 0 ${WIDTH} ${HEIGHT}`}
+            preserveAspectRatio="none"
+            role="img"
+            aria-label={label}
+            class={onPick && hover?.closest ? 'clickable' : ''}
+            onPointerDown={(event) => {
+              if (event.button) return
+              event.currentTarget.setPointerCapture(event.pointerId)
+              pointer.value = locate(event)
+              dragStart.value = pointer.value.x
+            }}
+            onPointerMove={(event) => (pointer.value = locate(event))}
+            onPointerUp={onPointerUp}
+            onPointerCancel={() => (dragStart.value = undefined)}
+            onPointerLeave={() => (pointer.value = undefined)}
+          >
+            {vertical.ticks.map(([value]) => (
+              <line key={value} class="grid" x1="0" x2={WIDTH} y1={y(value)} y2={y(value)} />
+            ))}
+            {curves.map(({ index, color, markers, band, line, dots }) => (
+              <g key={index} class={color}>
+                {markers.map(({ left, right }) => (
+                  <g key={left} class="marker">
+                    <rect x={left} width={right - left} height={HEIGHT} />
+                    <line x1={left} x2={left} y1="0" y2={HEIGHT} />
+                  </g>
+                ))}
+                {band && <path class="band" d={band} />}
+                {line && <path class="curve" d={line} />}
+                {dots && <path class="dots" d={dots} />}
+              </g>
+            ))}
+            {onZoom && cursor && dragStart.value !== undefined && (
+              <rect
+                class="selection"
+                x={Math.min(dragStart.value, cursor.x)}
+                width={Math.abs(cursor.x - dragStart.value)}
+                height={HEIGHT}
+              />
+            )}
+            {cursor && <line class="crosshair" x1={cursor.x} x2={cursor.x} y1="0" y2={HEIGHT} />}
+            {hover?.hits
+              .filter(({ point }) => isFinitePoint(point))
+              .map(({ row, point }) => (
+                <path key={row.index} class={`dots ${row.color}`} d={`M${x(point.x)} ${y(point.y)}h0`} />
+              ))}
+          </svg>
+          {labels.map(({ left, text, color }) => (
+            <span key={left} class={`marker-label ${color}`} style={{ left: `${(left / WIDTH) * 100}%` }}>
+              <b>{text}</b>
+            </span>
           ))}
-        </tbody>
-      </table>
-      <p>
-        <button class="plain" onClick={() => navigate({ query: extractLogQuery(text) })}>
-          Show matching logs
-        </button>
-      </p>
-    </div>
+          <div class="axis" aria-hidden="true">
+            {axis.ticks.map(([value, text]) => (
+              <span key={value} style={{ left: `${axis.position(value) * 100}%` }}>
+                {text}
+              </span>
+            ))}
+          </div>
+        </div>
+      </div>
+      {children}
+      <div class="table-scroll">
+        <table aria-label="Legend">
+          <thead>
+            <tr>
+              <th>
+                {cursor
+                  ? axis.describe(hover?.closest?.point.x ?? axis.value(cursor.x / WIDTH))
+                  : `${rows.length} series`}
+              </th>
+              {hasNonFinite && <th>Not finite</th>}
+              {[cursor ? 'Value' : 'Last', 'Min', 'Mean', 'Max'].map((name) => (
+                <th class="number">{name}</th>
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {rows.slice(0, MAX_LISTED_SERIES).map((row) => {
+              const { firstNonFinite: first, nonFiniteCount: count } = row
+              const nonFinite =
+                first &&
+                `${formatValue(first.y)} at ${axis.describe(first.x)}${count > 1 ? ` and ${count - 1} more` : ''}`
+              return (
+                <tr key={row.index} class={isolated && isolated !== row ? 'dimmed' : ''}>
+                  <td>
+                    <button
+                      class="link"
+                      aria-pressed={isolated === row}
+                      onClick={() => (isolatedName.value = isolated === row ? undefined : row.name)}
+                    >
+                      <i class={`dot ${row.color}`} />
+                      {row.name}
+                    </button>
+                    {row.note && <span class="muted"> {row.note}</span>}
+                  </td>
+                  {hasNonFinite && (
+                    <td class="non-finite">
+                      {first && onPick ? (
+                        <button class="link" title="Show the line" onClick={() => onPick(row.index, first)}>
+                          {nonFinite}
+                        </button>
+                      ) : (
+                        nonFinite
+                      )}
+                    </td>
+                  )}
+                  {cell(cursor ? pointAt(row, cursor.x)?.y : row.last)}
+                  {cell(row.min)}
+                  {cell(row.mean)}
+                  {cell(row.max)}
+                </tr>
+              )
+            })}
+          </tbody>
+        </table>
+      </div>
+    </>
   )
 }

@@ -21,6 +21,11 @@ export interface View {
   range: TimeRange
   /** Timestamp of the entry to scroll to and highlight, or empty. */
   at: string
+  /** The field and the horizontal axis of the curves of runs. Empty selects the server's default. */
+  field: string
+  x: string
+  /** `log` for a logarithmic vertical axis in charts, or empty. */
+  scale: string
   tab: Tab
   /** Field that groups the histogram, as `name` or `name.parser`. Empty groups by level. */
   by: string
@@ -32,19 +37,23 @@ function viewFromUrl(): View {
   return {
     query: get('query', ''),
     range: { from: get('from', 'now-1h'), to: get('to', 'now') },
+    field: get('field', ''),
+    x: get('x', ''),
+    scale: get('scale', ''),
     at: get('at', ''),
     tab: parseTab(get('tab', '')),
     by: get('by', ''),
   }
 }
 
-export function viewToUrl({ query, range, at, tab, by }: View): string {
+export function viewToUrl({ query, range, field, x, scale, at, tab, by }: View): string {
   const params = new URLSearchParams()
   if (query) params.set('query', query)
   if (range.from !== 'now-1h' || range.to !== 'now') {
     params.set('from', range.from)
     params.set('to', range.to)
   }
+  for (const [name, value] of Object.entries({ field, x, scale })) if (value) params.set(name, value)
   if (at) params.set('at', at)
   if (tab !== 'lines') params.set('tab', tab)
   if (by) params.set('by', by)

@@ -1,0 +1,184 @@
+/** Charts a numeric field of several runs against step or time. See "Curves" in docs/api.md. */
+
+import { useSignal } from '@preact/signals'
+import { useEffect } from 'preact/hooks'
+import { isAbort, request, rfc3339ToNanos } from './api'
+import { Chart, type HorizontalAxis, type Point, type Series } from './chart'
+import { formatValue, linearAxis, widen } from './scale'
+import { following, navigate, refreshCount, view } from './state'
+import { isLive, resolveRange } from './time'
+
+/** The server's limit on the number of `query` parameters. */
+const MAX_RUNS = 20
+const REFRESH_INTERVAL_MS = 30_000
+/** The built-in values of the parameter `x`. */
+const AXES = new Map([
+  ['step', 'step'],
+  ['epoch', 'epoch'],
+  ['time', 'elapsed time'],
+  ['index', 'value number'],
+])
+const TIME_UNITS = [
+  [86400, 'd'],
+  [3600, 'h'],
+  [60, 'min'],
+  [1, 's'],
+] as const
+
+export interface Run {
+  name: string
+  /** A log query for the lines of the run. */
+  query: string
+}
+
+interface Report {
+  field: string
+  x: string
+  fields: string[]
+  series: {
+    field: string
+    /** A number, `NaN`, `+Inf` or `-Inf`. */
+    last: number | string | null
+    points: { x: number; y: number | string; min?: number; max?: number; count: number; timestamp: string }[]
+  }[]
+  warnings: string[]
+}
+
+const toNumber = (value: number | string) => Number(String(value).replace('Inf', 'Infinity'))
+
+function toSeries(report: Report, runs: Run[]): Series[] {
+  return report.series.map(({ field, last, points }, i) => ({
+    name: runs[i].name,
+    note: !points.length ? `has no ${report.field}` : field === report.field ? '' : field,
+    last: last === null ? undefined : toNumber(last),
+    points: points.map(({ y, timestamp, ...rest }) => ({ ...rest, y: toNumber(y), at: rfc3339ToNanos(timestamp) })),
+  }))
+}
+
+function horizontalAxis(x: string, series: Series[]): HorizontalAxis {
+  const ends = series.flatMap(({ points }) => (points.length ? [points[0].x, points.at(-1)!.x] : []))
+  const [min, max] = widen(Math.min(...ends), Math.max(...ends))
+  const [unit, suffix] = x === 'time' ? (TIME_UNITS.find(([unit]) => max >= 3 * unit) ?? [1, 's']) : [1, '']
+  const isCount = (x === 'step' || x === 'index') && max - min >= 1
+  const { position, ticks } = linearAxis(min / unit, max / unit, innerWidth < 600 ? 4 : 10, isCount ? 1 : 0)
+  return {
+    position: (value) => position(value / unit),
+    value: (position) => min * (1 - position) + max * position,
+    ticks: ticks.map(([value, label]) => [value * unit, `${label} ${suffix}`]),
+    describe: (value) =>
+      x === 'time'
+        ? `${formatValue(value / unit)} ${suffix}`
+        : `${AXES.get(x) ?? x} ${isCount ? Math.round(value) : formatValue(value, 6)}`,
+  }
+}
+
+export function Curves({ runs }: { runs: Run[] }) {
+  const result = useSignal<{ report: Report; runs: Run[]; series: Series[] } | undefined>(undefined)
+  const error = useSignal('')
+  const isLoading = useSignal(true)
+  const { range, field, x } = view.value
+  const charted = runs.slice(0, MAX_RUNS)
+
+  useEffect(() => {
+    if (!charted.length) return
+    const abort = new AbortController()
+    let timer = 0
+    const load = async () => {
+      const path = `api/v1/curves?${new URLSearchParams(charted.map(({ query }) => ['query', query]))}`
+      try {
+        const response = await request(path, { ...resolveRange(range), field, x }, { signal: abort.signal })
+        const report: Report = await response.json()
+        result.value = { report, runs: charted, series: toSeries(report, charted) }
+        error.value = ''
+      } catch (failure) {
+        if (isAbort(failure)) return
+        error.value = (failure as Error).message
+        if (isLoading.value) result.value = undefined
+      }
+      isLoading.value = false
+      scheduleRefresh()
+    }
+    const scheduleRefresh = () => {
+      const refresh = () => (following.value && !document.hidden ? load() : scheduleRefresh())
+      if (isLive(range)) timer = window.setTimeout(refresh, REFRESH_INTERVAL_MS)
+    }
+    isLoading.value = true
+    void load()
+    return () => {
+      abort.abort()
+      clearTimeout(timer)
+    }
+  }, [JSON.stringify(charted), range.from, range.to, field, x, refreshCount.value])
+
+  if (!charted.length) return null
+  return (
+    <section class="chart curves" aria-label="Curves" aria-busy={isLoading.value}>
+      {error.value && <p role="alert">{error.value}</p>}
+      {result.value ? <CurveChart {...result.value} /> : !error.value && <p class="muted">Loading…</p>}
+      {runs.length > MAX_RUNS && <p class="muted">Only the first {MAX_RUNS} runs are charted.</p>}
+    </section>
+  )
+}
+
+function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; series: Series[] }) {
+  const warnings = report.warnings.map((warning) => (
+    <p key={warning} class="muted">
+      {warning.replace(/^query (\d+)/, (_, number) => runs[number - 1].name)}
+    </p>
+  ))
+  if (!report.fields.length && !series.some(({ points }) => points.length))
+    return (
+      <>
+        <p class="muted">No numeric fields to chart, such as loss=0.41, in this time range.</p>
+        {warnings}
+      </>
+    )
+  const axisName = (name: string) => AXES.get(name) ?? name
+  const options = (names: string[], label = (name: string) => name) =>
+    [...new Set(names)].map((name) => (
+      <option key={name} value={name}>
+        {label(name)}
+      </option>
+    ))
+  const showLine = (index: number, { at }: Point) => navigate({ query: runs[index].query, tab: 'lines', at })
+  const hasBand = series.some(({ points }) => points.some(({ min, max }) => min !== max))
+  return (
+    <Chart
+      label={`${report.field} against ${axisName(report.x)} for ${runs.map(({ name }) => name).join(', ')}`}
+      series={series}
+      axis={horizontalAxis(report.x, series)}
+      onPick={showLine}
+      controls={
+        <>
+          <label>
+            Chart
+            <select
+              aria-label="Chart field"
+              value={report.field}
+              onChange={(event) => navigate({ field: event.currentTarget.value })}
+            >
+              {options([...report.fields, report.field].sort())}
+            </select>
+          </label>
+          <label>
+            against
+            <select
+              aria-label="Chart against"
+              value={report.x}
+              onChange={(event) => navigate({ x: event.currentTarget.value })}
+            >
+              {options([...AXES.keys(), ...report.fields, report.x], axisName)}
+            </select>
+          </label>
+        </>
+      }
+    >
+      {warnings}
+      <p class="muted">
+        Click a point to show its line.
+        {hasBand &&
+          ' Where a point stands for several lines, the curve is their mean and the band spans their values.'}
+      </p>
+    </Chart>
+  )
+}

@@ -1,0 +1,136 @@
+/** Displays the result of a metric query, with links to the lines that it aggregates. */
+
+import { useSignal } from '@preact/signals'
+import { useEffect } from 'preact/hooks'
+import * as api from './api'
+import { Chart, type HorizontalAxis, type Series } from './chart'
+import { PlanDisclosure, PlanTables } from './plan'
+import { type LogSource, logSources } from './sources'
+import { following, navigate, query, refreshCount, utc, view } from './state'
+import {
+  MS,
+  SECOND,
+  type TimeSpan,
+  axisTicks,
+  formatTick,
+  formatTimeInput,
+  isLive,
+  niceStep,
+  resolveRange,
+} from './time'
+
+const REFRESH_INTERVAL_MS = 10_000
+
+const toNanos = (seconds: number) => BigInt(Math.round(seconds * 1000)) * MS
+
+/** Converts a query result to chart series, in descending order of their sums. */
+function toSeries(result: api.Series[]): Series[] {
+  const series = result.map(({ metric, values }) => ({
+    name:
+      Object.entries(metric)
+        .map(([name, value]) => `${name}=${value}`)
+        .join(' ') || 'value',
+    points: values.map(([x, y]) => ({ x, y })),
+    sum: values.reduce((sum, [, value]) => (Number.isFinite(value) ? sum + value : sum), 0),
+  }))
+  return series.sort((a, b) => b.sum - a.sum)
+}
+
+/** Returns an axis in Unix seconds that covers `span` and all points. */
+function timeAxis(span: TimeSpan, step: number, series: Series[], utc: boolean): HorizontalAxis {
+  const start = series.reduce((min, { points }) => Math.min(min, points[0].x), Number(span.start / MS) / 1000)
+  const end = series.reduce((max, { points }) => Math.max(max, points.at(-1)!.x), Number(span.end / MS) / 1000)
+  const length = end - start || 1
+  const ticks = axisTicks(start, end - length * 0.03, innerWidth < 600 ? 3 : 8, utc)
+  return {
+    position: (time) => (time - start) / length,
+    value: (position) => start + position * length,
+    ticks: ticks.map((time) => [time, formatTick(time, length, utc)]),
+    describe: (time) => formatTimeInput(toNanos(time), utc),
+    maxGap: step * 1.5,
+  }
+}
+
+/** Shows the lines that the chart aggregates. The first point also covers the lines of its window before the range. */
+function showLines({ query, windowSeconds, offsetSeconds }: LogSource) {
+  const { range } = view.value
+  const { start, end } = resolveRange(range)
+  const from = start - toNanos(offsetSeconds + windowSeconds)
+  const to = offsetSeconds ? String(end - toNanos(offsetSeconds)) : range.to
+  navigate({ query, tab: 'lines', range: { from: String(from > 0n ? from : SECOND), to } })
+}
+
+export function MetricChart({ onError }: { onError: (message: string) => void }) {
+  const result = useSignal<{ series: Series[]; span: TimeSpan; step: number } | undefined>(undefined)
+  /** The plan of the first load. Refreshes mostly read the results cache. */
+  const plan = useSignal<api.Plan | undefined>(undefined)
+  const text = query.value
+  const { from, to } = view.value.range
+
+  useEffect(() => {
+    const abort = new AbortController()
+    const load = () => {
+      const span = resolveRange({ from, to })
+      const step = niceStep(span, 240)
+      api
+        .queryRange(text, span.start, span.end, step, abort.signal, (executed) => (plan.value ??= executed))
+        .then((series) => (result.value = { series: toSeries(series), span, step }))
+        .catch((error) => {
+          // If a refresh fails, keep the previous result.
+          if (api.isAbort(error) || result.value) return
+          onError(error.message)
+          result.value = { series: [], span, step }
+        })
+    }
+    result.value = plan.value = undefined
+    onError('')
+    load()
+    const timer = setInterval(() => {
+      if (isLive({ from, to }) && following.value && !document.hidden) load()
+    }, REFRESH_INTERVAL_MS)
+    return () => {
+      abort.abort()
+      clearInterval(timer)
+    }
+  }, [text, from, to, refreshCount.value])
+
+  if (!result.value) return <p class="empty muted">Loading…</p>
+  const { series, span, step } = result.value
+  const sources = logSources(text)
+  const links = plan.value && (
+    <div class="legend">
+      {sources.map((source, i) => (
+        <button key={i} class="link" onClick={() => showLines(source)}>
+          Show the lines behind these numbers
+          {sources.length > 1 && <code> {source.query}</code>}
+          {sources.length > 1 && source.offset && <code> offset {source.offset}</code>}
+        </button>
+      ))}
+      <PlanDisclosure>
+        <PlanTables plan={plan.value} caption="Steps to evaluate the query" />
+      </PlanDisclosure>
+    </div>
+  )
+  const zoom = (from: number, to: number) => {
+    if (to - from >= step) navigate({ range: { from: String(toNanos(from)), to: String(toNanos(to)) } })
+  }
+  return (
+    <div class="chart">
+      {series.length ? (
+        <Chart
+          label={`${series.length} series`}
+          series={series}
+          axis={timeAxis(span, step, series, utc.value)}
+          onZoom={zoom}
+        >
+          {links}
+        </Chart>
+      ) : (
+        <>
+          {links}
+          <div class="empty">No data in this time range.</div>
+        </>
+      )}
+    </div>
+  )
+}
