@@ -5,15 +5,35 @@
 //! order. [`mine`] then groups the shapes of a query into [`Pattern`]s.
 //!
 //! The crate does no I/O and does not know LogQL.
+//!
+//! ```
+//! use skald_patterns::{ShapeTable, Shaper, mine};
+//!
+//! let (mut table, mut shaper) = (ShapeTable::default(), Shaper::default());
+//! for line in ["read 512 bytes from /etc/hosts", "read 64 bytes from /dev/zero"] {
+//!     table.add(&mut shaper, 0, line.as_bytes(), 0);
+//! }
+//! let mined = mine(&[&table], &skald_model::Cancellation::default())?;
+//! assert_eq!(mined.patterns[0].pattern.to_string(), "read <#> bytes from <_>");
+//! # Ok::<(), skald_model::Error>(())
+//! ```
 
+mod align;
+mod cluster;
 mod codec;
 mod extent;
+mod generalize;
+mod index;
 mod miner;
 mod pattern;
 mod sample;
 mod shape;
 mod summary;
 mod table;
+#[cfg(test)]
+mod tests;
+mod token;
+mod vocabulary;
 
 pub use extent::Extent;
 pub use miner::{Mined, MinedPattern, mine};

@@ -1,43 +1,205 @@
 //! Patterns: their syntax, and the lines that they match.
 
-use crate::Shaper;
+use std::cell::RefCell;
+use std::fmt::{self, Write as _};
 
-/// A pattern of lines. `Display` prints the text that [`Pattern::parse`] reads.
+use crate::Shaper;
+use crate::shape::{CUT, MASK, MAX_SHAPE_BYTES, is_unprintable};
+
+/// In a pattern, one or more bytes of a shape, without blanks.
+pub(crate) const WORD: u8 = 3;
+/// In a pattern, one or more bytes of a shape.
+pub(crate) const ANY: u8 = 4;
+
+/// The markers, and the names that stand for them between `<` and `>`.
+const PLACEHOLDERS: [(u8, &str); 4] = [(MASK, "#"), (CUT, "..."), (WORD, "_"), (ANY, "*")];
+/// Shorter literals are not worth a search.
+const MIN_LITERAL_BYTES: usize = 3;
+const MAX_LITERALS: usize = 4;
+/// A regular expression that reaches this length ignores the rest of the line.
+const MAX_REGEX_BYTES: usize = 4096;
+/// Matches a value up to a digit: glue and calendar names, then the start of a word.
+const NUMBER_REGEX: &str = r"(?:\W|[A-Z][a-z]{2}\b)*[\w./-]*\d";
+
+/// A pattern of lines: a shape, parts of which may be wildcards. `Display` prints the text that
+/// [`Pattern::parse`] reads.
+///
+/// | Placeholder | Matches |
+/// |---|---|
+/// | `<#>` | A masked value |
+/// | `<_>` | Text without blanks, except within masked values |
+/// | `<*>` | Any text |
+/// | `<...>` | The part of a long line that its shape omits |
+///
+/// No placeholder matches empty text. A backslash after `<` makes a placeholder literal: `<\_>`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Pattern(pub(crate) Vec<u8>);
+pub struct Pattern(pub(crate) String);
+
+/// Matches patterns against shapes. It holds only buffers.
+#[derive(Debug, Default)]
+pub(crate) struct Matcher {
+    /// The offsets in the shape at which the part of the pattern so far can end, in ascending order.
+    ends: Vec<usize>,
+    next_ends: Vec<usize>,
+}
 
 impl Pattern {
     /// Parses the argument of LogQL's `pattern("…")` line filter.
     ///
     /// # Errors
-    /// Returns the reason if `text` is not a valid pattern.
+    /// Returns the reason if no line could match `text`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self(text.into()))
+        if let Some(masked) = text.chars().find(|c| c.is_ascii_digit() || is_unprintable(*c)) {
+            return Err(format!("invalid pattern: write <#> instead of the value that contains {masked:?}"));
+        }
+        let (mut pattern, mut rest) = (String::new(), text);
+        while let Some((before, after)) = rest.split_once('<') {
+            pattern.push_str(before);
+            let (next, skipped) = match placeholder(after) {
+                Some(_) if after.starts_with('\\') => (b'<', 1),
+                Some((marker, name)) => (marker, name.len() + 1),
+                None => (b'<', 0),
+            };
+            pattern.push(next.into());
+            rest = &after[skipped..];
+        }
+        pattern.push_str(rest);
+        if pattern.len() > MAX_SHAPE_BYTES {
+            return Err(format!(
+                "invalid pattern: {} bytes exceed the limit of {MAX_SHAPE_BYTES}",
+                pattern.len()
+            ));
+        }
+        Ok(Self(pattern))
     }
 
-    /// Returns `true` if the pattern matches `line`.
+    /// Returns `true` if the pattern matches the whole shape of `line`.
     pub fn matches(&self, line: &[u8]) -> bool {
-        Shaper::default().shape(line) == self.0
+        thread_local!(static BUFFERS: RefCell<(Shaper, Matcher)> = RefCell::default());
+        BUFFERS.with_borrow_mut(|(shaper, matcher)| matcher.matches(self, shaper.shape(line)))
     }
 
-    /// Returns substrings that every matching line contains.
+    /// Returns a few substrings that every matching line contains, longest first.
     pub fn literals(&self) -> Vec<Vec<u8>> {
-        Vec::new()
+        let mut literals: Vec<_> =
+            self.0.split(is_marker).filter(|text| text.len() >= MIN_LITERAL_BYTES).collect();
+        literals.sort_unstable_by_key(|text| (usize::MAX - text.len(), *text));
+        literals.dedup();
+        literals.into_iter().take(MAX_LITERALS).map(Vec::from).collect()
     }
 
     /// Returns the pattern in the syntax of Loki's `|>` filter, which may match more lines.
     pub fn to_loki(&self) -> String {
-        self.to_string().replace("<#>", "<_>")
+        let (mut text, mut rest) = (String::new(), self.0.as_str());
+        while let Some(character) = rest.chars().next() {
+            rest = &rest[character.len_utf8()..];
+            if is_marker(character) {
+                rest = rest.trim_start_matches(is_marker);
+                text.push_str("<_>");
+                continue;
+            }
+            text.push(character);
+            // Loki would read a literal `<nil>` as a capture, and has no escapes.
+            if character == '<' {
+                let after_name = rest.trim_start_matches(|c: char| c.is_ascii_alphabetic() || c == '_');
+                if after_name.len() < rest.len() && after_name.starts_with('>') {
+                    text.push_str("<_>");
+                    rest = after_name;
+                }
+            }
+        }
+        text
     }
 
-    /// Returns an unanchored RE2 expression that matches at least the pattern's lines, for the collector's stages.
+    /// Returns an RE2 expression that matches the pattern's lines and few others, for the collector's stages.
+    /// It contains its own anchors, so it is meant for a search. Like any expression, it does not match invalid UTF-8.
     pub fn to_regex(&self) -> String {
-        String::new()
+        // Unicode classes are expensive to compile, and needed only to tell words of other scripts apart.
+        let letters = if self.0.is_ascii() { "" } else { r"\pL" };
+        let mut regex = String::from("(?s)^");
+        for character in self.0.chars() {
+            if regex.len() >= MAX_REGEX_BYTES {
+                return regex;
+            }
+            // Writing to a `String` cannot fail.
+            let _ = match u8::try_from(character) {
+                Ok(MASK) => write!(regex, r"(?:{NUMBER_REGEX}[\w./µ-]*|[^ -~{letters}]|\[[AKm])+"),
+                Ok(WORD) => write!(regex, r"(?:[^ \t\n]|{NUMBER_REGEX})+"),
+                Ok(CUT | ANY) => write!(regex, ".+"),
+                Ok(b'\t' | b'\n' | b'\r') => write!(regex, "{}", character.escape_default()),
+                _ if r"\.+*?()|[]{}^$".contains(character) => write!(regex, r"\{character}"),
+                _ => write!(regex, "{character}"),
+            };
+        }
+        regex + "$"
+    }
+
+    pub(crate) fn has_wildcard(&self) -> bool {
+        memchr::memchr2(WORD, ANY, self.0.as_bytes()).is_some()
     }
 }
 
-impl std::fmt::Display for Pattern {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&String::from_utf8_lossy(&self.0))
+impl fmt::Display for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, character) in self.0.char_indices() {
+            match PLACEHOLDERS.iter().find(|(marker, _)| char::from(*marker) == character) {
+                Some((_, name)) => write!(f, "<{name}>")?,
+                None if character == '<' && placeholder(&self.0[index + 1..]).is_some() => {
+                    f.write_str("<\\")?
+                }
+                None => f.write_char(character)?,
+            }
+        }
+        Ok(())
     }
+}
+
+impl Matcher {
+    /// Returns `true` if `pattern` matches all of `shape`. Each wildcard takes one pass over the shape.
+    pub(crate) fn matches(&mut self, pattern: &Pattern, shape: &[u8]) -> bool {
+        let pattern = pattern.0.as_bytes();
+        let mut wildcards = memchr::memchr2_iter(WORD, ANY, pattern).peekable();
+        let prefix = &pattern[..wildcards.peek().copied().unwrap_or(pattern.len())];
+        self.ends.clear();
+        self.ends.extend(shape.starts_with(prefix).then_some(prefix.len()));
+        while let Some(wildcard) = wildcards.next().filter(|_| !self.ends.is_empty()) {
+            let literal = &pattern[wildcard + 1..wildcards.peek().copied().unwrap_or(pattern.len())];
+            let is_any = pattern[wildcard] == ANY;
+            let mut position = 0;
+            self.next_ends.clear();
+            for start in &self.ends {
+                // Offsets before `position` were tried from an earlier start.
+                position = position.max(*start);
+                while shape.get(position).is_some_and(|byte| is_any || !is_blank(*byte)) {
+                    position += 1;
+                    let rest = &shape[position..];
+                    if literal
+                        .first()
+                        .is_none_or(|first| rest.first() == Some(first) && rest.starts_with(literal))
+                    {
+                        self.next_ends.push(position + literal.len());
+                    }
+                }
+            }
+            std::mem::swap(&mut self.ends, &mut self.next_ends);
+        }
+        self.ends.last() == Some(&shape.len())
+    }
+}
+
+/// Returns `true` for the bytes of a shape that [`WORD`] does not match.
+pub(crate) fn is_blank(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t' | b'\n' | CUT | ANY)
+}
+
+pub(crate) fn is_marker(character: char) -> bool {
+    matches!(u8::try_from(character), Ok(MASK | CUT | WORD | ANY))
+}
+
+/// Returns the placeholder whose name and `>` are at the start of `text`, after any backslashes.
+fn placeholder(text: &str) -> Option<(u8, &'static str)> {
+    let text = text.trim_start_matches('\\');
+    PLACEHOLDERS
+        .into_iter()
+        .find(|(_, name)| text.strip_prefix(name).is_some_and(|rest| rest.starts_with('>')))
 }

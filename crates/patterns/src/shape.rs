@@ -1,18 +1,257 @@
-//! The shape of a line.
+//! The shape of a line: the line with its values masked.
+//!
+//! A *word* is a run of ASCII letters, digits and `_-./`. A word with a digit is a value. Values with only
+//! blanks and light punctuation between them, such as the parts of a timestamp, form one value, which also
+//! takes in the padding and the names of months and weekdays before it. Control characters, ANSI escape
+//! sequences and invalid UTF-8 are masked too, so a shape is valid UTF-8, and no byte of a line can be
+//! mistaken for a marker.
+//!
+//! Every line of a query is shaped, so the line is classified into bitmaps of 64 bytes, and words are found
+//! with arithmetic on those instead of a branch per byte.
 
-/// Computes the shapes of lines. It holds only a buffer.
+/// In a shape or pattern, a masked value.
+pub(crate) const MASK: u8 = 1;
+/// In a shape or pattern, the omitted part of a long line.
+pub(crate) const CUT: u8 = 2;
+
+/// The length of the longest line that is shaped in full.
+const MAX_LINE_BYTES: usize = 4096;
+/// A longer line keeps this much of its shape. A limit on the line would move with the width of its numbers.
+const MAX_HEAD_BYTES: usize = 2048;
+/// A longer multi-line entry also keeps this much of its last line, where Python prints the exception.
+const MAX_TAIL_BYTES: usize = 512;
+/// The length of the longest shape.
+pub(crate) const MAX_SHAPE_BYTES: usize = MAX_LINE_BYTES;
+
+/// The classes of each byte, 16 bits apart in the order of the fields of [`Block`]. Shifting and adding the
+/// entries of 16 bytes yields all four bitmaps at once.
+const CLASSES: [u64; 256] = {
+    let mut classes = [0; 256];
+    let mut index = 0;
+    while index < 256 {
+        let byte = index as u8;
+        let word = byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/');
+        let glue = matches!(byte, b' ' | b'#' | b'%' | b'+'..=b'/' | b':' | b'@' | b'|' | b'~');
+        let special = !matches!(byte, b' '..=b'~' | b'\t' | b'\n');
+        classes[index] =
+            word as u64 | (byte.is_ascii_digit() as u64) << 16 | (glue as u64) << 32 | (special as u64) << 48;
+        index += 1;
+    }
+    classes
+};
+
+/// Computes the shapes of lines. It holds only buffers.
 #[derive(Clone, Debug, Default)]
 pub struct Shaper {
-    buffer: Vec<u8>,
+    shape: Vec<u8>,
+    blocks: Vec<Block>,
+}
+
+/// Bitmaps of 64 bytes of a line. The lowest bit is the first byte.
+#[derive(Clone, Copy, Debug, Default)]
+struct Block {
+    word: u64,
+    /// At first the digits, then the words that contain one.
+    value: u64,
+    /// Bytes that join two values.
+    glue: u64,
+    /// At first all but printable ASCII, then the bytes that are masked although they are not in a word.
+    special: u64,
 }
 
 impl Shaper {
     /// Returns the shape of `line`: opaque bytes that are equal for lines that differ only in their values.
     pub fn shape(&mut self, line: &[u8]) -> &[u8] {
-        self.buffer.clear();
-        for word in line.chunk_by(|a, b| a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric()) {
-            self.buffer.extend_from_slice(if word.iter().any(u8::is_ascii_digit) { b"<#>" } else { word });
+        self.shape.clear();
+        if line.len() <= MAX_LINE_BYTES {
+            self.append(line);
+            return &self.shape;
         }
-        &self.buffer
+        let last_line = memchr::memrchr(b'\n', line.trim_ascii_end()).filter(|start| *start > MAX_HEAD_BYTES);
+        let (head, tail) = line.split_at(last_line.unwrap_or(line.len()));
+        // The cut stands for at least one byte.
+        self.append(truncate(head, MAX_LINE_BYTES.min(head.len() - 1)));
+        self.shape.truncate(truncate(&self.shape, MAX_HEAD_BYTES).len());
+        self.shape.push(CUT);
+        if tail.len() <= MAX_TAIL_BYTES {
+            self.append(tail);
+        } else {
+            self.append(truncate(tail, MAX_TAIL_BYTES));
+            self.shape.push(CUT);
+        }
+        &self.shape
     }
+
+    fn append(&mut self, line: &[u8]) {
+        self.find_values(line);
+        let (mut literal_start, mut in_mask, mut carry) = (0, 0, 0);
+        for (index, block) in self.blocks.iter().enumerate() {
+            let joined = fill_forward(block.value, block.value | block.glue, &mut carry);
+            let masked = joined | block.special;
+            let mut edges = masked ^ (masked << 1 | in_mask);
+            while edges != 0 {
+                let mut position = index * 64 + edges.trailing_zeros() as usize;
+                edges &= edges - 1;
+                if in_mask == 0 {
+                    self.shape.extend_from_slice(&line[literal_start..position]);
+                    match line[position..] {
+                        [b'0'..=b'9', ..] => trim_before_number(&mut self.shape),
+                        [b'/', b'/', ..] => self.shape.extend_from_slice(b"//"),
+                        _ => {}
+                    }
+                    if self.shape.last() != Some(&MASK) {
+                        self.shape.push(MASK);
+                    }
+                } else {
+                    // A full stop ends the sentence, not the value.
+                    while line[position - 1] == b'.' {
+                        position -= 1;
+                    }
+                    literal_start = position;
+                }
+                in_mask ^= 1;
+            }
+        }
+        self.shape.extend_from_slice(&line[literal_start..]);
+    }
+
+    /// Fills `blocks`, leaving only the glue that a value follows. The last block is never full, so every
+    /// mask ends within a block.
+    fn find_values(&mut self, line: &[u8]) {
+        let (full, rest) = line.as_chunks::<64>();
+        let mut padded = [b'"'; 64];
+        padded[..rest.len()].copy_from_slice(rest);
+        self.blocks.clear();
+        self.blocks.extend(full.iter().map(Block::new));
+        self.blocks.push(Block::new(&padded));
+        if self.blocks.iter().any(|block| block.special != 0) {
+            self.classify_special(line);
+        }
+        let mut carry = 0;
+        for block in &mut self.blocks {
+            block.value = fill_forward(block.value, block.word, &mut carry);
+        }
+        let (mut word_carry, mut glue_carry) = (0, 0);
+        for block in self.blocks.iter_mut().rev() {
+            block.value = fill_backward(block.value, block.word, &mut word_carry);
+            block.glue = fill_backward(block.value, block.value | block.glue, &mut glue_carry);
+        }
+    }
+
+    /// Classifies the characters that are not printable ASCII.
+    fn classify_special(&mut self, line: &[u8]) {
+        self.blocks.iter_mut().for_each(|block| block.special = 0);
+        let mut set = |start: usize, length: usize, class: fn(&mut Block) -> &mut u64| {
+            for position in start..start + length {
+                let (block, bit) = (&mut self.blocks[position / 64], 1 << (position % 64));
+                (block.word, block.value, block.glue) =
+                    (block.word & !bit, block.value & !bit, block.glue & !bit);
+                *class(block) |= bit;
+            }
+        };
+        let mut offset = 0;
+        for chunk in line.utf8_chunks() {
+            for (index, character) in chunk.valid().char_indices() {
+                let (start, length) = (offset + index, character.len_utf8());
+                match character {
+                    ' '..='~' | '\t' | '\n' => {}
+                    '\x1b' => set(start, escape_length(&line[start..]), |block| &mut block.special),
+                    // The blocks of a progress bar.
+                    '\u{2580}'..='\u{259f}' => set(start, length, |block| &mut block.glue),
+                    'µ' if line[..start].last().is_some_and(u8::is_ascii_digit) => {
+                        set(start, length, |block| &mut block.word);
+                    }
+                    _ if is_unprintable(character) => set(start, length, |block| &mut block.special),
+                    _ => {}
+                }
+            }
+            offset += chunk.valid().len();
+            set(offset, chunk.invalid().len(), |block| &mut block.special);
+            offset += chunk.invalid().len();
+        }
+    }
+}
+
+impl Block {
+    #[inline]
+    fn new(bytes: &[u8; 64]) -> Self {
+        let mut block = Self::default();
+        for (index, chunk) in bytes.as_chunks::<16>().0.iter().enumerate() {
+            let classes =
+                chunk.iter().rev().fold(0, |classes, byte| classes * 2 + CLASSES[usize::from(*byte)]);
+            let bitmap = |class: u32| (classes >> (16 * class) & 0xffff) << (16 * index);
+            block.word |= bitmap(0);
+            block.value |= bitmap(1);
+            block.glue |= bitmap(2);
+            block.special |= bitmap(3);
+        }
+        block
+    }
+}
+
+/// Returns `true` for the characters that no shape contains. LogQL strings use the last ones for raw bytes.
+pub(crate) fn is_unprintable(character: char) -> bool {
+    (character.is_control() && !matches!(character, '\t' | '\n' | '\r')) || character >= '\u{10ff00}'
+}
+
+/// Returns at most `max_bytes` of the start of `text`, without splitting a character.
+pub(crate) fn truncate(text: &[u8], max_bytes: usize) -> &[u8] {
+    let is_boundary = |end: &usize| text.get(*end).is_none_or(|byte| byte & 0xc0 != 0x80);
+    let end = max_bytes.min(text.len());
+    &text[..(end.saturating_sub(3)..=end).rev().find(is_boundary).unwrap_or(end)]
+}
+
+/// Extends each bit of `seeds` to the end of its run of bits in `runs`. `carry` continues a run in the next
+/// block.
+#[inline]
+fn fill_forward(seeds: u64, runs: u64, carry: &mut u64) -> u64 {
+    let seeds = (seeds | *carry) & runs;
+    let filled = (runs.wrapping_add(seeds) ^ runs | seeds) & runs;
+    *carry = filled >> 63;
+    filled
+}
+
+/// Extends each bit of `seeds` to the start of its run, with a Kogge-Stone prefix scan.
+#[inline]
+fn fill_backward(seeds: u64, mut runs: u64, carry: &mut u64) -> u64 {
+    let mut filled = (seeds | *carry) & runs;
+    for shift in [1, 2, 4, 8, 16, 32] {
+        filled |= runs & filled >> shift;
+        runs &= runs >> shift;
+    }
+    *carry = filled << 63;
+    filled
+}
+
+/// Returns the length of the ANSI control sequence at the start of `text`, or 1 if there is none.
+fn escape_length(text: &[u8]) -> usize {
+    let [_, b'[', rest @ ..] = text else { return 1 };
+    let parameters = rest.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b';' | b'?')).count();
+    let has_number = rest[..parameters].last().is_some_and(u8::is_ascii_digit);
+    match rest.get(parameters) {
+        Some(last) if has_number && last.is_ascii_alphabetic() => parameters + 3,
+        Some(b'A' | b'K' | b'm') if parameters == 0 => 3,
+        _ => 1,
+    }
+}
+
+/// Removes the text at the end of `shape` that belongs to the number after it: padding, and `Mon, Jan`.
+#[inline]
+fn trim_before_number(shape: &mut Vec<u8>) {
+    while shape.last() == Some(&b' ') {
+        match shape[..] {
+            [_] | [.., b' ' | b'[' | b'(' | MASK, _] => shape.truncate(shape.len() - 1),
+            [ref before @ .., a @ b'A'..=b'W', b, c, _]
+            | [ref before @ .., a @ b'A'..=b'W', b, c, b',', _]
+                if is_calendar_name([a, b, c]) && !before.last().is_some_and(u8::is_ascii_alphabetic) =>
+            {
+                shape.truncate(before.len());
+            }
+            _ => return,
+        }
+    }
+}
+
+fn is_calendar_name(name: [u8; 3]) -> bool {
+    b"JanFebMarAprMayJunJulAugSepOctNovDecMonTueWedThuFriSatSun".as_chunks().0.contains(&name)
 }

@@ -1,20 +1,44 @@
 //! Counts of lines by shape.
 
-use std::collections::BTreeMap;
-
+use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
 use skald_model::varint::{put_varint, take_varint};
 
 use crate::codec::{put_bytes, put_i64, take_bytes, take_i64};
+use crate::generalize::{Rules, generalize};
+use crate::shape::{MAX_SHAPE_BYTES, truncate};
 use crate::{Extent, Shaper};
 
-/// Counts of lines by shape, in bounded memory. Tables of disjoint sets of lines merge in any order.
+/// The memory at which a table is generalized to half of it.
+pub(crate) const MAX_BYTES: usize = if cfg!(test) { 256 << 10 } else { 16 << 20 };
+/// The estimated memory of a shape beside its text, example and histogram: its slot and three allocations.
+const SHAPE_OVERHEAD_BYTES: usize = 224;
+const STEP_BYTES: usize = size_of::<(Timestamp, u64)>();
+const MAX_EXAMPLE_BYTES: usize = 1024;
+const MAX_EXAMPLES: usize = 3;
+
+/// Counts of lines by shape, in bounded memory. Tables of disjoint sets of lines merge in any order, with the
+/// same result unless they are generalized.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ShapeTable {
-    pub(crate) shapes: BTreeMap<Vec<u8>, LineStats>,
+    /// The keys are valid UTF-8. Generalized shapes contain wildcards.
+    shapes: FxHashMap<Box<[u8]>, ShapeStats>,
+    memory_bytes: usize,
+    is_generalized: bool,
+    rules: Rules,
 }
 
-/// Statistics of the lines of one shape or pattern. The default has no lines.
+/// Statistics of the lines of one shape.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ShapeStats {
+    pub(crate) extent: Extent,
+    bytes: u64,
+    histogram: Vec<(Timestamp, u64)>,
+    /// The start of the oldest line. Of several, the smallest, so that their order does not matter.
+    example: Vec<u8>,
+}
+
+/// Statistics of the lines of a pattern. The default has no lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LineStats {
     /// The number and time span of the lines.
@@ -23,7 +47,7 @@ pub struct LineStats {
     pub bytes: u64,
     /// The start of each non-empty step, a multiple of the step, with its number of lines. Oldest first.
     pub histogram: Vec<(Timestamp, u64)>,
-    /// Up to three lines of different shapes, oldest first.
+    /// Up to three lines, oldest first. Those from one table have different shapes.
     pub examples: Vec<Example>,
 }
 
@@ -36,74 +60,179 @@ pub struct Example {
     pub line: Box<[u8]>,
 }
 
-impl LineStats {
-    /// Adds the statistics of other lines.
-    pub fn merge(&mut self, other: &Self) {
-        self.extent.merge(other.extent);
-        self.bytes += other.bytes;
-        for (start, count) in &other.histogram {
-            match self.histogram.binary_search_by_key(start, |step| step.0) {
-                Ok(index) => self.histogram[index].1 += count,
-                Err(index) => self.histogram.insert(index, (*start, *count)),
-            }
-        }
-        self.examples.extend_from_slice(&other.examples);
-        self.examples.sort();
-        self.examples.truncate(3);
-    }
-}
-
 impl ShapeTable {
     /// Counts a line. `step` is the resolution of the histograms in nanoseconds, or 0 for no histograms.
     pub fn add(&mut self, shaper: &mut Shaper, timestamp: Timestamp, line: &[u8], step: i64) {
-        self.shapes.entry(shaper.shape(line).to_vec()).or_default().merge(&LineStats {
-            extent: Extent { lines: 1, first: timestamp, last: timestamp },
-            bytes: line.len() as u64,
-            histogram: (step > 0).then(|| (timestamp - timestamp.rem_euclid(step), 1)).into_iter().collect(),
-            examples: vec![Example { timestamp, line: line.into() }],
-        });
+        self.update(shaper.shape(line), |stats| stats.add(timestamp, line, step));
+        self.enforce_limit();
     }
 
     /// Adds the counts of other lines.
     pub fn merge(&mut self, other: &Self) {
-        for (shape, stats) in &other.shapes {
-            self.shapes.entry(shape.clone()).or_default().merge(stats);
+        self.is_generalized |= other.is_generalized;
+        for (shape, other) in &other.shapes {
+            self.update(shape, |stats| stats.merge(other));
         }
+        self.enforce_limit();
     }
 
     /// Returns `true` if shapes were generalized to bound memory. Every line is still counted.
     pub fn is_generalized(&self) -> bool {
-        false
+        self.is_generalized
     }
 
+    #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.shapes.len() * 600
+        self.memory_bytes
+    }
+
+    /// Returns the shapes in an arbitrary order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &ShapeStats)> {
+        self.shapes
+            .iter()
+            .map(|(shape, stats)| (str::from_utf8(shape).expect("a shape is valid UTF-8"), stats))
+    }
+
+    /// Counts the lines of `shape` under `general` instead.
+    pub(crate) fn replace(&mut self, shape: &str, general: &str) {
+        if let Some(removed) = self.shapes.remove(shape.as_bytes()) {
+            self.is_generalized = true;
+            self.memory_bytes -= SHAPE_OVERHEAD_BYTES + shape.len() + removed.heap_bytes();
+            self.update(general.as_bytes(), |stats| stats.merge(&removed));
+        }
+    }
+
+    #[inline]
+    fn update(&mut self, shape: &[u8], change: impl FnOnce(&mut ShapeStats)) {
+        let stats = match self.shapes.get_mut(shape) {
+            Some(stats) => stats,
+            None => {
+                let shape = self.rules.apply(shape).unwrap_or(shape);
+                self.shapes.entry(shape.into()).or_insert_with(|| {
+                    self.memory_bytes += SHAPE_OVERHEAD_BYTES + shape.len();
+                    ShapeStats::default()
+                })
+            }
+        };
+        self.memory_bytes -= stats.heap_bytes();
+        change(stats);
+        self.memory_bytes += stats.heap_bytes();
+    }
+
+    #[inline]
+    fn enforce_limit(&mut self) {
+        // Generalizing cannot shrink the histogram of a single shape, which the query's steps bound instead.
+        if self.memory_bytes > MAX_BYTES && self.shapes.len() > 2 {
+            let mut rules = std::mem::take(&mut self.rules);
+            generalize(self, &mut rules, MAX_BYTES / 2);
+            self.rules = rules;
+        }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.is_generalized.into());
         put_varint(out, self.shapes.len() as u64);
         for (shape, stats) in &self.shapes {
             put_bytes(out, shape);
             stats.extent.encode(out);
             put_varint(out, stats.bytes);
+            put_bytes(out, &stats.example);
             put_varint(out, stats.histogram.len() as u64);
             for (start, count) in &stats.histogram {
                 put_i64(out, *start);
                 put_varint(out, *count);
             }
-            put_bytes(out, &stats.examples[0].line);
         }
     }
 
     pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
-        let mut table = Self::default();
+        let mut table = Self { is_generalized: take_varint(input)? != 0, ..Self::default() };
         for _ in 0..take_varint(input)? {
             let (shape, extent, bytes) = (take_bytes(input)?, Extent::decode(input)?, take_varint(input)?);
+            let example = take_bytes(input)?.to_vec();
             let steps = (0..take_varint(input)?).map(|_| Some((take_i64(input)?, take_varint(input)?)));
-            let histogram = steps.collect::<Option<_>>()?;
-            let examples = vec![Example { timestamp: extent.first, line: take_bytes(input)?.into() }];
-            table.shapes.insert(shape.to_vec(), LineStats { extent, bytes, histogram, examples });
+            let histogram: Vec<_> = steps.collect::<Option<_>>()?;
+            let is_valid = shape.len() <= MAX_SHAPE_BYTES && str::from_utf8(shape).is_ok();
+            if !is_valid || !histogram.is_sorted_by(|a, b| a.0 < b.0) {
+                return None;
+            }
+            table.update(shape, |stats| *stats = ShapeStats { extent, bytes, histogram, example });
         }
         Some(table)
+    }
+}
+
+impl ShapeStats {
+    #[inline]
+    fn add(&mut self, timestamp: Timestamp, line: &[u8], step: i64) {
+        if timestamp <= self.extent.first {
+            self.offer_example(timestamp, truncate(line, MAX_EXAMPLE_BYTES));
+        }
+        self.extent.add(timestamp);
+        self.bytes = self.bytes.saturating_add(line.len() as u64);
+        match self.histogram.last_mut() {
+            Some((start, count)) if (*start..start.saturating_add(step)).contains(&timestamp) => *count += 1,
+            _ if step > 0 => {
+                add_steps(&mut self.histogram, &[(timestamp.saturating_sub(timestamp.rem_euclid(step)), 1)])
+            }
+            _ => {}
+        }
+    }
+
+    fn merge(&mut self, other: &Self) {
+        self.offer_example(other.extent.first, &other.example);
+        self.extent.merge(other.extent);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        add_steps(&mut self.histogram, &other.histogram);
+    }
+
+    fn offer_example(&mut self, timestamp: Timestamp, line: &[u8]) {
+        if self.extent.lines == 0 || (timestamp, line) < (self.extent.first, &self.example) {
+            line.clone_into(&mut self.example);
+        }
+    }
+
+    #[inline]
+    fn heap_bytes(&self) -> usize {
+        self.example.len() + self.histogram.len() * STEP_BYTES
+    }
+}
+
+impl LineStats {
+    /// Adds the statistics of other lines.
+    pub fn merge(&mut self, other: &Self) {
+        self.add_counts(other.extent, other.bytes, &other.histogram);
+        self.examples.extend_from_slice(&other.examples);
+        self.examples.sort();
+        self.examples.dedup();
+        self.examples.truncate(MAX_EXAMPLES);
+    }
+
+    pub(crate) fn from_shapes<'a>(shapes: impl Iterator<Item = &'a ShapeStats>) -> Self {
+        let (mut total, mut examples) = (Self::default(), Vec::new());
+        for stats in shapes {
+            total.add_counts(stats.extent, stats.bytes, &stats.histogram);
+            examples.push((stats.extent.first, &stats.example[..]));
+        }
+        examples.sort_unstable();
+        examples.dedup();
+        let oldest = examples.into_iter().take(MAX_EXAMPLES);
+        total.examples = oldest.map(|(timestamp, line)| Example { timestamp, line: line.into() }).collect();
+        total
+    }
+
+    fn add_counts(&mut self, extent: Extent, bytes: u64, histogram: &[(Timestamp, u64)]) {
+        self.extent.merge(extent);
+        self.bytes = self.bytes.saturating_add(bytes);
+        add_steps(&mut self.histogram, histogram);
+    }
+}
+
+fn add_steps(histogram: &mut Vec<(Timestamp, u64)>, steps: &[(Timestamp, u64)]) {
+    for (start, count) in steps {
+        match histogram.binary_search_by_key(start, |step| step.0) {
+            Ok(index) => histogram[index].1 = histogram[index].1.saturating_add(*count),
+            Err(index) => histogram.insert(index, (*start, *count)),
+        }
     }
 }

@@ -1,0 +1,183 @@
+//! Derives the pattern of a cluster by aligning its shapes.
+//!
+//! A shape is a sequence of *pieces*: punctuation, a token, punctuation, and so on. The keywords align the
+//! shapes. Between two keywords, pieces are aligned from both ends for as long as the punctuation agrees, and
+//! one wildcard stands for the rest.
+
+use std::ops::Range;
+
+use rustc_hash::FxHashMap;
+
+use crate::Pattern;
+use crate::pattern::{ANY, WORD, is_blank, is_marker};
+use crate::token::{Role, Token};
+
+/// An outlier has at most this fraction of the lines of every regular value in its position.
+const OUTLIER_RATIO: u64 = 100;
+/// More rare values than this are the tail of a variable's distribution.
+const MAX_OUTLIERS: usize = 3;
+
+/// A shape of a cluster.
+pub(crate) struct Member<'a> {
+    pub(crate) index: usize,
+    pub(crate) text: &'a str,
+    pub(crate) lines: u64,
+    pub(crate) tokens: &'a [Token],
+    /// The indexes of the tokens that are the cluster's keywords.
+    pub(crate) anchors: Vec<usize>,
+}
+
+struct Alignment<'a> {
+    members: &'a [Member<'a>],
+    pattern: String,
+    /// For each member, its first value that is an outlier.
+    outliers: Vec<Option<&'a str>>,
+}
+
+/// Returns the pattern of `members` with their indexes. Members with an outlier get patterns of their own.
+pub(crate) fn align(members: Vec<Member<'_>>) -> Vec<(Pattern, Vec<usize>)> {
+    let indexes = |members: &[Member<'_>]| members.iter().map(|member| member.index).collect();
+    if let [member] = &members[..] {
+        return vec![(Pattern(member.text.to_owned()), indexes(&members))];
+    }
+    let Alignment { pattern, outliers, .. } = Alignment::new(&members);
+    if outliers.iter().all(Option::is_none) {
+        return vec![(Pattern(pattern), indexes(&members))];
+    }
+    let outliers: Vec<_> = outliers.into_iter().map(|outlier| outlier.map(str::to_owned)).collect();
+    let mut parts: FxHashMap<_, Vec<_>> = FxHashMap::default();
+    for (member, outlier) in members.into_iter().zip(outliers) {
+        parts.entry(outlier).or_default().push(member);
+    }
+    parts.values().map(|part| (Pattern(Alignment::new(part).pattern), indexes(part))).collect()
+}
+
+/// Given the number of lines of each value in a position, returns the number up to which a value is an
+/// outlier: one of a few that are far rarer than all others. Returns 0 if there is none.
+pub(crate) fn outlier_limit(mut lines: Vec<u64>) -> u64 {
+    lines.sort_unstable();
+    let step = lines.windows(2).take(MAX_OUTLIERS).rfind(|pair| pair[0] <= pair[1] / OUTLIER_RATIO);
+    step.map_or(0, |pair| pair[0])
+}
+
+impl<'a> Alignment<'a> {
+    fn new(members: &'a [Member<'a>]) -> Self {
+        let mut alignment = Self { members, pattern: String::new(), outliers: vec![None; members.len()] };
+        for gap in 0..=members[0].anchors.len() {
+            alignment.gap(gap);
+            if gap < members[0].anchors.len() {
+                alignment.column(|member| member.piece(member.gap(gap).end));
+            }
+        }
+        alignment
+    }
+
+    /// Appends the pattern of the text before the keyword `gap`.
+    fn gap(&mut self, gap: usize) {
+        let members = self.members;
+        let from_start = |member: &Member<'_>, offset: usize| member.gap(gap).start + offset;
+        let from_end = |member: &Member<'_>, offset: usize| member.gap(gap).end - 1 - offset;
+        let aligns = |piece: &dyn Fn(&Member<'_>) -> usize| {
+            let first = members[0].piece(piece(&members[0]));
+            members
+                .iter()
+                .all(|member| member.is_value(piece(member)) || member.piece(piece(member)) == first)
+        };
+        let shortest = members.iter().map(|member| member.gap(gap).len()).min().unwrap_or(0);
+        let mut prefix =
+            (0..shortest).take_while(|offset| aligns(&|member| from_start(member, *offset))).count();
+        let mut suffix =
+            (0..shortest - prefix).take_while(|offset| aligns(&|member| from_end(member, *offset))).count();
+        let middle = |member: &'a Member<'a>, prefix: usize, suffix: usize| {
+            member.pieces(member.gap(gap).start + prefix..member.gap(gap).end - suffix)
+        };
+        let has_middle = members.iter().any(|member| !middle(member, prefix, suffix).is_empty());
+        // A wildcard matches at least one byte.
+        while has_middle && members.iter().any(|member| middle(member, prefix, suffix).is_empty()) {
+            match (prefix, suffix) {
+                (0, 0) => break,
+                (0, _) => suffix -= 1,
+                _ => prefix -= 1,
+            }
+        }
+        (0..prefix).for_each(|offset| self.column(|member| member.piece(from_start(member, offset))));
+        self.middle(&members.iter().map(|member| middle(member, prefix, suffix)).collect::<Vec<_>>());
+        (0..suffix).rev().for_each(|offset| self.column(|member| member.piece(from_end(member, offset))));
+    }
+
+    /// Appends the pattern of texts that do not align, keeping the punctuation that they start and end with.
+    fn middle(&mut self, texts: &[&'a str]) {
+        let first = texts[0].as_bytes();
+        let room = texts.iter().map(|text| text.len().saturating_sub(1)).min().unwrap_or(0);
+        let is_common = |byte: u8, at: &dyn Fn(&[u8]) -> u8| {
+            (byte == b' ' || byte.is_ascii_punctuation())
+                && texts.iter().all(|text| at(text.as_bytes()) == byte)
+        };
+        let start = (0..room).take_while(|i| is_common(first[*i], &|text| text[*i])).count();
+        let end = (1..=room - start)
+            .take_while(|i| is_common(first[first.len() - i], &|text| text[text.len() - i]))
+            .count();
+        self.pattern.push_str(&texts[0][..start]);
+        self.push(&texts.iter().map(|text| &text[start..text.len() - end]).collect::<Vec<_>>());
+        self.pattern.push_str(&texts[0][first.len() - end..]);
+    }
+
+    fn column(&mut self, text: impl Fn(&'a Member<'a>) -> &'a str) {
+        self.push(&self.members.iter().map(text).collect::<Vec<_>>());
+    }
+
+    /// Appends the text that all members have, or else a wildcard.
+    fn push(&mut self, texts: &[&'a str]) {
+        if texts.iter().all(|text| *text == texts[0]) {
+            return self.pattern.push_str(texts[0]);
+        }
+        let has_blank = texts.iter().any(|text| text.bytes().any(is_blank));
+        let wildcard = if has_blank { ANY } else { WORD }.into();
+        if !self.pattern.ends_with([wildcard, ANY.into()]) {
+            self.pattern.push(wildcard);
+        }
+
+        let mut lines: FxHashMap<&str, u64> = FxHashMap::default();
+        for (text, member) in texts.iter().zip(self.members) {
+            let total = lines.entry(text).or_default();
+            *total = total.saturating_add(member.lines);
+        }
+        let limit = outlier_limit(lines.values().copied().collect());
+        if limit == 0 {
+            return;
+        }
+        // Where values are masked, another host or path is no news, but a plain word is.
+        let has_masks = lines.keys().any(|text| text.contains(is_marker));
+        for (text, outlier) in texts.iter().zip(&mut self.outliers) {
+            if lines[text] <= limit && (!has_masks || text.chars().all(char::is_alphabetic)) {
+                outlier.get_or_insert(text);
+            }
+        }
+    }
+}
+
+impl<'a> Member<'a> {
+    /// Returns the pieces before the keyword `gap`, back to the previous keyword. Token `i` is piece `2i + 1`.
+    fn gap(&self, gap: usize) -> Range<usize> {
+        let start = gap.checked_sub(1).map_or(0, |previous| 2 * self.anchors[previous] + 2);
+        start..2 * self.anchors.get(gap).unwrap_or(&self.tokens.len()) + 1
+    }
+
+    fn is_value(&self, piece: usize) -> bool {
+        piece % 2 == 1 && self.tokens[piece / 2].role != Role::Key
+    }
+
+    fn piece(&self, piece: usize) -> &'a str {
+        self.pieces(piece..piece + 1)
+    }
+
+    fn pieces(&self, pieces: Range<usize>) -> &'a str {
+        let offset = |piece: usize| match piece.checked_sub(1).map(|index| self.tokens.get(index / 2)) {
+            None => 0,
+            Some(None) => self.text.len(),
+            Some(Some(token)) if piece % 2 == 1 => token.range().start,
+            Some(Some(token)) => token.range().end,
+        };
+        &self.text[offset(pieces.start)..offset(pieces.end)]
+    }
+}

@@ -1,0 +1,62 @@
+//! Finds the patterns that match a shape without trying all of them.
+
+use rustc_hash::FxHashMap;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::Pattern;
+use crate::pattern::{ANY, Matcher, WORD};
+
+/// The number of patterns that are filed under one word, which bounds the work per word of a shape.
+const MAX_PATTERNS_PER_WORD: usize = 128;
+/// A word that every shape has, for the patterns without another.
+const EMPTY_WORD: u64 = 0;
+
+/// Patterns with wildcards, each filed under one of the words that its shapes must contain.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Index {
+    patterns: Vec<Pattern>,
+    /// The index of each pattern, with a Bloom filter of all its words.
+    by_word: FxHashMap<u64, Vec<(usize, u128)>>,
+}
+
+impl Index {
+    /// Adds `pattern` under its least used word, and returns its index. Returns `None` if all of its words
+    /// are full.
+    pub(crate) fn insert(&mut self, pattern: &Pattern) -> Option<usize> {
+        let words = words(pattern.0.as_bytes());
+        let load = |word: &u64| self.by_word.get(word).map_or(0, Vec::len);
+        let word = words.iter().copied().min_by_key(|word| (*word == EMPTY_WORD, load(word)))?;
+        let patterns = self.by_word.entry(word).or_default();
+        if patterns.len() >= MAX_PATTERNS_PER_WORD {
+            return None;
+        }
+        patterns.push((self.patterns.len(), bloom_filter(&words)));
+        self.patterns.push(pattern.clone());
+        Some(self.patterns.len() - 1)
+    }
+
+    /// Returns the indexes of the patterns that match `shape`, in ascending order.
+    pub(crate) fn matching(&self, matcher: &mut Matcher, shape: &[u8]) -> Vec<usize> {
+        let words = words(shape);
+        let present = bloom_filter(&words);
+        let candidates = words.iter().filter_map(|word| self.by_word.get(word)).flatten();
+        let mut found: Vec<_> =
+            candidates.filter(|(_, required)| required & !present == 0).map(|(index, _)| *index).collect();
+        found.sort_unstable();
+        found.dedup();
+        found.retain(|index| matcher.matches(&self.patterns[*index], shape));
+        found
+    }
+}
+
+/// Returns the hashes of the words of a shape or pattern. A word that touches a wildcard may be a part of a
+/// longer one, and is left out.
+fn words(text: &[u8]) -> Vec<u64> {
+    let words = text.split(|byte| !matches!(*byte, b'a'..=b'z' | b'A'..=b'Z' | 0x80.. | WORD | ANY));
+    let whole = words.filter(|word| !word.is_empty() && !word.iter().any(|byte| matches!(*byte, WORD | ANY)));
+    whole.map(xxh3_64).chain([EMPTY_WORD]).collect()
+}
+
+fn bloom_filter(words: &[u64]) -> u128 {
+    words.iter().fold(0, |filter, word| filter | 1 << (word % 128))
+}

@@ -1,0 +1,85 @@
+//! The words that mean the same in the logs of any program.
+
+/// What a word says, regardless of its case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Meaning {
+    /// A failure or a success, also as a part of a name such as `ValueError`.
+    Outcome,
+    Level,
+    /// A state or a negation.
+    State,
+    Boolean,
+    /// A word of grammar, or a verb that is paired with its opposite.
+    Particle,
+    Unit,
+    /// A noun that a name follows.
+    Named,
+    /// The name of the field that holds the message.
+    MessageKey,
+    /// The name of a field that says what happened in a line without a message.
+    DetailKey,
+    Other,
+}
+
+/// Returns the meaning of a whole word.
+pub(crate) fn meaning(word: &str) -> Meaning {
+    let mut buffer = [0; 12];
+    let Some(lowercase) = buffer.get_mut(..word.len()) else { return Meaning::Other };
+    lowercase.copy_from_slice(word.as_bytes());
+    lowercase.make_ascii_lowercase();
+    match &*lowercase {
+        b"abort" | b"aborted" | b"canceled" | b"cancelled" | b"corrupt" | b"corrupted" | b"crash"
+        | b"crashed" | b"deadlock" | b"denied" | b"err" | b"error" | b"exceeded" | b"exception" | b"fail"
+        | b"failed" | b"failing" | b"fails" | b"failure" | b"fatal" | b"forbidden" | b"invalid"
+        | b"killed" | b"nan" | b"oom" | b"panic" | b"refused" | b"rejected" | b"segfault" | b"succeeded"
+        | b"success" | b"successful" | b"timeout" | b"unauthorized" | b"unavailable" | b"unhealthy"
+        | b"unreachable" => Meaning::Outcome,
+        b"alert" | b"crit" | b"critical" | b"debug" | b"emerg" | b"info" | b"notice" | b"severe"
+        | b"trace" | b"warn" | b"warning" => Meaning::Level,
+        b"bad" | b"cannot" | b"dead" | b"degraded" | b"done" | b"down" | b"healthy" | b"inf"
+        | b"infinity" | b"lost" | b"never" | b"not" | b"offline" | b"ok" | b"online" | b"passed"
+        | b"skipped" | b"successfully" | b"unable" | b"up" => Meaning::State,
+        b"false" | b"true" => Meaning::Boolean,
+        b"after" | b"and" | b"at" | b"before" | b"begin" | b"by" | b"close" | b"end" | b"for" | b"from"
+        | b"in" | b"is" | b"login" | b"logout" | b"no" | b"of" | b"off" | b"on" | b"open" | b"out"
+        | b"start" | b"stop" | b"the" | b"to" | b"was" | b"with" | b"yes" => Meaning::Particle,
+        b"b" | b"kb" | b"mb" | b"gb" | b"tb" | b"kib" | b"mib" | b"gib" | b"tib" | b"ns" | b"us" | b"ms"
+        | b"s" | b"sec" | b"min" | b"am" | b"pm" => Meaning::Unit,
+        b"host" | b"node" | b"pod" | b"tenant" | b"user" => Meaning::Named,
+        b"event" | b"log" | b"message" | b"msg" => Meaning::MessageKey,
+        b"action" | b"key" | b"op" | b"operation" | b"outcome" | b"phase" | b"reason" | b"result"
+        | b"state" | b"status" | b"type" => Meaning::DetailKey,
+        _ => Meaning::Other,
+    }
+}
+
+/// Returns `true` if `name` is an outcome, a level or a state, or contains an outcome.
+pub(crate) fn is_significant(name: &str) -> bool {
+    matches!(meaning(name), Meaning::Level | Meaning::State) || contains_outcome(name)
+}
+
+/// Returns `true` if a part of a name such as `payment.failed` or `OutOfMemoryError` is an outcome.
+pub(crate) fn contains_outcome(name: &str) -> bool {
+    if !name.is_ascii() {
+        // Chinese and Japanese have no blanks between words.
+        return ["成功", "失败", "失敗", "错误", "超时", "异常", "エラー"]
+            .iter()
+            .any(|word| name.contains(word));
+    }
+    let (bytes, mut start) = (name.as_bytes(), 0);
+    (1..=bytes.len()).any(|end| {
+        let is_boundary = match bytes[end - 1..] {
+            [before, after, ..] if before.is_ascii_lowercase() => !after.is_ascii_lowercase(),
+            [before, after, ..] if !before.is_ascii_uppercase() || !after.is_ascii_alphabetic() => true,
+            [_, after, next, ..] => after.is_ascii_uppercase() && next.is_ascii_lowercase(),
+            [_, _] => false,
+            _ => true,
+        };
+        is_boundary && meaning(&name[std::mem::replace(&mut start, end)..end]) == Meaning::Outcome
+    })
+}
+
+/// Returns `true` if `word` looks like an English participle, which names an action or a state.
+pub(crate) fn is_participle(word: &str) -> bool {
+    word.len() > 5 && ["ed", "ing", "ED", "ING"].iter().any(|suffix| word.ends_with(suffix))
+}
