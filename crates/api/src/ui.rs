@@ -1,6 +1,6 @@
 //! Serves the web UI: static assets built from `ui/` and embedded in the binary.
 //!
-//! The web UI is an ordinary API client, so this module has no query logic. `GET /` serves it only to clients
+//! The web UI is an ordinary API client, so this module runs no queries. `GET /` serves it only to clients
 //! that accept HTML. Others, except for Elasticsearch clients, get 404 as they do from Loki.
 
 use std::borrow::Cow;
@@ -15,6 +15,9 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use skald_logql::syntax::try_for_each_range;
+use skald_logql::{Expr, ParseOptions, canonical, parse_with_budget};
+use skald_model::regex::RegexBudget;
 
 use crate::error::{ApiError, HandlerResult};
 use crate::push::documents::elasticsearch;
@@ -90,14 +93,24 @@ pub(crate) async fn root(
     }
 }
 
-/// `/explore`: redirects Grafana Explore URLs, which alerts link to, to the same query in the web UI.
+/// `/explore`: redirects Grafana Explore URLs, which alerts link to, to the web UI. A metric query with a time
+/// range opens the comparison of its lines in that range with the period before.
 pub(crate) async fn explore(request: Request) -> HandlerResult {
     // Grafana's `left` parameter holds the state of the left Explore pane, as JSON.
     let left = Params::from_uri(request.uri())?.first("left").to_owned();
     let left: serde_json::Value = serde_json::from_str(&left).unwrap_or_default();
     let query = left["queries"][0]["expr"].as_str().unwrap_or_default();
-    let encoded = percent_encoding::utf8_percent_encode(query, percent_encoding::NON_ALPHANUMERIC);
-    let location = HeaderValue::from_str(&format!("./?query={encoded}"));
+    let encode = |text: &str| {
+        percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+    };
+    let view = match ["from", "to"].map(|bound| left["range"][bound].as_str().map(encode)) {
+        [Some(from), Some(to)] => match inner_log_query(query) {
+            Some(log) => format!("query={}&from={from}&to={to}&tab=compare", encode(&log)),
+            None => format!("query={}&from={from}&to={to}", encode(query)),
+        },
+        _ => format!("query={}", encode(query)),
+    };
+    let location = HeaderValue::from_str(&format!("./?{view}"));
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
     response.headers_mut().insert(
@@ -105,6 +118,15 @@ pub(crate) async fn explore(request: Request) -> HandlerResult {
         location.map_err(|_| ApiError::bad_request("failed to encode query in redirect URL"))?,
     );
     Ok(response)
+}
+
+/// Returns the log query of the first range aggregation in a metric query.
+fn inner_log_query(query: &str) -> Option<String> {
+    let expr = parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::for_inline()).ok()?;
+    let Expr::Metric(metric) = expr else { return None };
+    // Returning `Err` stops the traversal.
+    let range = try_for_each_range(&metric, &mut Err).err()?;
+    Some(canonical(&Expr::Log(range.log.clone())))
 }
 
 /// `/ui/{name}`: serves a static asset.

@@ -13,7 +13,7 @@ use chrono::{DateTime, SecondsFormat};
 use parking_lot::Mutex;
 use serde::Serialize;
 use skald_model::relabel::Relabeling;
-use skald_model::{Labels, TenantId, TenantLimits, Timestamp};
+use skald_model::{Labels, TenantId, TenantLimits, TimeRange, Timestamp};
 use skald_runtime::{CancellationToken, Clock, Tasks};
 
 use crate::config::{AlertmanagerConfig, Config};
@@ -34,6 +34,8 @@ pub(crate) struct Notification {
     pub(crate) is_resolved: bool,
     /// The rule's query, for the generator URL.
     pub(crate) query: String,
+    /// The time range of the lines that made the alert fire, if the query reads any.
+    pub(crate) trigger_range: Option<TimeRange>,
 }
 
 /// An alert in the format of the Alertmanager v2 API.
@@ -122,11 +124,15 @@ impl Notifier {
             return None;
         }
         let expires_at = notification.ends_at + if notification.is_resolved { RESOLVED_TTL } else { 0 };
+        // With a Grafana data source or without a base URL, the link is exactly Loki's, which has no time.
+        let range = notification
+            .trigger_range
+            .filter(|_| self.datasource_uid.is_empty() && !self.external.url.is_empty());
         let alert = PostableAlert {
             annotations: notification.annotations,
             ends_at: format_time(notification.ends_at),
             starts_at: format_time(notification.starts_at),
-            generator_url: explore_link(&self.external.url, &notification.query, &self.datasource_uid),
+            generator_url: explore_link(&self.external.url, &notification.query, &self.datasource_uid, range),
             labels,
             expires_at,
         };
@@ -211,12 +217,24 @@ pub(crate) fn apply_overrides(
 }
 
 /// Returns a URL that opens `query` in Grafana Explore or in Skald's web UI.
-pub(crate) fn explore_link(base: &str, query: &str, datasource_uid: &str) -> String {
+pub(crate) fn explore_link(
+    base: &str,
+    query: &str,
+    datasource_uid: &str,
+    range: Option<TimeRange>,
+) -> String {
     let mut explore_query = serde_json::json!({ "expr": query, "queryType": "range" });
     if !datasource_uid.is_empty() {
         explore_query["datasource"] = serde_json::json!({ "type": "loki", "uid": datasource_uid });
     }
-    let left = serde_json::json!({ "queries": [explore_query] }).to_string();
+    let mut left = serde_json::json!({ "queries": [explore_query] });
+    if let Some(range) = range {
+        // Grafana takes Unix milliseconds. The range is rounded outward.
+        let [from, to] =
+            [range.start / 1_000_000, (range.end - 1) / 1_000_000 + 1].map(|millis| millis.to_string());
+        left["range"] = serde_json::json!({ "from": from, "to": to });
+    }
+    let left = left.to_string();
     let query = url::form_urlencoded::Serializer::new(String::new()).append_pair("left", &left).finish();
     format!("{}/explore?{query}", base.trim_end_matches('/'))
 }
@@ -233,10 +251,12 @@ mod tests {
     #[test]
     fn explore_link_includes_query_and_datasource() {
         assert_eq!(
-            explore_link("https://g/sub/", "a > 0", ""),
+            explore_link("https://g/sub/", "a > 0", "", None),
             "https://g/sub/explore?left=%7B%22queries%22%3A%5B%7B%22expr%22%3A%22a+%3E+0%22%2C%22queryType%22%3A%22range%22%7D%5D%7D"
         );
-        assert!(explore_link("", "a", "uid").contains("%22uid%22%3A%22uid%22"));
+        assert!(explore_link("", "a", "uid", None).contains("%22uid%22%3A%22uid%22"));
+        let link = explore_link("", "a", "", Some(TimeRange::new(1_500_000, 2_500_000)));
+        assert!(link.contains("%22range%22%3A%7B%22from%22%3A%221%22%2C%22to%22%3A%223%22%7D"), "{link}");
     }
 
     #[test]

@@ -64,6 +64,15 @@ async fn redirects_explore_links_to_query() {
 }
 
 #[tokio::test]
+async fn redirects_alert_links_to_the_comparison_for_their_time() {
+    let router = test_router_with(&Arc::new(MockServices::default()), Config::default());
+    let left = r#"{"queries":[{"expr":"sum(rate({a=\"b\"}[1m]))>0"}],"range":{"from":"17","to":"18"}}"#;
+    let left = percent_encoding::utf8_percent_encode(left, percent_encoding::NON_ALPHANUMERIC);
+    let response = call(&router, Method::GET, &format!("/explore?left={left}"), &[BROWSER]).await;
+    assert_eq!(response.header("location"), "./?query=%7Ba%3D%22b%22%7D&from=17&to=18&tab=compare");
+}
+
+#[tokio::test]
 async fn prefixes_asset_urls() {
     let config = Config { path_prefix: "/logs".to_owned(), ..Config::default() };
     let router = Router::new().nest("/logs", test_router_with(&Arc::new(MockServices::default()), config));

@@ -210,6 +210,10 @@ impl Group {
                 ends_at: alert.resolved_at.unwrap_or(ends_at),
                 is_resolved: alert.resolved_at.is_some(),
                 query: rule.display_query.clone(),
+                trigger_range: rule.line_source.as_ref().map(|source| {
+                    let range = |evaluated_at: Timestamp| source.range(evaluated_at - (time - query_time));
+                    range(alert.active_at).hull(&range(alert.fired_at.unwrap_or(alert.active_at)))
+                }),
             });
             context.notifier.send(&self.id.tenant, notifications.collect());
         }
