@@ -227,6 +227,17 @@ paths:
     post: {operationId: getPatternsPost, summary: Group the lines of a log query into patterns (form), tags: [Analysis], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/PatternReport"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/compare:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Baseline"},
+      {$ref: "#/components/parameters/BaselineStart"}, {$ref: "#/components/parameters/BaselineEnd"},
+      {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {name: limit, in: query, description: Maximum rows per list., schema: {type: integer, minimum: 1, maximum: 1000, default: 50}}]
+    get: {operationId: compare, summary: Compare a selection with a baseline, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Comparison"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: comparePost, summary: Compare a selection with a baseline (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Comparison"}, default: {$ref: "#/components/responses/Error"}}}
   # Metadata
   /loki/api/v1/labels:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
@@ -573,7 +584,7 @@ paths:
       responses: {"404": {$ref: "#/components/responses/Error"}, default: {$ref: "#/components/responses/Error"}}}
   /explore:
     get: {operationId: openExploreLink, summary: Open a Grafana Explore link in the web UI, tags: [Web UI], x-access: authenticated,
-      parameters: [{name: left, in: query, description: "Explore state as JSON. Only `queries[0].expr` is used.", schema: {type: string}}],
+      parameters: [{name: left, in: query, description: "Explore state as JSON. Uses `queries[0].expr` and `range`.", schema: {type: string}}],
       responses: {"303": {description: Redirects to the web UI with the query.}, default: {$ref: "#/components/responses/Error"}}}
   /ui/{name}:
     parameters: [{$ref: "#/components/parameters/Name"}]
@@ -814,6 +825,34 @@ components:
             properties:
               query: {type: string}
               is_logql: {type: boolean, description: Whether the text already was LogQL.}
+    Comparison:
+      description: The differences, most important first. There are none unless `status` is `compared`.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              status: {enum: [compared, empty_selection, empty_baseline]}
+              selection: {$ref: "#/components/schemas/ComparedSide"}
+              baseline: {$ref: "#/components/schemas/ComparedSide"}
+              patterns:
+                type: array
+                items:
+                  allOf: [{$ref: "#/components/schemas/Difference"}]
+                  properties:
+                    pattern: {type: string}
+                    level: {type: string}
+                    expected_lines: {type: number, description: The selection's lines if nothing had changed.}
+                    labels: {type: array, items: {type: object, properties: {name: {type: string}, value: {type: string}}}}
+                    examples: {type: array, items: {type: object, properties: {timestamp: {type: string}, line: {type: string}}}}
+              fields:
+                type: array
+                items:
+                  allOf: [{$ref: "#/components/schemas/Difference"}]
+                  properties: {name: {type: string}, operator: {enum: ["=", ">", "<"]}, value: {type: string}, estimated: {type: boolean}}
+              omitted_patterns: {type: integer}
+              omitted_fields: {type: integer}
+              warnings: {$ref: "#/components/schemas/Strings"}
     PatternReport:
       description: The patterns, most frequent first.
       content:
@@ -957,6 +996,24 @@ components:
       content: {application/json: {schema: {$ref: "#/components/schemas/CompactorStatus"}}, text/html: {}}
 
   schemas:
+    ComparedSide:
+      type: object
+      properties:
+        query: {type: string}
+        ranges: {type: array, items: {type: object, properties: {start: {type: string}, end: {type: string}}}}
+        seconds: {type: number}
+        lines: {type: integer}
+        sampled_lines: {type: integer, description: The lines in which metadata and fields were counted.}
+    Difference:
+      type: object
+      properties:
+        change: {enum: [new, more, less, gone]}
+        lines: {type: integer}
+        baseline_lines: {type: integer}
+        query: {type: string, description: "Returns the selection's lines from `start` to `end`, or the baseline's if they are gone."}
+        start: {type: string, format: date-time}
+        end: {type: string, format: date-time}
+        baseline_query: {type: string, description: Returns the baseline's lines in the baseline's ranges.}
     Time: {type: string, description: "RFC 3339, Unix seconds (up to 10 digits, or with a fraction), or Unix nanoseconds."}
     Duration: {type: string, description: "Seconds, optionally with a fraction, or a Prometheus duration such as `1h30m`."}
     DateTime: {type: string, format: date-time}

@@ -20,6 +20,7 @@
 //! ```
 
 mod analyzer;
+pub mod compare;
 pub mod curves;
 pub mod patterns;
 pub mod search;

@@ -1,7 +1,7 @@
 //! Analysis endpoints: parse the request, run one function of `skald_analysis`, and serialize its result.
 
-#[allow(dead_code, reason = "its endpoints follow")]
 mod baseline;
+pub(crate) mod compare;
 pub(crate) mod curves;
 pub(crate) mod patterns;
 pub(crate) mod search;

@@ -1,7 +1,7 @@
 //! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `stats`, `push` and
-//! `import`.
+//! `import`, and for Skald's analyses `patterns` and `compare`.
 //!
-//! The same commands work against Skald and Loki, because the client uses only the HTTP API. It never reads a
+//! All but the analyses work against Skald and Loki, because the client uses only the HTTP API. It never reads a
 //! data directory or calls Skald's internal services. Queries are paginated and pushes apply backpressure, so
 //! only one page or a few batches are in memory. Results go to stdout. Status messages, progress and
 //! statistics go to stderr.
@@ -27,6 +27,7 @@
     allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
+mod compare;
 mod connection;
 mod context;
 mod explain;
@@ -37,6 +38,7 @@ mod labels;
 mod metric;
 mod output;
 mod pagination;
+mod patterns;
 mod push;
 mod query;
 mod reporter;
@@ -78,6 +80,10 @@ pub enum Command {
     Series(series::Args),
     /// Count the streams, entries and bytes that match a selector.
     Stats(stats::Args),
+    /// Group the lines of a query into patterns.
+    Patterns(patterns::Args),
+    /// Show how the lines of a query differ from an earlier period or another query.
+    Compare(compare::Args),
     /// Push log lines from stdin or files.
     Push(push::Args),
     /// Copy a time range of logs from another Loki-compatible server.
@@ -124,6 +130,8 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
         Command::Labels(args) => &args.connection,
         Command::Series(args) => &args.connection,
         Command::Stats(args) => &args.connection,
+        Command::Patterns(args) => &args.connection,
+        Command::Compare(args) => &args.connection,
         Command::Push(args) => &args.connection,
         Command::Import(args) => &args.connection,
     };
@@ -140,6 +148,8 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
             Command::Labels(args) => labels::run(args, session).await,
             Command::Series(args) => series::run(args, session).await,
             Command::Stats(args) => stats::run(args, session).await,
+            Command::Patterns(args) => patterns::run(args, session).await,
+            Command::Compare(args) => compare::run(args, session).await,
             // These handle Ctrl-C themselves: `push` sends or spools its input, and `import` reports how to resume.
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,

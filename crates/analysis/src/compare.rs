@@ -1,0 +1,318 @@
+//! Compares a selection with a baseline.
+//!
+//! One scan summarizes each side. Patterns and stream labels are counted exactly. Structured metadata and fields
+//! are counted in a sample, which is stratified by level so that rare errors are well represented.
+
+mod census;
+mod fields;
+mod patterns;
+mod statistics;
+#[cfg(test)]
+mod tests;
+
+use futures::future::try_join_all;
+use serde::Serialize;
+use skald_logql::{Expr, LogExpr};
+use skald_model::time::SECOND;
+use skald_model::{Cancellation, Error, Labels, Result, SummarySpec, TimeRange};
+use skald_patterns::{Extent, Summary, mine};
+
+use crate::patterns::{ExampleLine, LEVEL, warnings};
+use crate::{Analyzer, Rfc3339, Selection};
+use census::Census;
+
+/// The index of the selection in values that exist for both sides.
+const SELECTION: usize = 0;
+/// The index of the baseline.
+const BASELINE: usize = 1;
+
+/// The response of `/api/v1/compare`.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// Whether there was anything to compare.
+    pub status: Status,
+    /// The totals of the selection.
+    pub selection: Totals,
+    /// The totals of the baseline.
+    pub baseline: Totals,
+    /// The patterns that differ, most important first.
+    pub patterns: Vec<PatternChange>,
+    /// The number of further patterns that differ, beyond the limit.
+    pub omitted_patterns: usize,
+    /// The labels and fields that set the selection apart, most important first.
+    pub fields: Vec<FieldChange>,
+    /// The number of further such rows, beyond the limit.
+    pub omitted_fields: usize,
+    /// Reasons why the result is incomplete or approximate.
+    pub warnings: Vec<String>,
+}
+
+/// The outcome of a comparison. If a side is empty, no differences are reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Status {
+    /// Both sides have lines.
+    Compared,
+    /// The selection has no lines.
+    EmptySelection,
+    /// Only the selection has lines.
+    EmptyBaseline,
+}
+
+/// The definition and size of one side.
+#[derive(Debug, Serialize)]
+pub struct Totals {
+    /// The log query.
+    pub query: String,
+    /// The time ranges, oldest first.
+    pub ranges: Vec<Span>,
+    /// Their total length.
+    pub seconds: f64,
+    /// The number of lines.
+    pub lines: u64,
+    /// The number of lines in which metadata and fields were counted.
+    pub sampled_lines: u64,
+}
+
+/// A time range.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Span {
+    /// The inclusive start.
+    pub start: Rfc3339,
+    /// The exclusive end.
+    pub end: Rfc3339,
+}
+
+/// How the number of some lines differs from the baseline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Change {
+    /// Only the selection has the lines.
+    New,
+    /// They are more frequent in the selection.
+    More,
+    /// They are less frequent in the selection.
+    Less,
+    /// Only the baseline has them.
+    Gone,
+}
+
+/// The parts that patterns and fields have in common.
+#[derive(Debug, Serialize)]
+pub struct Difference {
+    /// The kind of difference.
+    pub change: Change,
+    /// The number of lines in the selection.
+    pub lines: u64,
+    /// The number of lines in the baseline.
+    pub baseline_lines: u64,
+    /// The query that returns the selection's lines, or the baseline's if they are gone.
+    pub query: String,
+    /// The time range for `query`.
+    #[serde(flatten)]
+    pub span: Span,
+    /// The query that returns the baseline's lines in the baseline's ranges.
+    pub baseline_query: String,
+}
+
+/// A pattern that differs between the sides.
+#[derive(Debug, Serialize)]
+pub struct PatternChange {
+    /// The pattern.
+    pub pattern: String,
+    /// The most frequent level of the lines of [`Difference::query`], or `unknown`.
+    pub level: String,
+    /// The counts, which are exact, and the queries.
+    #[serde(flatten)]
+    pub difference: Difference,
+    /// The number of lines that the selection would have if nothing had changed.
+    pub expected_lines: f64,
+    /// The origin of the lines: label and field values that most of them have, but not all other lines.
+    pub labels: Vec<LabelValue>,
+    /// A few lines of [`Difference::query`], oldest first.
+    pub examples: Vec<ExampleLine>,
+}
+
+/// The value of a label or field.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct LabelValue {
+    /// The name in LogQL.
+    pub name: String,
+    /// The value.
+    pub value: String,
+}
+
+/// A condition on a label or field that sets the selection apart.
+#[derive(Debug, Serialize)]
+pub struct FieldChange {
+    /// The name in LogQL.
+    pub name: String,
+    /// `=`, `>` or `<`.
+    pub operator: &'static str,
+    /// The value or threshold.
+    pub value: String,
+    /// The counts and queries.
+    #[serde(flatten)]
+    pub difference: Difference,
+    /// Whether the counts are extrapolated from a sample.
+    pub estimated: bool,
+}
+
+/// The summarized entries of one side.
+struct Side {
+    query: String,
+    log: LogExpr,
+    ranges: Vec<TimeRange>,
+    /// One summary for each range and level.
+    groups: Vec<(Labels, Summary)>,
+}
+
+/// Compares `selection` with `baseline`, which is one query in disjoint ranges, oldest first. Returns at most
+/// `limit` patterns and as many fields.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn report(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    baseline: &[Selection],
+    limit: usize,
+) -> Result<Report> {
+    let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: 0, sample: true };
+    let scans = [selection].into_iter().chain(baseline).map(|part| analyzer.summarize(part, spec.clone()));
+    let mut parts = try_join_all(scans.collect::<Vec<_>>()).await?;
+    let (selection, baseline) = (selection.clone(), baseline.to_vec());
+    let build = move |cancellation: &Cancellation| {
+        let mut scan_warnings: Vec<_> = parts.iter().flat_map(warnings).collect();
+        scan_warnings.sort();
+        scan_warnings.dedup();
+        // `parts` keeps the memory reservations.
+        let mut groups = parts.iter_mut().map(|part| std::mem::take(&mut part.groups));
+        let sides = [
+            Side::new(&selection.query, vec![selection.range], groups.next().unwrap_or_default())?,
+            Side::new(
+                &baseline.first().unwrap_or(&selection).query,
+                baseline.iter().map(|part| part.range).collect(),
+                groups.flatten().collect(),
+            )?,
+        ];
+        let mut report = compare(&sides, limit, cancellation)?;
+        report.warnings.extend(scan_warnings);
+        Ok(report)
+    };
+    analyzer.compute(build).await
+}
+
+fn compare(sides: &[Side; 2], limit: usize, cancellation: &Cancellation) -> Result<Report> {
+    let [selection, baseline] = sides.each_ref().map(Side::totals);
+    let (status, warning) = match (&selection, &baseline) {
+        (Totals { lines: 0, .. }, _) => (
+            Status::EmptySelection,
+            Some("the selection is empty, so there is nothing to compare".to_owned()),
+        ),
+        (_, Totals { lines: 0, .. }) => (
+            Status::EmptyBaseline,
+            Some("the baseline is empty, so there is nothing to compare with".to_owned()),
+        ),
+        (a, b) if a.sampled_lines < a.lines || b.sampled_lines < b.lines => {
+            let warning = format!(
+                "metadata and fields were counted in a sample of {} of the selection's {} lines and {} of the \
+                 baseline's {}; patterns and stream labels were counted in all lines",
+                a.sampled_lines, a.lines, b.sampled_lines, b.lines
+            );
+            (Status::Compared, Some(warning))
+        }
+        _ => (Status::Compared, None),
+    };
+    let mut report = Report {
+        status,
+        selection,
+        baseline,
+        patterns: Vec::new(),
+        omitted_patterns: 0,
+        fields: Vec::new(),
+        omitted_fields: 0,
+        warnings: warning.into_iter().collect(),
+    };
+    if status != Status::Compared {
+        return Ok(report);
+    }
+    let tables: Vec<_> = sides.iter().flat_map(Side::summaries).map(|summary| &summary.shapes).collect();
+    let mined = mine(&tables, cancellation)?;
+    let (mut ranked, growth) = patterns::rank(sides, &mined);
+    report.omitted_patterns = ranked.len().saturating_sub(limit);
+    ranked.truncate(limit);
+
+    let tracked = ranked.iter().map(|pattern| pattern.index).collect();
+    let census = Census::new(sides, &mined, &tracked, cancellation)?;
+    if census.is_truncated {
+        report.warnings.push("the lines have too many different fields, so not all were compared".to_owned());
+    }
+    report.patterns = ranked.iter().map(|pattern| pattern.describe(sides, &mined, &census)).collect();
+    (report.fields, report.omitted_fields) =
+        fields::rank(sides, &census, &report.patterns, growth.time, limit);
+    Ok(report)
+}
+
+impl Side {
+    fn new(query: &str, ranges: Vec<TimeRange>, groups: Vec<(Labels, Summary)>) -> Result<Self> {
+        let Expr::Log(log) = skald_logql::parse(query)? else {
+            return Err(Error::invalid("expected a log query, got a metric query"));
+        };
+        Ok(Self { query: query.to_owned(), log, ranges, groups })
+    }
+
+    fn summaries(&self) -> impl Iterator<Item = &Summary> {
+        self.groups.iter().map(|(_, summary)| summary)
+    }
+
+    fn extent(&self) -> Extent {
+        let mut extent = Extent::default();
+        self.summaries().for_each(|summary| extent.merge(summary.extent));
+        extent
+    }
+
+    fn seconds(&self) -> f64 {
+        self.ranges.iter().map(|range| range.end.abs_diff(range.start) as f64 / SECOND as f64).sum()
+    }
+
+    fn totals(&self) -> Totals {
+        Totals {
+            query: self.query.clone(),
+            ranges: self.ranges.iter().copied().map(Span::new).collect(),
+            seconds: self.seconds(),
+            lines: self.extent().lines,
+            sampled_lines: self.summaries().map(|summary| summary.sample.entries().len() as u64).sum(),
+        }
+    }
+}
+
+impl Span {
+    fn new(range: TimeRange) -> Self {
+        Self { start: Rfc3339(range.start), end: Rfc3339(range.end) }
+    }
+}
+
+impl Change {
+    /// Returns the side whose lines a row shows.
+    fn side(self) -> usize {
+        if self == Self::Gone { BASELINE } else { SELECTION }
+    }
+}
+
+impl Difference {
+    /// `narrow` turns the query of a side into the query for the counted lines.
+    fn new(sides: &[Side; 2], change: Change, lines: [f64; 2], narrow: impl Fn(&str) -> String) -> Self {
+        let side = &sides[change.side()];
+        // A gap between the baseline's ranges is the selection, which has no lines that are gone.
+        let hull = side.ranges.iter().copied().reduce(|a, b| a.hull(&b));
+        Self {
+            change,
+            lines: lines[SELECTION].round() as u64,
+            baseline_lines: lines[BASELINE].round() as u64,
+            query: narrow(&side.query),
+            span: Span::new(hull.unwrap_or(TimeRange::new(0, 0))),
+            baseline_query: narrow(&sides[BASELINE].query),
+        }
+    }
+}

@@ -1,0 +1,221 @@
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use skald_model::LabelsRef;
+use skald_patterns::Shaper;
+
+use super::*;
+
+const MINUTE: i64 = 60 * SECOND;
+const ALL: &str = r#"{env="prod"}"#;
+
+/// A stream's labels, as `name=value` words, and its lines. A line that starts with `ERROR` has that level.
+type Stream = (String, Vec<String>);
+
+fn stream(labels: &str, lines: &[(usize, &str)]) -> Stream {
+    let repeat = |(count, line): &(usize, &str)| vec![(*line).to_owned(); *count];
+    (labels.to_owned(), lines.iter().flat_map(repeat).collect())
+}
+
+fn generated(labels: &str, count: usize, line: impl FnMut(usize) -> String) -> Stream {
+    (labels.to_owned(), (0..count).map(line).collect())
+}
+
+/// Spreads the lines of each stream evenly over `minutes`.
+fn side(query: &str, minutes: std::ops::Range<i64>, streams: &[Stream]) -> Side {
+    let range = TimeRange::new(minutes.start * MINUTE, minutes.end * MINUTE);
+    let (mut groups, mut shaper) = (BTreeMap::<_, Summary>::new(), Shaper::default());
+    for (labels, lines) in streams {
+        let labels = Labels::from_pairs(labels.split(' ').filter_map(|pair| pair.split_once('=')));
+        for (index, line) in lines.iter().enumerate() {
+            let timestamp = range.start + (range.end - range.start) / lines.len() as i64 * index as i64;
+            let level = if line.starts_with("ERROR") { "error" } else { "info" };
+            let summary = groups.entry(Labels::from_pairs([(LEVEL, level)])).or_default();
+            summary.extent.add(timestamp);
+            summary.shapes.add(&mut shaper, timestamp, line.as_bytes(), 0);
+            summary.sample.add(timestamp, line.as_bytes(), &labels, LabelsRef::EMPTY);
+        }
+    }
+    Side::new(query, vec![range], groups.into_iter().collect()).unwrap()
+}
+
+fn run(selection: Side, baseline: Side) -> Report {
+    compare(&[selection, baseline], 10, &Cancellation::default()).unwrap()
+}
+
+/// Compares ten minutes with the ten before.
+fn over_time(selection: &[Stream], baseline: &[Stream]) -> Report {
+    run(side(ALL, 10..20, selection), side(ALL, 0..10, baseline))
+}
+
+fn patterns(report: &Report) -> Vec<(Change, &str)> {
+    report.patterns.iter().map(|row| (row.difference.change, &*row.examples[0].line)).collect()
+}
+
+fn fields(report: &Report) -> Vec<String> {
+    report.fields.iter().map(|row| format!("{}{}{}", row.name, row.operator, row.value)).collect()
+}
+
+/// Returns a generator of numbers below its argument (SplitMix64).
+fn random(mut state: u64) -> impl FnMut(u64) -> u64 {
+    move |bound| {
+        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (z ^ (z >> 31)) % bound
+    }
+}
+
+fn usual(factor: usize) -> Stream {
+    stream(
+        "app=a",
+        &[(500 * factor, "page served"), (200 * factor, "cache hit for the key"), (50 * factor, "sync")],
+    )
+}
+
+#[test]
+fn ranks_errors_first_and_keeps_ordinary_patterns_out_of_a_spike() {
+    let before = stream(
+        "app=a",
+        &[(5, "ERROR no route"), (40, "queue polled again"), (60, "lease was renewed in time")],
+    );
+    let after = stream("app=a", &[(9000, "ERROR no route"), (9000, "queue polled again"), (1, "reloading")]);
+    let report = over_time(&[usual(1), after], &[usual(1), before]);
+    let expected = [
+        (Change::More, "ERROR no route"),
+        (Change::More, "queue polled again"),
+        (Change::Gone, "lease was renewed in time"),
+        (Change::New, "reloading"),
+    ];
+    assert_eq!(patterns(&report), expected);
+}
+
+#[test]
+fn uniform_growth_shows_only_in_the_totals() {
+    let heartbeat = || stream("app=a", &[(100, "still alive and well, thank you")]);
+    let report = over_time(&[usual(10), heartbeat()], &[usual(1), heartbeat()]);
+    assert_eq!((patterns(&report), fields(&report)), (vec![], vec![]));
+    assert_eq!((report.selection.lines, report.baseline.lines), (7600, 850));
+}
+
+#[test]
+fn reports_errors_that_all_multiply() {
+    let errors = |count| [stream("app=a", &[(count, "ERROR no route")])];
+    assert_eq!(patterns(&over_time(&errors(100), &errors(10))), [(Change::More, "ERROR no route")]);
+}
+
+#[test]
+fn longer_or_shorter_run_does_not_differ() {
+    let job = |name: &str, minutes: i64| {
+        let lines =
+            [(1, "loading the model"), (1, "ready"), (minutes as usize * 5, "trained one more batch")];
+        let ranks: Vec<_> = (0..32).map(|rank| stream(&format!("run={name} rank={rank}"), &lines)).collect();
+        side(&format!(r#"{{run="{name}"}}"#), 0..minutes, &ranks)
+    };
+    for report in [run(job("a", 50), job("b", 10)), run(job("b", 10), job("a", 50))] {
+        assert_eq!((patterns(&report), fields(&report)), (vec![], vec![]));
+    }
+}
+
+#[test]
+fn compares_one_rank_with_seven() {
+    let rank = |rank: usize| {
+        let (retries, saves, node) = if rank == 3 { (70, 0, "bad") } else { (10, 1, "good") };
+        let lines = [
+            (300, "step done"),
+            (100, "loaded a batch of data"),
+            (retries, "retrying"),
+            (saves, "the model is now on disk"),
+        ];
+        stream(&format!("rank={rank} node={node}"), &lines)
+    };
+    let others = [0, 1, 2, 4, 5, 6, 7].map(rank);
+    let report = run(side(r#"{rank="3"}"#, 0..10, &[rank(3)]), side(r#"{rank=~"[^3]"}"#, 0..10, &others));
+    assert_eq!(patterns(&report), [(Change::More, "retrying"), (Change::Gone, "the model is now on disk")]);
+    assert_eq!(fields(&report), ["node=bad"]);
+}
+
+#[test]
+fn reports_an_empty_side_instead_of_differences() {
+    let (no_baseline, no_selection) = (over_time(&[usual(1)], &[]), over_time(&[], &[usual(1)]));
+    assert_eq!((no_baseline.status, no_selection.status), (Status::EmptyBaseline, Status::EmptySelection));
+    for report in [no_baseline, no_selection] {
+        assert!(
+            report.patterns.is_empty() && report.fields.is_empty() && report.warnings[0].contains("empty")
+        );
+    }
+}
+
+#[test]
+fn names_the_origin_of_a_pattern_that_is_too_rare_to_shift_any_label() {
+    let pods = |errors| {
+        let pod = |labels, errors| stream(labels, &[(1000, "page served"), (errors, "ERROR no route")]);
+        [pod("env=prod app=a version=1", 0), pod("env=prod app=b service_name=b version=2", errors)]
+    };
+    let report = over_time(&pods(20), &pods(0));
+    let origin: Vec<_> =
+        report.patterns[0].labels.iter().map(|label| (&*label.name, &*label.value)).collect();
+    assert_eq!(origin, [("version", "2"), ("app", "b")]);
+}
+
+#[test]
+fn silent_service_is_gone_and_does_not_make_others_rise() {
+    let service = |labels| stream(labels, &[(500, "page served")]);
+    assert_eq!(fields(&over_time(&[service("app=a")], &[service("app=a"), service("app=b")])), ["app=b"]);
+}
+
+/// Returns requests with an ID, a counter and a time. One in `slow_every` is slow and comes from one region.
+fn requests(seed: u64, count: usize, slow_every: u64) -> [Stream; 1] {
+    let mut random = random(seed);
+    [generated("app=a", count, |index| {
+        let is_slow = random(slow_every) == 0;
+        let (took, region) = if is_slow { (850 + random(900), 0) } else { (random(790), random(4)) };
+        let (sequence, user, trace) =
+            (seed as usize * count + index, random(300), seed * 100_000 + index as u64 / 40);
+        format!(
+            r#"{{"at":{sequence},"trace":"t{trace}","user":"u{user}","took":{took},"geo":{{"region":"r{region}"}}}}"#
+        )
+    })]
+}
+
+#[test]
+fn finds_values_and_thresholds_but_not_ids_or_counters() {
+    let report = over_time(&requests(2, 1000, 2), &requests(1, 1000, u64::MAX));
+    assert_eq!(fields(&report), ["took>800", "geo_region=r0"]);
+    assert!(report.warnings.is_empty() && !report.fields[0].estimated);
+}
+
+#[test]
+fn sampling_is_stated_and_hides_no_line() {
+    let [mut selection] = requests(2, 20_000, 2);
+    selection.1.push("something unheard of".to_owned());
+    let report = over_time(&[selection], &requests(1, 1000, u64::MAX));
+    assert!(patterns(&report).contains(&(Change::New, "something unheard of")));
+    assert!(report.warnings[0].contains("sample") && report.selection.sampled_lines < 20_000);
+    assert!(report.fields[0].estimated && report.fields[0].difference.lines.abs_diff(10_000) < 400);
+}
+
+#[test]
+fn like_ranges_do_not_differ() {
+    let lines = ["page served", "cache hit for the key", "sync", "ERROR no route", "queue polled again"];
+    let noise = |seed, count| {
+        let mut random = random(seed);
+        let mut line = |_| lines[(random(5) * random(5) / 4) as usize].to_owned();
+        let [requests] = requests(seed, count, 10);
+        [generated("app=b", count, &mut line), requests]
+    };
+    for seed in 0..20 {
+        let report =
+            run(side(ALL, 30..40, &noise(2 * seed + 1, 300)), side(ALL, 0..30, &noise(2 * seed, 900)));
+        assert_eq!((patterns(&report), fields(&report)), (vec![], vec![]), "seed {seed}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn set_does_not_differ_from_itself(lines in prop::collection::vec("[a-c]{1,2}( [a-b]=[0-9]{1,2}){0,2}", 1..60)) {
+        let side = || side(ALL, 0..10, &[("app=a".to_owned(), lines.clone())]);
+        let report = run(side(), side());
+        prop_assert!(report.status == Status::Compared && report.patterns.is_empty() && report.fields.is_empty());
+    }
+}

@@ -1,0 +1,138 @@
+//! `/api/v1/compare`, `skald compare` and `skald patterns`.
+
+use serde_json::{Value, json};
+use skald_model::time::SECOND;
+
+use crate::support::{self, Server, assert_contains, now};
+use crate::url;
+
+const MINUTE: i64 = 60 * SECOND;
+const QUERY: &str = r#"{app="shop"}"#;
+
+/// Pushes three minutes of requests, of which the second has an incident, and returns the start of that minute.
+fn push_incident(server: &Server) -> i64 {
+    let start = now() - 10 * MINUTE;
+    for minute in 0..3 {
+        let (time, is_incident) = (start + minute * MINUTE, minute == 1);
+        let json_lines = (0..200).map(|i| match i {
+            0..100 if is_incident => json!({
+                "app": "inner", "http": {"x-peer.name": "a \"b\" \\ `c`\n"}, "offset": "far", "2xx": false,
+                "took": if i < 3 { json!(["", "-", "Inf"][i]) } else { json!(900 + i) },
+            }),
+            _ => json!({"app": "outer", "http": {"x-peer.name": "d"}, "offset": "near", "2xx": true, "took": i * 37 % 200}),
+        });
+        let labels = json!({"app": "shop", "pod": "json"});
+        server.push_lines(&labels, time, SECOND / 10, json_lines.map(|line| line.to_string()));
+        let wait = |i: usize| i * 37 % 200 + if is_incident && i < 150 { 2000 } else { 0 };
+        let labels = json!({"app": "shop", "pod": "logfmt"});
+        server.push_lines(&labels, time, SECOND / 10, (0..200).map(|i| format!("polled wait={}ms", wait(i))));
+        let (pod, line) =
+            if is_incident { ("it's \"new\"", "ERROR no route") } else { ("old", "route found in cache") };
+        server.push_lines(&json!({"app": "shop", "pod": pod}), time, SECOND, [line; 50]);
+    }
+    start + MINUTE
+}
+
+fn compare(server: &Server, start: i64, parameters: &[(&str, &str)]) -> Value {
+    let (start, end) = (start.to_string(), (start + MINUTE).to_string());
+    server.get_json(&url(
+        "/api/v1/compare",
+        &[parameters, &[("query", QUERY), ("start", &start), ("end", &end)]].concat(),
+    ))
+}
+
+#[test]
+fn query_of_each_row_returns_the_counted_lines() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = push_incident(&server);
+    let (from, to) = ((start - MINUTE).to_string(), (start + 2 * MINUTE).to_string());
+    let count = |query: &Value, span: &Value| {
+        let [query, start, end] = [query, &span["start"], &span["end"]].map(|text| text.as_str().unwrap());
+        server.export_lines(&[("query", query), ("start", start), ("end", end)]).len()
+    };
+    for query in [QUERY, r#"{app="shop"} | json | drop pod # comment"#] {
+        let parameters = [("query", query), ("baseline_start", &from), ("baseline_end", &to)];
+        let report = compare(&server, start, &parameters);
+        assert_eq!([&report["selection"]["lines"], &report["baseline"]["lines"]], [450, 900]);
+        let [patterns, fields] = ["patterns", "fields"].map(|list| report[list].as_array().unwrap());
+        assert_eq!([&patterns[0]["change"], &patterns[0]["pattern"]], ["new", "ERROR no route"]);
+        for name in ["app_extracted", "http_x_peer_name", "offset", "_2xx", "took", "wait", "pod"] {
+            assert!(fields.iter().any(|row| row["name"] == name), "{name}: {report}");
+        }
+        for row in patterns.iter().chain(fields) {
+            let shown = if row["change"] == "gone" { "baseline_lines" } else { "lines" };
+            assert_eq!(row[shown], count(&row["query"], row), "{row}");
+            let ranges = report["baseline"]["ranges"].as_array().unwrap().iter();
+            assert_eq!(
+                row["baseline_lines"],
+                ranges.map(|span| count(&row["baseline_query"], span)).sum::<usize>(),
+                "{row}"
+            );
+        }
+        server.flush();
+        assert_eq!(compare(&server, start, &parameters), report, "the result is the same from blocks");
+    }
+}
+
+#[test]
+fn baseline_has_defaults() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = push_incident(&server);
+    let outcome = |start, parameters: &[(&str, &str)]| {
+        let report = compare(&server, start, parameters);
+        json!([report["status"], report["baseline"]["lines"], report["patterns"] != json!([])])
+    };
+    assert_eq!(outcome(start, &[]), json!(["compared", 450, true]), "the minute before");
+    assert_eq!(outcome(start, &[("baseline", r#"{ app = `shop` }"#)]), json!(["compared", 450, false]));
+    assert_eq!(outcome(start, &[("baseline", r#"{pod="json"}"#)]), json!(["compared", 200, true]));
+    let later = (start + MINUTE).to_string();
+    assert_eq!(outcome(start - MINUTE, &[("baseline_start", &later)]), json!(["compared", 450, false]));
+    assert_eq!(outcome(start - MINUTE, &[]), json!(["empty_baseline", 0, false]));
+    assert_eq!(outcome(start + 2 * MINUTE, &[]), json!(["empty_selection", 450, false]));
+    let (from, to) = ((start + 1).to_string(), (start + SECOND).to_string());
+    assert_eq!(
+        outcome(start, &[("baseline_start", &from), ("baseline_end", &to)]),
+        json!(["empty_baseline", 0, false])
+    );
+}
+
+#[test]
+fn errors_name_the_bad_parameter() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let bad = [
+        ("query", ""),
+        ("baseline", "{"),
+        ("baseline", r#"rate({a="b"}[1m])"#),
+        ("baseline_start", "x"),
+        ("baseline_end", "x"),
+        ("baseline_end", "1"),
+        ("limit", "0"),
+    ];
+    for (name, value) in bad {
+        let parameters = [(name, value), ("query", QUERY), ("baseline_start", &now().to_string())];
+        let (status, body) = server.get(&url("/api/v1/compare", &parameters));
+        assert!(status == 400 && body.contains(&format!("'{name}'")), "{name}={value}: {status} {body}");
+    }
+}
+
+#[test]
+fn commands_print_tables_and_json() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = push_incident(&server);
+    let (address, from, to) =
+        (format!("http://{}", server.address()), start.to_string(), (start + MINUTE).to_string());
+    let run = |arguments: &[&str]| {
+        let output =
+            support::run(&[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    assert_contains(&run(&["patterns"]), &["11.1%", "ERROR no route", "450 lines"]);
+    let fragments =
+        ["ERROR no route", r#"from pod="it's \"new\"""#, "wait > ", r#"skald query '{pod="it'\''s"#];
+    assert_contains(&run(&["compare", "--queries"]), &fragments);
+    assert_contains(&run(&["compare", "--baseline", QUERY]), &["No differences"]);
+    assert_contains(&run(&["compare", "--baseline-offset", "1d"]), &["the baseline is empty"]);
+    let printed: Value = serde_json::from_str(&run(&["compare", "-o", "json"])).unwrap();
+    assert_eq!(printed, compare(&server, start, &[]));
+}
