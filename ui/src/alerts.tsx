@@ -6,7 +6,7 @@ import { type Labels, apiUrl, tenant } from './api'
 import { extractLogQuery, filterBy } from './logql'
 import { LogText } from './logtext'
 import { scanQuery } from './stages'
-import { type View, navigate, nextPaint, refreshCount, utc, view, viewToUrl } from './state'
+import { type View, changedView, navigate, nextPaint, refreshCount, utc, viewToUrl } from './state'
 import { Section, Table } from './status'
 import { SECOND, formatAgo, formatDuration, formatShort, parseTime } from './time'
 
@@ -242,7 +242,7 @@ function ViewLink({ change, text, title }: { change: Partial<View>; text: string
     navigate(change)
   }
   return (
-    <a class="link" href={viewToUrl({ ...view.value, at: '', ...change })} title={title} onClick={onClick}>
+    <a class="link" href={viewToUrl(changedView(change))} title={title} onClick={onClick}>
       {text}
     </a>
   )

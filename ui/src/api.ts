@@ -114,7 +114,7 @@ export interface EntriesQuery extends LogQuery {
 export async function fetchEntries(
   query: EntriesQuery,
   abort?: AbortSignal,
-): Promise<{ entries: Entry[]; next: string }> {
+): Promise<{ entries: Entry[]; next: string; warning: string }> {
   const response = await request('api/v1/entries', { ...query }, { signal: abort })
   const next = response.headers.get('x-next-cursor') ?? ''
   const text = await response.text()
@@ -130,7 +130,7 @@ export async function fetchEntries(
         fields: toLabels(metadata, parsed),
       }
     })
-  return { entries, next }
+  return { entries, next, warning: response.headers.get('x-warning') ?? '' }
 }
 
 /** Converts a UTC timestamp such as `2026-01-31T03:15:00.123456789Z` to Unix nanoseconds. */
@@ -272,16 +272,6 @@ export const streamCount = async (
 
 /** Fetches JSON from an endpoint that takes no parameters. */
 export const get = <T>(path: string, abort: AbortSignal): Promise<T> => getJson(path, {}, abort)
-
-export interface Pattern {
-  pattern: string
-  level?: string
-  samples: [number, number][]
-}
-
-export async function patterns(query: string, start: bigint, end: bigint, abort?: AbortSignal): Promise<Pattern[]> {
-  return (await getJson('loki/api/v1/patterns', { query, start, end }, abort)).data ?? []
-}
 
 /** Opens a live tail. Returns `undefined` if a tenant header is needed, which browser WebSockets cannot send. */
 export function tail(query: string, start: bigint): WebSocket | undefined {

@@ -5,6 +5,7 @@ import { type ComponentType, render } from 'preact'
 import { useEffect, useLayoutEffect, useRef } from 'preact/hooks'
 import { Alerts, AlertsBadge } from './alerts'
 import { labelNames, labelValues, needsTenant, offline, tenant } from './api'
+import { Compare } from './compare'
 import { Feed } from './feed'
 import { Fields, detectedFieldNames } from './fields'
 import { Histogram } from './histogram'
@@ -47,6 +48,7 @@ const TABS: Partial<Record<Tab, TabSpec>> = {
   lines: { label: 'Lines' },
   // Analyses of the current query.
   patterns: { label: 'Patterns', Content: Patterns },
+  compare: { label: 'Compare', Content: Compare, hidesFields: true },
   runs: { label: 'Runs', Content: Runs },
   // The state of the server.
   alerts: { label: 'Alerts', Content: Alerts, hidesFields: true },

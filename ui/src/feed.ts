@@ -5,7 +5,7 @@
  */
 
 import { signal } from '@preact/signals'
-import { type Entry, fetchEntries, isAbort, queryLogs, tail, toLabels } from './api'
+import { type Entry, type QueryParams, fetchEntries, isAbort, queryLogs, tail, toLabels } from './api'
 import { SECOND, type TimeSpan, now } from './time'
 
 const PAGE_SIZE = 300
@@ -75,6 +75,8 @@ export class Feed {
   atNewest = true
   /** Tailed entries are buffered until this Unix time in milliseconds, so that rows stay under the pointer. */
   pausedUntil = 0
+  /** The server's warning about the latest page, or empty. */
+  warning = ''
   /** Newest first. */
   private pages: Page[] = []
   private abort = new AbortController()
@@ -93,6 +95,8 @@ export class Feed {
     private readonly span: TimeSpan,
     private readonly live: boolean,
     private readonly labels: () => Set<string>,
+    /** Further parameters of `/api/v1/entries`, such as a baseline. */
+    private readonly params: QueryParams = {},
   ) {}
 
   /** Loads the newest entries, or the entries around the timestamp `at`. */
@@ -292,10 +296,11 @@ export class Feed {
     const end = this.live ? now() + SECOND : this.span.end
     const { start } = this.span
     const response = await fetchEntries(
-      { query: this.query, start, end, limit, direction, cursor },
+      { ...this.params, query: this.query, start, end, limit, direction, cursor },
       this.abort.signal,
     )
     const { entries } = response
+    this.warning = response.warning
     if (direction === 'forward')
       return { entries: entries.reverse(), newerCursor: response.next, olderCursor: cursor }
     return {

@@ -1,4 +1,4 @@
-/** Log volume histogram, grouped by level or by a field. Clicking or dragging zooms in; the legend filters. */
+/** Log volume histogram, grouped by level or by a field. Clicking or dragging zooms in and offers a comparison; the legend filters. */
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
@@ -166,7 +166,13 @@ export function Histogram({ children }: { children: ComponentChildren }) {
   const zoomTo = (first: number, last: number) => {
     const from = BigInt(bars[first].start) * SECOND
     const to = BigInt(bars[last].start + step) * SECOND
-    navigate({ range: { from: String(from), to: String(to) } })
+    // The time that was visible becomes the baseline, so that "What changed?" compares the selection with the rest.
+    const { start, end } = resolveRange(range)
+    const hasRest = !view.value.baseline && (first > 0 || last < bars.length - 1)
+    navigate({
+      range: { from: String(from), to: String(to) },
+      ...(hasRest && { baselineFrom: String(start), baselineTo: String(end) }),
+    })
   }
   const filterByGroup = (group: string) => {
     const values = new Set(data.value.bars.flatMap(({ counts }) => Object.keys(counts)))
@@ -273,6 +279,15 @@ export function Histogram({ children }: { children: ComponentChildren }) {
         {field && (
           <button class="plain" onClick={() => navigate({ by: '' })}>
             Group by level
+          </button>
+        )}
+        {view.value.tab !== 'compare' && total > 0 && (
+          <button
+            class={view.value.baselineFrom ? 'what-changed' : 'link'}
+            title={`Compare this time range with the time ${view.value.baselineFrom ? 'around' : 'before'} it`}
+            onClick={() => navigate({ tab: 'compare' })}
+          >
+            What changed?
           </button>
         )}
         {children}

@@ -224,12 +224,6 @@ export function toggleLevel(query: string, values: string[]): string {
   return existing ? removeFilter(query, existing) : appendStage(query, `| ${condition}`)
 }
 
-export function addPattern(query: string, pattern: string, exclude: boolean): string {
-  const { selector } = parseQuery(query)
-  const stage = `${exclude ? '!>' : '|>'} ${quote(pattern)}`
-  return `${query.slice(0, selector.to)} ${stage}${query.slice(selector.to)}`
-}
-
 /** Returns a regular expression that matches the query's search terms, for highlighting. */
 export function highlightPattern(query: string): RegExp | undefined {
   if (query === matchAllSelector.value) return undefined

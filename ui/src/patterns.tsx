@@ -1,143 +1,131 @@
-/** Patterns tab: log patterns with their counts. Patterns absent from the previous day are marked as new. */
+/** Patterns tab: the patterns of the current search, from `/api/v1/patterns`. */
 
 import { useSignal } from '@preact/signals'
-import { useEffect } from 'preact/hooks'
-import * as api from './api'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
-import { addPattern, extractSelector, parseLevel, quote } from './logql'
-import { navigate, query, refreshCount, view } from './state'
-import { SECOND, type TimeSpan, resolveRange } from './time'
+import { parseLevel, quote } from './logql'
+import { type Example, Examples, Pending, PatternText, Warnings, formatShare, showLines, useReport } from './report'
+import { navigate, query } from './state'
+import { formatBytes } from './status'
+import { SECOND, type TimeSpan, niceStep } from './time'
 
-interface PatternRow {
+interface Pattern {
   pattern: string
+  query: string
   level: string
-  count: number
-  samples: [number, number][]
-  isNew: boolean
+  lines: number
+  bytes: number
+  examples: Example[]
+  histogram: [number, number][]
 }
 
-const MAX_PATTERNS = 200
-/** Only this many patterns are checked against the previous day. */
-const MAX_CHECKED_PATTERNS = 60
-const CHECK_CONCURRENCY = 4
-const DAY = 86400n * SECOND
+interface Report {
+  lines: number
+  bytes: number
+  total_patterns: number
+  patterns: Pattern[]
+  warnings: string[]
+}
 
-/** Error patterns sort first, regardless of their count. */
-const isErrorLevel = (level: string) => ['error', 'critical'].includes(parseLevel(level))
+/** More than are rendered at first, because rare errors sort to the top. */
+const MAX_PATTERNS = 2000
+const PAGE_SIZE = 200
+const SPARKLINE_BUCKETS = 24
 
-/**
- * Calls `onNew` for each pattern that matches no line in the 24 hours before the range. This queries stored lines,
- * because the server retains patterns for only a few hours.
- */
-async function findNewPatterns(
-  selector: string,
-  { start }: TimeSpan,
-  patterns: string[],
-  onNew: (pattern: string) => void,
-  abort: AbortSignal,
-) {
-  const previousDay = { start: start - DAY, end: start, limit: 1, direction: 'backward' as const, cursor: '' }
-  const hasMatch = async (stage: string) =>
-    (await api.fetchEntries({ ...previousDay, query: `${selector} ${stage}` }, abort)).entries.length > 0
-  // Without any logs from the previous day, every pattern would count as new.
-  if (!(await hasMatch(''))) return
-  const queue = patterns.slice(0, MAX_CHECKED_PATTERNS)
-  const worker = async () => {
-    for (let next = queue.shift(); next !== undefined; next = queue.shift()) {
-      if (!(await hasMatch(`|> ${quote(next)}`))) onNew(next)
-    }
-  }
-  await Promise.all(Array.from({ length: CHECK_CONCURRENCY }, worker))
+const isError = ({ level }: Pattern) => Number(['error', 'critical'].includes(parseLevel(level)))
+const ORDERS: Record<string, (a: Pattern, b: Pattern) => number> = {
+  'Errors first': (a, b) => isError(b) - isError(a) || b.lines - a.lines,
+  'Most lines': (a, b) => b.lines - a.lines,
+  'Most bytes': (a, b) => b.bytes - a.bytes,
+  Rarest: (a, b) => a.lines - b.lines,
 }
 
 export function Patterns() {
-  const rows = useSignal<PatternRow[] | undefined>(undefined)
-  const error = useSignal('')
-  const onlyNew = useSignal(false)
-  const text = query.value
-  const range = view.value.range
-
-  useEffect(() => {
-    const abort = new AbortController()
-    const { start, end } = resolveRange(range)
-    const selector = extractSelector(text)
-    rows.value = undefined
-    error.value = ''
-    const load = async () => {
-      const detected = await api.patterns(selector, start, end, abort.signal)
-      const visible = detected
-        .map(({ pattern, level, samples }): PatternRow => ({
-          pattern,
-          level: level ?? '',
-          samples,
-          count: samples.reduce((sum, [, count]) => sum + count, 0),
-          isNew: false,
-        }))
-        .sort((a, b) => Number(isErrorLevel(b.level)) - Number(isErrorLevel(a.level)) || b.count - a.count)
-      rows.value = visible
-      const markNew = (pattern: string) => {
-        rows.value = rows.value?.map((row) => (row.pattern === pattern ? { ...row, isNew: true } : row))
-      }
-      const patterns = [...new Set(visible.map(({ pattern }) => pattern))]
-      await findNewPatterns(selector, { start, end }, patterns, markNew, abort.signal)
-    }
-    load().catch((cause) => {
-      if (!api.isAbort(cause)) error.value = cause.message
-    })
-    return () => abort.abort()
-  }, [extractSelector(text), range.from, range.to, refreshCount.value])
-
-  if (error.value) return <p class="empty">{error.value}</p>
-  if (!rows.value) return <p class="empty muted">Loading…</p>
-  if (!rows.value.length)
-    return (
-      <p class="empty">
-        No patterns in this time range. Patterns cover only logs ingested since the server started.
-      </p>
-    )
-  const newCount = rows.value.filter(({ isNew }) => isNew).length
-  const visible = rows.value.filter(({ isNew }) => isNew || !onlyNew.value)
+  const order = useSignal('Errors first')
+  const shown = useSignal(PAGE_SIZE)
+  const { report, span, error } = useReport<Report>(
+    'api/v1/patterns',
+    (span) => ({ step: niceStep(span, 4 * SPARKLINE_BUCKETS), limit: MAX_PATTERNS }),
+    [],
+  )
+  if (!report) return <Pending error={error} />
+  if (!report.lines) return <p class="empty">No lines match in this time range.</p>
+  const { patterns, total_patterns: total } = report
   return (
-    <div class="patterns">
-      {newCount > 0 && (
-        <label class="only-new">
-          <input type="checkbox" checked={onlyNew.value} onChange={() => (onlyNew.value = !onlyNew.value)} />
-          Show only patterns not seen in the previous 24 hours ({newCount})
-        </label>
-      )}
-      <ul>
-        {visible.slice(0, MAX_PATTERNS).map(({ pattern, level, count, samples, isNew }) => (
-          <li key={pattern + level} class={`is-${parseLevel(level)}`}>
-            <span class="count" title={`${count} lines`}>
-              {formatCount(count)}
-            </span>
-            <Sparkline samples={samples} range={resolveRange(range)} />
-            <button
-              class="pattern"
-              title="Show matching lines"
-              onClick={() => navigate({ query: addPattern(text, pattern, false), tab: 'lines' })}
-            >
-              {isNew && <b class="new">new</b>}
-              {pattern.split('<_>').flatMap((part, i) => (i ? [<i>…</i>, part] : [part]))}
+    <div class="report patterns">
+      <div class="toolbar">
+        <p>
+          <b>
+            {formatCount(total)} pattern{total === 1 ? '' : 's'}
+          </b>{' '}
+          in {formatCount(report.lines)} line{report.lines === 1 ? '' : 's'}, {formatBytes(report.bytes)}
+          {total > patterns.length && `. Only the ${formatCount(patterns.length)} most frequent are listed.`}
+        </p>
+        <div class="choices" role="group" aria-label="Order">
+          {Object.keys(ORDERS).map((name) => (
+            <button key={name} aria-pressed={order.value === name} onClick={() => (order.value = name)}>
+              {name}
             </button>
-            <span class="tools">
-              <button
-                title="Exclude matching lines"
-                aria-label="Exclude matching lines"
-                onClick={() => navigate({ query: addPattern(text, pattern, true), tab: 'lines' })}
-              >
-                <Icon name="exclude" />
-              </button>
-            </span>
-          </li>
-        ))}
+          ))}
+        </div>
+      </div>
+      <Warnings warnings={report.warnings} />
+      <ul aria-label="Patterns">
+        {[...patterns]
+          .sort(ORDERS[order.value])
+          .slice(0, shown.value)
+          .map((pattern) => (
+            <PatternRow key={pattern.query} row={pattern} total={report.lines} span={span} />
+          ))}
       </ul>
+      {patterns.length > shown.value && (
+        <button class="link omitted" onClick={() => (shown.value += PAGE_SIZE)}>
+          Show more patterns
+        </button>
+      )}
     </div>
   )
 }
 
-const SPARKLINE_BUCKETS = 24
+function PatternRow({ row, total, span }: { row: Pattern; total: number; span: TimeSpan }) {
+  const isOpen = useSignal(false)
+  const level = parseLevel(row.level)
+  // The server appends the filters of a pattern to the search. The first one selects it.
+  const exclude = () => {
+    const base = row.query.slice(0, row.query.lastIndexOf(' |= pattern("')) || query.value
+    navigate({ query: `${base} != pattern(${quote(row.pattern)})` })
+  }
+  return (
+    <li class={`is-${level}`}>
+      <span class="number">
+        <b>{formatCount(row.lines)}</b>
+        <span class="visually-hidden"> lines</span>
+      </span>
+      <span class="number muted share">{formatShare(row.lines, total)}</span>
+      <span class="number muted bytes">{formatBytes(row.bytes)}</span>
+      <Sparkline samples={row.histogram} range={span} />
+      <div>
+        <button class="pattern" title="Show these lines" onClick={() => showLines(row.query, span.start, span.end)}>
+          <PatternText pattern={row.pattern} level={level} />
+        </button>
+        {isOpen.value && <Examples examples={row.examples} />}
+      </div>
+      <span class="tools">
+        <button
+          title="Examples"
+          aria-label="Examples"
+          aria-expanded={isOpen.value}
+          onClick={() => (isOpen.value = !isOpen.value)}
+        >
+          <Icon name={isOpen.value ? 'down' : 'right'} />
+        </button>
+        <button title="Exclude these lines" aria-label="Exclude these lines" onClick={exclude}>
+          <Icon name="exclude" />
+        </button>
+      </span>
+    </li>
+  )
+}
 
 /** A small bar chart of counts over the time range. */
 export function Sparkline({

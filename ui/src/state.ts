@@ -29,7 +29,13 @@ export interface View {
   tab: Tab
   /** Field that groups the histogram, as `name` or `name.parser`. Empty groups by level. */
   by: string
+  /** The query and time bounds that the Compare tab compares with. Each is empty for its default. */
+  baseline: string
+  baselineFrom: string
+  baselineTo: string
 }
+
+export const NO_BASELINE = { baseline: '', baselineFrom: '', baselineTo: '' }
 
 function viewFromUrl(): View {
   const params = new URLSearchParams(location.search)
@@ -43,10 +49,25 @@ function viewFromUrl(): View {
     at: get('at', ''),
     tab: parseTab(get('tab', '')),
     by: get('by', ''),
+    baseline: get('baseline', ''),
+    baselineFrom: get('baseline_from', ''),
+    baselineTo: get('baseline_to', ''),
   }
 }
 
-export function viewToUrl({ query, range, field, x, scale, at, tab, by }: View): string {
+export function viewToUrl({
+  query,
+  range,
+  field,
+  x,
+  scale,
+  at,
+  tab,
+  by,
+  baseline,
+  baselineFrom,
+  baselineTo,
+}: View): string {
   const params = new URLSearchParams()
   if (query) params.set('query', query)
   if (range.from !== 'now-1h' || range.to !== 'now') {
@@ -57,6 +78,9 @@ export function viewToUrl({ query, range, field, x, scale, at, tab, by }: View):
   if (at) params.set('at', at)
   if (tab !== 'lines') params.set('tab', tab)
   if (by) params.set('by', by)
+  if (baseline) params.set('baseline', baseline)
+  if (baselineFrom) params.set('baseline_from', baselineFrom)
+  if (baselineTo) params.set('baseline_to', baselineTo)
   const search = params.toString()
   return location.pathname + (search && `?${search}`)
 }
@@ -67,9 +91,16 @@ addEventListener('popstate', () => (view.value = viewFromUrl()))
 /** Incremented to reload the current view. */
 export const refreshCount = signal(0)
 
+/** Returns the view after `change`. A baseline does not outlive the selection that it was chosen for. */
+export function changedView(change: Partial<View>): View {
+  const isOtherSelection = change.query !== undefined && change.tab !== undefined
+  const reset = isOtherSelection ? NO_BASELINE : change.range ? { baselineFrom: '', baselineTo: '' } : {}
+  return { ...view.value, at: '', ...reset, ...change }
+}
+
 /** Applies `change` to the view and pushes a history entry. Reloads the view if the URL does not change. */
 export function navigate(change: Partial<View>) {
-  const next = { ...view.value, at: '', ...change }
+  const next = changedView(change)
   if (viewToUrl(next) === viewToUrl(view.value)) refreshCount.value++
   else history.pushState(null, '', viewToUrl(next))
   view.value = next
