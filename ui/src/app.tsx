@@ -18,6 +18,7 @@ import { LogPlan, PlanDisclosure } from './plan'
 import { Rows, isTyping } from './rows'
 import { Runs } from './runs'
 import { SearchField } from './search'
+import { HistoryMenu, TranslatedQuery } from './searchbar'
 import { Status } from './status'
 import {
   type Tab,
@@ -30,10 +31,13 @@ import {
   refreshCount,
   showFields,
   toast,
+  translated,
+  translationError,
   view,
 } from './state'
 import { plainText } from './terminal'
 import { SECOND, isLive, now, parseTime, resolveRange } from './time'
+import { hasUnnamedStreams, translate } from './translation'
 
 interface TabSpec {
   label: string
@@ -62,12 +66,18 @@ const READY_URL = new URL('../ready', import.meta.url)
 /** Stream label names. Tail responses mix labels and fields, and this set separates them. */
 let streamLabels = new Set<string>()
 
-async function loadLabelNames() {
+/** Also corrects the selector of the empty search, if it misses streams or may be why a query was rejected. */
+async function loadLabelNames(wasRejected = false) {
   const end = now()
-  streamLabels = new Set(await labelNames(end - 30n * 86400n * SECOND, end).catch(() => []))
-  // If no stream has a `service_name`, build the match-all selector from another label.
-  if (streamLabels.size && !streamLabels.has('service_name')) {
-    matchAllSelector.value = `{${['app', 'job'].find((name) => streamLabels.has(name)) ?? [...streamLabels][0]}=~".+"}`
+  const start = end - 30n * 86400n * SECOND
+  const [names, missesStreams] = await Promise.all([
+    labelNames(start, end).catch(() => []),
+    hasUnnamedStreams(start, end),
+  ])
+  streamLabels = new Set(names)
+  if (wasRejected || missesStreams || (names.length && !streamLabels.has('service_name'))) {
+    const { query, error } = await translate('')
+    if (!error) matchAllSelector.value = query
   }
 }
 
@@ -78,6 +88,7 @@ function startSearch() {
   return { feed, started: feed.start(at ? parseTime(at, now()) : undefined) }
 }
 
+if (translated) await translated
 /** Started before the first render, so that the query runs concurrently with it. */
 let initialSearch = view.value.tab === 'lines' && !isMetric.value ? startSearch() : undefined
 
@@ -116,7 +127,7 @@ function App() {
       feed.value = next
       if (!streamLabels.size) {
         await nextPaint()
-        await loadLabelNames()
+        await loadLabelNames(queryError.includes('required'))
       }
       if (live && following.value && !cancelled && !queryError) next.follow(() => void reconnect())
     }
@@ -205,7 +216,7 @@ function App() {
           <img src={new URL('icon.svg', import.meta.url).href} alt="" width="24" height="24" />
           <span>Skald</span>
         </a>
-        <SearchBar error={error} />
+        <SearchBar error={translationError.value || error.value} />
         <TimeMenu />
         <button
           class={`follow${isFollowing ? ' active' : ''}`}
@@ -227,6 +238,7 @@ function App() {
           Cannot reach the server. Retrying…
         </p>
       )}
+      <TranslatedQuery onEdit={() => searchField.focus()} />
       <FilterChips />
       {isEmptyStore.value ? (
         <Welcome />
@@ -311,12 +323,12 @@ effect(() => {
 })
 
 /** The search field and the server's error message for the current query. */
-function SearchBar({ error }: { error: { value: string } }) {
+function SearchBar({ error }: { error: string }) {
   const container = useRef<HTMLDivElement>(null)
   useLayoutEffect(() => container.current!.append(searchField.element), [])
-  useEffect(() => searchField.showError(error.value), [error.value])
+  useEffect(() => searchField.showError(error), [error])
   return (
-    <div class={`search${error.value && !offline.value ? ' invalid' : ''}`} onClick={() => searchField.focus()}>
+    <div class={`search${error && !offline.value ? ' invalid' : ''}`} onClick={() => searchField.focus()}>
       <Icon name="search" />
       <div class="editor" ref={container} />
       {view.value.query && (
@@ -324,7 +336,8 @@ function SearchBar({ error }: { error: { value: string } }) {
           <Icon name="close" />
         </button>
       )}
-      {error.value && !offline.value && <p role="alert">{error.value}</p>}
+      <HistoryMenu onSelect={searchField.submit} />
+      {error && !offline.value && <p role="alert">{error}</p>}
     </div>
   )
 }
@@ -333,7 +346,7 @@ function SearchBar({ error }: { error: { value: string } }) {
 function FilterChips() {
   const text = query.value
   // A plain-text search needs no chips.
-  if (text !== view.value.query.trim() || isMetric.value) return null
+  if (text !== view.value.query.trim() || isMetric.value || translationError.value) return null
   const { filters } = parseQuery(text)
   if (!filters.length) return null
   return (

@@ -6,7 +6,7 @@ import { type Entry, fetchEntries } from './api'
 import { type EntryField, entryFields } from './clicks'
 import { Icon, type IconName } from './icons'
 import { correlationIds, parseEntry } from './line'
-import { filterBy, matchAllSelector, streamQuery } from './logql'
+import { matchAllSelector, sameIdQuery, streamQuery } from './logql'
 import { LogText } from './logtext'
 import { copyToClipboard, navigate, query, toggleColumn, utc, view, viewToUrl } from './state'
 import { plainText } from './terminal'
@@ -69,16 +69,8 @@ export function Details(props: { entry: Entry }) {
           <Icon name="context" />
           Show context
         </button>
-        {correlationIds(entry).map(({ name, value, parser }) => (
-          <button
-            key={name}
-            onClick={() =>
-              navigate({
-                query: filterBy(matchAllSelector.value, { name, value, parser, isLabel: name in entry.stream }),
-              })
-            }
-            title={value}
-          >
+        {correlationIds(entry).map(({ name, value }) => (
+          <button key={name} onClick={() => navigate({ query: sameIdQuery(name, value) })} title={value}>
             <Icon name="correlate" />
             Same {name}
           </button>

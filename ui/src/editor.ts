@@ -101,6 +101,8 @@ const STAGES: [string, string, string][] = [
   ['|= ""', 'line contains', '|= "'],
   ['!= ""', 'line does not contain', '!= "'],
   ['|~ ""', 'line matches a regular expression', '|~ "'],
+  ['|= anywhere("")', 'line, structured metadata or label contains', '|= anywhere("'],
+  ['|= field("")', 'field, structured metadata or label, such as status=500', '|= field("'],
   ['| json', 'parse JSON fields', '| json '],
   ['| logfmt', 'parse key=value fields', '| logfmt '],
   ['| detected_level="error"', 'errors only', '| detected_level="error"'],
@@ -135,11 +137,16 @@ const FUNCTIONS: [string, string, string][] = [
 ].map(([name, detail]) => [name, detail, `${name}(`])
 const RANGE_DURATIONS = ['1m', '5m', '15m', '1h', '1d']
 
+/** A stream selector, or a call of a function. */
+const LOGQL_START = /^[\s(]*(\{|\w+(\s+(by|without)\s*)?\()|\(\{/
+
 const toCompletion = ([label, detail, apply]: [string, string, string]) => ({ label, detail, apply })
 
 function completionSource(completions: CompletionProvider) {
   return async (context: CompletionContext): Promise<CompletionResult | null> => {
     const before = context.state.sliceDoc(0, context.pos)
+    // Enter accepts a completion, so a plain-text search such as `error -rate` must not get any.
+    if (!context.explicit && !LOGQL_START.test(before)) return null
     const value = before.match(/[{,]\s*([a-zA-Z_]\w*)\s*(?:=~|!~|!=|=)\s*"([^"]*)$/)
     if (value) {
       const from = context.pos - value[2].length
@@ -216,6 +223,7 @@ export class Editor {
     placeholderText: string,
     completions: CompletionProvider,
     onSubmit: (text: string) => void,
+    onRecall: (current: string, step: 1 | -1) => boolean,
   ) {
     // In a shadow root, CodeMirror uses adopted style sheets. The content security policy blocks `<style>`
     // elements.
@@ -223,6 +231,12 @@ export class Editor {
     const submit = () => {
       onSubmit(this.text)
       return true
+    }
+    // The arrow keys reach the history from the first and the last row, unless they select a completion.
+    const recall = (step: 1 | -1) => (view: EditorView) => {
+      const { doc, selection } = view.state
+      const isAtEdge = view.moveToLineBoundary(selection.main, step < 0).head === (step < 0 ? doc.length : 0)
+      return isAtEdge && completionStatus(view.state) !== 'active' && onRecall(this.text, step)
     }
     this.view = new EditorView({
       parent: root,
@@ -247,6 +261,8 @@ export class Editor {
                 run: (view) => (completionStatus(view.state) === 'active' && acceptCompletion(view)) || submit(),
               },
               { key: 'Mod-Enter', run: submit },
+              { key: 'ArrowUp', run: recall(1) },
+              { key: 'ArrowDown', run: recall(-1) },
               {
                 key: 'Escape',
                 run: (view) => completionStatus(view.state) !== 'active' && (view.contentDOM.blur(), true),

@@ -3,6 +3,7 @@
 const PATHS = {
   search: 'M7 12A5 5 0 1 0 7 2a5 5 0 0 0 0 10Zm3.6-1.4L14 14',
   clock: 'M8 14A6 6 0 1 0 8 2a6 6 0 0 0 0 12ZM8 4.8V8l2.2 1.6',
+  history: 'M2.5 8a5.5 5.5 0 1 0 1.7-4L2.5 5.6M2.5 2.6v3h3M8 5.2V8l2 1.4',
   down: 'm4 6 4 4 4-4',
   right: 'm6 4 4 4-4 4',
   calendar: 'M3 4h10v9.5H3zM3 7h10M5.5 2.3V5M10.5 2.3V5',

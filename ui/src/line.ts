@@ -192,20 +192,9 @@ export function sourceLabel(entries: Entry[]): string {
 const CORRELATION_KEY =
   /^(trace_?id|traceid|request_?id|correlation_?id|run_?id|experiment_?id|job_?id|session_?id)$/i
 
-export interface CorrelationId {
-  name: string
-  value: string
-  parser?: string
-}
-
-export function correlationIds(entry: Entry): CorrelationId[] {
-  const { pairs, parser } = parseEntry(entry)
+export function correlationIds(entry: Entry): { name: string; value: string }[] {
   const toIds = (labels: Labels) => Object.entries(labels).map(([name, value]) => ({ name, value }))
-  const candidates: CorrelationId[] = [
-    ...toIds(entry.fields),
-    ...toIds(entry.stream),
-    ...pairs.map(({ name, value }) => ({ name, value, parser })),
-  ]
+  const candidates = [...toIds(entry.fields), ...toIds(entry.stream), ...parseEntry(entry).pairs]
   const seen = new Set<string>()
   return candidates.filter(
     ({ name, value }) => CORRELATION_KEY.test(name) && value && !seen.has(value) && seen.add(value),

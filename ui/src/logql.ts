@@ -3,8 +3,10 @@
 import { signal } from '@preact/signals'
 import { KEYWORD, scanQuery } from './stages'
 
-/** Selects all streams. Each stream gets a `service_name` label on ingestion, unless that is disabled. */
+/** Selects all streams. It is a guess that saves a request; if it is wrong, `app.tsx` asks the server. */
 export const matchAllSelector = signal('{service_name=~".+"}')
+
+const defaultMatchers = () => matchAllSelector.value.slice(1, -1).split(', ').filter(Boolean)
 
 export const LEVELS = ['critical', 'error', 'warn', 'info', 'debug', 'trace', 'unknown'] as const
 export type Level = (typeof LEVELS)[number]
@@ -60,16 +62,29 @@ const LINE_FILTER_NAMES: Record<string, string> = {
   '|>': 'matches pattern',
   '!>': 'does not match pattern',
 }
+/** The names of Skald's operands, after `|=` and after `!=`. */
+const OPERAND_NAMES: Record<string, [string, string]> = {
+  anywhere: ['has anywhere', 'has nowhere'],
+  field: ['has', 'does not have'],
+  pattern: ['matches pattern', 'does not match pattern'],
+}
 const MATCHER_NAMES: Record<string, string> = { '=': 'is', '!=': 'is not', '=~': 'is one of', '!~': 'is none of' }
 
 const STRING = /("(?:[^"\\]|\\.)*"|`[^`]*`)/.source
 const LINE_FILTER = new RegExp(`^([|!][=~>])\\s*${STRING}$`)
+const OPERAND = new RegExp(`(?:(\\w+)\\s*\\(\\s*)?${STRING}`, 'g')
 const MATCHER = new RegExp(`^(\\w+)\\s*(=~|!~|!=|=)\\s*${STRING}$`)
 
 /** Describes a simple filter in plain English. Other filters are returned verbatim in `value`. */
 function describeFilter(text: string): { description: string; value: string } {
   const line = text.match(LINE_FILTER)
   if (line) return { description: LINE_FILTER_NAMES[line[1]], value: unquote(line[2]) }
+  const operands = [...text.matchAll(OPERAND)]
+  const kind = /^[|!]=/.test(text) ? operands[0]?.[1] : undefined
+  if (kind && Object.hasOwn(OPERAND_NAMES, kind) && operands.every(([, other]) => other === kind)) {
+    const value = operands.map(([, , literal]) => unquote(literal)).join(' or ')
+    return { description: OPERAND_NAMES[kind][Number(text[0] === '!')], value }
+  }
   const [, name, operator, operand] = text.match(MATCHER) ?? []
   if (!name) return { description: '', value: text }
   const value = unquote(operand)
@@ -84,8 +99,7 @@ export function parseQuery(query: string): ParsedQuery {
   const filters: Filter[] = []
   for (const { from, to } of matchers) {
     const text = query.slice(from, to)
-    if (`{${text}}` !== matchAllSelector.value)
-      filters.push({ kind: 'label', text, ...describeFilter(text), from, to })
+    if (!defaultMatchers().includes(text)) filters.push({ kind: 'label', text, ...describeFilter(text), from, to })
   }
   for (const { from, to } of stages) {
     const stage = query.slice(from, to)
@@ -95,18 +109,6 @@ export function parseQuery(query: string): ParsedQuery {
     else filters.push({ kind: text === stage ? 'text' : 'field', text, ...describeFilter(text), from, to })
   }
   return { isMetric, selector, end: (stages.at(-1) ?? selector).to || query.length, filters }
-}
-
-/** Converts a plain-text search to LogQL. Input that is already LogQL is only trimmed. */
-export function toLogQL(input: string): string {
-  const text = input.trim()
-  if (!text) return matchAllSelector.value
-  if (/^[{(]/.test(text) || /^[a-z_]+\s*((by|without)\s*\([^)]*\)\s*)?\(/.test(text)) return text
-  // Smart case: uppercase letters or digits suggest a name or ID, and an exact match can use the index. Other
-  // searches are case-insensitive.
-  const isCaseSensitive = /[A-Z0-9]/.test(text)
-  const escaped = text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')
-  return `${matchAllSelector.value} ${isCaseSensitive ? `|= ${quote(text)}` : `|~ ${quote(`(?i)${escaped}`)}`}`
 }
 
 /** Returns true if a stream without the label cannot match. A selector needs at least one such matcher. */
@@ -122,7 +124,9 @@ function requiresLabel(matcher: string): boolean {
 
 function withMatchers(query: string, matchers: string[]): string {
   const { selector } = parseQuery(query)
-  const all = matchers.some(requiresLabel) ? matchers : [matchAllSelector.value.slice(1, -1), ...matchers]
+  // These include the labels that the tenant requires. `service_name` is needed only if no other label is.
+  const defaults = defaultMatchers().filter((matcher) => !(requiresLabel(matcher) && matchers.some(requiresLabel)))
+  const all = [...defaults, ...matchers]
   return `${query.slice(0, selector.from)}{${all.join(', ')}}${query.slice(selector.to)}`
 }
 
@@ -227,19 +231,32 @@ export function toggleLevel(query: string, values: string[]): string {
 /** Returns a regular expression that matches the query's search terms, for highlighting. */
 export function highlightPattern(query: string): RegExp | undefined {
   if (query === matchAllSelector.value) return undefined
-  const parts = parseQuery(query).filters.flatMap((filter) => {
-    const match = filter.kind === 'text' && filter.text.match(/^\|([=~])\s*(["`][\s\S]*["`])$/)
-    if (!match) return []
-    const text = unquote(match[2])
-    if (!text) return []
-    return [match[1] === '=' ? escapeRegExp(text) : text.replace(/^\(\?i\)/, '')]
+  const parts = parseQuery(query).filters.flatMap(({ kind, text }) => {
+    if (kind !== 'text' || !/^\|[=~]/.test(text)) return []
+    return [...text.matchAll(OPERAND)].flatMap(([, name = '', literal]) => {
+      const value = unquote(literal)
+      if (!value || name === 'ip' || name === 'pattern') return []
+      if (name !== 'field') return [text[1] === '=' ? escapeRegExp(value) : value.replace(/^\(\?i\)/, '')]
+      const [, expected] = value.match(/^[^<>=]*=([^]+)/) ?? []
+      return expected ? [`(?<!\\w)${escapeRegExp(expected)}(?!\\w)`] : []
+    })
   })
+  // Of two words that start at the same offset, the longer one is highlighted.
+  parts.sort((a, b) => b.length - a.length)
   if (!parts.length) return undefined
   try {
     return new RegExp(parts.join('|'), 'gi')
   } catch {
     return undefined
   }
+}
+
+/** Returns a query for all entries that have an ID, in any stream. */
+export function sameIdQuery(name: string, value: string): string {
+  // Services name a trace ID differently. Other values may be parts of longer ones, as `run-7` is of `run-70`.
+  const isUnique = value.length >= 8 && !/^(run|job|experiment)/i.test(name)
+  const operand = isUnique ? `anywhere(${quote(value)})` : `field(${quote(`${name}=${value}`)})`
+  return `${matchAllSelector.value} |= ${operand}`
 }
 
 /** Returns the first log query inside `query`, without an `unwrap` stage and what follows it. */

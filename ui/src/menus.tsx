@@ -26,7 +26,7 @@ import {
 import { PRESET_RANGES, formatRange, formatTimeInput, parseTimeInput, resolveRange } from './time'
 
 /** A dropdown menu. Escape or a click outside closes it. */
-function Menu(props: {
+export function Menu(props: {
   icon: IconName
   label: string
   title: string
@@ -265,6 +265,7 @@ export function ShareMenu() {
 
 const SHORTCUTS = [
   ['/', 'Focus the search field'],
+  ['↑  ↓', 'In the search field: previous or next search'],
   ['j  k', 'Next or previous line'],
   ['Enter', 'Expand or collapse the line'],
   ['c', 'Show context'],
@@ -275,7 +276,9 @@ const SHORTCUTS = [
 ]
 
 const EXAMPLES = [
-  ['timeout', 'search all logs for text'],
+  ['cuda "out of memory" -warning', 'words and phrases, in any order and case'],
+  ['4bf92f3577b34da6', 'an ID, in lines, metadata and labels'],
+  ['status=500 duration>2s', 'fields, metadata and labels'],
   ['{app="checkout"} |= "failed"', 'search one app'],
   ['{app="checkout"} | json | status >= 500', 'filter by a JSON field'],
   ['sum by (app) (rate({namespace="prod"}[1m]))', 'chart lines per second'],

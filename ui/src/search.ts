@@ -1,8 +1,9 @@
 /** The search field. It starts as a `<textarea>` and upgrades to the LogQL editor once that bundle has loaded. */
 
 import type { Editor, CompletionProvider } from './editor'
+import { HistoryCursor, addToHistory } from './history'
 
-const PLACEHOLDER = 'Search all logs, or type { for LogQL'
+const PLACEHOLDER = 'Search all logs: words, an ID, status=500, or { for LogQL'
 
 export class SearchField {
   /** Root element. It persists across renders, so at most one editor is created. */
@@ -13,6 +14,7 @@ export class SearchField {
   /** True during IME composition. Removing the textarea then would discard the uncommitted text. */
   private isComposing = false
   private error = ''
+  private readonly history = new HistoryCursor()
 
   constructor(
     private readonly completions: CompletionProvider,
@@ -27,7 +29,9 @@ export class SearchField {
     textarea.addEventListener('keydown', (event) => {
       if (event.isComposing) return
       if (event.key === 'Escape') textarea.blur()
-      else if (event.key === 'Enter' && !event.shiftKey) onSubmit(textarea.value)
+      else if (event.key === 'Enter' && !event.shiftKey) this.submit(textarea.value)
+      else if (event.key === 'ArrowUp' && !textarea.value.includes('\n')) this.recall(textarea.value, 1)
+      else if (event.key === 'ArrowDown' && !textarea.value.includes('\n')) this.recall(textarea.value, -1)
       else return
       event.preventDefault()
     })
@@ -39,6 +43,21 @@ export class SearchField {
   set text(text: string) {
     if (this.editor) this.editor.text = text
     else if (text !== this.textarea.value) this.textarea.value = text
+  }
+
+  /** Runs a search and adds it to the history. */
+  readonly submit = (text: string) => {
+    this.text = text
+    this.history.reset()
+    addToHistory(text.trim())
+    this.onSubmit(text)
+  }
+
+  /** Replaces `current` with an older or newer search. Returns false if there is none. */
+  private readonly recall = (current: string, step: 1 | -1) => {
+    const text = this.history.move(current, step)
+    if (text !== undefined) this.text = text
+    return text !== undefined
   }
 
   focus() {
@@ -63,7 +82,7 @@ export class SearchField {
     const hasFocus = textarea.matches(':focus')
     const container = document.createElement('div')
     this.element.append(container)
-    this.editor = new module.Editor(container, PLACEHOLDER, this.completions, this.onSubmit)
+    this.editor = new module.Editor(container, PLACEHOLDER, this.completions, this.submit, this.recall)
     this.editor.text = textarea.value
     this.editor.select(textarea.selectionStart, textarea.selectionEnd)
     if (hasFocus) this.editor.focus()

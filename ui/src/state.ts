@@ -4,8 +4,10 @@
  */
 
 import { computed, effect, signal } from '@preact/signals'
-import { parseQuery, toLogQL } from './logql'
+import { offline, tenant } from './api'
+import { matchAllSelector, parseQuery } from './logql'
 import { type TimeRange, isLive } from './time'
+import { type Translation, isObviousLogQL, translate } from './translation'
 
 /** Values of the `tab` URL parameter. */
 const TAB_NAMES = ['lines', 'patterns', 'compare', 'runs', 'cost', 'alerts', 'status'] as const
@@ -107,10 +109,35 @@ export function navigate(change: Partial<View>) {
   if (isMobile()) showFields.value = false
 }
 
-/** The LogQL query that is sent to the API. */
-export const query = computed(() => toLogQL(view.value.query))
-/** True for a metric query. Plain-text searches are not parsed, which speeds up the initial load. */
-export const isMetric = computed(() => query.value === view.value.query.trim() && parseQuery(query.value).isMetric)
+const searchText = computed(() => view.value.query.trim())
+/** The latest translation of a search. It is outdated while its text differs from that of the view. */
+export const translation = signal<Translation>({ text: '', query: '', error: '' })
+/** Resolves when the current search is translated. */
+export let translated: Promise<void> | undefined
+effect(() => {
+  const text = searchText.value
+  void [tenant.value, refreshCount.value]
+  if (!text || isObviousLogQL(text)) return
+  let isCurrent = true
+  translated = translate(text).then((result) => {
+    const isOutage = offline.value && translation.value.text === text
+    if (isCurrent && !isOutage) translation.value = result
+  })
+  return () => void (isCurrent = false)
+})
+export const translationError = computed(() =>
+  translation.value.text === searchText.value ? translation.value.error : '',
+)
+
+let lastQuery = matchAllSelector.value
+/** The LogQL query that is sent to the API. It keeps its value until a new search is translated. */
+export const query = computed(() => {
+  const text = searchText.value
+  if (!text || isObviousLogQL(text)) lastQuery = text || matchAllSelector.value
+  else if (translation.value.text === text) lastQuery = translation.value.query
+  return lastQuery
+})
+export const isMetric = computed(() => !translationError.value && parseQuery(query.value).isMetric)
 
 function persistedSignal<T extends string | boolean>(name: string, fallback: T) {
   const stored = localStorage.getItem(name)
