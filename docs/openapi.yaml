@@ -238,6 +238,19 @@ paths:
     post: {operationId: comparePost, summary: Compare a selection with a baseline (form), tags: [Analysis], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/Comparison"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/cost:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"},
+      {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {name: query, in: query, description: A stream selector. The default is all streams., schema: {type: string}},
+      {name: by, in: query, description: The stream label to group by., schema: {type: string, default: service_name}},
+      {name: limit, in: query, description: Maximum groups., schema: {type: integer, minimum: 1, maximum: 5000, default: 100}},
+      {name: group, in: query, description: The value or query of the group to break down. The default is the largest., schema: {type: string}},
+      {name: patterns, in: query, description: Maximum patterns. 0 omits the detail., schema: {type: integer, minimum: 0, maximum: 100, default: 10}}]
+    get: {operationId: getCost, summary: Rank services and patterns by stored bytes, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/CostReport"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getCostPost, summary: Rank services and patterns by stored bytes (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/CostReport"}, default: {$ref: "#/components/responses/Error"}}}
   # Metadata
   /loki/api/v1/labels:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
@@ -880,6 +893,27 @@ components:
                     examples: {type: array, items: {type: object, properties: {timestamp: {type: string}, line: {type: string}}}}
                     histogram: {type: array, description: "`[Unix seconds, lines]` for each non-empty step.",
                       items: {type: array, items: {type: number}}}
+    CostReport:
+      description: The groups, most stored bytes first, and the patterns and savings of one of them.
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/Cost"
+            properties:
+              by: {type: string}
+              total_groups: {type: integer}
+              groups: {type: array, items: {$ref: "#/components/schemas/Cost", properties: {value: {type: string}, query: {type: string}}}}
+              warnings: {$ref: "#/components/schemas/Strings"}
+              detail:
+                $ref: "#/components/schemas/Cost"
+                type: [object, "null"]
+                properties:
+                  value: {type: string}
+                  query: {type: string}
+                  total_patterns: {type: integer}
+                  savings: {$ref: "#/components/schemas/Savings"}
+                  patterns: {type: array, items: {$ref: "#/components/schemas/Cost", properties: {pattern: {type: string},
+                    query: {type: string}, level: {type: string}, savings: {$ref: "#/components/schemas/Savings"}}}}
     IndexStats: {description: Totals for the matching streams.,
       content: {application/json: {schema: {$ref: "#/components/schemas/IndexStats"}}}}
     Shards:
@@ -1014,6 +1048,9 @@ components:
         start: {type: string, format: date-time}
         end: {type: string, format: date-time}
         baseline_query: {type: string, description: Returns the baseline's lines in the baseline's ranges.}
+    Cost: {properties: {lines: {type: integer}, raw_bytes: {type: integer}, stored_bytes: {type: integer}, estimated_bytes: {type: integer}}}
+    Savings: {type: array, items: {type: object, properties: {action: {enum: [drop, sampling, retention]}, description: {type: string},
+      saved_bytes: {type: integer}, snippet: {type: string}, cautions: {$ref: "#/components/schemas/Strings"}}}}
     Time: {type: string, description: "RFC 3339, Unix seconds (up to 10 digits, or with a fraction), or Unix nanoseconds."}
     Duration: {type: string, description: "Seconds, optionally with a fraction, or a Prometheus duration such as `1h30m`."}
     DateTime: {type: string, format: date-time}

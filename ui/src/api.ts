@@ -247,28 +247,13 @@ export async function fieldColumns(
   return toLabels((await getJson('api/v1/field-columns', { query, start, end }, abort)).fields)
 }
 
-/** Returns the log volume in bytes for each value of `label`, largest first. */
-export async function volumes(
-  query: string,
-  label: string,
-  start: bigint,
-  end: bigint,
-  abort?: AbortSignal,
-): Promise<[string, number][]> {
-  const body = await getJson('loki/api/v1/index/volume', { query, start, end, targetLabels: label }, abort)
-  return body.data.result.map((result: { metric: Labels; value: [number, string] }) => [
-    result.metric[label],
-    Number(result.value[1]),
-  ])
-}
-
-/** Returns the number of streams that match a selector. */
-export const streamCount = async (
+/** Returns the number of streams that match a selector, and their raw bytes. */
+export const indexStats = (
   query: string,
   start: bigint,
   end: bigint,
   abort?: AbortSignal,
-): Promise<number> => (await getJson('loki/api/v1/index/stats', { query, start, end }, abort)).streams
+): Promise<{ streams: number; bytes: number }> => getJson('loki/api/v1/index/stats', { query, start, end }, abort)
 
 /** Fetches JSON from an endpoint that takes no parameters. */
 export const get = <T>(path: string, abort: AbortSignal): Promise<T> => getJson(path, {}, abort)

@@ -6,6 +6,7 @@ import { useEffect, useLayoutEffect, useRef } from 'preact/hooks'
 import { Alerts, AlertsBadge } from './alerts'
 import { labelNames, labelValues, needsTenant, offline, tenant } from './api'
 import { Compare } from './compare'
+import { Cost } from './cost'
 import { Feed } from './feed'
 import { Fields, detectedFieldNames } from './fields'
 import { Histogram } from './histogram'
@@ -54,6 +55,7 @@ const TABS: Partial<Record<Tab, TabSpec>> = {
   patterns: { label: 'Patterns', Content: Patterns },
   compare: { label: 'Compare', Content: Compare, hidesFields: true },
   runs: { label: 'Runs', Content: Runs },
+  cost: { label: 'Cost', Content: Cost, hidesFields: true },
   // The state of the server.
   alerts: { label: 'Alerts', Content: Alerts, hidesFields: true },
   status: { label: 'Status', Content: Status, hidesFields: true },

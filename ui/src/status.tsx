@@ -35,8 +35,7 @@ interface DeleteRequest {
 }
 
 interface StatusData {
-  volumes: [string, number][]
-  streams: number
+  ingested: { streams: number; bytes: number }
   tables: TableStatus[]
   retention: string
   members: Member[]
@@ -75,9 +74,8 @@ async function loadStatus(from: string, to: string, abort: AbortSignal): Promise
   const withFallback = <T,>(response: Promise<T>, fallback: T) => response.catch(() => fallback)
   const get = <T,>(path: string) => api.get<T>(path, abort)
   const { start, end } = resolveRange({ from, to })
-  const [volumes, streams, tables, retention, members, deleteRequests] = await Promise.all([
-    withFallback(api.volumes(matchAllSelector.value, 'service_name', start, end, abort), []),
-    withFallback(api.streamCount(matchAllSelector.value, start, end, abort), 0),
+  const [ingested, tables, retention, members, deleteRequests] = await Promise.all([
+    withFallback(api.indexStats(matchAllSelector.value, start, end, abort), { streams: 0, bytes: 0 }),
     withFallback(
       get<{ tables: TableStatus[] }>('compactor/status').then((response) => response.tables),
       [],
@@ -89,7 +87,7 @@ async function loadStatus(from: string, to: string, abort: AbortSignal): Promise
     ),
     withFallback(get<DeleteRequest[]>('loki/api/v1/delete'), []),
   ])
-  return { volumes, streams, tables, retention, members, deleteRequests }
+  return { ingested, tables, retention, members, deleteRequests }
 }
 
 export function Status() {
@@ -111,11 +109,11 @@ export function Status() {
   }, [from, to, refreshCount.value])
 
   if (!state.value) return <p class="empty muted">Loading…</p>
-  const { volumes, streams, tables, members, deleteRequests } = state.value
+  const { ingested, tables, members, deleteRequests } = state.value
   return (
     <div class="status">
       <ActiveQueries />
-      <Ingestion volumes={volumes} streams={streams} />
+      <Ingestion {...ingested} />
       {(tables.length > 0 || state.value.retention) && (
         <Section title="Storage" description={state.value.retention}>
           {tables.length > 0 && <StorageTable tables={tables} />}
@@ -240,31 +238,19 @@ function ActiveQueries() {
   )
 }
 
-function Ingestion({ volumes, streams }: { volumes: [string, number][]; streams: number }) {
+function Ingestion({ streams, bytes }: StatusData['ingested']) {
   const span = resolveRange(view.value.range)
   const seconds = Number((span.end - span.start) / SECOND) || 1
-  const total = volumes.reduce((sum, [, bytes]) => sum + bytes, 0)
   return (
     <Section
       title="Ingestion"
-      description={`${formatBytes(total)} in ${formatDuration(seconds)} (${formatBytes(total / seconds)}/s) from ${formatCount(streams)} streams`}
+      description={`${formatBytes(bytes)} in ${formatDuration(seconds)} (${formatBytes(bytes / seconds)}/s) from ${formatCount(streams)} streams`}
     >
-      <Table headers={['Service', '#Bytes', '#Percent']}>
-        {volumes.slice(0, 20).map(([name, bytes]) => (
-          <tr key={name}>
-            <td>
-              <button
-                class="link"
-                onClick={() => navigate({ query: `{service_name=${JSON.stringify(name)}}`, tab: 'lines' })}
-              >
-                {name}
-              </button>
-            </td>
-            <td class="number">{formatBytes(bytes)}</td>
-            <td class="number">{((bytes / (total || 1)) * 100).toFixed(1)} %</td>
-          </tr>
-        ))}
-      </Table>
+      <p>
+        <button class="link" onClick={() => navigate({ tab: 'cost' })}>
+          Show stored bytes by service
+        </button>
+      </p>
     </Section>
   )
 }

@@ -21,6 +21,7 @@
 
 mod analyzer;
 pub mod compare;
+pub mod cost;
 pub mod curves;
 pub mod patterns;
 pub mod search;

@@ -2,6 +2,7 @@
 
 mod baseline;
 pub(crate) mod compare;
+pub(crate) mod cost;
 pub(crate) mod curves;
 pub(crate) mod patterns;
 pub(crate) mod search;

@@ -39,6 +39,7 @@ use crate::tenant::query_tenant;
 pub(crate) struct QueryState {
     pub(crate) config: Arc<Config>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) frontend: Arc<dyn QueryFrontend>,
     pub(crate) tenant_limits: Arc<dyn TenantLimits>,
     pub(crate) parquet_encoders: Option<Arc<dyn ResultEncoderFactory>>,

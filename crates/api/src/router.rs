@@ -155,6 +155,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
         let query = QueryState {
             config: config.clone(),
             clock: clock.clone(),
+            limits: limits.clone(),
             frontend: frontend.clone(),
             tenant_limits: limits.clone(),
             parquet_encoders,

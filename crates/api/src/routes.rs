@@ -79,6 +79,7 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/api/v1/entries", entries::entries),
         route(Read, GET.or(POST), "/api/v1/patterns", analysis::patterns::patterns),
         route(Read, GET.or(POST), "/api/v1/compare", analysis::compare::compare),
+        route(Read, GET.or(POST), "/api/v1/cost", analysis::cost::cost),
         route(Read, GET.or(POST), "/api/v1/field-columns", detected::field_columns),
         route(Read, GET.or(POST), "/api/v1/curves", analysis::curves::curves),
         route(Read, GET, "/api/v1/active-queries", active_queries::list_for_tenant),

@@ -30,6 +30,7 @@
 mod compare;
 mod connection;
 mod context;
+mod cost;
 mod explain;
 mod flags;
 mod http;
@@ -84,6 +85,8 @@ pub enum Command {
     Patterns(patterns::Args),
     /// Show how the lines of a query differ from an earlier period or another query.
     Compare(compare::Args),
+    /// Show stored bytes by service and pattern, and the rules that would save them.
+    Cost(cost::Args),
     /// Push log lines from stdin or files.
     Push(push::Args),
     /// Copy a time range of logs from another Loki-compatible server.
@@ -132,6 +135,7 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
         Command::Stats(args) => &args.connection,
         Command::Patterns(args) => &args.connection,
         Command::Compare(args) => &args.connection,
+        Command::Cost(args) => &args.connection,
         Command::Push(args) => &args.connection,
         Command::Import(args) => &args.connection,
     };
@@ -150,6 +154,7 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
             Command::Stats(args) => stats::run(args, session).await,
             Command::Patterns(args) => patterns::run(args, session).await,
             Command::Compare(args) => compare::run(args, session).await,
+            Command::Cost(args) => cost::run(args, session).await,
             // These handle Ctrl-C themselves: `push` sends or spools its input, and `import` reports how to resume.
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,

@@ -1,0 +1,165 @@
+//! Divides the stored bytes of a group among its patterns and levels.
+//!
+//! Blocks mix the patterns of a stream, so their sizes cannot be read from metadata. Line counts and lengths are
+//! exact, and compressing each pattern's sampled entries tells what a byte of it costs.
+
+use std::io::{self, Write};
+
+use rustc_hash::FxHashMap;
+use skald_model::volume::metadata_text_bytes;
+use skald_model::{Cancellation, Error, Labels, Result};
+use skald_patterns::{LineStats, Mined, SampledEntry, Shaper, Summary};
+
+use super::Size;
+use crate::patterns::LEVEL;
+
+/// The default level of blocks.
+const ZSTD_LEVEL: i32 = 1;
+/// The typical stored size of a timestamp.
+const TIMESTAMP_BYTES: f64 = 3.0;
+/// The number of lines of each part that rules are checked against.
+const MAX_CHECKED_LINES: usize = 256;
+
+/// The stored bytes of a group by pattern and level.
+pub(super) struct Breakdown<'a> {
+    pub(super) parts: Vec<Part<'a>>,
+    patterns: usize,
+    /// The number of stored entries that the scan did not return.
+    hidden_lines: u64,
+}
+
+/// The lines of one pattern and level.
+pub(super) struct Part<'a> {
+    pub(super) pattern: usize,
+    pub(super) level: &'a str,
+    pub(super) stored_bytes: f64,
+    raw_bytes: u64,
+    stats: &'a LineStats,
+    /// In the order of a block.
+    sample: Vec<&'a SampledEntry>,
+}
+
+impl<'a> Breakdown<'a> {
+    /// Divides `total` among `mined`, the patterns of `groups`. The groups must be by level, with samples.
+    pub(super) fn new(
+        mined: &'a Mined,
+        groups: &'a [(Labels, Summary)],
+        total: Size,
+        cancellation: &Cancellation,
+    ) -> Result<Self> {
+        let (mut samples, mut shaper) = (FxHashMap::<_, Vec<_>>::default(), Shaper::default());
+        for (group, (_, summary)) in groups.iter().enumerate() {
+            cancellation.check()?;
+            let mut entries = summary.sample.entries();
+            entries.sort_by_key(|&entry| &entry.stream);
+            for entry in entries {
+                samples.entry((mined.classify(&mut shaper, &entry.line), group)).or_default().push(entry);
+            }
+        }
+        let mut parts = Vec::new();
+        for (pattern, mined) in mined.patterns.iter().enumerate() {
+            parts.extend(mined.stats.iter().map(|(group, stats)| Part {
+                pattern,
+                level: groups[*group].0.get(LEVEL).unwrap_or("unknown"),
+                stored_bytes: 0.0,
+                raw_bytes: 0,
+                stats,
+                sample: samples.remove(&(Some(pattern), *group)).unwrap_or_default(),
+            }));
+        }
+        estimate(&mut parts).map_err(|e| Error::internal(format!("failed to compress a sample: {e}")))?;
+
+        // Deleted and duplicate entries are stored until compaction, but they belong to no pattern.
+        let lines: u64 = parts.iter().map(|part| part.stats.extent.lines).sum();
+        let visible = total.stored_bytes as f64 * (lines as f64 / total.lines.max(1) as f64).min(1.0);
+        let scale = visible / parts.iter().map(|part| part.stored_bytes).sum::<f64>();
+        for part in &mut parts {
+            part.stored_bytes *= scale;
+        }
+        // Totals of partly expired streams are estimates, so a small difference means nothing.
+        let hidden_lines =
+            Some(total.lines.saturating_sub(lines)).filter(|hidden| *hidden > total.lines / 20);
+        Ok(Self { parts, patterns: mined.patterns.len(), hidden_lines: hidden_lines.unwrap_or(0) })
+    }
+
+    /// Returns the size of each pattern, by index.
+    pub(super) fn pattern_sizes(&self) -> Vec<Size> {
+        let mut sizes = vec![Size::default(); self.patterns];
+        for part in &self.parts {
+            let size = &mut sizes[part.pattern];
+            size.lines += part.stats.extent.lines;
+            size.raw_bytes += part.raw_bytes;
+            size.stored_bytes += part.stored_bytes as u64;
+            size.estimated_bytes = size.stored_bytes;
+        }
+        sizes
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        (self.hidden_lines > 0).then(|| {
+            format!(
+                "{} stored lines of the group are deleted or duplicates, and belong to no pattern; the compactor \
+                 will remove them",
+                self.hidden_lines
+            )
+        })
+    }
+}
+
+impl Part<'_> {
+    /// Returns the fraction of the lines for which `matches` returns `true`. It also receives the labels of the
+    /// line's stream, if they are known.
+    pub(super) fn fraction(&self, matches: impl Fn(&[u8], Option<&Labels>) -> bool) -> f64 {
+        let sampled = self.sample.iter().step_by(self.sample.len().div_ceil(MAX_CHECKED_LINES).max(1));
+        let results: Vec<bool> = if self.sample.is_empty() {
+            self.stats.examples.iter().map(|example| matches(&example.line, None)).collect()
+        } else {
+            sampled.map(|entry| matches(&entry.line, Some(&entry.stream))).collect()
+        };
+        results.iter().filter(|matches| **matches).count() as f64 / results.len().max(1) as f64
+    }
+}
+
+/// Sets the raw bytes of each part, and its stored bytes up to a common factor.
+fn estimate(parts: &mut [Part<'_>]) -> io::Result<()> {
+    let (mut lines, mut metadata) = (Estimator::new()?, Estimator::new()?);
+    for part in parts {
+        let (count, sample) = (part.stats.extent.lines as f64, &part.sample);
+        // A rare pattern with long lines can cost much and still be missing from the sample.
+        let examples = part.stats.examples.iter().filter(|_| sample.is_empty()).map(|example| &*example.line);
+        let text: Vec<&[u8]> = sample.iter().map(|entry| &*entry.line).chain(examples).collect();
+        let pairs = sample.iter().map(|entry| entry.metadata.packed()).collect::<Vec<_>>().concat();
+        let weight = count / sample.len().max(1) as f64;
+        part.stored_bytes = lines.extrapolate(&text.concat(), part.stats.bytes as f64)?
+            + metadata.extrapolate(&pairs, pairs.len() as f64 * weight)?
+            + count * TIMESTAMP_BYTES;
+        let metadata_bytes: u64 =
+            sample.iter().map(|entry| metadata_text_bytes(entry.metadata.as_ref())).sum();
+        part.raw_bytes = part.stats.bytes + (metadata_bytes as f64 * weight) as u64;
+    }
+    Ok(())
+}
+
+/// Measures compressed sizes. As in a page of a block, text can refer to the text before it.
+struct Estimator(zstd::Encoder<'static, Vec<u8>>);
+
+impl Estimator {
+    fn new() -> io::Result<Self> {
+        zstd::Encoder::new(Vec::new(), ZSTD_LEVEL).map(Self)
+    }
+
+    /// Estimates the compressed size of `total_bytes` of text, of which `sample` is a part. The first half of the
+    /// sample pays for what all lines have in common, so the second half shows the cost of further lines.
+    fn extrapolate(&mut self, sample: &[u8], total_bytes: f64) -> io::Result<f64> {
+        let (first, second) = sample.split_at(sample.len() / 2);
+        let (first_size, second_size) = (self.compress(first)?, self.compress(second)?);
+        Ok(first_size
+            + second_size / second.len().max(1) as f64 * (total_bytes - first.len() as f64).max(0.0))
+    }
+
+    fn compress(&mut self, text: &[u8]) -> io::Result<f64> {
+        self.0.write_all(text)?;
+        self.0.flush()?;
+        Ok(std::mem::take(self.0.get_mut()).len() as f64)
+    }
+}

@@ -1,0 +1,278 @@
+//! Rules that save stored bytes, as configuration that is ready to copy.
+//!
+//! The saving of a collector stage, and its cautions, come from running its own conditions on the sampled lines.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use serde::Serialize;
+use skald_logql::syntax::quote;
+use skald_logql::units::format_bytes;
+use skald_model::regex::{Mode, Regex};
+use skald_model::retention::Retention;
+use skald_model::time::DAY;
+use skald_model::{Labels, Limits, MatchOp, Matcher, Selector};
+use skald_patterns::MinedPattern;
+
+use super::breakdown::{Breakdown, Part};
+use super::selectors::without_internal_labels;
+
+/// The fraction of lines that a `sampling` stage keeps.
+const SAMPLING_RATE: f64 = 0.1;
+/// The retention periods to suggest, in days. The first that is shorter than the current one applies.
+const RETENTION_DAYS: [i64; 3] = [7, 3, 1];
+/// Common ways in which a line declares the level debug or trace: a field, a word in capitals, and brackets.
+const DEBUG_EXPRESSIONS: [&str; 3] = [
+    r#"(?i)\b(level|lvl|severity|levelname)"?\s*[:=]\s*"?(debug|trace)\b"#,
+    r"^.{0,80}\b(DEBUG|TRACE|DBG)\b",
+    r"(?i)^.{0,80}\[(debug|trace) *\]",
+];
+
+/// A configuration change and its expected effect.
+#[derive(Debug, Serialize)]
+pub struct Saving {
+    /// The kind of change.
+    pub action: Action,
+    /// What the change does.
+    pub description: String,
+    /// The stored bytes of the time range that the change would have saved.
+    pub saved_bytes: u64,
+    /// YAML for the server's configuration with [`Action::Retention`], and otherwise items of the collector's
+    /// `pipeline_stages`.
+    pub snippet: String,
+    /// What the change would lose that the user may not expect.
+    pub cautions: Vec<String>,
+}
+
+/// The kind of a [`Saving`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// A `drop` stage.
+    Drop,
+    /// A `sampling` stage.
+    Sampling,
+    /// A `retention_stream` rule.
+    Retention,
+}
+
+/// Suggests collector stages for one group.
+pub(super) struct Advisor<'a> {
+    pub(super) breakdown: &'a Breakdown<'a>,
+    /// The group's streams as the collector sees them. Each selector needs its own `match` stage.
+    pub(super) selectors: Vec<Selector>,
+}
+
+/// The entries of a group that a stage applies to. The default is all of them.
+#[derive(Default)]
+struct Condition {
+    label: Option<Matcher>,
+    line: Option<Regex>,
+    except: Vec<Regex>,
+}
+
+/// What a [`Condition`] matches.
+#[derive(Default)]
+struct Effect {
+    intended_bytes: f64,
+    other_bytes: f64,
+    has_errors: bool,
+}
+
+impl Advisor<'_> {
+    /// Returns the stages that drop and sample `mined`, the pattern at `index`. Returns none if the collector cannot
+    /// select its lines.
+    pub(super) fn for_pattern(&self, index: usize, mined: &MinedPattern) -> Vec<Saving> {
+        let compile = |pattern: &skald_patterns::Pattern| Regex::new(&pattern.to_regex(), Mode::Search).ok();
+        let except = mined.exclusions.iter().map(compile).collect();
+        let Some((line, except)) = compile(&mined.pattern).zip(except) else { return Vec::new() };
+        let condition = Condition { label: None, line: Some(line), except };
+        let effect = self.effect(&condition, |part| part.pattern == index);
+        if effect.intended_bytes == 0.0 {
+            return Vec::new();
+        }
+        vec![
+            self.saving(Action::Drop, "Drop these lines", &condition, &effect),
+            self.saving(Action::Sampling, "Keep 10% of these lines", &condition, &effect),
+        ]
+    }
+
+    /// Returns the stages that drop the debug lines of `streams`, if they have any, and that sample all lines.
+    pub(super) fn for_group(&self, streams: &BTreeSet<Labels>, limits: &Limits) -> Vec<Saving> {
+        // The collector does not know `detected_level`, so try the places where the distributor finds it.
+        let labels =
+            limits.log_level_fields.iter().filter(|name| streams.iter().any(|s| s.get(name).is_some()));
+        let by_label = labels.filter_map(|name| Matcher::new(name, MatchOp::Match, "(?i)debug|trace").ok());
+        let by_line = DEBUG_EXPRESSIONS.iter().filter_map(|text| Regex::new(text, Mode::Search).ok());
+        let conditions = by_label
+            .map(|label| Condition { label: Some(label), ..Condition::default() })
+            .chain(by_line.map(|line| Condition { line: Some(line), ..Condition::default() }));
+        let is_debug = |part: &Part<'_>| matches!(part.level, "debug" | "trace");
+        // Losing a line by mistake is much worse than keeping one.
+        let score = |effect: &Effect| effect.intended_bytes - 100.0 * effect.other_bytes;
+        let debug = conditions
+            .map(|condition| (self.effect(&condition, is_debug), condition))
+            .filter(|(effect, _)| score(effect) > 0.0)
+            .max_by(|a, b| score(&a.0).total_cmp(&score(&b.0)))
+            .map(|(effect, condition)| self.saving(Action::Drop, "Drop debug lines", &condition, &effect));
+        let all = Condition::default();
+        let sampling =
+            self.saving(Action::Sampling, "Keep 10% of all lines", &all, &self.effect(&all, |_| true));
+        debug.into_iter().chain([sampling]).collect()
+    }
+
+    fn effect(&self, condition: &Condition, is_intended: impl Fn(&Part<'_>) -> bool) -> Effect {
+        let mut effect = Effect::default();
+        for part in &self.breakdown.parts {
+            let fraction = part.fraction(|line, stream| condition.matches(line, stream));
+            let bytes = if is_intended(part) { &mut effect.intended_bytes } else { &mut effect.other_bytes };
+            *bytes += part.stored_bytes * fraction;
+            let is_error = matches!(part.level, "error" | "critical" | "fatal");
+            effect.has_errors |= is_error && (fraction > 0.0 || is_intended(part));
+        }
+        effect
+    }
+
+    fn saving(&self, action: Action, description: &str, condition: &Condition, effect: &Effect) -> Saving {
+        let mut cautions = Vec::new();
+        if effect.has_errors {
+            cautions.push("This discards error lines.".to_owned());
+        }
+        if effect.other_bytes > 0.0 {
+            let bytes = format_bytes(effect.other_bytes.ceil() as u64);
+            cautions.push(format!("This also matches about {bytes} of other lines."));
+        }
+        let discarded = if action == Action::Sampling { 1.0 - SAMPLING_RATE } else { 1.0 };
+        Saving {
+            action,
+            description: description.to_owned(),
+            saved_bytes: ((effect.intended_bytes + effect.other_bytes) * discarded) as u64,
+            snippet: self.selectors.iter().map(|selector| condition.stage(action, selector)).collect(),
+            cautions,
+        }
+    }
+}
+
+impl Condition {
+    fn matches(&self, line: &[u8], stream: Option<&Labels>) -> bool {
+        self.label.iter().all(|m| stream.and_then(|labels| labels.get(&m.name)).is_some_and(|v| m.matches(v)))
+            && self.line.iter().all(|regex| regex.is_match(line))
+            && !self.except.iter().any(|regex| regex.is_match(line))
+    }
+
+    /// Returns the `match` stage that applies `action` to the entries of `selector` that meet the condition.
+    fn stage(&self, action: Action, selector: &Selector) -> String {
+        let matchers = selector.matchers.iter().chain(&self.label).cloned().collect();
+        let (mut query, line) = (Selector { matchers }.to_string(), self.line.as_ref().map(Regex::pattern));
+        let filters = line.filter(|_| action == Action::Sampling).map(|text| ("|~", text)).into_iter();
+        for (operator, text) in filters.chain(self.except.iter().map(|regex| ("!~", regex.pattern()))) {
+            let _ = write!(query, " {operator} {}", quote(text));
+        }
+        let body = match (action, line) {
+            (Action::Sampling, _) => format!("stages:\n      - sampling:\n          rate: {SAMPLING_RATE}"),
+            (_, Some(text)) => format!("stages:\n      - drop:\n          expression: {}", yaml_string(text)),
+            (_, None) => "action: drop".to_owned(),
+        };
+        format!("- match:\n    selector: {}\n    {body}\n", yaml_string(&query))
+    }
+}
+
+/// A retention period that is shorter than that of all streams of a group.
+#[derive(Clone, Copy)]
+pub(super) struct RetentionChange {
+    /// In nanoseconds.
+    pub(super) period: i64,
+    /// The shortest current period, or `None` if entries never expire.
+    current: Option<i64>,
+}
+
+impl RetentionChange {
+    /// Returns `None` if a stream already has the shortest possible period.
+    pub(super) fn new(retention: &Retention, streams: &BTreeSet<Labels>) -> Option<Self> {
+        let current =
+            streams.iter().map(|s| retention.period_for(s.as_ref())).filter(|period| *period > 0).min();
+        let mut periods = RETENTION_DAYS.into_iter().map(|days| days * DAY);
+        Some(Self {
+            period: periods.find(|period| current.is_none_or(|current| *period < current))?,
+            current,
+        })
+    }
+
+    /// Returns the rule for `selector`. `expired_bytes` of the time range are older than the period.
+    pub(super) fn saving(
+        self,
+        selector: &Selector,
+        limits: &Limits,
+        bytes_per_nanosecond: f64,
+        expired_bytes: u64,
+    ) -> Saving {
+        let size = |period: i64| format_bytes((bytes_per_nanosecond * period as f64) as u64);
+        let instead = match self.current {
+            Some(current) => format!("instead of {}", size(current)),
+            None => format!("instead of growing by {} a day", size(DAY)),
+        };
+        let days = self.period / DAY;
+        let (unit, limit) = (if days == 1 { "day" } else { "days" }, size(self.period));
+        let priority = limits.retention_stream.iter().map(|rule| rule.priority).max().unwrap_or(0);
+        let snippet = format!(
+            "compactor:\n  retention_enabled: true\nlimits_config:\n  retention_stream:\n    - selector: {}\n      \
+             priority: {}\n      period: {}h\n",
+            yaml_string(&without_internal_labels(selector).to_string()),
+            priority.saturating_add(1),
+            days * 24,
+        );
+        let mut cautions = vec!["This deletes all older lines, including errors.".to_owned()];
+        if !limits.retention_stream.is_empty() {
+            cautions.push("Add the rule to the existing ones in retention_stream.".to_owned());
+        }
+        Saving {
+            action: Action::Retention,
+            description: format!("Keep lines for {days} {unit}: about {limit} at this rate, {instead}"),
+            saved_bytes: expired_bytes,
+            snippet,
+            cautions,
+        }
+    }
+}
+
+/// Quotes `text` as a YAML scalar. Single quotes leave backslashes readable, but have no escape for line breaks
+/// and other characters that YAML does not allow literally.
+fn yaml_string(text: &str) -> String {
+    let needs_escape = |c: char| {
+        c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+    };
+    if !text.contains(needs_escape) {
+        return format!("'{}'", text.replace('\'', "''"));
+    }
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        c if needs_escape(c) => format!("\\u{:04x}", u32::from(c)),
+        c => c.to_string(),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn yaml_strings_round_trip(text in r#"(?s)(.|['"\\ #:\x00-\x20\x7f-\xa0\u2028\u2029\ufeff\uffff]){0,20}"#) {
+            let parsed: Vec<String> = serde_yaml_ng::from_str(&format!("- {}", yaml_string(&text))).unwrap();
+            prop_assert_eq!(parsed, [text]);
+        }
+    }
+
+    #[test]
+    fn retention_is_never_extended() {
+        let streams = BTreeSet::from([Labels::from_pairs([("app", "a")])]);
+        let suggested_days = |current_days: i64| {
+            let limits = Limits { retention_period: current_days * DAY, ..Limits::default() };
+            RetentionChange::new(&Retention::from_limits(&limits).unwrap(), &streams).map(|c| c.period / DAY)
+        };
+        assert_eq!([0, 30, 7, 2, 1].map(suggested_days), [Some(7), Some(7), Some(3), Some(1), None]);
+    }
+}

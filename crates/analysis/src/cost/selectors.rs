@@ -1,0 +1,168 @@
+//! Translates a stream selector into selectors for the collector's `match` stage.
+//!
+//! The collector does not know the `service_name` that the distributor derives. A matcher on it becomes a matcher
+//! on the *source*, the label that it was derived from. Streams of one service can have different sources, and a
+//! stream of another service can have the same value in a label that is not its source.
+
+use std::collections::BTreeSet;
+
+use skald_model::{Error, Labels, Limits, MatchOp, Matcher, Result, Selector};
+
+use super::SERVICE_NAME;
+
+/// Bounds the length of a selector.
+const MAX_EXCLUSIONS: usize = 64;
+
+/// A selector for the streams with one source. It may also match streams with another.
+pub(super) struct Candidate {
+    selector: Selector,
+    /// The source, if other streams can match.
+    source: Option<String>,
+}
+
+/// Returns the streams of `selector` whose label `name` has `value`, which `selector` must allow.
+pub(super) fn narrow(selector: &Selector, name: &str, value: &str) -> Result<Selector> {
+    let others = selector.matchers.iter().filter(|matcher| *matcher.name != *name).cloned();
+    Ok(Selector { matchers: others.chain([matcher(name, MatchOp::Equal, value)?]).collect() })
+}
+
+/// Removes the matchers on internal labels, such as `__tenant_id__`, which configurations do not see.
+pub(super) fn without_internal_labels(selector: &Selector) -> Selector {
+    Selector { matchers: selector.matchers.iter().filter(|m| !m.name.starts_with("__")).cloned().collect() }
+}
+
+/// Returns candidates that together match `streams`, the streams of `selector`, as the collector sees them.
+pub(super) fn for_collector(
+    selector: &Selector,
+    streams: &BTreeSet<Labels>,
+    limits: &Limits,
+) -> Result<Vec<Candidate>> {
+    let selector = without_internal_labels(selector);
+    let (derived, common): (Vec<_>, Vec<_>) =
+        selector.matchers.iter().partition(|m| &*m.name == SERVICE_NAME);
+    if derived.is_empty() {
+        return Ok(vec![Candidate { selector, source: None }]);
+    }
+    let to_candidate = |source: Option<&str>| {
+        let mut matchers: Vec<_> = common.iter().map(|&matcher| matcher.clone()).collect();
+        if let Some(source) = source {
+            for derived in &derived {
+                matchers.push(matcher(source, derived.op, &derived.value)?);
+            }
+            if derived.iter().all(|matcher| matcher.matches_empty()) {
+                matchers.push(matcher(source, MatchOp::NotEqual, "")?);
+            }
+        } else {
+            for name in limits.discover_service_name.iter().map(String::as_str).chain([SERVICE_NAME]) {
+                matchers.push(matcher(name, MatchOp::Equal, "")?);
+            }
+        }
+        let source = source.filter(|source| *source != SERVICE_NAME).map(str::to_owned);
+        Ok(Candidate { selector: Selector { matchers }, source })
+    };
+    let sources: BTreeSet<_> = streams.iter().map(|stream| source(stream, limits)).collect();
+    sources.into_iter().map(to_candidate).collect()
+}
+
+impl Candidate {
+    /// Returns the query for the streams that [`Self::finish`] needs, if it needs any.
+    pub(super) fn overlap_query(&self) -> Option<String> {
+        self.source.as_ref().map(|_| self.selector.to_string())
+    }
+
+    /// Returns the selector, with matchers that exclude those of `streams` that have another source.
+    pub(super) fn finish<'a>(
+        mut self,
+        streams: impl Iterator<Item = &'a Labels>,
+        limits: &Limits,
+    ) -> Result<Selector> {
+        let Some(own) = &self.source else { return Ok(self.selector) };
+        let exclusion = |stream: &'a Labels| match source(stream, limits)? {
+            SERVICE_NAME => Some((SERVICE_NAME, stream.get(SERVICE_NAME)?)),
+            // This label takes precedence, so no stream with our source has it.
+            other => (other != own).then_some((other, "")),
+        };
+        let exclusions: BTreeSet<_> = streams
+            .filter(|stream| self.selector.matches(Labels::as_ref(stream)))
+            .filter_map(exclusion)
+            .collect();
+        for (name, value) in exclusions.into_iter().take(MAX_EXCLUSIONS) {
+            let op = if value.is_empty() { MatchOp::Equal } else { MatchOp::NotEqual };
+            self.selector.matchers.push(matcher(name, op, value)?);
+        }
+        Ok(self.selector)
+    }
+}
+
+/// Returns the source of a stream: `service_name` itself if the client sent it, and `None` if it has none.
+fn source<'a>(stream: &Labels, limits: &'a Limits) -> Option<&'a str> {
+    let service = stream.get(SERVICE_NAME)?;
+    match limits.discover_service_name.iter().find_map(|name| Some((name, stream.get(name)?))) {
+        Some((name, value)) if value == service => Some(name),
+        None if service == "unknown_service" && !limits.discover_service_name.is_empty() => None,
+        _ => Some(SERVICE_NAME),
+    }
+}
+
+fn matcher(name: &str, op: MatchOp, value: &str) -> Result<Matcher> {
+    Matcher::new(name, op, value).map_err(Error::invalid)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use skald_model::label_text::parse_selector;
+
+    use super::*;
+
+    /// Adds `service_name` as the distributor does.
+    fn stored(sent: &Labels, limits: &Limits) -> Labels {
+        let derived = || limits.discover_service_name.iter().find_map(|name| sent.get(name));
+        let service = sent.get(SERVICE_NAME).or_else(derived).unwrap_or("unknown_service");
+        Labels::from_pairs(
+            sent.iter().filter(|(name, _)| *name != SERVICE_NAME).chain([(SERVICE_NAME, service)]),
+        )
+    }
+
+    fn translate(selector: &Selector, sent: &[Labels]) -> Vec<Selector> {
+        let limits = Limits::default();
+        let all: Vec<_> = sent.iter().map(|labels| stored(labels, &limits)).collect();
+        let members = all.iter().filter(|labels| selector.matches(Labels::as_ref(labels))).cloned().collect();
+        let candidates = for_collector(selector, &members, &limits).unwrap();
+        candidates.into_iter().map(|candidate| candidate.finish(all.iter(), &limits).unwrap()).collect()
+    }
+
+    #[test]
+    fn excludes_only_the_labels_of_streams_that_would_match() {
+        let sent = [&[("job", "a")][..], &[("app", "b"), ("job", "a")], &[("container", "c"), ("job", "d")]];
+        let sent = sent.map(|pairs| Labels::from_pairs(pairs.iter().copied()));
+        let selectors = translate(&parse_selector(r#"{service_name="a"}"#).unwrap(), &sent);
+        assert_eq!(selectors.iter().map(Selector::to_string).collect::<Vec<_>>(), [r#"{job="a", app=""}"#]);
+    }
+
+    proptest! {
+        #[test]
+        fn collector_matches_exactly_the_streams_of_the_selector(
+            values in prop::collection::vec(prop::array::uniform4(prop::option::of("[ab]")), 1..8),
+            selector in prop::sample::select(&[
+                r#"{service_name="a"}"#,
+                r#"{service_name="unknown_service"}"#,
+                r#"{service_name!="a", zone="b"}"#,
+                r#"{job="a"}"#,
+            ][..]),
+        ) {
+            let to_labels = |values: &[Option<String>; 4]| {
+                let pairs = ["app", "job", SERVICE_NAME, "zone"].into_iter().zip(values);
+                Labels::from_pairs(pairs.filter_map(|(name, value)| Some((name, value.as_deref()?))))
+            };
+            let sent: Vec<_> = values.iter().map(to_labels).collect();
+            let selector = parse_selector(selector).unwrap();
+            let selectors = translate(&selector, &sent);
+            for labels in &sent {
+                let expected = selector.matches(stored(labels, &Limits::default()).as_ref());
+                let is_matched = selectors.iter().any(|selector| selector.matches(labels.as_ref()));
+                prop_assert_eq!(is_matched, expected, "{} with {:?}", labels, selectors);
+            }
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! `skald cost`: prints stored bytes by service and pattern, and the rules that would save them.
+
+use std::io::{self, Write};
+
+use anyhow::{Context as _, Result};
+use serde::Deserialize;
+use skald_logql::units::format_bytes;
+
+use crate::connection::Connection;
+use crate::flags::TimeFlags;
+use crate::metric::{Align, write_table};
+use crate::reporter::format_count;
+use crate::session::Session;
+
+/// Longer patterns are truncated in the table.
+const MAX_NAME_CHARS: usize = 120;
+
+/// Arguments of `skald cost`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Args {
+    /// Stream selector, for example '{namespace="prod"}'
+    #[arg(default_value = "{}")]
+    selector: String,
+    /// Stream label to group by
+    #[arg(long, value_name = "NAME", default_value = "service_name")]
+    by: String,
+    /// Label value whose patterns and savings to print [default: the one that stores the most]
+    #[arg(long, value_name = "VALUE")]
+    group: Option<String>,
+    /// Maximum number of groups
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
+    limit: u64,
+    /// Maximum number of patterns; 0 prints only the groups, and scans no lines
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    patterns: u64,
+    /// Print the server's response, which has the savings for every pattern
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    times: TimeFlags,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+}
+
+#[derive(Deserialize)]
+struct Report {
+    by: String,
+    stored_bytes: u64,
+    total_groups: usize,
+    groups: Vec<Row>,
+    detail: Option<Detail>,
+    warnings: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Detail {
+    query: String,
+    stored_bytes: u64,
+    total_patterns: usize,
+    patterns: Vec<Row>,
+    savings: Vec<Saving>,
+}
+
+/// A group or a pattern.
+#[derive(Deserialize)]
+struct Row {
+    #[serde(alias = "pattern")]
+    value: String,
+    lines: u64,
+    raw_bytes: u64,
+    stored_bytes: u64,
+    estimated_bytes: u64,
+    #[serde(default)]
+    savings: Vec<Saving>,
+}
+
+#[derive(Deserialize)]
+struct Saving {
+    description: String,
+    saved_bytes: u64,
+    snippet: String,
+    cautions: Vec<String>,
+}
+
+/// Prints the groups, and the patterns and savings of one of them.
+pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
+    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
+    parameters.extend([
+        ("query", args.selector.clone()),
+        ("by", args.by.clone()),
+        ("group", args.group.clone().unwrap_or_default()),
+        ("limit", args.limit.to_string()),
+        ("patterns", args.patterns.to_string()),
+    ]);
+    let body = session.client.get("/api/v1/cost", &parameters).await?;
+    let report: Report =
+        serde_json::from_slice(&body).context("unexpected response: expected a cost report")?;
+    report.warnings.iter().for_each(|warning| session.reporter.warn(warning));
+    if args.json {
+        session.out.write_all(&body)?;
+    } else if report.groups.is_empty() {
+        session.reporter.info("no entries in the time range");
+    } else {
+        write_report(&mut session.out, &report)?;
+    }
+    session.out.flush().context("failed to write")
+}
+
+fn write_report(out: &mut impl Write, report: &Report) -> io::Result<()> {
+    write_rows(out, &report.by.to_uppercase(), &report.groups, report.total_groups, report.stored_bytes)?;
+    if report.groups.iter().any(|group| group.estimated_bytes > 0) {
+        writeln!(out, "~ includes an estimate for lines that are not flushed yet")?;
+    }
+    let Some(detail) = &report.detail else { return Ok(()) };
+    writeln!(out, "\nPatterns of {}, estimated from a sample:", detail.query)?;
+    write_rows(out, "PATTERN", &detail.patterns, detail.total_patterns, detail.stored_bytes)?;
+    let first = detail.patterns.first().map_or(&[][..], |pattern| &pattern.savings);
+    for (subject, savings) in [("First pattern", first), (detail.query.as_str(), &detail.savings)] {
+        for Saving { description, saved_bytes, snippet, cautions } in savings {
+            let saved = format!(" (saves about {})", format_bytes(*saved_bytes));
+            writeln!(out, "\n# {subject}: {description}{}", if *saved_bytes > 0 { &saved } else { "" })?;
+            cautions.iter().try_for_each(|caution| writeln!(out, "# Caution: {caution}"))?;
+            write!(out, "{snippet}")?;
+        }
+    }
+    Ok(())
+}
+
+fn write_rows(
+    out: &mut impl Write,
+    name: &str,
+    rows: &[Row],
+    count: usize,
+    total_bytes: u64,
+) -> io::Result<()> {
+    let to_cells = |row: &Row| {
+        // Control characters from a log line must not reach the terminal.
+        let printable = row.value.chars().map(|c| if c.is_control() { ' ' } else { c });
+        let mut name: String = printable.take(MAX_NAME_CHARS).collect();
+        name.extend(row.value.chars().nth(MAX_NAME_CHARS).map(|_| '…'));
+        [
+            format!("{}{}", if row.estimated_bytes > 0 { "~" } else { "" }, format_bytes(row.stored_bytes)),
+            format!("{:.0}%", 100.0 * row.stored_bytes as f64 / total_bytes.max(1) as f64),
+            format_bytes(row.raw_bytes),
+            format_count(row.lines),
+            if name.is_empty() { "(none)".to_owned() } else { name },
+        ]
+    };
+    let align = [Align::Right, Align::Right, Align::Right, Align::Right, Align::Left];
+    let cells: Vec<_> = rows.iter().map(to_cells).collect();
+    write_table(out, ["STORED", "SHARE", "RAW", "LINES", name], &cells, align)?;
+    if count > rows.len() {
+        writeln!(out, "and {} more", count - rows.len())?;
+    }
+    Ok(())
+}
