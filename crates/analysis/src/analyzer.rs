@@ -85,7 +85,15 @@ impl Analyzer {
         if selection.range.is_empty() {
             return Ok(Vec::new());
         }
-        let query = RangeQuery {
+        match self.frontend.query_range(self.log_query(selection, direction, limit)).await?.data {
+            QueryData::Streams(entries) => Ok(entries),
+            _ => Err(Error::invalid("expected a log query, got a metric query")),
+        }
+    }
+
+    /// Returns the query of [`Self::entries`].
+    pub(crate) fn log_query(&self, selection: &Selection, direction: Direction, limit: usize) -> RangeQuery {
+        RangeQuery {
             tenant: self.tenant.clone(),
             query: selection.query.clone(),
             start: selection.range.start,
@@ -96,10 +104,6 @@ impl Analyzer {
             direction,
             with_ties: true,
             tags: self.tags.clone(),
-        };
-        match self.frontend.query_range(query).await?.data {
-            QueryData::Streams(entries) => Ok(entries),
-            _ => Err(Error::invalid("expected a log query, got a metric query")),
         }
     }
 

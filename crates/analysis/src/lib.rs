@@ -23,6 +23,7 @@ mod analyzer;
 pub mod compare;
 pub mod cost;
 pub mod curves;
+pub mod distinctive;
 pub mod patterns;
 pub mod search;
 mod timestamp;

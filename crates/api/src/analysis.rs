@@ -10,11 +10,12 @@ pub(crate) mod search;
 use std::ops::RangeInclusive;
 
 use axum::extract::Request;
+use http::HeaderMap;
 use serde::Serialize;
 use skald_analysis::{Analyzer, Selection};
 use skald_logql::{Expr, LogExpr, ParseOptions};
 use skald_model::regex::RegexBudget;
-use skald_model::{Error, QueryBounds, TimeRange, Timestamp};
+use skald_model::{Error, QueryBounds, TenantId, TimeRange, Timestamp};
 
 use crate::error::{ApiError, HandlerResult};
 use crate::query::limits::RequestLimits;
@@ -33,9 +34,17 @@ pub(crate) struct AnalysisRequest {
 impl AnalysisRequest {
     pub(crate) async fn parse(state: QueryState, request: Request) -> Result<Self, ApiError> {
         let (tenant, parts, params) = state.parse_request(request).await?;
-        let (frontend, pool, tags) =
-            (state.frontend.clone(), state.pool.clone(), tags_from_headers(&parts.headers));
-        let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
+        Self::new(state, tenant, &parts.headers, params)
+    }
+
+    pub(crate) fn new(
+        state: QueryState,
+        tenant: TenantId,
+        headers: &HeaderMap,
+        params: Params,
+    ) -> Result<Self, ApiError> {
+        let (frontend, pool, tags) = (state.frontend.clone(), state.pool.clone(), tags_from_headers(headers));
+        let limits = RequestLimits::from_headers(headers, &state.config)?;
         Ok(Self {
             analyzer: Analyzer { frontend, pool, tenant, tags },
             params,

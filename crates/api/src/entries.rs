@@ -1,7 +1,8 @@
 //! `/api/v1/entries`: exports the entries of a log query as JSON Lines, text, CSV or Parquet.
 //!
 //! With `limit`, the response is one page and a cursor. Without it, all entries are streamed, with only one
-//! page in memory at a time.
+//! page in memory at a time. With a baseline, only the entries that set the query's result apart from it are
+//! exported.
 
 pub(crate) mod format;
 mod pagination;
@@ -14,16 +15,18 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, header};
+use skald_analysis::distinctive::Distinctive;
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
 use skald_model::regex::RegexBudget;
-use skald_model::{Error, LogEntry, Result, ResultRows};
-use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData};
+use skald_model::{Error, LogEntry, Result, ResultRows, TimeRange, Timestamp};
+use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData, RangeQuery};
 use skald_rpc::memory::QueryReservation;
 
 use self::format::{Format, to_rows};
 use self::pagination::{Cursor, Paginator};
 use crate::active_queries::ActiveQueryGuard;
+use crate::analysis::{AnalysisRequest, invalid};
 use crate::error::{ApiError, HandlerResult};
 use crate::query::limits::RequestLimits;
 use crate::query::{QueryState, request, sanitize_tags, tags_from_headers};
@@ -40,6 +43,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Carries the cursor for the next page.
 const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
+/// Carries a reason why a comparison with a baseline is approximate.
+const WARNING_HEADER: HeaderName = HeaderName::from_static("x-warning");
 
 /// Creates encoders that write query results as Parquet files.
 pub trait ResultEncoderFactory: Send + Sync + 'static {
@@ -95,18 +100,36 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
     limits.apply_to_range(&mut query, now)?;
 
     let active_query = state.active.register_range("entries", &query, now);
-    let mut paginator = Paginator::new(query);
+    let mut paginator = Paginator::new(query.clone());
     let cursor = params.first("cursor");
     if !cursor.is_empty() {
         paginator.seek(cursor.parse().map_err(ApiError::bad_request)?);
     }
+    let has_baseline =
+        ["baseline", "baseline_start", "baseline_end"].iter().any(|name| params.all(name).next().is_some());
+    let distinctive = if has_baseline {
+        let mut request = AnalysisRequest::new(state.clone(), query.tenant, &parts.headers, params)?;
+        (request.now, request.analyzer.tags) = (now, query.tags);
+        Some(active_query.run(Box::pin(compare(&request, &limits))).await?)
+    } else {
+        None
+    };
     let encoder = match format {
         Format::Parquet => Some(state.parquet_encoder(true)?),
         _ => None,
     };
     let page = Page::default();
-    let mut entry_stream =
-        EntryStream { state, limits, paginator, format, active_query, encoder, page, next_index: 0 };
+    let mut entry_stream = EntryStream {
+        state,
+        limits,
+        paginator,
+        distinctive,
+        format,
+        active_query,
+        encoder,
+        page,
+        next_index: 0,
+    };
     // Fetch the first page before sending headers, so that query errors still produce an error status.
     entry_stream.fetch_page().await?;
     let next_cursor = entry_stream.paginator.cursor().filter(|_| has_limit);
@@ -116,9 +139,27 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
     Ok(respond(entry_stream, next_cursor))
 }
 
+/// Compares the request's selection with its baseline.
+async fn compare(
+    request: &AnalysisRequest,
+    limits: &RequestLimits,
+) -> std::result::Result<Distinctive, ApiError> {
+    // Without this check, an unset variable in a script would silently change the baseline.
+    if request.params.all("baseline").any(|query| query.trim().is_empty()) {
+        return Err(invalid("baseline", "it is empty; expected a log query such as {app=\"api\"}"));
+    }
+    let selection = request.selection().await?;
+    let baseline = request.baseline(&selection).await?;
+    limits.with_timeout(Distinctive::new(&request.analyzer, &selection, &baseline)).await?.ok_or_else(|| {
+        invalid("baseline", "the baseline is empty; check its query, 'baseline_start' and 'baseline_end'")
+    })
+}
+
 /// Builds the streaming response. `next_cursor` is where the next page starts, if there is one.
 fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
     let format = entry_stream.format;
+    let warnings = entry_stream.distinctive.iter().flat_map(|distinctive| &distinctive.warnings);
+    let warnings: Vec<_> = warnings.filter_map(|warning| HeaderValue::from_str(warning).ok()).collect();
     let mut preamble = Vec::new();
     format.write_header(&mut preamble);
     let chunks = stream::try_unfold(Some(entry_stream), |entry_stream| async move {
@@ -134,6 +175,7 @@ fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
     headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(format.content_disposition()));
     let next_cursor = next_cursor.and_then(|cursor| HeaderValue::from_str(&cursor.to_string()).ok());
     headers.extend(next_cursor.map(|value| (NEXT_CURSOR_HEADER, value)));
+    headers.extend(warnings.into_iter().map(|value| (WARNING_HEADER, value)));
     response
 }
 
@@ -154,6 +196,8 @@ struct EntryStream {
     state: QueryState,
     limits: RequestLimits,
     paginator: Paginator,
+    /// Set if the request has a baseline.
+    distinctive: Option<Distinctive>,
     format: Format,
     active_query: ActiveQueryGuard,
     /// Set if the format is Parquet.
@@ -169,6 +213,8 @@ struct Page {
     entries: Vec<LogEntry>,
     /// Holds the entries' query memory until the page is dropped.
     _reservation: Option<Arc<QueryReservation>>,
+    /// Where to continue, if the page is short but not the last.
+    resume_at: Option<Timestamp>,
 }
 
 impl EntryStream {
@@ -178,24 +224,18 @@ impl EntryStream {
         self.page = Page::default();
         self.next_index = 0;
         while let Some(query) = self.paginator.next_query() {
-            let request = self.limits.with_timeout(self.state.frontend.query_range(query.clone()));
-            let response = self.active_query.run(request).await?;
-            // The output formats cannot carry warnings, and a finished response must be complete.
-            if let Some(warning) = response.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {
-                return Err(Error::unavailable(warning.clone()).into());
+            let request = read_page(&self.state, self.distinctive.as_ref(), query.clone());
+            let mut page = self.active_query.run(self.limits.with_timeout(Box::pin(request))).await?;
+            page.entries = self.paginator.advance(page.entries);
+            if let Some(timestamp) = page.resume_at {
+                self.paginator.seek(Cursor::before(timestamp));
             }
-            let QueryData::Streams(entries) = response.data else {
-                return Err(ApiError::bad_request(
-                    "metric queries are not supported by this endpoint; use /loki/api/v1/query_range",
-                ));
-            };
-            let entries = self.paginator.advance(entries);
-            if !entries.is_empty() {
-                let bytes: usize = entries.iter().map(LogEntry::memory_bytes).sum();
-                let entry_bytes = (bytes / entries.len()).max(1);
+            if !page.entries.is_empty() {
+                let bytes: usize = page.entries.iter().map(LogEntry::memory_bytes).sum();
+                let entry_bytes = (bytes / page.entries.len()).max(1);
                 self.paginator.set_limit((TARGET_PAGE_BYTES / entry_bytes).clamp(1, MAX_PAGE_ENTRIES));
-                self.active_query.add_entries(entries.len());
-                self.page = Page { entries, _reservation: response.memory };
+                self.active_query.add_entries(page.entries.len());
+                self.page = page;
                 return Ok(());
             }
         }
@@ -232,6 +272,26 @@ impl EntryStream {
         }
         Ok((chunk, is_last))
     }
+}
+
+/// Reads the entries of `query`, or only the `distinctive` ones.
+async fn read_page(state: &QueryState, distinctive: Option<&Distinctive>, query: RangeQuery) -> Result<Page> {
+    if let Some(distinctive) = distinctive {
+        let page =
+            distinctive.page(TimeRange::new(query.start, query.end), query.direction, query.limit).await?;
+        return Ok(Page { entries: page.entries, _reservation: None, resume_at: page.resume_at });
+    }
+    let response = state.frontend.query_range(query).await?;
+    // The output formats cannot carry warnings, and a finished response must be complete.
+    if let Some(warning) = response.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {
+        return Err(Error::unavailable(warning.clone()));
+    }
+    let QueryData::Streams(entries) = response.data else {
+        return Err(Error::invalid(
+            "metric queries are not supported by this endpoint; use /loki/api/v1/query_range",
+        ));
+    };
+    Ok(Page { entries, _reservation: response.memory, resume_at: None })
 }
 
 impl QueryState {

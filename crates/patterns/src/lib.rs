@@ -41,4 +41,4 @@ pub use pattern::Pattern;
 pub use sample::{Sample, SampledEntry};
 pub use shape::Shaper;
 pub use summary::Summary;
-pub use table::{Example, LineStats, ShapeTable};
+pub use table::{CountedShape, Example, LineStats, ShapeTable};

@@ -61,7 +61,11 @@ struct Candidate {
 impl Mined {
     /// Returns the index of the pattern of a line that was counted. Any other line may have none.
     pub fn classify(&self, shaper: &mut Shaper, line: &[u8]) -> Option<usize> {
-        let shape = shaper.shape(line);
+        self.classify_shape(shaper.shape(line))
+    }
+
+    /// Returns the index of the pattern of a shape that was counted.
+    pub fn classify_shape(&self, shape: &[u8]) -> Option<usize> {
         self.by_shape.get(shape).copied().or_else(|| {
             self.index
                 .matching(&mut Matcher::default(), shape)

@@ -6,6 +6,7 @@ use skald_model::varint::{put_varint, take_varint};
 
 use crate::codec::{put_bytes, put_i64, take_bytes, take_i64};
 use crate::generalize::{Rules, generalize};
+use crate::pattern::{ANY, WORD};
 use crate::shape::{MAX_SHAPE_BYTES, truncate};
 use crate::{Extent, Shaper};
 
@@ -51,6 +52,19 @@ pub struct LineStats {
     pub examples: Vec<Example>,
 }
 
+/// The lines of one shape in a [`ShapeTable`].
+#[derive(Clone, Copy, Debug)]
+pub struct CountedShape<'a> {
+    /// The text that the lines share. Control characters stand for the rest.
+    pub text: &'a str,
+    /// Whether it stands for several shapes. Otherwise `text` is what [`Shaper::shape`] returns for the lines.
+    pub is_generalized: bool,
+    /// The number and time span of the lines.
+    pub extent: Extent,
+    /// The total length of the lines.
+    pub bytes: u64,
+}
+
 /// A line, truncated if it is long.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Example {
@@ -79,6 +93,16 @@ impl ShapeTable {
     /// Returns `true` if shapes were generalized to bound memory. Every line is still counted.
     pub fn is_generalized(&self) -> bool {
         self.is_generalized
+    }
+
+    /// Returns the counts of all shapes, in an arbitrary order.
+    pub fn counts(&self) -> impl Iterator<Item = CountedShape<'_>> {
+        self.iter().map(|(text, stats)| CountedShape {
+            text,
+            is_generalized: memchr::memchr2(WORD, ANY, text.as_bytes()).is_some(),
+            extent: stats.extent,
+            bytes: stats.bytes,
+        })
     }
 
     #[inline]

@@ -27,6 +27,13 @@ fn entry_key(entry: &LogEntry) -> u128 {
     entry.identity.0 ^ u128::from(entry.stream.0)
 }
 
+impl Cursor {
+    /// Returns the position just before the entries at `timestamp`.
+    pub(super) fn before(timestamp: Timestamp) -> Self {
+        Self { timestamp, key: None }
+    }
+}
+
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.key {

@@ -5,6 +5,7 @@
 mod compare;
 mod cost;
 mod curves;
+mod distinctive;
 mod patterns;
 mod search;
 #[path = "../support/mod.rs"]

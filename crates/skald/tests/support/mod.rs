@@ -93,7 +93,13 @@ impl Server {
         self.client.base_url().trim_start_matches("http://")
     }
 
-    fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&str>) -> Response {
+    pub(crate) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Option<&str>,
+    ) -> Response {
         let response = self.client.request(method, path, headers, body);
         response.map_err(|error| format!("{error:#}\n{}", self.process.log_tail())).unwrap()
     }

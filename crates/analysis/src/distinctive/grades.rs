@@ -1,0 +1,194 @@
+//! Grades the shapes of a selection by how much they set it apart from a baseline.
+
+use rustc_hash::FxHashMap;
+use skald_model::{Cancellation, Labels, LogEntry, Result, TimeRange};
+use skald_patterns::{Extent, Mined, Shaper, Summary, mine};
+
+use super::kinds::{Language, Line, Row, Severity};
+use super::scale::{Counts, Scale};
+use super::words::{Word, Words};
+use crate::patterns::LEVEL;
+
+/// A line with fewer new words is a variant of a known one.
+const MIN_NEW_WORDS: usize = 2;
+/// An error with at most this many lines is not background noise.
+const MAX_RARE_LINES: u64 = 10;
+
+/// How much a line sets the selection apart. Lines from [`Grade::Notable`] up are always in the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Grade {
+    Ordinary,
+    /// A rare error that the baseline has too.
+    RareError,
+    /// A slight change of a known line, or a bare verdict, in a selection that has failures.
+    Variant,
+    /// New or much more frequent.
+    Notable,
+    /// New or much more frequent, and reports a failure.
+    Failure,
+}
+
+/// The grades of the lines of a selection.
+#[derive(Debug, Default)]
+pub(super) struct Grades {
+    by_shape: FxHashMap<(u64, Severity), Grade>,
+    /// The grades of generalized shapes by their pattern.
+    by_pattern: FxHashMap<(Option<usize>, Severity), Grade>,
+    /// The patterns, if `by_pattern` needs them.
+    mined: Mined,
+    /// The shapes that are always in the result.
+    pub(super) targets: Vec<Target>,
+    /// The number of lines in the selection.
+    pub(super) lines: u64,
+    /// Their total length.
+    pub(super) bytes: u64,
+}
+
+/// A shape that is in the result.
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) extent: Extent,
+    pub(super) is_failure: bool,
+    /// Of the words that all its lines contain, the rarest in the selection.
+    pub(super) word: Option<String>,
+}
+
+type Group = (Labels, Summary);
+
+impl Grades {
+    /// Compares summaries that are grouped by level. `period` is the selection's time range, if the baseline is
+    /// from another time.
+    pub(super) fn new(
+        selection: &[Group],
+        baseline: &[&Group],
+        period: Option<TimeRange>,
+        cancellation: &Cancellation,
+    ) -> Result<Self> {
+        let tables: Vec<_> =
+            selection.iter().chain(baseline.iter().copied()).map(|(_, summary)| &summary.shapes).collect();
+        let mined = mine(&tables, cancellation)?;
+        let (selection, baseline) = (rows(selection.iter(), &mined), rows(baseline.iter().copied(), &mined));
+        let language = Language::new(&baseline, &selection, cancellation)?;
+
+        let (mut kinds, mut shapes) =
+            (FxHashMap::<u64, Counts>::default(), FxHashMap::<u64, Counts>::default());
+        let mut word_lines = FxHashMap::<&str, u64>::default();
+        for (rows, is_selection) in [(&baseline, false), (&selection, true)] {
+            for row in rows {
+                cancellation.check()?;
+                let (line, lines) = (language.line(row), row.shape.extent.lines);
+                for counts in
+                    [kinds.entry(line.kind()).or_default(), shapes.entry(shape_key(row)).or_default()]
+                {
+                    *(if is_selection { &mut counts.selection } else { &mut counts.baseline }) += lines;
+                    counts.is_failure |= line.is_failure();
+                }
+                if is_selection {
+                    line.words
+                        .words
+                        .iter()
+                        .for_each(|word| *word_lines.entry(word.text).or_default() += lines);
+                }
+            }
+        }
+
+        let scale = Scale::new(&kinds, period.map(|period| time_ratio(period, &baseline)));
+        let mut grades = Vec::with_capacity(selection.len());
+        for row in &selection {
+            cancellation.check()?;
+            let line = language.line(row);
+            grades.push(grade(&line, kinds[&line.kind()], shapes[&shape_key(row)], &language, &scale));
+        }
+        let (has_failure, mut result) = (grades.contains(&Grade::Failure), Self::default());
+        for (row, grade) in selection.iter().zip(grades) {
+            cancellation.check()?;
+            // Without a failure to explain, slight changes are the answer, unless generalization made them.
+            let is_promoted = grade == Grade::Variant && !has_failure && !row.shape.is_generalized;
+            result.add(row, if is_promoted { Grade::Notable } else { grade }, &word_lines);
+        }
+        if result.by_pattern.values().any(|grade| *grade > Grade::Ordinary) {
+            result.mined = mined;
+        }
+        Ok(result)
+    }
+
+    fn add(&mut self, row: &Row<'_>, grade: Grade, word_lines: &FxHashMap<&str, u64>) {
+        self.lines += row.shape.extent.lines;
+        self.bytes += row.shape.bytes;
+        let known = if row.shape.is_generalized {
+            self.by_pattern.entry((row.pattern, row.severity)).or_insert(grade)
+        } else {
+            self.by_shape.entry((shape_key(row), row.severity)).or_insert(grade)
+        };
+        *known = grade.max(*known);
+        if grade >= Grade::Notable {
+            let words = Words::new(row.shape.text).words.into_iter().map(|word| word.text);
+            // Short words are also found inside other words.
+            let word = words.min_by_key(|word| (word.len() < 4, word_lines.get(word))).map(str::to_owned);
+            self.targets.push(Target { extent: row.shape.extent, is_failure: grade == Grade::Failure, word });
+        }
+    }
+
+    /// Returns the grade of an entry of the selection.
+    pub(super) fn get(&self, shaper: &mut Shaper, entry: &LogEntry) -> Grade {
+        let (severity, shape) = (Severity::for_entry(entry), shaper.shape(&entry.line));
+        let by_pattern = || self.by_pattern.get(&(self.mined.classify_shape(shape), severity));
+        self.by_shape
+            .get(&(severity.key(shape), severity))
+            .or_else(by_pattern)
+            .copied()
+            .unwrap_or(Grade::Ordinary)
+    }
+}
+
+fn rows<'a>(groups: impl Iterator<Item = &'a Group>, mined: &Mined) -> Vec<Row<'a>> {
+    let rows = groups.flat_map(|(labels, summary)| {
+        let severity = Severity::new(labels.get(LEVEL));
+        summary.shapes.counts().map(move |shape| Row {
+            shape,
+            severity,
+            pattern: mined.classify_shape(shape.text.as_bytes()),
+        })
+    });
+    rows.collect()
+}
+
+fn shape_key(row: &Row<'_>) -> u64 {
+    row.severity.key(row.shape.text.as_bytes())
+}
+
+/// Returns the length of `period` divided by the time span of the baseline's lines.
+fn time_ratio(period: TimeRange, baseline: &[Row<'_>]) -> f64 {
+    let mut extent = Extent::default();
+    baseline.iter().for_each(|row| extent.merge(row.shape.extent));
+    period.end.abs_diff(period.start) as f64 / extent.last.abs_diff(extent.first).max(1) as f64
+}
+
+fn grade(line: &Line<'_>, kind: Counts, shape: Counts, language: &Language, scale: &Scale) -> Grade {
+    if line.words.message().is_empty() {
+        Grade::Ordinary
+    } else if kind.baseline == 0 {
+        grade_new(line, &language.new_words(line))
+    } else if scale.is_spike(kind) || scale.is_spike(shape) {
+        if line.is_failure() { Grade::Failure } else { Grade::Notable }
+    } else if line.severity == Severity::Error && kind.selection <= MAX_RARE_LINES {
+        Grade::RareError
+    } else {
+        Grade::Ordinary
+    }
+}
+
+/// Grades a line whose kind the baseline lacks.
+fn grade_new(line: &Line<'_>, new_words: &[Word<'_>]) -> Grade {
+    let unquoted = new_words.iter().filter(|word| !word.is_quoted).count();
+    if line.severity != Severity::Error && line.words.is_verdict() {
+        Grade::Variant
+    } else if line.is_failure() || new_words.iter().any(|word| word.is_failure) {
+        Grade::Failure
+    } else if line.severity == Severity::Warning || unquoted >= MIN_NEW_WORDS.min(line.words.message().len())
+    {
+        Grade::Notable
+    } else {
+        Grade::Variant
+    }
+}

@@ -1,0 +1,160 @@
+//! The kind of a line: its shape without the parts that also vary within the baseline.
+//!
+//! Shapes are too fine to compare, because a changed path makes a new one. Patterns are too coarse, because a
+//! wildcard may cover the one message that matters. A *kind* is the sequence of a line's [`Words`], without those
+//! in positions where the baseline has many different words. Only for free text is it the whole pattern.
+
+use rustc_hash::{FxHashMap, FxHashSet};
+use skald_model::{Cancellation, LogEntry, Result};
+use skald_patterns::CountedShape;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::words::{Word, Words};
+use crate::patterns::LEVEL;
+
+/// A position holds a value, such as a user name, if the baseline has this many words between its neighbors.
+const MIN_VALUES: usize = 8;
+/// A pattern holds free text, such as a prompt, if the baseline has this many kinds of it.
+const MIN_FREE_TEXT_KINDS: usize = 64;
+/// Stand-ins for the hashes of a value and of the two ends of a line.
+const VALUE: u64 = 0;
+const END: u64 = 1;
+
+/// The detected level of a line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Severity {
+    #[default]
+    Unknown,
+    Info,
+    Warning,
+    Error,
+}
+
+/// The lines of one shape and level.
+pub(super) struct Row<'a> {
+    pub(super) shape: CountedShape<'a>,
+    pub(super) severity: Severity,
+    /// The index of its mined pattern.
+    pub(super) pattern: Option<usize>,
+}
+
+/// A [`Row`], split into words.
+pub(super) struct Line<'a> {
+    pub(super) words: Words<'a>,
+    pub(super) severity: Severity,
+    /// The hashes of the words, between two [`END`]s.
+    hashes: Vec<u64>,
+    /// Its pattern, if that holds free text.
+    free_text: Option<usize>,
+}
+
+/// What the baseline's lines look like.
+#[derive(Default)]
+pub(super) struct Language {
+    /// The pairs of neighbors between which a word is a value.
+    value_positions: FxHashSet<u64>,
+    /// The pairs of adjacent words.
+    pairs: FxHashSet<u64>,
+    free_text_patterns: FxHashSet<Option<usize>>,
+}
+
+impl Language {
+    /// Learns from `baseline`. Of `selection`, it needs only which shapes have lost their words to generalization.
+    pub(super) fn new(
+        baseline: &[Row<'_>],
+        selection: &[Row<'_>],
+        cancellation: &Cancellation,
+    ) -> Result<Self> {
+        let mut language = Self::default();
+        let (mut triples, mut positions) = (FxHashSet::default(), FxHashMap::<_, usize>::default());
+        for row in baseline {
+            cancellation.check()?;
+            for triple in language.line(row).hashes.windows(3) {
+                let position = combine(triple[0], triple[2]);
+                *positions.entry(position).or_default() +=
+                    usize::from(triples.insert(combine(position, triple[1])));
+            }
+        }
+        language
+            .value_positions
+            .extend(positions.into_iter().filter(|(_, words)| *words >= MIN_VALUES).map(|(key, _)| key));
+
+        let mut kinds = FxHashMap::<_, FxHashSet<u64>>::default();
+        for row in baseline {
+            cancellation.check()?;
+            let line = language.line(row);
+            language.pairs.extend(line.hashes.windows(2).map(|pair| combine(pair[0], pair[1])));
+            kinds.entry(row.pattern).or_default().insert(line.kind());
+        }
+        let varied =
+            kinds.into_iter().filter(|(_, kinds)| kinds.len() >= MIN_FREE_TEXT_KINDS).map(|(key, _)| key);
+        let generalized = baseline.iter().chain(selection).filter(|row| row.shape.is_generalized);
+        language.free_text_patterns.extend(varied.chain(generalized.map(|row| row.pattern)));
+        Ok(language)
+    }
+
+    /// Splits `row` into words, and masks the values. A failure word is never a value.
+    pub(super) fn line<'a>(&self, row: &Row<'a>) -> Line<'a> {
+        let words = Words::new(row.shape.text);
+        let hashes = words.words.iter().map(|word| xxh3_64(word.text.as_bytes()));
+        let mut hashes: Vec<_> = [END].into_iter().chain(hashes).chain([END]).collect();
+        let mut previous = END;
+        for (word, index) in words.words.iter().zip(1..) {
+            let position = combine(std::mem::replace(&mut previous, hashes[index]), hashes[index + 1]);
+            if !word.is_failure && self.value_positions.contains(&position) {
+                hashes[index] = VALUE;
+            }
+        }
+        let free_text = row.pattern.filter(|_| self.free_text_patterns.contains(&row.pattern));
+        Line { words, severity: row.severity, hashes, free_text }
+    }
+
+    /// Returns the words that the baseline has beside neither of their neighbors. A new sentence of familiar words
+    /// therefore has some too.
+    pub(super) fn new_words<'a>(&self, line: &Line<'a>) -> Vec<Word<'a>> {
+        let is_new_pair = |pair: &[u64]| !self.pairs.contains(&combine(pair[0], pair[1]));
+        let words = line.words.words.iter().zip(line.hashes.windows(3));
+        let new = words.filter(|(_, triple)| triple[1] != VALUE && triple.windows(2).all(is_new_pair));
+        new.map(|(word, _)| *word).collect()
+    }
+}
+
+impl Line<'_> {
+    /// Returns the hash of the kind. Free text keeps the outcomes that its pattern has.
+    pub(super) fn kind(&self) -> u64 {
+        let seed = self.severity.key(b"");
+        match self.free_text {
+            Some(pattern) => combine(seed, pattern as u64),
+            None => self.hashes.iter().copied().fold(seed, combine),
+        }
+    }
+
+    pub(super) fn is_failure(&self) -> bool {
+        self.severity == Severity::Error || (self.severity != Severity::Info && self.words.has_failure())
+    }
+}
+
+fn combine(seed: u64, hash: u64) -> u64 {
+    xxh3_64_with_seed(&hash.to_le_bytes(), seed)
+}
+
+impl Severity {
+    pub(super) fn new(level: Option<&str>) -> Self {
+        match level {
+            Some("error" | "critical" | "fatal") => Self::Error,
+            Some("warn") => Self::Warning,
+            Some("info" | "debug" | "trace") => Self::Info,
+            _ => Self::Unknown,
+        }
+    }
+
+    pub(super) fn for_entry(entry: &LogEntry) -> Self {
+        let labels = [&entry.labels.parsed, &entry.labels.structured_metadata, &entry.labels.stream];
+        Self::new(labels.into_iter().find_map(|labels| labels.get(LEVEL)))
+    }
+
+    /// Hashes `bytes`, so that the same text as an error differs.
+    pub(super) fn key(self, bytes: &[u8]) -> u64 {
+        xxh3_64_with_seed(bytes, u64::from(self == Self::Error))
+    }
+}

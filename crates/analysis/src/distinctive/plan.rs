@@ -1,0 +1,134 @@
+//! Plans the reads of the result, so that few other entries reach the API server.
+
+use std::collections::BTreeSet;
+
+use skald_logql::syntax::quote;
+use skald_model::{Direction, TimeRange};
+
+use super::grades::Target;
+
+/// The maximum number of words in the line filter. With more, the reads have no filter.
+const MAX_FILTER_WORDS: usize = 256;
+
+/// Where the entries of the result are.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// The time ranges that have entries of the result. Sorted and disjoint.
+    spans: Vec<TimeRange>,
+    /// The parts of `spans` that have context lines, which `filter` would drop. Sorted and disjoint.
+    windows: Vec<TimeRange>,
+    /// A LogQL line filter that passes all entries of the result outside `windows`, or nothing.
+    filter: String,
+}
+
+impl Plan {
+    pub(super) fn new(targets: &[Target], windows: Vec<TimeRange>) -> Self {
+        let windows = union(windows);
+        let (mut spans, mut words) = (windows.clone(), BTreeSet::new());
+        for Target { extent, word, .. } in targets {
+            if windows.iter().any(|window| window.covers(extent.first, extent.last)) {
+                continue;
+            }
+            if extent.lines <= 2 {
+                spans.extend(
+                    [extent.first, extent.last].map(|timestamp| TimeRange::new(timestamp, timestamp + 1)),
+                );
+            } else {
+                spans.push(TimeRange::new(extent.first, extent.last + 1));
+            }
+            words.insert(word.as_deref());
+        }
+        let words: Option<Vec<_>> = words.into_iter().map(|word| word.map(quote)).collect();
+        let words = words.filter(|words| (1..=MAX_FILTER_WORDS).contains(&words.len()));
+        let filter = words.map(|words| format!("|= {}", words.join(" or "))).unwrap_or_default();
+        Self { spans: union(spans), windows, filter }
+    }
+
+    /// Returns the first part of `range` in `direction` that may have entries of the result, and the stages to
+    /// read it with.
+    pub(super) fn next_read(&self, range: TimeRange, direction: Direction) -> Option<(TimeRange, &str)> {
+        let spans = overlapping(&self.spans, range);
+        let range = range.intersect(&spans.first()?.hull(spans.last()?));
+        let windows = overlapping(&self.windows, range);
+        Some(match (direction, windows.first().zip(windows.last())) {
+            (_, None) => (range, &self.filter),
+            (Direction::Forward, Some((next, _))) if range.start < next.start => {
+                (TimeRange::new(range.start, next.start), &self.filter)
+            }
+            (Direction::Backward, Some((_, next))) if next.end < range.end => {
+                (TimeRange::new(next.end, range.end), &self.filter)
+            }
+            (Direction::Forward, Some((next, _))) | (Direction::Backward, Some((_, next))) => {
+                (range.intersect(next), "")
+            }
+        })
+    }
+}
+
+fn union(mut ranges: Vec<TimeRange>) -> Vec<TimeRange> {
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, previous| {
+        let touches = next.start <= previous.end;
+        if touches {
+            *previous = previous.hull(next);
+        }
+        touches
+    });
+    ranges
+}
+
+/// Returns those of the sorted, disjoint `ranges` that overlap `range`.
+fn overlapping(ranges: &[TimeRange], range: TimeRange) -> &[TimeRange] {
+    if range.is_empty() {
+        return &[];
+    }
+    &ranges[ranges.partition_point(|r| r.end <= range.start)..ranges.partition_point(|r| r.start < range.end)]
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use skald_patterns::Extent;
+
+    use super::*;
+
+    fn target(first: i64, last: i64, lines: u64, word: Option<&str>) -> Target {
+        Target { extent: Extent { lines, first, last }, is_failure: false, word: word.map(str::to_owned) }
+    }
+
+    #[test]
+    fn reads_only_the_times_and_words_of_the_targets() {
+        let plan = Plan::new(&[target(10, 90, 2, Some("a")), target(20, 30, 9, Some("b"))], vec![]);
+        let read = |start| plan.next_read(TimeRange::new(start, 100), Direction::Forward);
+        assert_eq!(read(0), Some((TimeRange::new(10, 91), r#"|= "a" or "b""#)));
+        assert_eq!(read(31).unwrap().0, TimeRange::new(90, 91));
+        assert_eq!(read(91), None);
+        assert_eq!(Plan::new(&[target(1, 1, 1, Some("a")), target(2, 2, 1, None)], vec![]).filter, "");
+    }
+
+    proptest! {
+        #[test]
+        fn reads_cover_targets_once_and_windows_without_the_filter(
+            targets in prop::collection::vec((0i64..50, 0i64..9), 0..5),
+            windows in prop::collection::vec((0i64..50, 1i64..9), 0..5),
+            direction in prop::sample::select(vec![Direction::Forward, Direction::Backward]),
+        ) {
+            let targets: Vec<_> = targets.iter().map(|(first, length)| target(*first, first + length, 3, Some("a"))).collect();
+            let windows: Vec<_> = windows.iter().map(|(start, length)| TimeRange::new(*start, start + length)).collect();
+            let (plan, mut range, mut reads) = (Plan::new(&targets, windows.clone()), TimeRange::new(5, 45), vec![]);
+            while let Some((part, stages)) = plan.next_read(range, direction) {
+                prop_assert!(!part.is_empty());
+                reads.push((part, stages));
+                if direction == Direction::Forward { range.start = part.end } else { range.end = part.start }
+            }
+            for t in 5..45 {
+                let stages: Vec<_> = reads.iter().filter(|(part, _)| part.contains(t)).map(|read| read.1).collect();
+                if windows.iter().any(|window| window.contains(t)) {
+                    prop_assert_eq!(stages, [""]);
+                } else if targets.iter().any(|target| (target.extent.first..=target.extent.last).contains(&t)) {
+                    prop_assert_eq!(stages.len(), 1);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Decides whether lines are much more frequent than in the baseline, although the sides differ in size.
+
+use rustc_hash::FxHashMap;
+
+/// A spike has at least this many times the expected number of lines.
+const SPIKE_FACTOR: f64 = 10.0;
+const FAILURE_SPIKE_FACTOR: f64 = 5.0;
+/// Added to the expected number, because small counts vary by chance.
+const MARGIN_LINES: f64 = 3.0;
+const FAILURE_MARGIN_LINES: f64 = 1.0;
+
+/// The number of lines of a kind or shape on each side.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    pub(super) selection: u64,
+    pub(super) baseline: u64,
+    pub(super) is_failure: bool,
+}
+
+/// The expected number of lines in the selection per line of the baseline.
+pub(super) struct Scale {
+    ordinary: f64,
+    failure: f64,
+}
+
+impl Scale {
+    /// Estimates the scale as the median ratio of the ordinary kinds that both sides have. Unlike the ratio of
+    /// the totals, a spike does not move it (Anders and Huber, 2010).
+    pub(super) fn new(kinds: &FxHashMap<u64, Counts>, time_ratio: Option<f64>) -> Self {
+        let shared = kinds.values().copied().filter(|counts| counts.selection > 0 && counts.baseline > 0);
+        let (failures, ordinary): (Vec<_>, Vec<_>) = shared.partition(|counts| counts.is_failure);
+        let by_lines = |kinds: &[Counts]| median_ratio(kinds, |counts| counts.baseline);
+        // A query for errors leaves nothing ordinary to compare with.
+        let errors_only = || by_lines(&failures).unwrap_or(1.0).min(time_ratio.unwrap_or(f64::MAX));
+        let failure = by_lines(&ordinary).unwrap_or_else(errors_only);
+        // A run that ends early has few lines, but as many startup messages as any other.
+        Self { failure, ordinary: median_ratio(&ordinary, |_| 1).map_or(failure, |ratio| ratio.max(failure)) }
+    }
+
+    pub(super) fn is_spike(&self, counts: Counts) -> bool {
+        let baseline = counts.baseline as f64;
+        let threshold = if counts.is_failure {
+            FAILURE_SPIKE_FACTOR * (baseline * self.failure + FAILURE_MARGIN_LINES)
+        } else {
+            SPIKE_FACTOR * (baseline * self.ordinary + MARGIN_LINES)
+        };
+        counts.baseline > 0 && counts.selection as f64 >= threshold
+    }
+}
+
+/// Returns the lower weighted median of the ratios of selection to baseline.
+fn median_ratio(kinds: &[Counts], weight: impl Fn(&Counts) -> u64) -> Option<f64> {
+    let mut ratios: Vec<_> =
+        kinds.iter().map(|c| (c.selection as f64 / c.baseline as f64, weight(c))).collect();
+    ratios.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+    let (half, mut sum) = (ratios.iter().map(|(_, weight)| weight).sum::<u64>().div_ceil(2), 0);
+    ratios.into_iter().find_map(|(ratio, weight)| {
+        sum += weight;
+        (sum >= half).then_some(ratio)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns which of the ordinary kinds, given as lines in the selection and in the baseline, are spikes.
+    fn spikes<const N: usize>(kinds: [(u64, u64); N]) -> [bool; N] {
+        let kinds = kinds.map(|(selection, baseline)| Counts { selection, baseline, is_failure: false });
+        let scale = Scale::new(&(0..).zip(kinds).collect(), None);
+        kinds.map(|counts| scale.is_spike(counts))
+    }
+
+    #[test]
+    fn a_spike_that_dominates_the_selection_is_found() {
+        assert_eq!(spikes([(10_000, 200), (800, 800)]), [true, false]);
+    }
+
+    #[test]
+    fn startup_messages_of_a_short_run_are_no_spike() {
+        assert_eq!(spikes([(64, 64), (64, 64), (100, 100_000)]), [false; 3]);
+    }
+}

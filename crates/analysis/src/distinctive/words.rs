@@ -1,0 +1,204 @@
+//! The words of a line: what remains without its numbers, IDs, paths, URLs, dates and punctuation.
+
+/// Only this many words of a line are read.
+const MAX_WORDS: usize = 1024;
+/// Words that report a failure in any program. So do names that end in `Error` or `Exception`.
+const FAILURE_WORDS: &[&str] = &[
+    "abort",
+    "aborted",
+    "cannot",
+    "corrupt",
+    "corrupted",
+    "crash",
+    "crashed",
+    "deadlock",
+    "denied",
+    "error",
+    "errors",
+    "exception",
+    "fail",
+    "failed",
+    "failing",
+    "fails",
+    "failure",
+    "failures",
+    "fatal",
+    "fault",
+    "inf",
+    "invalid",
+    "killed",
+    "missing",
+    "nan",
+    "oom",
+    "panic",
+    "panicked",
+    "refused",
+    "segfault",
+    "timeout",
+    "traceback",
+    "unable",
+    "unavailable",
+    "unreachable",
+    "wrong",
+];
+const DATE_WORDS: &[&str] = &[
+    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec", "Mon", "Tue", "Wed",
+    "Thu", "Fri", "Sat", "Sun", "AM", "PM",
+];
+/// Scripts from this code point on do not separate words by spaces, so each of their letters counts as a word.
+const FIRST_IDEOGRAPH: char = '\u{2e80}';
+
+/// The words of a line, and its indentation.
+#[derive(Debug, Default)]
+pub(super) struct Words<'a> {
+    pub(super) words: Vec<Word<'a>>,
+    /// The longest run of blanks at the start of the line or just before its first word. A tab counts as 4.
+    pub(super) indent: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Word<'a> {
+    pub(super) text: &'a str,
+    /// Whether it reports a failure. A field name, as in `timeout=10`, does not.
+    pub(super) is_failure: bool,
+    /// Whether the line quotes it in a sentence, like a name or a title. Values of fields are not quotations.
+    pub(super) is_quoted: bool,
+}
+
+impl<'a> Words<'a> {
+    pub(super) fn new(line: &'a str) -> Self {
+        let mut result = Self::default();
+        let (mut position, mut blanks, mut quote_end, mut is_first_token) = (0, 0, 0, true);
+        while let Some(c) = line[position..].chars().next().filter(|_| result.words.len() < MAX_WORDS) {
+            let (before, rest) = line.split_at(position);
+            let mut length = c.len_utf8();
+            if rest.starts_with("\x1b[") {
+                length = rest.find(|c: char| c.is_ascii_alphabetic()).map_or(rest.len(), |end| end + 1);
+            } else if c == ' ' || c == '\t' {
+                blanks += if c == '\t' { 4 } else { 1 };
+            } else if is_token_char(c) || c.is_alphabetic() {
+                if is_token_char(c) {
+                    length = rest.find(|c| !is_token_char(c)).unwrap_or(rest.len());
+                }
+                let had_words = !result.words.is_empty();
+                result.push_token(&rest[..length], &rest[length..], position < quote_end);
+                if is_first_token || (!had_words && !result.words.is_empty()) {
+                    result.indent = result.indent.max(blanks);
+                }
+                (blanks, is_first_token) = (0, false);
+            } else if position >= quote_end {
+                quote_end = quotation_length(before, rest).map_or(0, |length| position + length);
+            }
+            position += length;
+        }
+        result
+    }
+
+    /// Adds the words of `token`, unless it is a value. `after` is the rest of the line.
+    fn push_token(&mut self, token: &'a str, after: &str, is_quoted: bool) {
+        // A trailing backslash escapes a quote.
+        let token = token.trim_end_matches('\\').trim_matches(['.', '_', '-']);
+        let is_value = token.contains(|c: char| c.is_numeric() || matches!(c, '/' | '\\' | '@'));
+        if is_value || token.is_empty() || DATE_WORDS.contains(&token) {
+            return;
+        }
+        let parts = token.split(['.', '_']).filter(|part| !part.is_empty()).take(MAX_WORDS);
+        self.words.extend(parts.map(|text| Word { text, is_failure: false, is_quoted }));
+        let is_field_name = after.starts_with('=') || after.starts_with("\":") || after.starts_with("':");
+        if let Some(last) = self.words.last_mut() {
+            last.is_failure = !is_field_name && is_failure_word(last.text);
+        }
+    }
+
+    pub(super) fn has_failure(&self) -> bool {
+        self.words.iter().any(|word| word.is_failure)
+    }
+
+    /// Returns the words after the level, if the line starts with one.
+    pub(super) fn message(&self) -> &[Word<'a>] {
+        let levels = ["debug", "info", "warn", "warning", "error"];
+        let starts_with_level = self.words.first().is_some_and(|word| is_one_of(word.text, &levels));
+        &self.words[usize::from(starts_with_level)..]
+    }
+
+    /// Returns `true` for a line such as `Job FAILED` or `2 errors`, which says that something failed but not why.
+    pub(super) fn is_verdict(&self) -> bool {
+        match self.message() {
+            [count] => is_one_of(count.text, &["error", "errors"]),
+            [_, outcome] => matches!(outcome.text, "FAILED" | "FAILURE"),
+            _ => false,
+        }
+    }
+}
+
+fn is_token_char(c: char) -> bool {
+    (c.is_alphanumeric() && c < FIRST_IDEOGRAPH) || matches!(c, '.' | '_' | '-' | '/' | '\\' | '@')
+}
+
+/// Returns the length of the quotation at the start of `rest`, if there is one. `before` precedes `rest`.
+fn quotation_length(before: &str, rest: &str) -> Option<usize> {
+    let quote = rest.chars().next().filter(|c| matches!(c, '"' | '\''))?;
+    // In JSON and Python's dictionaries, strings follow a comma, a brace or a quoted key.
+    before.strip_suffix(' ')?.trim_end_matches(':').chars().next_back().filter(|c| c.is_alphabetic())?;
+    Some(rest[1..].find(quote)? + 2)
+}
+
+fn is_failure_word(text: &str) -> bool {
+    let last = text.rsplit('-').next().unwrap_or(text);
+    is_one_of(last, FAILURE_WORDS) || last.ends_with("Error") || last.ends_with("Exception")
+}
+
+fn is_one_of(text: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| word.eq_ignore_ascii_case(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Prints failure words with `!` and quoted words with `'`.
+    fn show(line: &str) -> String {
+        let mark = |w: &Word<'_>| {
+            if w.is_failure {
+                "!"
+            } else if w.is_quoted {
+                "'"
+            } else {
+                ""
+            }
+        };
+        Words::new(line).words.iter().map(|w| format!("{}{}", w.text, mark(w))).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn drops_values_and_marks_failures_and_quotations() {
+        assert_eq!(
+            show("Dec  5 12:00:01 \x1b[1;31mloading\x1b[m /data/a.bin v1.2 for a@b.org."),
+            "loading for"
+        );
+        assert_eq!(
+            show("builtins.KeyError: no key 'some name' timeout=5"),
+            "builtins KeyError! no key some' name' timeout"
+        );
+        assert_eq!(show(r#"{"error": null, "event": "shard_missing"}"#), "error null event shard missing!");
+        assert_eq!(show("第3步 loss=NaN ██▌"), "第 步 loss NaN!");
+    }
+
+    #[test]
+    fn measures_indentation_after_a_prefix() {
+        let indent = |line| Words::new(line).indent;
+        assert_eq!(
+            [indent("a  b"), indent("\tat a"), indent("  1 a"), indent("[rank0]:   File")],
+            [0, 4, 2, 3]
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn words_are_parts_of_the_line(line in "(\\PC|[ \t'\"._:-]|\x1b\\[){0,40}") {
+            prop_assert!(Words::new(&line).words.iter().all(|w| !w.text.is_empty() && line.contains(w.text)));
+        }
+    }
+}
