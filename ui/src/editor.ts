@@ -69,6 +69,7 @@ const theme = EditorView.theme({
     padding: '8px 0',
     caretColor: 'var(--text)',
   },
+  '&.text .cm-line span:not(.cm-placeholder)': { color: 'inherit' },
   '.cm-line': { padding: '0 10px' },
   '.cm-cursor': { borderLeftColor: 'var(--text)' },
   '.cm-placeholder': { color: 'var(--muted)', fontFamily: 'var(--sans)' },
@@ -250,6 +251,10 @@ export class Editor {
           syntaxHighlighting(highlightStyle),
           theme,
           EditorView.lineWrapping,
+          // Only LogQL has syntax colors.
+          EditorView.editorAttributes.compute(['doc'], ({ doc }) => ({
+            class: LOGQL_START.test(doc.toString()) ? '' : 'text',
+          })),
           EditorView.contentAttributes.of({ 'aria-label': 'Search', spellcheck: 'false', autocapitalize: 'off' }),
           placeholder(placeholderText),
           autocompletion({ override: [completionSource(completions)], icons: false }),

@@ -10,16 +10,18 @@ use skald_runtime::units::parse_nanos;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
+use crate::http::RetryMode;
 use crate::metric::{Align, write_table};
 use crate::patterns::{ReportFlags, cell, continuation, format_share};
 use crate::reporter::{format_count, format_quantity};
+use crate::search;
 use crate::session::Session;
 use crate::time;
 
 /// Arguments of `skald compare`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// LogQL log query for the selection, for example '{app="checkout"}'
+    /// The selection: words to search for, or a LogQL log query such as '{app="checkout"}'
     query: String,
     /// Log query to compare with, in the same time range [default: QUERY, in the period before]
     #[arg(long, value_name = "QUERY")]
@@ -105,8 +107,10 @@ struct Field {
 /// Prints the totals of both sides, then the patterns and fields that differ.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", args.query.clone()));
-    parameters.extend(args.baseline.clone().map(|query| ("baseline", query)));
+    parameters.push(("query", search::to_logql(&session, &args.query, RetryMode::FailFast).await?));
+    if let Some(baseline) = &args.baseline {
+        parameters.push(("baseline", search::to_logql(&session, baseline, RetryMode::FailFast).await?));
+    }
     let bounds = [
         ("baseline_start", "--baseline-from", &args.baseline_from),
         ("baseline_end", "--baseline-to", &args.baseline_to),

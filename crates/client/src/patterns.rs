@@ -10,8 +10,10 @@ use skald_logql::units::format_bytes;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
+use crate::http::RetryMode;
 use crate::metric::{Align, write_table};
 use crate::reporter::{format_count, format_quantity};
+use crate::search;
 use crate::session::Session;
 
 /// Longer patterns and lines are cut in tables.
@@ -20,7 +22,7 @@ const MAX_CELL_CHARS: usize = 200;
 /// Arguments of `skald patterns`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// LogQL log query, for example '{app="checkout"} |= "failed"'
+    /// Words to search for, or a LogQL log query such as '{app="checkout"} |= "failed"'
     query: String,
     #[command(flatten)]
     output: ReportFlags,
@@ -79,7 +81,7 @@ struct Pattern {
 /// Prints the most frequent patterns.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", args.query.clone()));
+    parameters.push(("query", search::to_logql(&session, &args.query, RetryMode::FailFast).await?));
     if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/patterns", parameters).await? {
         let (lines, patterns) = (format_quantity(report.lines, "line", "lines"), report.total_patterns);
         let mut summary = format!(

@@ -255,7 +255,7 @@ fn finds_values_in_metadata_and_behind_escapes() {
     let (filter, terms) = (finish(&ID_FILTER, builder), build(&TERM_INDEX, &vec![page(&["none"]); 4]));
     let probe = |value| candidates(&[&filter, &terms], &value_keys(value));
     assert_eq!(probe("4bf92f3577b34da6"), [0, 1, 2]);
-    assert_eq!(probe("info"), [0, 1, 2, 3], "the term index has no metadata");
+    assert_eq!(probe("info"), [0, 1, 2, 3], "the term index does not look up field values");
 }
 
 #[test]
