@@ -15,7 +15,7 @@ pub struct StepAlignment {
     /// The steps at which to aggregate the block. Their windows cover every entry of the block that any step
     /// of the query needs. Queries with equal block steps can share the partial aggregate.
     pub steps: Steps,
-    /// Whether the query's time range covers the entire block.
+    /// Whether the query needs every entry that `steps` aggregate.
     pub covers_block: bool,
     /// A bucket's index in the query minus its index in the block.
     bucket_offset: i64,
@@ -46,7 +46,8 @@ impl RangeLeaf {
             // computed as an instant query whose window ends at the block's last entry. An instant query puts
             // all entries into bucket 1, so the offset maps 1 to the bucket's index in the real query.
             let bucket_offset = span.bucket.map_or(0, |index| index - 1);
-            // A block outside all windows gets an empty range.
+            // A block outside all windows gets an empty range. It may be in a gap within the time range.
+            let covers_block = covers_block && span.bucket.is_some();
             let query_buckets = span.bucket.map_or((1, 0), |index| (index, index));
             let steps = Steps::instant(max.saturating_add(self.offset));
             return Some(StepAlignment { steps, covers_block, bucket_offset, query_buckets });
