@@ -279,7 +279,7 @@ function PatternRow({ row }: { row: PatternChange }) {
         </button>
         {row.labels.length > 0 && (
           <p class="origin">
-            <span class="muted">mostly</span>
+            <span class="muted">from</span>
             {row.labels.map(({ name, value }) => (
               <code key={name}>
                 {name}=<b>{plainText(value)}</b>

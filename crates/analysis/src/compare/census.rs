@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use skald_logql::ast::Stage;
+use skald_logql::ast::{LabelFilter, Stage};
 use skald_logql::{LogExpr, LogQuery, PipelineTask, PlainLabels, ProcessedEntry};
 use skald_model::{Cancellation, EntryLabels, QueryBounds, Result};
 use skald_patterns::{Mined, SampledEntry, Shaper};
@@ -24,8 +24,6 @@ const MAX_VALUES: usize = 500_000;
 const MAX_TEXT_BYTES: usize = 200;
 /// The times of two ranges always differ.
 const IGNORED_FIELDS: [&str; 6] = ["ts", "time", "timestamp", "_timestamp", "date", "asctime"];
-/// Labels that Skald copies from others.
-const DERIVED_LABELS: [&str; 2] = ["service_name", LEVEL];
 /// A field with more values than this is an ID or a measurement.
 const MAX_CATEGORIES: usize = 50;
 const MAX_ORIGIN_LABELS: usize = 5;
@@ -41,6 +39,8 @@ pub(super) struct Census {
     value_count: usize,
     /// What the sampled entries of some patterns have, by side and pattern.
     patterns: FxHashMap<(usize, usize), PatternSample>,
+    /// The names on which only one side has some condition.
+    defining: BTreeSet<String>,
     /// All lines of each side.
     pub(super) totals: [Estimate; 2],
     /// Whether a budget was exhausted.
@@ -81,7 +81,8 @@ impl Census {
         tracked: &BTreeSet<usize>,
         cancellation: &Cancellation,
     ) -> Result<Self> {
-        let (mut census, mut shaper) = (Self::default(), Shaper::default());
+        let (mut census, mut shaper) =
+            (Self { defining: defining_names(sides), ..Self::default() }, Shaper::default());
         for (index, side) in sides.iter().enumerate() {
             let (mut extractor, start) = (Extractor::new(&side.log, cancellation), side.extent().first);
             for summary in side.summaries() {
@@ -169,7 +170,13 @@ impl Census {
         fields
     }
 
-    /// Returns the values that most lines of a tracked pattern have, but not all lines, the most specific first.
+    /// Returns `true` if the two queries differ in `field`, or in the label whose name it collides with.
+    pub(super) fn is_defining(&self, field: &Field) -> bool {
+        self.defining.contains(&field.name)
+            || self.defining.contains(field.name.trim_end_matches("_extracted"))
+    }
+
+    /// Returns the values that most lines of a tracked pattern have, but not all lines.
     /// The pattern has so many `lines` on `side`, and values in its `text` are not repeated.
     pub(super) fn origin(&self, side: usize, pattern: usize, lines: f64, text: &str) -> Vec<LabelValue> {
         let is_enough = |sample: &&PatternSample| sample.entries as f64 >= lines.min(10.0);
@@ -183,19 +190,55 @@ impl Census {
             let [a, b] = [SELECTION, BASELINE].map(|side| lines[side].lines / self.totals[side].lines);
             let is_informative = !field.is_per_entry
                 || (field.values.len() <= MAX_CATEGORIES && sample.entries > 1 && !text.contains(&**value));
-            if a.min(b) < 0.9 && is_informative && !field.name.contains("level") {
+            let is_redundant = matches!(&*field.name, "level" | LEVEL | "msg" | "message" | "filename");
+            if a.min(b) < 0.9 && is_informative && !is_redundant && !self.is_defining(field) {
                 found.push((field.precedence(), &field.name, value, a + b));
             }
         }
         // Of labels with the same value and lines, such as `app` and `service_name`, one is enough.
         found.sort_by(|a, b| a.3.total_cmp(&b.3).then_with(|| (a.2, a.0, a.1).cmp(&(b.2, b.0, b.1))));
         found.dedup_by(|a, b| a.2 == b.2 && a.3 == b.3);
-        found.sort_by_key(|(precedence, ..)| precedence.0);
+        // A stream can have more labels than fit, so the service and its version come first.
+        let services = self.labels.get("service_name");
+        found.sort_by_key(|(precedence, name, value, _)| {
+            let is_service = services.is_some_and(|field| field.by_value.contains_key(&***value));
+            (!is_service, !name.contains("version"), precedence.0)
+        });
         let labels = found.into_iter().take(MAX_ORIGIN_LABELS);
         labels
             .map(|(_, name, value, _)| LabelValue { name: name.clone(), value: value.to_string() })
             .collect()
     }
+}
+
+/// Returns the labels on which only one side has some condition.
+fn defining_names(sides: &[Side; 2]) -> BTreeSet<String> {
+    let [a, b] = sides.each_ref().map(|side| {
+        let mut pending: Vec<_> =
+            side.log.selector.matchers.iter().cloned().map(LabelFilter::Matcher).collect();
+        for stage in &side.log.stages {
+            if let Stage::LabelFilter(filter) = stage {
+                pending.push(filter.clone());
+            }
+        }
+        let mut conditions = BTreeSet::new();
+        while let Some(filter) = pending.pop() {
+            let name = match &filter {
+                LabelFilter::And(a, b) | LabelFilter::Or(a, b) => {
+                    pending.extend([(**a).clone(), (**b).clone()]);
+                    continue;
+                }
+                LabelFilter::Matcher(matcher) => matcher.name.to_string(),
+                LabelFilter::Number(name, ..)
+                | LabelFilter::Duration(name, ..)
+                | LabelFilter::Bytes(name, ..)
+                | LabelFilter::Ip { name, .. } => name.clone(),
+            };
+            conditions.insert((name, Stage::LabelFilter(filter).to_string()));
+        }
+        conditions
+    });
+    a.symmetric_difference(&b).map(|(name, _)| name.clone()).collect()
 }
 
 impl Field {
@@ -213,7 +256,12 @@ impl Field {
 
     /// Orders fields by preference: stream labels first, and derived labels after their sources.
     fn precedence(&self) -> (bool, bool) {
-        (self.is_per_entry, DERIVED_LABELS.contains(&&*self.name))
+        (self.is_per_entry, self.is_derived())
+    }
+
+    /// Returns `true` if Skald copies the label from another label or a field.
+    pub(super) fn is_derived(&self) -> bool {
+        matches!(&*self.name, "service_name" | LEVEL)
     }
 
     /// Returns `true` if the field counts up even in the baseline, as a timestamp, step or sequence number does.

@@ -1,8 +1,7 @@
 //! Ranks the values and numeric ranges of labels and fields that set the selection apart.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use skald_logql::ast::{LabelFilter, Stage};
 use skald_logql::syntax::quote;
 use skald_logql::units::{parse_go_duration, parse_go_float};
 
@@ -47,19 +46,29 @@ pub(super) fn rank(
     let mut fields = census.fields();
     let significance = significance(fields.iter().map(|field| field.values.len().min(100)).sum());
     let judge = Judge { census, significance, time_ratio };
-    let defining = defining_names(sides);
-    fields.sort_by_key(|field| !defining.contains(&field.name));
-    let (mut findings, mut seen, mut omitted) = (Vec::new(), BTreeSet::new(), 0);
+    fields.sort_by_key(|field| !census.is_defining(field));
+    let (mut findings, mut omitted) = (Vec::new(), 0);
+    let mut seen = BTreeMap::<String, Vec<(bool, f64)>>::new();
     for field in fields.into_iter().filter(|field| !field.is_counter()) {
         let mut found = judge.findings(field);
         // `app` and `service_name`, or `level` and `detected_level`, say the same.
         found.retain(|finding| {
-            seen.insert((finding.value.to_lowercase(), finding.lines.map(|n| n.round() as u64)))
+            let (others, lines) =
+                (seen.entry(finding.value.to_lowercase()).or_default(), finding.lines[SELECTION]);
+            let is_copy = others.iter().any(|(is_derived, other)| {
+                (*is_derived || field.is_derived()) && (lines - other).abs() <= 0.1 * lines
+            });
+            others.push((field.is_derived(), lines));
+            !is_copy
         });
+        // Another run or rank has its own pod and file by definition.
+        if time_ratio.is_none() && matches!(&*field.name, "pod" | "instance" | "filename") {
+            found.retain(|finding| finding.lines[BASELINE] > 0.0);
+        }
         if matches!(&*field.name, "msg" | "message") {
             found.retain(|finding| !patterns.iter().any(|row| row.pattern.contains(&finding.value)));
         }
-        if !defining.contains(&field.name) {
+        if !census.is_defining(field) {
             omitted += found.len().saturating_sub(MAX_ROWS_PER_FIELD);
             findings.extend(found.into_iter().take(MAX_ROWS_PER_FIELD));
         }
@@ -68,36 +77,6 @@ pub(super) fn rank(
     omitted += findings.len().saturating_sub(limit);
     let is_sampled = sides.iter().flat_map(Side::summaries).any(|summary| !summary.sample.is_complete());
     (findings.into_iter().take(limit).map(|finding| finding.describe(sides, is_sampled)).collect(), omitted)
-}
-
-/// Returns the labels on which only one side has some condition. They differ by definition.
-fn defining_names(sides: &[Side; 2]) -> BTreeSet<String> {
-    let [a, b] = sides.each_ref().map(|side| {
-        let mut pending: Vec<_> =
-            side.log.selector.matchers.iter().cloned().map(LabelFilter::Matcher).collect();
-        for stage in &side.log.stages {
-            if let Stage::LabelFilter(filter) = stage {
-                pending.push(filter.clone());
-            }
-        }
-        let mut conditions = BTreeSet::new();
-        while let Some(filter) = pending.pop() {
-            let name = match &filter {
-                LabelFilter::And(a, b) | LabelFilter::Or(a, b) => {
-                    pending.extend([(**a).clone(), (**b).clone()]);
-                    continue;
-                }
-                LabelFilter::Matcher(matcher) => matcher.name.to_string(),
-                LabelFilter::Number(name, ..)
-                | LabelFilter::Duration(name, ..)
-                | LabelFilter::Bytes(name, ..)
-                | LabelFilter::Ip { name, .. } => name.clone(),
-            };
-            conditions.insert((name, Stage::LabelFilter(filter).to_string()));
-        }
-        conditions
-    });
-    a.symmetric_difference(&b).map(|(name, _)| name.clone()).collect()
 }
 
 impl Judge<'_> {

@@ -127,7 +127,7 @@ fn compares_one_rank_with_seven() {
             (retries, "retrying"),
             (saves, "the model is now on disk"),
         ];
-        stream(&format!("rank={rank} node={node}"), &lines)
+        stream(&format!("rank={rank} pod=p{rank} node={node}"), &lines)
     };
     let others = [0, 1, 2, 4, 5, 6, 7].map(rank);
     let report = run(side(r#"{rank="3"}"#, 0..10, &[rank(3)]), side(r#"{rank=~"[^3]"}"#, 0..10, &others));
@@ -155,7 +155,7 @@ fn names_the_origin_of_a_pattern_that_is_too_rare_to_shift_any_label() {
     let report = over_time(&pods(20), &pods(0));
     let origin: Vec<_> =
         report.patterns[0].labels.iter().map(|label| (&*label.name, &*label.value)).collect();
-    assert_eq!(origin, [("version", "2"), ("app", "b")]);
+    assert_eq!(origin, [("app", "b"), ("version", "2")]);
 }
 
 #[test]
