@@ -251,6 +251,28 @@ paths:
     post: {operationId: getCostPost, summary: Rank services and patterns by stored bytes (form), tags: [Analysis], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/CostReport"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/runs:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {name: by, in: query, description: The label or field that identifies a run. Detected by default., schema: {type: string}},
+      {name: limit, in: query, description: Maximum runs., schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}}]
+    get: {operationId: listRuns, summary: List runs and how they ended, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/RunList"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listRunsPost, summary: List runs and how they ended (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/RunList"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/runs/diagnosis:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {name: by, in: query, description: The label or field that identifies a run. Detected by default., schema: {type: string}},
+      {name: run, in: query, required: true, description: The ID of the run., schema: {type: string}}]
+    get: {operationId: diagnoseRun, summary: Explain why a run failed, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/RunReport"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: diagnoseRunPost, summary: Explain why a run failed (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/RunReport"}, default: {$ref: "#/components/responses/Error"}}}
   # Metadata
   /loki/api/v1/labels:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
@@ -866,6 +888,40 @@ components:
               omitted_patterns: {type: integer}
               omitted_fields: {type: integer}
               warnings: {$ref: "#/components/schemas/Strings"}
+    RunList:
+      description: The runs, most recently active first.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              keys: {type: array, items: {type: string}}
+              total_runs: {type: integer}
+              runs: {type: array, items: {$ref: "#/components/schemas/Run"}}
+              warnings: {type: array, items: {type: string}}
+    RunReport:
+      description: A run, what went wrong in it, and its ranks.
+      content:
+        application/json:
+          schema:
+            allOf:
+              - {$ref: "#/components/schemas/Run"}
+              - type: object
+                properties:
+                  findings:
+                    type: array
+                    items:
+                      type: object
+                      properties: {kind: {enum: [error, killed, silent, nan, follow_up]}, worker: {type: string},
+                        time: {type: string, format: date-time}, message: {type: string}, text: {type: string}, recovered: {type: boolean}}
+                  workers:
+                    type: array
+                    items:
+                      type: object
+                      properties: {name: {type: string}, host: {type: string}, state: {type: [string, "null"]},
+                        step: {type: [integer, "null"]}, last: {type: [string, "null"], format: date-time}, lines: {type: integer},
+                        errors: {type: integer}, query: {type: string}, others_query: {type: string}}
+                  warnings: {type: array, items: {type: string}}
     PatternReport:
       description: The patterns, most frequent first.
       content:
@@ -1030,6 +1086,12 @@ components:
       content: {application/json: {schema: {$ref: "#/components/schemas/CompactorStatus"}}, text/html: {}}
 
   schemas:
+    Run:
+      type: object
+      properties: {id: {type: string}, by: {type: string}, service: {type: string},
+        status: {enum: [running, succeeded, failed, diverged, stalled, stopped, unknown]}, cause: {type: string},
+        first: {type: string, format: date-time}, last: {type: string, format: date-time}, lines: {type: integer},
+        errors: {type: integer}, restarts: {type: integer}, ranks: {type: integer}, query: {type: string}, context_query: {type: string}}
     ComparedSide:
       type: object
       properties:

@@ -25,6 +25,7 @@ pub mod cost;
 pub mod curves;
 pub mod distinctive;
 pub mod patterns;
+pub mod runs;
 pub mod search;
 mod timestamp;
 

@@ -80,6 +80,8 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/api/v1/patterns", analysis::patterns::patterns),
         route(Read, GET.or(POST), "/api/v1/compare", analysis::compare::compare),
         route(Read, GET.or(POST), "/api/v1/cost", analysis::cost::cost),
+        route(Read, GET.or(POST), "/api/v1/runs", analysis::runs::list),
+        route(Read, GET.or(POST), "/api/v1/runs/diagnosis", analysis::runs::diagnosis),
         route(Read, GET.or(POST), "/api/v1/field-columns", detected::field_columns),
         route(Read, GET.or(POST), "/api/v1/curves", analysis::curves::curves),
         route(Read, GET, "/api/v1/active-queries", active_queries::list_for_tenant),

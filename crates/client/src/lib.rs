@@ -44,6 +44,7 @@ mod push;
 mod query;
 mod reporter;
 mod response;
+mod runs;
 mod search;
 mod series;
 mod session;
@@ -87,6 +88,8 @@ pub enum Command {
     Compare(compare::Args),
     /// Show stored bytes by service and pattern, and the rules that would save them.
     Cost(cost::Args),
+    /// List training runs and how they ended, or explain why one failed.
+    Runs(runs::Args),
     /// Push log lines from stdin or files.
     Push(push::Args),
     /// Copy a time range of logs from another Loki-compatible server.
@@ -136,6 +139,7 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
         Command::Patterns(args) => &args.connection,
         Command::Compare(args) => &args.connection,
         Command::Cost(args) => &args.connection,
+        Command::Runs(args) => &args.connection,
         Command::Push(args) => &args.connection,
         Command::Import(args) => &args.connection,
     };
@@ -155,6 +159,7 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
             Command::Patterns(args) => patterns::run(args, session).await,
             Command::Compare(args) => compare::run(args, session).await,
             Command::Cost(args) => cost::run(args, session).await,
+            Command::Runs(args) => runs::run(args, session).await,
             // These handle Ctrl-C themselves: `push` sends or spools its input, and `import` reports how to resume.
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,

@@ -7,6 +7,7 @@ mod cost;
 mod curves;
 mod distinctive;
 mod patterns;
+mod runs;
 mod search;
 #[path = "../support/mod.rs"]
 mod support;

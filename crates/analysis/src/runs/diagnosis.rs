@@ -1,0 +1,148 @@
+//! The diagnosis of a run, as a pure function of its evidence.
+
+use std::collections::BTreeMap;
+
+use skald_model::Timestamp;
+use skald_model::time::SECOND;
+use skald_patterns::Extent;
+
+use super::discovery::MAX_ERROR_DELAY;
+use super::events::{self, Event, Kind, Line};
+use super::failure::{Attempt, MAX_CLOCK_SKEW, MAX_SHUTDOWN_TIME};
+use super::workers::{Activity, Roster, WorkerId, WorkerStats};
+use super::{Finding, FindingKind, Status};
+
+/// A run has stopped if it logs nothing for this long, and for [`MAX_QUIET_INTERVALS`] of its mean intervals.
+const MAX_QUIET_TIME: i64 = 5 * 60 * SECOND;
+const MAX_QUIET_INTERVALS: i64 = 3;
+/// The lines of one worker can arrive this much later than those of another.
+const MAX_INGESTION_DELAY: i64 = 30 * SECOND;
+
+#[derive(Debug)]
+pub(super) struct Diagnosis {
+    pub(super) status: Status,
+    /// The cause first.
+    pub(super) findings: Vec<Finding>,
+    pub(super) workers: BTreeMap<WorkerId, WorkerStats>,
+    pub(super) restarts: usize,
+}
+
+/// Diagnoses a run as of `now`. `activities` cover all its lines. `lines` are some of them, sorted by time,
+/// including the last ones.
+pub(super) fn diagnose(activities: &[Activity], lines: &[Line], now: Timestamp) -> Diagnosis {
+    let roster = Roster::new(activities, lines);
+    let events = events::parse(lines, &roster);
+    let mut workers = roster.stats(activities);
+    for event in events.iter().filter(|event| event.is_fault()) {
+        let stats = workers.entry(event.worker.clone()).or_default();
+        // Not every fatal line has a level.
+        stats.errors = stats.errors.max(u64::from(matches!(event.kind, Kind::Crash | Kind::Peer)));
+    }
+
+    let mut restarts = std::cmp::max_by_key(relaunches(&events), roster.restarts(activities), Vec::len);
+    let restart_count = restarts.len();
+    // A restart supersedes a failure only once the run makes progress again.
+    if let Some(last) = events.iter().rfind(|event| event.is_progress() || event.kind == Kind::Done) {
+        restarts.retain(|time| *time <= last.time);
+    }
+    let position = |time: Timestamp| events.partition_point(|event| event.time < time);
+    let start = restarts.pop().unwrap_or(Timestamp::MIN);
+    let (earlier, current) = events.split_at(position(start));
+    let attempt = Attempt::new(current);
+    workers.iter_mut().for_each(|(id, stats)| stats.step = attempt.step(id));
+    let active = |since: Timestamp| -> Vec<_> {
+        let active = workers.iter().filter(|(id, stats)| id.rank.is_some() || stats.extent.last >= since);
+        active.map(|(id, _)| id).filter(|id| id.is_known()).collect()
+    };
+
+    let mut findings = attempt.explain(&active(start));
+    let nan = first_nan(&attempt, current);
+    let mut silent = attempt.lagging();
+    silent.retain(|id| workers.get(id).is_some_and(|stats| stats.extent.last < now - MAX_INGESTION_DELAY));
+    let is_running = workers.values().any(|stats| is_recent(stats.extent, now));
+    if silent.is_empty() && !is_running && !attempt.is_done() {
+        silent.extend(attempt.straggler().cloned());
+    }
+    let status = if !findings.is_empty() {
+        Status::Failed
+    } else if nan.as_ref().is_some_and(|nan| !nan.recovered) {
+        Status::Diverged
+    } else if !silent.is_empty() {
+        findings.extend(silent.iter().map(|worker| attempt.silence(worker)));
+        Status::Stalled
+    } else if attempt.is_done() {
+        Status::Succeeded
+    } else if is_running {
+        Status::Running
+    } else {
+        Status::Stopped
+    };
+    if let Some(nan) = nan {
+        let is_about_nan = |cause: &Finding| {
+            let message = cause.message.to_lowercase();
+            message.split(|c: char| !c.is_alphabetic()).any(|word| ["nan", "finite", "inf"].contains(&word))
+        };
+        let is_cause = !nan.recovered && findings.first().is_none_or(is_about_nan);
+        findings.insert(if is_cause { 0 } else { findings.len() }, nan);
+    }
+
+    if let Some(last_fault) = earlier.iter().rfind(|event| event.is_fault()) {
+        let since =
+            last_fault.time.saturating_sub(MAX_ERROR_DELAY).max(restarts.pop().unwrap_or(Timestamp::MIN));
+        let previous = Attempt::new(earlier.get(position(since)..).unwrap_or_default());
+        let cause = previous.explain(&active(since)).into_iter().next();
+        findings.extend(cause.map(|cause| Finding { recovered: true, ..cause }));
+    }
+    Diagnosis { status, findings, workers, restarts: restart_count }
+}
+
+/// Returns the times at which a launcher restarted its workers: exits that the run recovered from.
+fn relaunches(events: &[Event]) -> Vec<Timestamp> {
+    let (mut times, mut previous) = (Vec::new(), None::<usize>);
+    for (index, exit, is_recovered) in Attempt::new(events).faults() {
+        if !is_recovered || !matches!(exit.kind, Kind::Exit(_)) {
+            continue;
+        }
+        let is_same_failure = previous.is_some_and(|previous| {
+            exit.time - events[previous].time < MAX_SHUTDOWN_TIME
+                && !events[previous..index].iter().any(Event::is_progress)
+        });
+        if is_same_failure {
+            times.pop();
+        }
+        times.push(exit.time.saturating_add(1));
+        previous = Some(index);
+    }
+    times
+}
+
+/// Returns the first loss that is not finite. If the run ends with such losses, it is the first of those.
+fn first_nan(attempt: &Attempt<'_>, events: &[Event]) -> Option<Finding> {
+    // For each worker, the first NaN that no finite loss follows.
+    let mut lasting = BTreeMap::new();
+    for event in events {
+        if event.kind == Kind::Nan {
+            lasting.entry(&event.worker).or_insert(event);
+        } else if event.kind == Kind::Progress && event.text.to_ascii_lowercase().contains("loss") {
+            lasting.remove(&event.worker);
+        }
+    }
+    let recovered = lasting.is_empty();
+    let mut nans: Vec<_> = lasting.into_values().collect();
+    if recovered {
+        nans.extend(events.iter().filter(|event| event.kind == Kind::Nan));
+    }
+    // Gradients spread a NaN to all ranks within one step, which can be shorter than the clock skew.
+    let earliest = nans.iter().map(|event| event.time).min()?;
+    nans.retain(|event| event.time - earliest <= MAX_CLOCK_SKEW);
+    let first = nans.into_iter().min_by_key(|event| (event.step.unwrap_or(u64::MAX), event.time))?;
+    let finding = attempt.finding(FindingKind::Nan, first, &first.worker);
+    let value = if first.message.to_lowercase().contains("nan") { "NaN" } else { "infinite" };
+    Some(Finding { message: format!("the loss became {value}: {}", first.message), recovered, ..finding })
+}
+
+fn is_recent(extent: Extent, now: Timestamp) -> bool {
+    let intervals = i64::try_from(extent.lines).unwrap_or(i64::MAX) - 1;
+    let interval = if intervals > 0 { (extent.last - extent.first) / intervals } else { 0 };
+    now.saturating_sub(extent.last) <= MAX_QUIET_TIME.max(interval.saturating_mul(MAX_QUIET_INTERVALS))
+}

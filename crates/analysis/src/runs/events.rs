@@ -1,0 +1,354 @@
+//! Turns the lines of a run into events. All knowledge of what programs and launchers print is here.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use regex::Regex;
+use serde_json::Value;
+use skald_model::Timestamp;
+use skald_model::time::SECOND;
+
+use super::workers::{Origin, Roster, WorkerId};
+
+/// A rank in a launcher's prefix or in a field. Also used in LogQL.
+pub(super) const RANK_PATTERN: &str =
+    r#"(?:^(?:\S+: )?(?:\[default\d+\]:)?\[(?i:default|rank)[: ]*|rank["']: ?["']?|\brank=)(?P<rank>\d+)"#;
+/// A loss that is not finite. Also used in LogQL.
+pub(super) const NAN_PATTERN: &str = r#"(?i)loss["']?(?: is| became)?[ =:]+(?:tensor\(|["'])?-?(?:nan|inf|infinity)\b|\b(?:nan|non-finite) loss"#;
+
+const HEADER: &str = "Traceback (most recent call last):";
+/// The longest pause between the lines of one traceback.
+const MAX_TRACEBACK_PAUSE: i64 = 10 * SECOND;
+const MAX_MESSAGE_CHARS: usize = 300;
+pub(super) const SIGKILL: i32 = 9;
+const SIGTERM: i32 = 15;
+
+macro_rules! regexes {
+    ($($(#[$doc:meta])* $name:ident = $pattern:expr;)*) => {$(
+        $(#[$doc])*
+        static $name: LazyLock<Regex> = LazyLock::new(|| Regex::new($pattern).expect("the pattern is valid"));
+    )*};
+}
+
+regexes! {
+    RANK = RANK_PATTERN;
+    NAN = NAN_PATTERN;
+    /// Programs initialize their best loss with infinity.
+    BEST_LOSS = r"(?i)(?:best|min)[a-z_ ]{0,12}loss";
+    COLOR = r"\x1b\[[0-9;]*[A-Za-z]";
+    /// The prefixes of torchrun, PyTorch, MPI, Ray, pdsh and srun.
+    PREFIX = r"^(?:\[[a-z_]+\d+\]: ?|\[[\d,]+\]<std...>:|\([^)]*pid=\d+[^)]*\) |[a-z][a-z0-9.-]*\d: | {0,3}\d+: )+";
+    /// A local and a global rank, in nested prefixes or in torchrun's failure report.
+    RANK_PAIR = r"^\[[a-z_]+(?<local>\d+)\]:\[rank(?<global>\d+)\]|rank +: (?<global2>\d+) \(local_rank: (?<local2>\d+)";
+    /// The line that follows the frames of a traceback.
+    RAISED = r"^[A-Za-z_][\w.]*(?:\(\w+\))?(?::|$)";
+    EXCEPTION = r"^[\w.]*(?:Error|Exception|Interrupt)(?::|$)";
+    CHAIN = r"^(?:During handling of the above|The above exception was|Original Traceback)";
+    STEP = r#"(?i)(?:\b|_)(?:step|iter|iteration)["']?[ =:\[]+"?(\d+)"#;
+    PROGRESS = r#"(?i)(?:\b|_)(?:step|iter|iteration|epoch|batch|loss)["']?[ =:\[]+["'-]?\d|\d%\|"#;
+    WORLD_SIZE = r#"(?i)world[_ ]size["']?[ =:]+(\d+)"#;
+    DONE = concat!(
+        r"(?i)\b(?:training|tuning|run|job|experiment) (?:is |has )?(?:complete|finished|succeeded|done)",
+        r"|finished training|completed successfully|task as success|train_runtime|exits successfully",
+        r"|max_(?:epochs|steps)=\d+. reached|run_stop.*success",
+    );
+    NOT_DONE = r"(?i)\b(?:not|with errors?|failed|aborted|until|when)\b|epoch \d+\W+training";
+    FAILED = r"(?i)\b(?:training|run|job|experiment) (?:has )?failed|task as failed";
+    /// Errors that a process does not survive.
+    FATAL = concat!(
+        r"(?i)out of memory|\boom\b|oomkilled|oom-kill|cuda error|ecc error|no space left|segmentation fault",
+        r"|bus error|core dumped|panicked at|fatal python error|(?:^|\d +)killed\b",
+    );
+    /// Errors that say that another process is gone or late.
+    PEER = concat!(
+        r"(?i)(?:closed|reset) by (?:remote )?peer|broken pipe|remote process exited|ncclRemoteError",
+        r"|timed out waiting|waiting for ranks? \d|failed to pass monitoredBarrier|actor died|dump signal",
+        r"|DistNetworkError|DistStoreError|Rendezvous\w+Error|HorovodInternalError|taking the entire process down",
+        r"|(?:nccl|gloo|watchdog|collective|all_?reduce|all_?gather|barrier|process ?group|c10d|tcpstore).*",
+        r"(?:timed out|timeout(?:[^=_]|$)|abort|terminated|unhandled system error|connection)",
+        r"|(?:timed out|timeout) .*(?:nccl|collective|all_?reduce|all_?gather|barrier)",
+    );
+    /// What launchers say about a failure that is described elsewhere.
+    REPORT = r"ChildFailedError|Process(?:Raised|Exited)Exception|TrainingFailedError|Killing subprocess";
+    TERMINATED = r"(?i)SignalException|KeyboardInterrupt|(?:received|got|caught) (?:signal )?sigterm|CANCELLED AT";
+    /// The rank that a peer blames.
+    BLAMED = r"(?i)waiting for ranks? \[?(\d+)|ranks? (\d+)[\d, ]* failed to pass";
+    /// The end of a process, as torchrun, Kubernetes, `torch.multiprocessing`, Open MPI, srun and DeepSpeed report it.
+    EXIT = concat!(
+        r"failed \(exitcode: (?<code>-?\d+)\) local_rank: (?<local>\d+)|^ +exitcode +: (?<code2>-?\d+)",
+        r"|reason=\w+ exit_code=(?<code3>\d+)|exits with return code = (?<code4>-?\d+)",
+        r"|(?:[Pp]rocess|rank|task) (?<rank>\d+)(?: terminated with| with PID .* exited on|: Exited with|:) ",
+        r"(?:exit code (?<code5>\d+)|signal (?<signal>\w+)|(?<killed>Killed|Out Of Memory)$|the following error)",
+    );
+}
+
+/// The detected level of a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Level {
+    Unknown,
+    /// A warning or less.
+    Harmless,
+    Error,
+    Fatal,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Line {
+    pub(super) time: Timestamp,
+    pub(super) origin: Origin,
+    pub(super) level: Level,
+    pub(super) text: String,
+}
+
+/// A line, a whole traceback, or the exit of a process.
+#[derive(Debug)]
+pub(super) struct Event {
+    pub(super) time: Timestamp,
+    /// The worker that the event is about.
+    pub(super) worker: WorkerId,
+    pub(super) kind: Kind,
+    pub(super) step: Option<u64>,
+    /// One line.
+    pub(super) message: String,
+    /// The lines without their launcher prefixes.
+    pub(super) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Other,
+    /// A training step.
+    Progress,
+    /// A loss that is not finite.
+    Nan,
+    /// The program says that it has completed.
+    Done,
+    /// An error line, which programs often survive.
+    Error,
+    /// An exception or a fatal error of the worker's own.
+    Crash,
+    /// An error that is about another worker.
+    Peer,
+    /// A launcher's note that some worker failed.
+    Report,
+    /// The process was told to stop.
+    Terminated,
+    /// The process exited with a code, or with the negated number of a signal.
+    Exit(i32),
+}
+
+impl Level {
+    pub(super) fn new(name: Option<&str>) -> Self {
+        match name {
+            None | Some("unknown") => Self::Unknown,
+            Some("error") => Self::Error,
+            Some("critical" | "fatal") => Self::Fatal,
+            Some(_) => Self::Harmless,
+        }
+    }
+
+    pub(super) fn is_error(self) -> bool {
+        matches!(self, Self::Error | Self::Fatal)
+    }
+}
+
+impl Event {
+    pub(super) fn is_progress(&self) -> bool {
+        self.kind == Kind::Progress || (self.kind == Kind::Nan && self.step.is_some())
+    }
+
+    pub(super) fn is_fault(&self) -> bool {
+        !matches!(self.kind, Kind::Other | Kind::Progress | Kind::Nan | Kind::Done | Kind::Exit(0))
+    }
+
+    /// Returns the rank that this error says it was waiting for.
+    pub(super) fn blamed_rank(&self) -> Option<u32> {
+        BLAMED.captures(&self.text)?.iter().skip(1).flatten().next()?.as_str().parse().ok()
+    }
+
+    pub(super) fn world_size(&self) -> Option<u32> {
+        WORLD_SIZE.captures(&self.text)?[1].parse().ok()
+    }
+}
+
+pub(super) fn parse_rank(text: &str) -> Option<u32> {
+    RANK.captures(text)?["rank"].parse().ok()
+}
+
+pub(super) fn has_nan(text: &str) -> bool {
+    NAN.is_match(text) && !BEST_LOSS.is_match(text)
+}
+
+/// Returns the difference between global and local ranks, if `text` has both ranks of a process.
+pub(super) fn rank_offset(text: &str) -> Option<u32> {
+    let (local, global) = rank_pair(text)?;
+    global.checked_sub(local)
+}
+
+fn rank_pair(text: &str) -> Option<(u32, u32)> {
+    let captures = RANK_PAIR.captures(text)?;
+    let number = |names: [&str; 2]| names.iter().find_map(|name| captures.name(name)?.as_str().parse().ok());
+    number(["local", "local2"]).zip(number(["global", "global2"]))
+}
+
+/// Returns the events of `lines`, which must be sorted by time.
+pub(super) fn parse(lines: &[Line], roster: &Roster) -> Vec<Event> {
+    let mut events = Vec::new();
+    // The rank that the launcher's report is describing, and whether the launcher has resorted to SIGKILL.
+    let (mut reported_rank, mut is_forced) = (None, false);
+    for Line { time, origin, level, text } in join_tracebacks(lines) {
+        let (worker, count) = (roster.resolve(&origin), events.len());
+        for row in text.lines() {
+            reported_rank = rank_pair(row).map(|(_, global)| global).or(reported_rank);
+            is_forced |= row.contains("forcefully exiting via");
+            let Some(exit) = EXIT.captures(row) else { continue };
+            let number = |name: &str| exit.name(name)?.as_str().parse::<u32>().ok();
+            let local = number("local").filter(|_| !worker.is_known());
+            let rank = number("rank").or(local).or(exit.name("code2").and(reported_rank));
+            let subject = rank.map(|rank| roster.resolve(&Origin { rank: Some(rank), ..origin.clone() }));
+            let code = exit_code(&exit);
+            let is_told = code == -SIGTERM || (code == -SIGKILL && is_forced);
+            events.push(Event {
+                time,
+                worker: subject.unwrap_or_else(|| worker.clone()),
+                kind: if is_told { Kind::Terminated } else { Kind::Exit(code) },
+                step: None,
+                message: describe_exit(code, row),
+                text: row.to_owned(),
+            });
+        }
+        if events.len() == count || text.contains(HEADER) {
+            let (kind, message) = classify(&text, level);
+            let step = STEP.captures(&text).and_then(|captures| captures[1].parse().ok());
+            let mut chars = message.trim().chars();
+            let mut message: String = chars.by_ref().take(MAX_MESSAGE_CHARS).collect();
+            message.extend(chars.next().map(|_| '…'));
+            events.push(Event { time, worker, kind, step, message, text });
+        }
+    }
+    events
+}
+
+/// Removes prefixes and colors, and merges the lines of each traceback that the collector has not merged.
+fn join_tracebacks(lines: &[Line]) -> Vec<Line> {
+    struct Open {
+        index: usize,
+        time: Timestamp,
+        has_exception: bool,
+    }
+    let mut joined: Vec<Line> = Vec::new();
+    let mut open = BTreeMap::<(&Origin, String), Open>::new();
+    for line in lines {
+        let plain = COLOR.replace_all(&line.text, "");
+        let key = (&line.origin, PREFIX.find(&plain).map_or("", |prefix| prefix.as_str().trim()).to_owned());
+        let rows: Vec<_> = plain.trim_end().lines().map(|row| PREFIX.replace(row, "")).collect();
+        let text = rows.join("\n");
+        if text.trim().is_empty() {
+            continue;
+        }
+        let is_header = text.ends_with(HEADER);
+        if let Some(traceback) = open.get_mut(&key).filter(|open| line.time - open.time < MAX_TRACEBACK_PAUSE)
+        {
+            let merged = &mut joined[traceback.index].text;
+            let is_chained = is_header && merged.lines().next_back().is_some_and(|last| CHAIN.is_match(last));
+            let is_exception = !traceback.has_exception && RAISED.is_match(&text);
+            let is_frame = !traceback.has_exception && text.starts_with([' ', '\t']);
+            if is_exception || is_frame || is_chained || CHAIN.is_match(&text) {
+                *merged += &format!("\n{text}");
+                (traceback.time, traceback.has_exception) = (line.time, is_exception);
+                continue;
+            }
+        }
+        if is_header {
+            open.insert(key, Open { index: joined.len(), time: line.time, has_exception: false });
+        }
+        joined.push(Line { time: line.time, origin: line.origin.clone(), level: line.level, text });
+    }
+    joined
+}
+
+/// Returns the kind of a line or traceback, and its most informative line.
+fn classify(raw: &str, level: Level) -> (Kind, String) {
+    let unpacked = json_message(raw);
+    let text = unpacked.as_deref().unwrap_or(raw);
+    let rows: Vec<_> = text.lines().collect();
+    let is_traceback = text.contains(HEADER);
+    let follows_frames = |pair: &&[&str]| pair[0].starts_with([' ', '\t']) || pair[0].ends_with(HEADER);
+    let raised = rows.windows(2).filter(follows_frames).map(|pair| pair[1]).rfind(|row| RAISED.is_match(row));
+    let message = raised.filter(|_| is_traceback).or(rows.first().copied()).unwrap_or_default();
+    // Frames quote source code, which says nothing about the error.
+    let mentions = |regex: &Regex| rows.iter().any(|row| !row.starts_with("  ") && regex.is_match(row));
+    let may_be_error = is_traceback || level != Level::Harmless;
+    let kind = if may_be_error && REPORT.is_match(message) {
+        Kind::Report
+    } else if TERMINATED.is_match(message) {
+        Kind::Terminated
+    } else if may_be_error && mentions(&PEER) && !FATAL.is_match(message) {
+        Kind::Peer
+    } else if is_traceback || (may_be_error && (EXCEPTION.is_match(message) || mentions(&FATAL))) {
+        Kind::Crash
+    } else if has_nan(raw) {
+        Kind::Nan
+    } else if level == Level::Fatal {
+        Kind::Crash
+    } else if FAILED.is_match(message) {
+        Kind::Report
+    } else if level == Level::Error {
+        Kind::Error
+    } else if DONE.is_match(text) && !NOT_DONE.is_match(text) {
+        Kind::Done
+    } else if PROGRESS.is_match(raw) && !raw.starts_with("  File ") {
+        Kind::Progress
+    } else {
+        Kind::Other
+    };
+    (kind, if kind == Kind::Nan { raw.lines().next().unwrap_or_default() } else { message }.to_owned())
+}
+
+/// Returns the message and the error of a JSON line.
+pub(super) fn json_message(text: &str) -> Option<String> {
+    let object: serde_json::Map<String, Value> = serde_json::from_str(text).ok()?;
+    let join = |names: &[&str], separator: &str| {
+        names.iter().filter_map(|name| object.get(*name)?.as_str()).collect::<Vec<_>>().join(separator)
+    };
+    let message = join(&["msg", "message", "event", "error", "err"], ": ");
+    let stack = join(&["exc_info", "exception", "traceback", "stack_trace"], "\n");
+    Some(format!("{message}\n{stack}").trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+const SIGNALS: [(i32, &str); 6] = [
+    (4, "SIGILL"),
+    (6, "SIGABRT"),
+    (7, "SIGBUS"),
+    (SIGKILL, "SIGKILL"),
+    (11, "SIGSEGV"),
+    (SIGTERM, "SIGTERM"),
+];
+
+fn exit_code(exit: &regex::Captures<'_>) -> i32 {
+    let mut codes = ["code", "code2", "code3", "code4", "code5"].into_iter();
+    let code = codes.find_map(|name| exit.name(name)?.as_str().parse::<i32>().ok());
+    let signal = exit.name("signal").and_then(|signal| {
+        let named = SIGNALS.iter().find(|(_, name)| *name == signal.as_str());
+        named.map(|(number, _)| *number).or_else(|| signal.as_str().parse().ok())
+    });
+    match (code, signal.or(exit.name("killed").map(|_| SIGKILL))) {
+        // Shells and container runtimes report a signal as 128 plus its number.
+        (Some(code @ 129..=159), _) => 128 - code,
+        (Some(code), _) => code.max(-128),
+        (None, signal) => signal.map_or(1, |signal| -signal),
+    }
+}
+
+fn describe_exit(code: i32, row: &str) -> String {
+    let signal = SIGNALS.iter().find(|(number, _)| *number == -code);
+    match signal {
+        _ if FATAL.is_match(row) && code == -SIGKILL && !row.contains(" Killed") => {
+            "killed because it ran out of memory (OOMKilled)".to_owned()
+        }
+        Some((SIGKILL, _)) => "killed by SIGKILL (signal 9), which often means out of memory".to_owned(),
+        Some((number, name)) => format!("ended by {name} (signal {number})"),
+        None if code < 0 => format!("ended by signal {}", -code),
+        None => format!("exited with code {code}"),
+    }
+}

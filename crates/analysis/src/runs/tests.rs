@@ -1,0 +1,340 @@
+//! Tests of the diagnosis, on recorded and on invented runs.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use skald_model::time::SECOND;
+use skald_patterns::Extent;
+
+use super::diagnosis::{Diagnosis, diagnose};
+use super::events::{Level, Line, parse_rank};
+use super::workers::{Activity, Origin};
+use super::{Finding, FindingKind, Status};
+
+const NCCL_TIMEOUT: &str = "[E1226 ProcessGroupNCCL.cpp:616] Watchdog caught collective operation timeout: \
+                            WorkNCCL(SeqNum=91, OpType=ALLREDUCE) ran for 600011 milliseconds before timing out.";
+const CLOSED: &str = "RuntimeError: Connection closed by peer [10.0.0.7]:4410";
+const OOM: &str = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.00 GiB";
+
+/// The lines of a run, as they are stored without the collector's stages.
+#[derive(Default)]
+struct Log(Vec<Line>);
+
+impl Log {
+    fn line(&mut self, seconds: f64, host: &str, text: &str) -> &mut Self {
+        let level = [("ERROR", Level::Error), ("WARN", Level::Harmless), ("INFO", Level::Harmless)];
+        let level =
+            level.into_iter().find(|(name, _)| text.contains(name)).map_or(Level::Unknown, |pair| pair.1);
+        let origin = Origin { host: host.to_owned(), rank: parse_rank(text) };
+        self.0.push(Line { time: (seconds * SECOND as f64) as i64, origin, level, text: text.to_owned() });
+        self
+    }
+
+    /// Adds a line of a rank that has its own pod.
+    fn rank(&mut self, seconds: f64, rank: u32, text: &str) -> &mut Self {
+        self.line(seconds, &format!("pod-{rank}"), &format!("[rank{rank}]: {text}"))
+    }
+
+    /// Adds one step per second.
+    fn steps(&mut self, ranks: &[u32], steps: std::ops::Range<u32>) -> &mut Self {
+        for (step, rank) in steps.flat_map(|step| ranks.iter().map(move |rank| (step, *rank))) {
+            self.rank(step.into(), rank, &format!("step={step} loss=0.5"));
+        }
+        self
+    }
+
+    fn raise(&mut self, seconds: f64, ranks: &[u32], exception: &str) -> &mut Self {
+        let rows = ["Traceback (most recent call last):", "  File \"t.py\", line 3, in step", exception];
+        for (row, rank) in rows.iter().flat_map(|row| ranks.iter().map(move |rank| (row, *rank))) {
+            self.rank(seconds, rank, row);
+        }
+        self
+    }
+
+    fn diagnose_after(&mut self, seconds: i64) -> Diagnosis {
+        self.0.sort_by_key(|line| line.time);
+        let mut extents = BTreeMap::<_, Extent>::new();
+        self.0.iter().for_each(|line| extents.entry(line.origin.clone()).or_default().add(line.time));
+        let activities = extents.into_iter().map(|(origin, extent)| Activity {
+            origin,
+            container: String::new(),
+            instance: Some(String::new()),
+            extent,
+            errors: 0,
+        });
+        let now = self.0.last().map_or(0, |line| line.time) + seconds * SECOND;
+        diagnose(&activities.collect::<Vec<_>>(), &self.0, now)
+    }
+
+    /// Asserts the status an hour after the last line, and how the cause begins.
+    #[track_caller]
+    fn expect(&mut self, status: Status, cause: &str) -> Diagnosis {
+        let diagnosis = self.diagnose_after(3600);
+        let summary = diagnosis.findings.first().map(Finding::summary).unwrap_or_default();
+        let is_expected = summary.starts_with(cause) && summary.is_empty() == cause.is_empty();
+        assert!(diagnosis.status == status && is_expected, "{:?}, {summary:?}", diagnosis.status);
+        diagnosis
+    }
+}
+
+fn recording(name: &str) -> Log {
+    let path = format!("{}/../skald/tests/analysis/torchrun/{name}.log", env!("CARGO_MANIFEST_DIR"));
+    let mut log = Log::default();
+    for row in std::fs::read_to_string(path).unwrap().lines() {
+        let fields: Vec<_> = row.splitn(4, ' ').collect();
+        let clock = fields[0][11..].trim_end_matches('Z').split(':');
+        log.line(clock.fold(0.0, |sum, part| sum * 60.0 + part.parse::<f64>().unwrap()), "pod", fields[3]);
+    }
+    log
+}
+
+#[test]
+fn explains_recorded_torchrun_jobs() {
+    recording("success").expect(Status::Succeeded, "");
+    recording("exception").expect(Status::Failed, "rank 2: RuntimeError: mat1 and mat2");
+    recording("exception-plain").expect(Status::Failed, "rank 3: RuntimeError: mat1 and mat2");
+    recording("kill").expect(Status::Failed, "rank 1: killed by SIGKILL");
+    // torchrun's own report names another rank as the root cause of both hangs.
+    recording("hang").expect(Status::Failed, "rank 3: went silent after step 11");
+    recording("hang-plain").expect(Status::Failed, "rank 2: went silent");
+    recording("nan").expect(Status::Diverged, "rank 1: the loss became NaN: step=12 loss=nan");
+    let restart = recording("restart").expect(Status::Succeeded, "recovered from rank 1: RuntimeError: mat1");
+    assert_eq!(restart.restarts, 1);
+}
+
+#[test]
+fn joins_interleaved_tracebacks() {
+    let mut log = Log::default();
+    log.steps(&[0, 1, 2], 0..9).raise(9.0, &[0, 1, 2], OOM);
+    let text = &log.expect(Status::Failed, "rank 0: torch.OutOfMemoryError").findings[0].text;
+    assert_eq!(*text, format!("Traceback (most recent call last):\n  File \"t.py\", line 3, in step\n{OOM}"));
+}
+
+#[test]
+fn reports_the_last_exception_of_a_chain() {
+    let mut log = Log::default();
+    log.raise(1.0, &[0], "KeyError: 'label'")
+        .rank(1.0, 0, "")
+        .rank(1.0, 0, "During handling of the above exception, another exception occurred:")
+        .raise(1.0, &[0], "data.BadSample: row 7");
+    assert!(
+        log.expect(Status::Failed, "rank 0: data.BadSample: row 7").findings[0].text.contains("KeyError")
+    );
+}
+
+#[test]
+fn handled_errors_are_not_failures() {
+    let mut log = Log::default();
+    log.steps(&[0, 1], 0..20).raise(5.5, &[1], "OSError: upload failed").rank(7.5, 0, "ERROR cache miss");
+    log.expect(Status::Stopped, "");
+    assert_eq!(log.diagnose_after(10).status, Status::Running);
+    log.rank(20.0, 0, "Training completed").expect(Status::Succeeded, "");
+    log.raise(21.0, &[0], "OSError: disk quota").expect(Status::Failed, "rank 0: OSError: disk quota");
+}
+
+#[test]
+fn success_needs_evidence() {
+    for text in ["epoch 3 training finished", "training finished with errors", "step done", "saving model"] {
+        Log::default().steps(&[0], 0..5).rank(5.0, 0, text).expect(Status::Stopped, "");
+    }
+    Log::default().steps(&[0], 0..9).rank(2.5, 0, "warm-up run completed").expect(Status::Stopped, "");
+}
+
+#[test]
+fn finds_the_rank_that_the_others_left_behind() {
+    let mut log = Log::default();
+    log.steps(&[2], 0..10).steps(&[0, 1, 3], 0..60);
+    assert_eq!(log.diagnose_after(1).status, Status::Stalled);
+    let cause = "rank 2: went silent after step 9, while the others reached step 59";
+    log.expect(Status::Stalled, cause);
+    log.raise(90.0, &[0, 1, 3], "RuntimeError: no data for 30 s").expect(Status::Failed, cause);
+}
+
+#[test]
+fn ingestion_delay_is_not_silence() {
+    assert_eq!(
+        Log::default().steps(&[0], 0..50).steps(&[1], 0..60).diagnose_after(1).status,
+        Status::Running
+    );
+}
+
+#[test]
+fn error_of_a_rank_stands_although_the_others_continue() {
+    let mut log = Log::default();
+    log.steps(&[2], 0..10).steps(&[0, 1], 0..200).rank(10.0, 2, "CUDA out of memory");
+    log.expect(Status::Failed, "rank 2: CUDA out of memory");
+}
+
+#[test]
+fn rank_0_speaks_for_ranks_that_log_no_progress() {
+    let mut log = Log::default();
+    for rank in 0..4 {
+        log.rank(0.0, rank, "starting");
+    }
+    log.steps(&[0], 1..200).raise(20.0, &[1], "OSError: retrying").expect(Status::Stopped, "");
+    log.rank(800.0, 0, NCCL_TIMEOUT).expect(Status::Failed, "rank 0: [E1226");
+    log.rank(800.0, 1, NCCL_TIMEOUT)
+        .rank(800.0, 2, NCCL_TIMEOUT)
+        .expect(Status::Failed, "rank 3: went silent");
+    log.raise(199.5, &[3], OOM).expect(Status::Failed, "rank 3: torch.OutOfMemoryError");
+}
+
+#[test]
+fn finds_a_rank_that_never_logged() {
+    let mut log = Log::default();
+    log.rank(0.0, 0, "world_size=3")
+        .raise(9.0, &[0, 1], CLOSED)
+        .expect(Status::Failed, "rank 2: went silent");
+}
+
+#[test]
+fn blames_the_straggler_if_every_rank_times_out() {
+    let mut log = Log::default();
+    log.steps(&[1], 0..9).steps(&[0, 2], 0..10);
+    for rank in 0..3 {
+        log.rank(610.0, rank, NCCL_TIMEOUT);
+    }
+    log.expect(Status::Failed, "rank 1: went silent after step 8");
+}
+
+#[test]
+fn network_error_is_the_cause_if_no_rank_is_missing() {
+    let mut log = Log::default();
+    log.steps(&[0, 1], 0..9).raise(9.0, &[1], "ConnectionResetError: Connection reset by peer");
+    log.raise(10.0, &[0], CLOSED).expect(Status::Failed, "rank 1: ConnectionResetError");
+}
+
+#[test]
+fn understands_exits_reported_by_other_launchers() {
+    for (host, report, cause) in [
+        (
+            "pod-1",
+            "msg=\"container main ended\" reason=OOMKilled exit_code=137",
+            "rank 1: killed because it ran",
+        ),
+        (
+            "head",
+            "mpirun noticed that process rank 1 with PID 0 on node n exited on signal 11",
+            "rank 1: ended by",
+        ),
+        ("head", "srun: error: n3: task 1: Out Of Memory", "rank 1: killed because it ran out of memory"),
+        (
+            "head",
+            "ProcessExitedException: process 1 terminated with signal SIGKILL",
+            "rank 1: killed by SIGKILL",
+        ),
+        (
+            "pod-1",
+            "[launch.py:325] ['python', 't.py'] exits with return code = -9",
+            "rank 1: killed by SIGKILL",
+        ),
+        ("pod-1", "failed (exitcode: 3) local_rank: 0 (pid: 7)", "rank 1: exited with code 3"),
+    ] {
+        let mut log = Log::default();
+        log.steps(&[0, 1, 2], 0..9)
+            .raise(9.0, &[0], CLOSED)
+            .line(12.0, host, report)
+            .expect(Status::Failed, cause);
+    }
+}
+
+#[test]
+fn keeps_ray_workers_apart() {
+    let mut log = Log::default();
+    let rows = |exception| ["Traceback (most recent call last):", "  File \"t.py\", line 3", exception];
+    for (peer, own) in rows(CLOSED).into_iter().zip(rows(OOM)) {
+        log.line(1.0, "head", &format!("\x1b[36m(RayTrainWorker pid=7)\x1b[0m {peer}"));
+        log.line(1.0, "head", &format!("\x1b[36m(RayTrainWorker pid=8)\x1b[0m {own}"));
+    }
+    log.expect(Status::Failed, OOM);
+}
+
+#[test]
+fn tells_local_ranks_of_several_nodes_apart() {
+    let mut log = Log::default();
+    for (host, local, global) in [("a", 0, 0), ("a", 1, 1), ("b", 0, 2), ("b", 1, 3)] {
+        for step in 0..9 {
+            log.line(step.into(), host, &format!("[default{local}]:step={step}"));
+        }
+        if global != 3 {
+            log.line(600.0, host, &format!("[default{local}]:[rank{global}]:{NCCL_TIMEOUT}"));
+        }
+    }
+    assert_eq!(log.expect(Status::Failed, "rank 3: went silent").workers.len(), 4);
+}
+
+#[test]
+fn launcher_names_the_rank_of_an_unprefixed_traceback() {
+    let mut log = Log::default();
+    log.line(1.0, "pod", "Traceback (most recent call last):\n  File \"t.py\"\nImportError: no apex");
+    log.line(2.0, "pod", "failed (exitcode: 1) local_rank: 2 (pid: 7)");
+    log.expect(Status::Failed, "rank 2: ImportError: no apex");
+}
+
+#[test]
+fn preemption_blames_no_rank() {
+    let mut log = Log::default();
+    log.steps(&[0, 1], 0..9).line(9.0, "head", "api.SignalException: Process 1 got signal: 15");
+    log.expect(Status::Failed, "head: api.SignalException");
+}
+
+#[test]
+fn new_pod_supersedes_the_failure_once_it_makes_progress() {
+    let mut log = Log::default();
+    log.line(1.0, "job-a", "step=1")
+        .line(2.0, "job-a", "ERROR CUDA out of memory")
+        .line(30.0, "job-b", "starting");
+    log.expect(Status::Failed, "job-a: ERROR CUDA out of memory");
+    log.line(31.0, "job-b", "step=1").line(32.0, "job-b", "Training completed");
+    assert_eq!(log.expect(Status::Succeeded, "recovered from job-a").restarts, 1);
+}
+
+#[test]
+fn reads_errors_from_json_lines() {
+    let line = r#"{"rank":1,"msg":"step failed","exc_info":"Traceback (most recent call last):\n  File\nKeyError: 3"}"#;
+    Log::default().line(1.0, "pod", line).expect(Status::Failed, "rank 1: KeyError: 3");
+}
+
+#[test]
+fn nan_is_the_cause_only_if_it_lasts() {
+    let mut log = Log::default();
+    log.steps(&[0, 1], 0..9).rank(3.5, 1, "{'loss': nan, 'epoch': 0.1}").rank(8.5, 0, "best loss: inf");
+    log.expect(Status::Stopped, "recovered from rank 1: the loss became NaN");
+    // The clock of rank 0 is behind.
+    log.rank(10.0, 1, "step=9 loss=inf").rank(9.5, 0, "step=10 loss=nan");
+    log.expect(Status::Diverged, "rank 1: the loss became infinite");
+    log.raise(11.0, &[0], "ValueError: loss is NaN")
+        .expect(Status::Failed, "rank 1: the loss became infinite");
+}
+
+proptest! {
+    #[test]
+    fn clock_skew_does_not_change_the_culprit(
+        culprit in 0u32..4,
+        skews in prop::array::uniform4(-SECOND / 2..SECOND / 2),
+        raises in any::<bool>(),
+    ) {
+        let (mut log, others): (_, Vec<_>) = (Log::default(), (0..4).filter(|rank| *rank != culprit).collect());
+        log.steps(&[0, 1, 2, 3], 1..9).raise(9.1, &others, CLOSED);
+        if raises {
+            log.raise(9.0, &[culprit], OOM);
+        }
+        log.0.iter_mut().for_each(|line| line.time += skews[line.origin.rank.unwrap() as usize]);
+        let findings = log.expect(Status::Failed, &format!("rank {culprit}: ")).findings;
+        let kinds: Vec<_> = findings.iter().map(|finding| finding.kind).collect();
+        prop_assert_eq!(kinds[0], if raises { FindingKind::Error } else { FindingKind::Silent });
+        prop_assert_eq!(&kinds[1..], &[FindingKind::FollowUp; 3]);
+    }
+
+    /// Any excerpt of a run is valid evidence, because the time range can cut it anywhere.
+    #[test]
+    fn failed_runs_always_have_a_cause(
+        name in prop::sample::select(vec!["kill", "hang", "restart"]),
+        keep in prop::collection::vec(prop::bool::weighted(0.2), 300),
+    ) {
+        let (mut log, mut keep) = (recording(name), keep.into_iter());
+        log.0.retain(|_| keep.next().unwrap_or(true));
+        let diagnosis = log.diagnose_after(0);
+        prop_assert!(diagnosis.status != Status::Failed || !diagnosis.findings[0].recovered);
+    }
+}

@@ -1,0 +1,160 @@
+//! Attributes lines to the workers of a run, and finds the restarts of their containers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use skald_model::Timestamp;
+use skald_patterns::Extent;
+
+use super::events::{Line, rank_offset};
+use super::failure::MAX_CLOCK_SKEW;
+
+/// The process that wrote a line, as the line and its labels state it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Origin {
+    /// The pod or host, or empty.
+    pub(super) host: String,
+    /// The global rank, or the rank within the host.
+    pub(super) rank: Option<u32>,
+}
+
+/// The exact extent of a non-empty group of a run's lines.
+#[derive(Debug)]
+pub(super) struct Activity {
+    pub(super) origin: Origin,
+    pub(super) container: String,
+    /// Changes when the container restarts. `None` for Kubernetes events.
+    pub(super) instance: Option<String>,
+    pub(super) extent: Extent,
+    pub(super) errors: u64,
+}
+
+/// A worker. The default stands for the launcher and for lines that cannot be attributed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WorkerId {
+    pub(super) rank: Option<u32>,
+    /// Empty if the rank identifies the worker.
+    pub(super) host: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WorkerStats {
+    pub(super) extent: Extent,
+    pub(super) errors: u64,
+    pub(super) step: Option<u64>,
+    /// The host of its newest line.
+    pub(super) host: String,
+    pub(super) origins: BTreeSet<Origin>,
+}
+
+/// Maps origins to workers.
+#[derive(Default)]
+pub(super) struct Roster {
+    /// The global rank of each host's first process. torchrun prefixes lines with the local rank.
+    offsets: BTreeMap<String, u32>,
+    /// The ranks of each host.
+    hosts: BTreeMap<String, BTreeSet<u32>>,
+    /// Ranks that were active on several hosts at once, and so must be local ranks.
+    ambiguous: BTreeSet<u32>,
+}
+
+impl Roster {
+    pub(super) fn new(activities: &[Activity], lines: &[Line]) -> Self {
+        let offsets =
+            lines.iter().filter_map(|line| Some((line.origin.host.clone(), rank_offset(&line.text)?)));
+        let mut roster = Self { offsets: offsets.collect(), ..Self::default() };
+        let mut extents = BTreeMap::<u32, BTreeMap<&str, Extent>>::new();
+        for Activity { origin, extent, .. } in activities {
+            let rank = roster.global_rank(origin);
+            roster.hosts.entry(origin.host.clone()).or_default().extend(rank);
+            if let Some(rank) = rank {
+                extents.entry(rank).or_default().entry(&origin.host).or_default().merge(*extent);
+            }
+        }
+        extents.retain(|_, hosts| successors(hosts.values().copied().collect(), 0).len() + 1 < hosts.len());
+        roster.ambiguous = extents.into_keys().collect();
+        roster
+    }
+
+    pub(super) fn resolve(&self, origin: &Origin) -> WorkerId {
+        let ranks = self.hosts.get(&origin.host).filter(|_| self.hosts.len() > 1);
+        // With one pod per rank, every line of the pod is the rank's.
+        let is_dedicated = ranks.is_some_and(|ranks| ranks.len() <= 1);
+        let only_rank = ranks.filter(|_| is_dedicated).and_then(|ranks| ranks.first().copied());
+        match self.global_rank(origin).or(only_rank) {
+            Some(rank) if !self.ambiguous.contains(&rank) => {
+                WorkerId { rank: Some(rank), host: String::new() }
+            }
+            _ if is_dedicated => WorkerId { rank: None, host: origin.host.clone() },
+            Some(rank) => WorkerId { rank: Some(rank), host: origin.host.clone() },
+            None => WorkerId::default(),
+        }
+    }
+
+    pub(super) fn stats(&self, activities: &[Activity]) -> BTreeMap<WorkerId, WorkerStats> {
+        let mut workers = BTreeMap::<_, WorkerStats>::new();
+        for Activity { origin, extent, errors, .. } in activities {
+            let stats = workers.entry(self.resolve(origin)).or_default();
+            if extent.last > stats.extent.last {
+                stats.host.clone_from(&origin.host);
+            }
+            stats.extent.merge(*extent);
+            stats.errors += errors;
+            stats.origins.insert(origin.clone());
+        }
+        workers
+    }
+
+    /// Returns the times at which a new container replaced an earlier one, for the rank that restarted most often.
+    pub(super) fn restarts(&self, activities: &[Activity]) -> Vec<Timestamp> {
+        let mut containers = BTreeMap::<_, BTreeMap<_, Extent>>::new();
+        for Activity { origin, container, instance, extent, .. } in activities {
+            let Some(instance) = instance else { continue };
+            let rank = self.resolve(origin).rank;
+            // Without a rank, a successor is either in the same pod, or starts well after all other pods ended.
+            for host in [None, Some(&origin.host)] {
+                let instances = containers.entry((rank, host, container)).or_default();
+                instances.entry((&origin.host, instance)).or_default().merge(*extent);
+            }
+        }
+        let restarts = containers.into_iter().map(|((rank, host, _), instances)| {
+            let min_gap = if rank.is_none() && host.is_none() { MAX_CLOCK_SKEW } else { 0 };
+            successors(instances.into_values().collect(), min_gap)
+        });
+        restarts.max_by_key(Vec::len).unwrap_or_default()
+    }
+
+    fn global_rank(&self, origin: &Origin) -> Option<u32> {
+        let offset = self.offsets.get(&origin.host).copied().unwrap_or_default();
+        origin.rank.map(|rank| if rank < offset { rank.saturating_add(offset) } else { rank })
+    }
+}
+
+/// Returns the start of each extent that begins more than `min_gap` after all earlier ones have ended.
+fn successors(mut extents: Vec<Extent>, min_gap: i64) -> Vec<Timestamp> {
+    extents.sort_by_key(|extent| extent.first);
+    let (mut starts, mut end) = (Vec::new(), None::<Timestamp>);
+    for extent in extents {
+        if end.is_some_and(|end| extent.first.saturating_sub(end) > min_gap) {
+            starts.push(extent.first);
+        }
+        end = end.max(Some(extent.last));
+    }
+    starts
+}
+
+impl WorkerId {
+    pub(super) fn is_known(&self) -> bool {
+        self.rank.is_some() || !self.host.is_empty()
+    }
+}
+
+impl fmt::Display for WorkerId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.rank, self.host.as_str()) {
+            (None, host) => f.write_str(host),
+            (Some(rank), "") => write!(f, "rank {rank}"),
+            (Some(rank), host) => write!(f, "rank {rank} on {host}"),
+        }
+    }
+}

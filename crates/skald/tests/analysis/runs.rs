@@ -1,0 +1,229 @@
+//! Runs: discovery, and the diagnosis of recorded torchrun jobs.
+
+use std::fs::File;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use skald_model::time::SECOND;
+
+use crate::support::{Server, assert_contains, now, run, skald};
+use crate::url;
+
+const ALL: &str = r#"{service_name=~".+"}"#;
+const TRACEBACK: [&str; 3] =
+    ["Traceback (most recent call last):", "  File \"t.py\", line 3, in main", "RuntimeError: bad batch"];
+
+/// The recordings in `torchrun`, with their status and the beginning of their cause.
+const JOBS: [(&str, &str, &str); 8] = [
+    ("success", "succeeded", ""),
+    ("exception", "failed", "rank 2: RuntimeError: mat1 and mat2"),
+    ("exception-plain", "failed", "rank 3: RuntimeError: mat1 and mat2"),
+    ("kill", "failed", "rank 1: killed by SIGKILL"),
+    ("hang", "failed", "rank 3: went silent after step 11"),
+    ("hang-plain", "failed", "rank 2: went silent"),
+    ("nan", "diverged", "rank 1: the loss became NaN: step=12 loss=nan"),
+    ("restart", "succeeded", "recovered from rank 1: RuntimeError: mat1 and mat2"),
+];
+
+impl Server {
+    fn runs(&self, parameters: &[(&str, &str)]) -> Vec<Value> {
+        let path = url("/api/v1/runs", &[parameters, &[("query", ALL), ("since", "720h")]].concat());
+        self.get_json(&path)["runs"].as_array().unwrap().clone()
+    }
+
+    fn diagnosis(&self, id: &str) -> Value {
+        self.get_json(&url("/api/v1/runs/diagnosis", &[("query", ALL), ("since", "720h"), ("run", id)]))
+    }
+
+    fn count_lines(&self, query: &Value) -> usize {
+        self.export_lines(&[("query", query.as_str().unwrap()), ("since", "720h")]).len()
+    }
+
+    /// Sends a recording through the collector, as if it had started an hour ago.
+    fn collect(&self, job: &str, stages: &Value) {
+        let recording =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/analysis/torchrun/{job}.log"));
+        let (mut log, mut shift) = (String::new(), None);
+        for line in std::fs::read_to_string(recording).unwrap().lines() {
+            let (time, rest) = line.split_once(' ').unwrap();
+            let time = chrono::DateTime::parse_from_rfc3339(time).unwrap().timestamp_nanos_opt().unwrap();
+            let time = time + *shift.get_or_insert_with(|| now() - 3600 * SECOND - time);
+            log += &format!("{} {rest}\n", skald_model::rfc3339::format(time));
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let labels = json!({ "app": "trainer", "job": job, "pod": format!("{job}-0") });
+        let config = json!({
+            "server": { "disable": true },
+            "positions": { "filename": dir.path().join("positions.yaml") },
+            "clients": [{ "url": format!("http://{}/loki/api/v1/push", self.address()) }],
+            "scrape_configs": [{ "job_name": job, "pipeline_stages": stages, "static_configs": [{ "labels": labels }] }],
+        });
+        let (config_path, log_path) = (dir.path().join("promtail.yaml"), dir.path().join("0.log"));
+        std::fs::write(&config_path, config.to_string()).unwrap();
+        std::fs::write(&log_path, log).unwrap();
+        let mut collector = skald(&["collect", &format!("-config.file={}", config_path.display()), "-stdin"]);
+        let output = collector.stdin(File::open(log_path).unwrap()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+/// Returns the `names` of each run, separated by spaces.
+fn columns(runs: &[Value], names: &[&str]) -> Vec<String> {
+    let cell = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    runs.iter().map(|run| names.iter().map(|name| cell(&run[name])).collect::<Vec<_>>().join(" ")).collect()
+}
+
+fn check_torchrun_jobs(stages: &Value) -> (tempfile::TempDir, Server) {
+    let (dir, server) = Server::start_temp(&[]);
+    JOBS.iter().for_each(|(job, ..)| server.collect(job, stages));
+    for _ in ["unflushed", "flushed"] {
+        let runs = server.runs(&[]);
+        assert_eq!(runs.len(), JOBS.len(), "{runs:?}");
+        for (job, status, cause) in JOBS {
+            let (listed, report) = (runs.iter().find(|run| run["id"] == job).unwrap(), server.diagnosis(job));
+            for run in [listed, &report] {
+                let is_expected =
+                    run["status"] == status && run["cause"].as_str().unwrap().starts_with(cause);
+                assert!(is_expected && run["ranks"] == 4, "{run:#}");
+            }
+            assert_eq!(report["restarts"], u8::from(job == "restart"), "{job}");
+            for part in [&report, &report["workers"][1]] {
+                assert_eq!(part["lines"], server.count_lines(&part["query"]), "{part:#}");
+            }
+        }
+        let findings = server.diagnosis("exception")["findings"].as_array().unwrap().clone();
+        assert_contains(
+            findings[0]["text"].as_str().unwrap(),
+            &["Traceback", "train.py", "F.linear", "mat1"],
+        );
+        assert!(findings.len() > 3 && findings[1..].iter().all(|finding| finding["kind"] == "follow_up"));
+        server.flush();
+    }
+    (dir, server)
+}
+
+#[test]
+fn diagnoses_torchrun_jobs_collected_with_the_shipped_stages() {
+    let config: Value =
+        serde_yaml_ng::from_str(include_str!("../../../../deploy/helm/files/promtail.yaml")).unwrap();
+    let (_dir, server) = check_torchrun_jobs(&config["scrape_configs"][0]["pipeline_stages"]);
+
+    let address = format!("http://{}", server.address());
+    let stdout = |arguments: &[&str]| {
+        let output = run(&[&["runs", "--addr", &address, "--since", "2h"], arguments].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_contains(&stdout(&[]), &["CAUSE", "succeeded", "rank 1: killed by SIGKILL"]);
+    assert_contains(
+        &stdout(&["hang"]),
+        &["hang: failed", "Cause: rank 3: went silent", "Then rank 0: Runtime"],
+    );
+}
+
+#[test]
+fn diagnoses_torchrun_jobs_collected_line_by_line() {
+    check_torchrun_jobs(&json!([{ "cri": {} }]));
+}
+
+#[test]
+fn finds_runs_wherever_their_id_is() {
+    let (_dir, server) = Server::start_temp(&["--set=limits_config.reject_old_samples=false"]);
+    let start = now() - 20 * 86_400 * SECOND;
+    let lines = [
+        r#"{"run_id": 42, "msg": "step"}"#,
+        r#"{"run_id": "my run", "msg": "step"}"#,
+        "level=info run_id=1234567890123456789 step=1",
+        "INFO:main:{'run_id': 'a.b', 'loss': 1}",
+        r#"{"message": "step", "extra": {"experiment_id": "exp_1"}}"#,
+    ];
+    for (index, line) in (0..).zip(lines) {
+        server.push_lines(&json!({ "app": format!("t{index}") }), start + index, SECOND, [line; 5]);
+    }
+    server.push_lines(&json!({ "app": "t", "run_id": "label" }), start + 9, SECOND, ["step"; 5]);
+    server.push_lines(
+        &json!({ "app": "web", "job": "web" }),
+        now() - 60 * SECOND,
+        1000,
+        ["page served"; 3000],
+    );
+
+    let runs = server.runs(&[]);
+    let expected = ["label", "exp_1", "a.b", "1234567890123456789", "my run", "42"];
+    assert_eq!(columns(&runs, &["id", "lines", "status"]), expected.map(|id| format!("{id} 5 stopped")));
+    assert!(runs.iter().all(|run| server.count_lines(&run["query"]) == 5), "{runs:?}");
+    let [first, last] = [start, start + 4 * SECOND].map(skald_model::rfc3339::format);
+    assert_eq!(columns(&runs[5..], &["first", "last"]), [format!("{first} {last}")]);
+    assert_eq!(columns(&server.runs(&[("by", "job")]), &["id", "lines"]), ["web 3000"]);
+    assert_eq!(columns(&server.runs(&[("by", "loss")]), &["id"]), ["1"]);
+    assert_eq!(server.runs(&[("limit", "2")]).len(), 2);
+}
+
+#[test]
+fn lines_without_an_id_belong_to_the_current_run_of_their_process() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let steps =
+        |id: &str| (0..5).map(|step| format!(r#"{{"run_id":"{id}","step":{step}}}"#)).collect::<Vec<_>>();
+    let announced = ["starting run_id=c", "step=1", "step=2", "Training completed"];
+    let lines = [steps("a"), TRACEBACK.map(Into::into).into(), steps("b"), announced.map(Into::into).into()];
+    server.push_lines(&json!({ "app": "trainer" }), now() - 3600 * SECOND, SECOND, lines.concat());
+    assert_eq!(
+        columns(&server.runs(&[]), &["id", "lines", "status", "cause"]),
+        ["c 4 succeeded ", "b 5 stopped ", "a 5 failed RuntimeError: bad batch"]
+    );
+}
+
+#[test]
+fn finds_causes_that_precede_the_tail() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 3 * 3600 * SECOND;
+    for (id, ending) in [("crash", &TRACEBACK[..]), ("silent", &[]), ("nan", &[])] {
+        for (rank, count) in [("0", 1500), ("1", if id == "nan" { 1500 } else { 20 })] {
+            let is_nan = |step| id == "nan" && step >= if rank == "1" { 7 } else { 8 };
+            let steps =
+                (0..count).map(|step| format!("step={step} loss={}", if is_nan(step) { "nan" } else { "1" }));
+            let lines = steps.chain(ending.iter().filter(|_| rank == "1").map(|line| (*line).to_owned()));
+            server.push_lines(&json!({ "app": "trainer", "run_id": id, "rank": rank }), start, SECOND, lines);
+        }
+    }
+    assert_eq!(
+        columns(&server.runs(&[]), &["status", "cause"]),
+        [
+            "failed rank 1: RuntimeError: bad batch",
+            "diverged rank 1: the loss became NaN: step=7 loss=nan",
+            "stalled rank 1: went silent after step 19, while the others reached step 1499",
+        ]
+    );
+    let report = server.diagnosis("crash");
+    assert_eq!(report["findings"][0]["text"], TRACEBACK.join("\n"));
+    assert_eq!(server.count_lines(&report["workers"][1]["others_query"]), 1500);
+}
+
+#[test]
+fn counts_container_restarts() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 3600 * SECOND;
+    for (rank, attempt) in [(0, 0), (1, 0), (0, 1), (1, 1)] {
+        let file = format!("/var/log/pods/x_trainer-{rank}_1/main/{attempt}.log");
+        let labels = json!({ "app": "trainer", "pod": format!("trainer-{rank}"), "filename": file });
+        let lines = (0..5).map(|step| format!(r#"{{"run_id":"r","rank":{rank},"step":{step}}}"#));
+        server.push_lines(&labels, start + attempt * 60 * SECOND, SECOND, lines);
+    }
+    assert_eq!(columns(&server.runs(&[]), &["lines", "ranks", "restarts"]), ["20 2 1"]);
+}
+
+#[test]
+fn names_bad_parameters() {
+    let (_dir, server) = Server::start_temp(&[]);
+    assert!(server.runs(&[]).is_empty());
+    for (path, name, value) in [
+        ("/api/v1/runs", "by", "a-b"),
+        ("/api/v1/runs", "limit", "0"),
+        ("/api/v1/runs", "query", "rate({a=\"b\"}[1m])"),
+        ("/api/v1/runs/diagnosis", "run", ""),
+        ("/api/v1/runs/diagnosis", "run", "absent"),
+    ] {
+        let (status, body) = server.get(&url(path, &[(name, value), ("query", ALL)]));
+        assert!(status == 400 && body.contains(&format!("'{name}'")), "{name}={value}: {status} {body}");
+    }
+}
