@@ -14,6 +14,8 @@ use crate::token::{Role, Token};
 
 /// An outlier has at most this fraction of the lines of every regular value in its position.
 const OUTLIER_RATIO: u64 = 100;
+/// The fraction for a position that has only one regular value.
+const CONSTANT_OUTLIER_RATIO: u64 = 20;
 /// More rare values than this are the tail of a variable's distribution.
 const MAX_OUTLIERS: usize = 3;
 
@@ -56,8 +58,11 @@ pub(crate) fn align(members: Vec<Member<'_>>) -> Vec<(Pattern, Vec<usize>)> {
 /// outlier: one of a few that are far rarer than all others. Returns 0 if there is none.
 pub(crate) fn outlier_limit(mut lines: Vec<u64>) -> u64 {
     lines.sort_unstable();
-    let step = lines.windows(2).take(MAX_OUTLIERS).rfind(|pair| pair[0] <= pair[1] / OUTLIER_RATIO);
-    step.map_or(0, |pair| pair[0])
+    let ratio =
+        |regular: usize| if regular + 1 == lines.len() { CONSTANT_OUTLIER_RATIO } else { OUTLIER_RATIO };
+    let first_regular =
+        (1..lines.len().min(MAX_OUTLIERS + 1)).rfind(|i| lines[i - 1] <= lines[*i] / ratio(*i));
+    first_regular.map_or(0, |index| lines[index - 1])
 }
 
 impl<'a> Alignment<'a> {
@@ -66,7 +71,7 @@ impl<'a> Alignment<'a> {
         for gap in 0..=members[0].anchors.len() {
             alignment.gap(gap);
             if gap < members[0].anchors.len() {
-                alignment.column(|member| member.piece(member.gap(gap).end));
+                alignment.column(false, |member| member.gap(gap).end);
             }
         }
         alignment
@@ -77,17 +82,10 @@ impl<'a> Alignment<'a> {
         let members = self.members;
         let from_start = |member: &Member<'_>, offset: usize| member.gap(gap).start + offset;
         let from_end = |member: &Member<'_>, offset: usize| member.gap(gap).end - 1 - offset;
-        let aligns = |piece: &dyn Fn(&Member<'_>) -> usize| {
-            let first = members[0].piece(piece(&members[0]));
-            members
-                .iter()
-                .all(|member| member.is_value(piece(member)) || member.piece(piece(member)) == first)
-        };
         let shortest = members.iter().map(|member| member.gap(gap).len()).min().unwrap_or(0);
-        let mut prefix =
-            (0..shortest).take_while(|offset| aligns(&|member| from_start(member, *offset))).count();
-        let mut suffix =
-            (0..shortest - prefix).take_while(|offset| aligns(&|member| from_end(member, *offset))).count();
+        let first_columns = self.aligned_columns(shortest, from_start);
+        let last_columns = self.aligned_columns(shortest - first_columns.len(), from_end);
+        let (mut prefix, mut suffix) = (first_columns.len(), last_columns.len());
         let middle = |member: &'a Member<'a>, prefix: usize, suffix: usize| {
             member.pieces(member.gap(gap).start + prefix..member.gap(gap).end - suffix)
         };
@@ -100,9 +98,33 @@ impl<'a> Alignment<'a> {
                 _ => prefix -= 1,
             }
         }
-        (0..prefix).for_each(|offset| self.column(|member| member.piece(from_start(member, offset))));
-        self.middle(&members.iter().map(|member| middle(member, prefix, suffix)).collect::<Vec<_>>());
-        (0..suffix).rev().for_each(|offset| self.column(|member| member.piece(from_end(member, offset))));
+        for (offset, varies) in first_columns[..prefix].iter().enumerate() {
+            self.column(*varies, |member| from_start(member, offset));
+        }
+        if has_middle {
+            self.middle(&members.iter().map(|member| middle(member, prefix, suffix)).collect::<Vec<_>>());
+        }
+        for (offset, varies) in last_columns[..suffix].iter().enumerate().rev() {
+            self.column(*varies, |member| from_end(member, offset));
+        }
+    }
+
+    /// Compares up to `limit` pieces of each member, for as long as only values differ. Returns for each of those
+    /// columns whether it varies.
+    fn aligned_columns(&self, limit: usize, piece: impl Fn(&Member<'_>, usize) -> usize) -> Vec<bool> {
+        let first = &self.members[0];
+        let expected: Vec<_> = (0..limit).map(|offset| first.piece(piece(first, offset))).collect();
+        let mut columns = vec![false; limit];
+        for member in &self.members[1..] {
+            let mismatch = columns.iter_mut().enumerate().position(|(offset, varies)| {
+                let piece = piece(member, offset);
+                let differs = member.piece(piece) != expected[offset];
+                *varies |= differs;
+                differs && !member.is_value(piece)
+            });
+            columns.truncate(mismatch.unwrap_or(limit));
+        }
+        columns
     }
 
     /// Appends the pattern of texts that do not align, keeping the punctuation that they start and end with.
@@ -122,8 +144,9 @@ impl<'a> Alignment<'a> {
         self.pattern.push_str(&texts[0][first.len() - end..]);
     }
 
-    fn column(&mut self, text: impl Fn(&'a Member<'a>) -> &'a str) {
-        self.push(&self.members.iter().map(text).collect::<Vec<_>>());
+    fn column(&mut self, varies: bool, piece: impl Fn(&Member<'_>) -> usize) {
+        let members = if varies { self.members } else { &self.members[..1] };
+        self.push(&members.iter().map(|member| member.piece(piece(member))).collect::<Vec<_>>());
     }
 
     /// Appends the text that all members have, or else a wildcard.

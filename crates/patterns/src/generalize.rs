@@ -41,12 +41,13 @@ struct Truncatable {
     is_merged: bool,
 }
 
-/// Merges shapes until `table` takes at most `target_bytes`, or has nothing left to merge. The work is linear
+/// Merges shapes until `table` takes about `target_bytes`, or has nothing left to merge. The work is linear
 /// in the size of the table, and is amortized over the lines that fill it again.
 #[cold]
 pub(crate) fn generalize(table: &mut ShapeTable, rules: &mut Rules, target_bytes: usize) {
     merge_clusters(table, rules, target_bytes);
-    if table.memory_bytes() > target_bytes {
+    // Truncation loses much more, so it is a last resort for when too little memory was freed.
+    if table.memory_bytes() > target_bytes + target_bytes / 2 {
         truncate_families(table, rules, target_bytes);
     }
 }

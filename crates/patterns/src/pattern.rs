@@ -29,7 +29,7 @@ const NUMBER_REGEX: &str = r"(?:\W|[A-Z][a-z]{2}\b)*[\w./-]*\d";
 /// | `<#>` | A masked value |
 /// | `<_>` | Text without blanks, except within masked values |
 /// | `<*>` | Any text |
-/// | `<...>` | The part of a long line that its shape omits |
+/// | `<...>` | The part of a long or redrawn line that its shape omits |
 ///
 /// No placeholder matches empty text. A backslash after `<` makes a placeholder literal: `<\_>`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -9,9 +9,11 @@
 //! Every line of a query is shaped, so the line is classified into bitmaps of 64 bytes, and words are found
 //! with arithmetic on those instead of a branch per byte.
 
+use std::ops::Range;
+
 /// In a shape or pattern, a masked value.
 pub(crate) const MASK: u8 = 1;
-/// In a shape or pattern, the omitted part of a long line.
+/// In a shape or pattern, the omitted part of a line.
 pub(crate) const CUT: u8 = 2;
 
 /// The length of the longest line that is shaped in full.
@@ -32,9 +34,9 @@ const CLASSES: [u64; 256] = {
         let byte = index as u8;
         let word = byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/');
         let glue = matches!(byte, b' ' | b'#' | b'%' | b'+'..=b'/' | b':' | b'@' | b'|' | b'~');
-        let special = !matches!(byte, b' '..=b'~' | b'\t' | b'\n');
+        let unusual = !matches!(byte, b' '..=b'~' | b'\t' | b'\n' | b'\r');
         classes[index] =
-            word as u64 | (byte.is_ascii_digit() as u64) << 16 | (glue as u64) << 32 | (special as u64) << 48;
+            word as u64 | (byte.is_ascii_digit() as u64) << 16 | (glue as u64) << 32 | (unusual as u64) << 48;
         index += 1;
     }
     classes
@@ -55,14 +57,21 @@ struct Block {
     value: u64,
     /// Bytes that join two values.
     glue: u64,
-    /// At first all but printable ASCII, then the bytes that are masked although they are not in a word.
-    special: u64,
+    /// All but printable ASCII and blanks.
+    unusual: u64,
+    /// Bytes that are masked although they are not in a word.
+    masked: u64,
 }
 
 impl Shaper {
     /// Returns the shape of `line`: opaque bytes that are equal for lines that differ only in their values.
     pub fn shape(&mut self, line: &[u8]) -> &[u8] {
         self.shape.clear();
+        if let Some(frame) = last_frame(line) {
+            self.shape.push(CUT);
+            self.append(frame);
+            return &self.shape;
+        }
         if line.len() <= MAX_LINE_BYTES {
             self.append(line);
             return &self.shape;
@@ -87,7 +96,7 @@ impl Shaper {
         let (mut literal_start, mut in_mask, mut carry) = (0, 0, 0);
         for (index, block) in self.blocks.iter().enumerate() {
             let joined = fill_forward(block.value, block.value | block.glue, &mut carry);
-            let masked = joined | block.special;
+            let masked = joined | block.masked;
             let mut edges = masked ^ (masked << 1 | in_mask);
             while edges != 0 {
                 let mut position = index * 64 + edges.trailing_zeros() as usize;
@@ -122,10 +131,14 @@ impl Shaper {
         let mut padded = [b'"'; 64];
         padded[..rest.len()].copy_from_slice(rest);
         self.blocks.clear();
-        self.blocks.extend(full.iter().map(Block::new));
-        self.blocks.push(Block::new(&padded));
-        if self.blocks.iter().any(|block| block.special != 0) {
-            self.classify_special(line);
+        let mut unusual = 0;
+        for bytes in full.iter().chain([&padded]) {
+            let block = Block::new(bytes);
+            unusual |= block.unusual;
+            self.blocks.push(block);
+        }
+        if unusual != 0 {
+            self.classify_unusual(line);
         }
         let mut carry = 0;
         for block in &mut self.blocks {
@@ -139,41 +152,49 @@ impl Shaper {
     }
 
     /// Classifies the characters that are not printable ASCII.
-    fn classify_special(&mut self, line: &[u8]) {
-        self.blocks.iter_mut().for_each(|block| block.special = 0);
-        let mut set = |start: usize, length: usize, class: fn(&mut Block) -> &mut u64| {
-            for position in start..start + length {
-                let (block, bit) = (&mut self.blocks[position / 64], 1 << (position % 64));
-                (block.word, block.value, block.glue) =
-                    (block.word & !bit, block.value & !bit, block.glue & !bit);
-                *class(block) |= bit;
-            }
-        };
-        let mut offset = 0;
-        for chunk in line.utf8_chunks() {
-            for (index, character) in chunk.valid().char_indices() {
-                let (start, length) = (offset + index, character.len_utf8());
+    #[inline(never)]
+    fn classify_unusual(&mut self, line: &[u8]) {
+        let mut end = 0;
+        for index in 0..self.blocks.len() {
+            let after = |end: usize| u64::MAX.unbounded_shl(end.saturating_sub(index * 64) as u32);
+            let mut pending = self.blocks[index].unusual & after(end);
+            while pending != 0 {
+                let start = index * 64 + pending.trailing_zeros() as usize;
+                let first = line[start..line.len().min(start + 4)].utf8_chunks().next();
+                let character = first.and_then(|chunk| chunk.valid().chars().next());
+                end = start + character.map_or(1, char::len_utf8);
                 match character {
-                    ' '..='~' | '\t' | '\n' => {}
-                    '\x1b' => set(start, escape_length(&line[start..]), |block| &mut block.special),
-                    // The blocks of a progress bar.
-                    '\u{2580}'..='\u{259f}' => set(start, length, |block| &mut block.glue),
-                    'µ' if line[..start].last().is_some_and(u8::is_ascii_digit) => {
-                        set(start, length, |block| &mut block.word);
+                    Some('\x1b') => {
+                        end = start + escape_length(&line[start..]);
+                        self.mark(start..end, |block| &mut block.masked);
                     }
-                    _ if is_unprintable(character) => set(start, length, |block| &mut block.special),
-                    _ => {}
+                    // The blocks of a progress bar.
+                    Some('\u{2580}'..='\u{259f}') => self.mark(start..end, |block| &mut block.glue),
+                    Some('µ') if line[..start].last().is_some_and(u8::is_ascii_digit) => {
+                        self.mark(start..end, |block| &mut block.word);
+                    }
+                    Some(character) if !is_unprintable(character) => {}
+                    _ => self.mark(start..end, |block| &mut block.masked),
                 }
+                pending &= after(end);
             }
-            offset += chunk.valid().len();
-            set(offset, chunk.invalid().len(), |block| &mut block.special);
-            offset += chunk.invalid().len();
+        }
+    }
+
+    /// Puts the bytes in `range` into `class` alone.
+    fn mark(&mut self, range: Range<usize>, class: impl Fn(&mut Block) -> &mut u64) {
+        for position in range {
+            let (block, bit) = (&mut self.blocks[position / 64], 1 << (position % 64));
+            block.word &= !bit;
+            block.value &= !bit;
+            block.glue &= !bit;
+            *class(block) |= bit;
         }
     }
 }
 
 impl Block {
-    #[inline]
+    #[inline(always)]
     fn new(bytes: &[u8; 64]) -> Self {
         let mut block = Self::default();
         for (index, chunk) in bytes.as_chunks::<16>().0.iter().enumerate() {
@@ -183,10 +204,19 @@ impl Block {
             block.word |= bitmap(0);
             block.value |= bitmap(1);
             block.glue |= bitmap(2);
-            block.special |= bitmap(3);
+            block.unusual |= bitmap(3);
         }
         block
     }
+}
+
+/// If `line` is redrawn several times with carriage returns, as a progress bar is, returns what a terminal
+/// shows in the end.
+#[inline]
+fn last_frame(line: &[u8]) -> Option<&[u8]> {
+    let end = memchr::memrchr(b'\r', line.trim_ascii_end())?;
+    let is_redrawn = line[..end].contains(&b'\r') && !line.contains(&b'\n');
+    Some(&line[end + 1..]).filter(|frame| is_redrawn && frame.len() < MAX_LINE_BYTES)
 }
 
 /// Returns `true` for the characters that no shape contains. LogQL strings use the last ones for raw bytes.

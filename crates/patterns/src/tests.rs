@@ -48,6 +48,8 @@ fn masks_values() {
         (b"   7: [    0.48] main.go:12 status=500", "<#>: [<#>] main.go:<#> status=<#>"),
         (b"\x1b[1;31mERROR\x1b[m full", "<#>ERROR<#> full"),
         (" 45%|██▌  | 45/100 in 3µs".as_bytes(), "<#> in <#>"),
+        (b"\r 1 it\r 2 it\rdone in 3s\r", "<...>done in <#>\r"),
+        (b"GET http://10.0.0.1/a\r\nHost: x\r\nb", "GET http://<#>\r\nHost: x\r\nb"),
         ("用户42登录".as_bytes(), "用户<#>登录"),
         (b"a\xff\x01b <_> <\\#>", r"a<#>b <\_> <\\#>"),
     ] {
@@ -76,6 +78,7 @@ fn names_hosts_and_paths_are_variables() {
         patterns(["evicting web-xkqzt, id deadbeef", "evicting db-7, id 1f"]),
         ["evicting <_>, id <_>"]
     );
+    assert_eq!(patterns(["INFO [main] got it", "INFO [IPC handler 2] got it"]), ["INFO [<*>] got it"]);
     assert_eq!(patterns(["sent 5 bytes to x", "sent 2048 bytes (2 KB) to x"]), ["sent <#> bytes<*>to x"]);
 }
 
@@ -95,6 +98,12 @@ fn outcomes_levels_and_verbs_stay_apart() {
         let found = patterns(&lines);
         assert!(lines[..13].iter().all(|line| found.contains(&line.replace('1', "<#>"))), "{found:#?}");
     }
+}
+
+#[test]
+fn losses_that_are_not_finite_stay_apart() {
+    let losses = ["0.5", "nan", "-inf", "tensor([1.5])", "tensor([nan])"];
+    assert_eq!(patterns(losses.map(|loss| format!("{{'loss': {loss}, 'epoch': 1}}"))).len(), 4);
 }
 
 #[test]
@@ -164,6 +173,15 @@ fn full_table_keeps_all_counts_and_rare_lines() {
 }
 
 #[test]
+fn recurring_line_escapes_a_truncated_family() {
+    let noise =
+        (0..4000).map(|i| format!("prompt {} {} {}", random_word(i), random_word(i + 1), random_word(i + 2)));
+    let late = ["prompt is too long", "prompt is too long", "prompt has failed once"].map(String::from);
+    let found = patterns(noise.chain(late.clone()));
+    assert!(late.iter().all(|line| found.contains(line)));
+}
+
+#[test]
 fn example_is_truncated_at_a_character() {
     let mined = mined(&[&table(&["語".repeat(2000)])]);
     assert_eq!(*mined.patterns[0].stats[0].1.examples[0].line, *"語".repeat(341).as_bytes());
@@ -198,7 +216,7 @@ fn loki_text_has_no_named_or_adjacent_captures() {
 
 /// Returns lines that are variations of one another, made of the fragments that the rules look for.
 fn lines() -> impl Strategy<Value = Vec<Vec<u8>>> {
-    let text = "a|bob|user|x.y|/p|failed|msg|k|Jan|KB|7|1.5|-|.|:|,|=|\"|'|\\|[|]|(|{|}|<|>|_|#|*|<_>|µ|語|█|\n|\t|\r|\x01|\x1b[|m";
+    let text = "a|bob|user|x.y|/p|failed|INFO|msg|k|//|?|Jan|KB|7|1.5|-|.|:|,|=|\"|'|\\|[|]|(|{|}|<|>|_|#|*|<_>|µ|語|█|\n|\t|\r|\x01|\x1b[|m";
     let fragment = prop_oneof![
         60 => prop::sample::select(Vec::from_iter(text.split('|').map(Vec::from))),
         30 => Just(b" ".to_vec()),

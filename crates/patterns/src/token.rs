@@ -8,6 +8,7 @@ use crate::vocabulary::{Meaning, contains_outcome, is_participle, is_significant
 
 /// The depth to which quotes within quotes are recognized.
 const MAX_QUOTE_DEPTH: usize = 3;
+const MAX_THREAD_NAME_BYTES: usize = 128;
 /// The number of keywords that count before a cut. Later ones depend on where the cut happens to fall.
 const MAX_KEYWORDS_BEFORE_CUT: usize = 24;
 
@@ -95,8 +96,9 @@ impl Tokenizer<'_> {
                     let blanks = bytes[after + 1..].iter().take_while(|byte| **byte == b' ').count();
                     self.field(content, after + 1 + blanks..end, depth)
                 } else {
-                    // A phrase that starts with a version is a user agent.
-                    if is_phrase && !text.starts_with("\x01 (") {
+                    // In access logs, the user agent follows the quoted referrer.
+                    let is_user_agent = text.starts_with("\x01 (") || bytes[..start].ends_with(b"\" ");
+                    if is_phrase && !is_user_agent {
                         self.text(content, depth + 1);
                     } else {
                         self.value(content, Meaning::Other);
@@ -153,7 +155,12 @@ impl Tokenizer<'_> {
         let draft = match meaning(text) {
             Meaning::Boolean if key == Meaning::State => Draft::Final(Role::Outcome),
             Meaning::Boolean => Draft::ByMessage(Role::Value, Role::Outcome),
-            _ if is_name && is_significant(text) => Draft::Final(Role::Outcome),
+            _ if is_name && is_significant(text.trim_start_matches('-')) => Draft::Final(Role::Outcome),
+            // As in `tensor([nan])`.
+            _ if text.ends_with([')', ']']) && text.contains("nan") && contains_outcome(text) => {
+                Draft::Final(Role::Outcome)
+            }
+            _ if is_name && key == Meaning::DetailKey && is_participle(text) => Draft::Final(Role::Strong),
             _ if is_name && key == Meaning::DetailKey => Draft::ByMessage(Role::Value, Role::Strong),
             _ => Draft::Final(Role::Value),
         };
@@ -208,8 +215,9 @@ impl Tokenizer<'_> {
         if !is_level || !self.shape[..start].trim_end().ends_with(level) {
             return None;
         }
-        let after = start + unquoted_length(&self.shape.as_bytes()[start..end]);
-        let name = self.shape[start + 1..after].strip_suffix(']').filter(|_| after < end)?;
+        let after =
+            start + unquoted_length(&self.shape.as_bytes()[start..end.min(start + MAX_THREAD_NAME_BYTES)]);
+        let name = self.shape.get(start + 1..after)?.strip_suffix(']').filter(|_| after < end)?;
         Some(start + 1..start + 1 + name.len())
     }
 
@@ -245,6 +253,8 @@ fn word_length(text: &str) -> usize {
 /// If a quoted string starts at `start`, returns the range of its content and the offset after it.
 fn quoted(text: &[u8], start: usize) -> Option<(Range<usize>, usize)> {
     let delimiter = match text[start..] {
+        // An escaped quote never ends a string, so searching from each one would take quadratic time.
+        _ if text[..start].ends_with(b"\\") => return None,
         [b'\\', b'"', ..] => &text[start..start + 2],
         [b'"' | b'\'' | b'`', ..] if !text[..start].last().is_some_and(u8::is_ascii_alphabetic) => {
             &text[start..=start]
