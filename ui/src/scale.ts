@@ -55,7 +55,7 @@ export function valueAxis(min: number, max: number, isLogarithmic: boolean): Axi
     const step = roundStep(low, high, 5)
     return linearAxis(clamp(Math.floor(low / step) * step), clamp(Math.ceil(high / step) * step), 7, step)
   }
-  const [from, to] = [Math.log10(low), Math.log10(high)]
+  const [from, to] = [Math.log10(low > 0 ? low : min), Math.log10(high)]
   const margin = (to - from) * 0.03
   const exponents = linearAxis(from - margin, to + margin, 7, 1)
   const position = (value: number) => exponents.position(Math.log10(value))

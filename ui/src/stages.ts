@@ -27,10 +27,14 @@ export const KEYWORD =
 /** Matches a comment (the first group) or a token. */
 const TOKEN = /(#.*|\/\/.*|\/\*[^]*?\*\/)|"(?:[^"\\]|\\.)*"|`[^`]*`|[\p{L}\p{N}_.]+|[|!][=~>]|\S/gu
 
-export function scanQuery(query: string): QueryStructure {
-  const tokens = [...query.matchAll(TOKEN)]
+/** Splits a query into tokens, without its comments. */
+export const tokenize = (query: string) =>
+  [...query.matchAll(TOKEN)]
     .filter((match) => !match[1])
     .map(({ 0: text, index }) => ({ text, from: index, to: index + text.length }))
+
+export function scanQuery(query: string): QueryStructure {
+  const tokens = tokenize(query)
   const open = tokens.findIndex(({ text }) => text === '{')
   const close = tokens.findIndex(({ text }, i) => i > open && text === '}')
   const prefix = open < 0 ? tokens : tokens.slice(0, open)
