@@ -157,7 +157,7 @@ function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; ser
               value={report.field}
               onChange={(event) => navigate({ field: event.currentTarget.value })}
             >
-              {options([...report.fields, report.field].sort())}
+              {options([...report.fields, report.field])}
             </select>
           </label>
           <label>

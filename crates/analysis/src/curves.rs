@@ -43,7 +43,7 @@ pub struct Report {
     pub field: String,
     /// The [name](Axis::name) of the horizontal axis.
     pub x: String,
-    /// The most frequent numeric fields of the runs, sorted by name.
+    /// The most frequent numeric fields of the runs, sorted by name. Constants come last.
     pub fields: Vec<String>,
     /// One curve for each run, in the order of the request.
     pub series: Vec<Series>,
@@ -180,17 +180,19 @@ async fn scan(
     Ok((tracks, Some(lines)))
 }
 
-/// Returns the names of the most frequent fields, and of all losses.
+/// Returns [`Report::fields`].
 fn field_names(surveys: &[Survey]) -> Vec<String> {
-    let mut counts = BTreeMap::<&str, u64>::new();
+    let mut totals = BTreeMap::<&str, (bool, u64)>::new();
     for (name, stats) in surveys.iter().flat_map(|survey| &survey.fields) {
-        *counts.entry(name).or_default() += stats.count;
+        let (varies, count) = totals.entry(name).or_default();
+        *varies |= stats.varies;
+        *count += stats.count;
     }
-    let mut fields: Vec<_> = counts.into_iter().collect();
-    fields.sort_by_key(|(name, count)| (!name.contains(LOSS), Reverse(*count)));
-    let mut names: Vec<_> = fields.into_iter().take(MAX_FIELDS).map(|(name, _)| name.to_owned()).collect();
-    names.sort();
-    names
+    let mut fields: Vec<_> = totals.into_iter().collect();
+    fields.sort_by_key(|(name, total)| Reverse((name.contains(LOSS), *total)));
+    fields.truncate(MAX_FIELDS);
+    fields.sort_by_key(|(name, (varies, _))| (!varies, *name));
+    fields.into_iter().map(|(name, _)| name.to_owned()).collect()
 }
 
 /// Builds the report on the first of `axes` that suits all `curves`, or else on the last.

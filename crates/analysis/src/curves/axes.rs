@@ -77,6 +77,8 @@ pub(super) struct StepCounter {
     latest: Option<(f64, Number)>,
     /// Once the counter has restarted: the epoch before that, and the number of steps per epoch.
     period: Option<(f64, f64)>,
+    /// Whether an epoch began without a restart before the first one, so that early positions may be wrong.
+    has_continued: bool,
 }
 
 impl Axis {
@@ -152,6 +154,7 @@ impl Tracks {
         let track = &self.tracks[index];
         let covers_most = track.values * 2 >= self.values;
         match track.axis {
+            Axis::Step if self.steps.has_continued && self.steps.is_cumulative() => false,
             Axis::Step => covers_most && track.moves >= track.values.min(2),
             // Whole epochs are too coarse for a run that logs many values in each.
             Axis::Epoch => covers_most && track.moves >= track.values.min(2).max(track.values / 20),
@@ -183,6 +186,7 @@ impl StepCounter {
             let length = highest.total.unwrap_or(highest.value + f64::from(value == 0.0));
             self.period.get_or_insert((latest_epoch, length));
         }
+        self.has_continued |= epoch > latest_epoch && self.period.is_none();
         if epoch > latest_epoch || (epoch == latest_epoch && value > highest.value) {
             self.latest = Some((epoch, step.number));
         }
@@ -248,6 +252,12 @@ mod tests {
         assert_eq!(curve(Axis::Step, &["Epoch 0: 9/9 loss=2", "Epoch 1: 9/9 loss=1"]).0, "9:2 18:1");
         assert_eq!(curve(Axis::Step, &["8/9 loss: 2", "1/9 loss: 1"]).0, "8:2 10:1");
         assert_eq!(curve(Axis::Step, &["epoch 1 step 8 loss 2", "epoch 2 step 9 loss 1"]).0, "8:2 9:1");
+    }
+
+    #[test]
+    fn steps_are_unsuitable_if_their_restarts_show_late() {
+        let lines = ["epoch 1 iter 4 loss 3", "epoch 5 iter 8 loss 2", "epoch 9 iter 2 loss 1"];
+        assert!(!curve(Axis::Step, &lines).1);
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(super) struct FieldStats {
     /// Whether an entry has the field only as a label, so that a line filter would miss it.
     pub(super) is_label: bool,
     first_value: f64,
-    varies: bool,
+    pub(super) varies: bool,
 }
 
 impl Survey {
@@ -35,7 +35,7 @@ impl Survey {
                 if let Some(stats) = self.fields.get_mut(&field.name) {
                     stats.count += 1;
                     stats.is_label |= is_label;
-                    stats.varies |= value != stats.first_value;
+                    stats.varies |= value.to_bits() != stats.first_value.to_bits();
                 } else if self.fields.len() < MAX_NAMES {
                     let stats = FieldStats { count: 1, is_label, first_value: value, varies: false };
                     self.fields.insert(field.name.clone(), stats);
@@ -46,7 +46,6 @@ impl Survey {
 
     /// Returns the field that is most likely the training loss.
     pub(super) fn loss(&self) -> Option<&str> {
-        let has_word = |name: &str, words: &[&str]| name.split('_').any(|word| words.contains(&word));
         let losses = self.fields.iter().filter(|(name, _)| {
             name.split('_').any(|word| word.ends_with("loss"))
                 && !has_word(name, &["scale", "scaler", "weight", "coef"])
@@ -62,12 +61,19 @@ impl Survey {
         best.map(|(name, _)| name.as_str())
     }
 
-    /// Returns the most frequent field, preferring measurements to counters and constants.
+    /// Returns the most frequent field, preferring measures of quality, and avoiding counters and constants.
     pub(super) fn most_frequent(&self) -> Option<&str> {
         let fields = self.fields.iter();
-        let best = fields.min_by_key(|(name, stats)| (is_counter(name), !stats.varies, Reverse(stats.count)));
+        let best = fields.min_by_key(|(name, stats)| {
+            let is_quality = has_word(name, &["accuracy", "acc", "reward", "perplexity", "ppl", "score"]);
+            (is_counter(name), !stats.varies, !is_quality, Reverse(stats.count))
+        });
         best.map(|(name, _)| name.as_str())
     }
+}
+
+fn has_word(name: &str, words: &[&str]) -> bool {
+    name.split('_').any(|word| words.contains(&word))
 }
 
 #[cfg(test)]
@@ -99,7 +105,7 @@ mod tests {
     #[test]
     fn falls_back_to_a_measurement() {
         assert_eq!(
-            survey(&["step=1 gpus=8 reward=1", "step=2 gpus=8 reward=3"]).most_frequent(),
+            survey(&["step=1 gpus=8 line=4 reward=1", "step=2 gpus=8 line=5 reward=3"]).most_frequent(),
             Some("reward")
         );
     }
