@@ -4,6 +4,7 @@ import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import { isAbort, request, rfc3339ToNanos } from './api'
 import { Chart, type HorizontalAxis, type Point, type Series } from './chart'
+import { Warnings } from './report'
 import { formatValue, linearAxis, widen } from './scale'
 import { following, navigate, refreshCount, view } from './state'
 import { isLive, resolveRange } from './time'
@@ -121,11 +122,8 @@ export function Curves({ runs }: { runs: Run[] }) {
 }
 
 function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; series: Series[] }) {
-  const warnings = report.warnings.map((warning) => (
-    <p key={warning} class="muted">
-      {warning.replace(/^query (\d+)/, (_, number) => runs[number - 1].name)}
-    </p>
-  ))
+  const nameRun = (warning: string) => warning.replace(/^query (\d+)/, (_, number) => `run ${runs[number - 1].name}`)
+  const warnings = <Warnings warnings={report.warnings.map(nameRun)} />
   if (!report.fields.length && !series.some(({ points }) => points.length))
     return (
       <>
