@@ -156,6 +156,7 @@ impl Extractor {
         if is_assignment && is_in(NAMING_KEYS, key) {
             self.alias.clear();
             push_name(&mut self.alias, split_word(strip_quote(value)).0);
+            self.alias.truncate(MAX_NAME_BYTES + 1);
         }
         text
     }
@@ -276,7 +277,8 @@ fn number(text: &[u8]) -> Option<(Number, &[u8])> {
     }
     let mut end = start + digits(start);
     if (1..=3).contains(&(end - start)) {
-        while text.get(end) == Some(&b',') && digits(end + 1) == 3 {
+        // Thousands separators. Without the limit, a long list of numbers would take quadratic time.
+        while end < 20 && text.get(end) == Some(&b',') && digits(end + 1) == 3 {
             end += 4;
         }
     }
