@@ -3,7 +3,7 @@
 
 use super::json_scan::Kind;
 use super::keys::{Key, label_name};
-use super::labels::{Category, DUPLICATE_SUFFIX, EntryState, NameId};
+use super::labels::{Category, DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, EntryState, NameId};
 use super::{Filter, ParserHints};
 
 /// The reason a parser stops before the end of the line.
@@ -116,7 +116,8 @@ impl LabelSink for Extractor<'_> {
         if self.is_rejected(id) {
             return Err(Stop::Drop);
         }
-        if self.hints.required.is_some() {
+        // An error label is required so that the whole line is checked. A key with its name does not supply it.
+        if self.hints.required.is_some() && ![ERROR, ERROR_DETAILS].contains(&self.state.names.name(id)) {
             self.missing = self.missing.saturating_sub(1);
             if self.missing == 0 {
                 return Err(Stop::Complete);

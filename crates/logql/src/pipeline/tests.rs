@@ -56,6 +56,13 @@ fn pushed_down_filter_stops_parser() {
 }
 
 #[test]
+fn key_named_like_the_error_label_does_not_hide_a_syntax_error() {
+    assert!(
+        run(r#"{a="b"} | json | __error__!="" | keep app"#, r#"{"__error__":"x","a":broken"#, &[]).is_some()
+    );
+}
+
+#[test]
 fn unparsable_values_set_error_labels() {
     check(
         r#"{a="b"} | logfmt | d > 1s | drop app, pod"#,
