@@ -2,14 +2,14 @@
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
-import { useEffect, useMemo } from 'preact/hooks'
+import { useEffect } from 'preact/hooks'
 import * as api from './api'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
-import { extractSelector, matchAllSelector } from './logql'
-import { copyToClipboard, navigate, query, refreshCount, view } from './state'
+import { extractSelector, matchAllSelector, parseLevel } from './logql'
+import { PatternText, Pending, Warnings, formatShare, useReport } from './report'
+import { copyToClipboard, navigate, query } from './state'
 import { formatBytes } from './status'
-import { resolveRange } from './time'
 
 /** The response of `/api/v1/cost`. See docs/cost.md. */
 interface Report extends Size {
@@ -50,43 +50,24 @@ interface Saving {
 const SERVICE_NAME = 'service_name'
 
 const groupName = ({ value }: Group, by: string) => value || `(no ${by})`
-const percent = (part: number, total: number) => `${Math.round((100 * part) / (total || 1))}%`
-
-/** Fetches the report for `params`. Returns nothing while it is loading. */
-function useReport(params: api.QueryParams): { report?: Report; error?: string } {
-  const state = useSignal<{ params?: api.QueryParams; report?: Report; error?: string }>({})
-  useEffect(() => {
-    const abort = new AbortController()
-    api
-      .request('api/v1/cost', params, { signal: abort.signal })
-      .then(async (response) => (state.value = { params, report: await response.json() }))
-      .catch((cause) => api.isAbort(cause) || (state.value = { params, error: cause.message }))
-    return () => abort.abort()
-  }, [params])
-  return state.value.params === params ? state.value : {}
-}
 
 export function Cost() {
   const by = useSignal(SERVICE_NAME)
   const chosen = useSignal('')
   const labels = useSignal<string[]>([])
-  const { range } = view.value
   const selector = extractSelector(query.value)
   // The ranking scans no lines, so it is requested separately and shown first.
-  const params = useMemo(() => {
-    const streams = selector === matchAllSelector.value ? '' : selector
-    return { ...resolveRange(range), query: streams, by: by.value, patterns: 0 }
-  }, [selector, by.value, range.from, range.to, refreshCount.value, api.tenant.value])
-  const { report, error } = useReport(params)
+  const streams = { query: selector === matchAllSelector.value ? '' : selector, by: by.value }
+  const { report, error, span } = useReport<Report>('api/v1/cost', () => ({ ...streams, patterns: 0 }), [by.value])
   useEffect(() => {
-    api.labelNames(params.start, params.end).then(
+    if (!report) return
+    api.labelNames(span.start, span.end).then(
       (names) => (labels.value = names.filter((name) => !name.startsWith('__'))),
       () => {},
     )
-  }, [params])
+  }, [report])
 
-  if (error) return <p class="empty">{error}</p>
-  if (!report) return <p class="empty muted">Loading…</p>
+  if (!report) return <Pending error={error} />
   if (!report.groups.length) return <p class="empty">No logs in this time range.</p>
   const [largest] = report.groups
   const group = report.groups.find(({ query }) => query === chosen.value) ?? largest
@@ -94,8 +75,8 @@ export function Cost() {
     <div class="cost">
       <section aria-label="Stored bytes">
         <h2>
-          {groupName(largest, report.by)} stores the most: {percent(largest.stored_bytes, report.stored_bytes)} of{' '}
-          {formatBytes(report.stored_bytes)}
+          {groupName(largest, report.by)} stores the most: {formatShare(largest.stored_bytes, report.stored_bytes)}{' '}
+          of {formatBytes(report.stored_bytes)}
         </h2>
         <p class="muted">
           Compressed size of the logs in this time range, by{' '}
@@ -110,7 +91,7 @@ export function Cost() {
           </select>
           {query.value.trim() !== selector && ' Only the stream selector of the search applies.'}
         </p>
-        <Warnings texts={report.warnings} />
+        <Warnings warnings={report.warnings} />
         <SizeTable
           name={report.by === SERVICE_NAME ? 'Service' : report.by}
           omitted={report.total_groups - report.groups.length}
@@ -131,15 +112,17 @@ export function Cost() {
           <p class="muted">≈ includes an estimate for lines that are not flushed to storage yet.</p>
         )}
       </section>
-      <Detail key={group.query} params={params} group={group} shown={report} />
+      <Detail key={group.query} params={{ ...streams, ...span }} group={group} shown={report} />
     </div>
   )
 }
 
 /** The patterns of one group, and the savings for the chosen pattern and for the group. */
 function Detail({ params, group, shown }: { params: api.QueryParams; group: Group; shown: Report }) {
-  const { report, error } = useReport(
-    useMemo(() => ({ ...params, group: group.query, patterns: 8, limit: 1 }), [params]),
+  const { report, error } = useReport<Report>(
+    'api/v1/cost',
+    () => ({ ...params, group: group.query, patterns: 8, limit: 1 }),
+    [],
   )
   const chosen = useSignal(0)
   const [name, detail] = [groupName(group, shown.by), report?.detail]
@@ -150,7 +133,7 @@ function Detail({ params, group, shown }: { params: api.QueryParams; group: Grou
       <p class="muted">
         {report ? 'Sizes by pattern are estimated from a sample.' : (error ?? 'Finding patterns…')}
       </p>
-      <Warnings texts={report?.warnings.filter((text) => !shown.warnings.includes(text)) ?? []} />
+      <Warnings warnings={report?.warnings.filter((text) => !shown.warnings.includes(text)) ?? []} />
       {detail && (
         <>
           <SizeTable name="Pattern" omitted={detail.total_patterns - detail.patterns.length}>
@@ -162,7 +145,9 @@ function Detail({ params, group, shown }: { params: api.QueryParams; group: Grou
                 isChosen={row === pattern}
                 onChoose={() => (chosen.value = index)}
               >
-                <code title={row.pattern}>{row.pattern || '(empty line)'}</code>
+                <code class={`is-${parseLevel(row.level)}`} title={row.pattern}>
+                  <PatternText pattern={row.pattern} level={parseLevel(row.level)} />
+                </code>
               </SizeRow>
             ))}
           </SizeTable>
@@ -173,16 +158,6 @@ function Detail({ params, group, shown }: { params: api.QueryParams; group: Grou
     </section>
   )
 }
-
-const Warnings = ({ texts }: { texts: string[] }) => (
-  <>
-    {texts.map((text) => (
-      <p key={text} class="caution">
-        {text}
-      </p>
-    ))}
-  </>
-)
 
 function SizeTable({ name, omitted, children }: { name: string; omitted: number; children: ComponentChildren }) {
   return (
@@ -214,12 +189,12 @@ interface SizeRowProps {
 }
 
 function SizeRow({ size, total, isChosen, onChoose, children }: SizeRowProps) {
-  const share = percent(size.stored_bytes, total.stored_bytes)
+  const share = formatShare(size.stored_bytes, total.stored_bytes)
   return (
     <tr class={isChosen ? 'chosen' : ''} onClick={onChoose}>
       <td>
         <button aria-pressed={isChosen}>{children}</button>
-        <span class="share" style={{ width: share }} />
+        <span class="share" style={{ width: share.replace('<', '') }} />
       </td>
       <td class="number">
         <b>
@@ -262,7 +237,11 @@ function Savings({ title, query, savings }: { title: string; query: string; savi
               Copy {action} {action === 'retention' ? 'rule' : 'stage'}
             </button>
           </div>
-          <Warnings texts={cautions} />
+          {cautions.map((text) => (
+            <p key={text} class="caution">
+              {text}
+            </p>
+          ))}
           <pre>{snippet}</pre>
         </div>
       ))}

@@ -9,11 +9,9 @@ use skald_logql::units::format_bytes;
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::metric::{Align, write_table};
+use crate::patterns::{ReportFlags, cell, continuation, format_share};
 use crate::reporter::format_count;
 use crate::session::Session;
-
-/// Longer patterns are truncated in the table.
-const MAX_NAME_CHARS: usize = 120;
 
 /// Arguments of `skald cost`.
 #[derive(Clone, Debug, clap::Args)]
@@ -27,15 +25,11 @@ pub struct Args {
     /// Label value whose patterns and savings to print [default: the one that stores the most]
     #[arg(long, value_name = "VALUE")]
     group: Option<String>,
-    /// Maximum number of groups
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
-    limit: u64,
     /// Maximum number of patterns; 0 prints only the groups, and scans no lines
     #[arg(long, value_name = "N", default_value_t = 10)]
     patterns: u64,
-    /// Print the server's response, which has the savings for every pattern
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: ReportFlags,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
@@ -49,7 +43,6 @@ struct Report {
     total_groups: usize,
     groups: Vec<Row>,
     detail: Option<Detail>,
-    warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -66,6 +59,7 @@ struct Detail {
 struct Row {
     #[serde(alias = "pattern")]
     value: String,
+    query: String,
     lines: u64,
     raw_bytes: u64,
     stored_bytes: u64,
@@ -89,31 +83,33 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         ("query", args.selector.clone()),
         ("by", args.by.clone()),
         ("group", args.group.clone().unwrap_or_default()),
-        ("limit", args.limit.to_string()),
         ("patterns", args.patterns.to_string()),
     ]);
-    let body = session.client.get("/api/v1/cost", &parameters).await?;
-    let report: Report =
-        serde_json::from_slice(&body).context("unexpected response: expected a cost report")?;
-    report.warnings.iter().for_each(|warning| session.reporter.warn(warning));
-    if args.json {
-        session.out.write_all(&body)?;
-    } else if report.groups.is_empty() {
-        session.reporter.info("no entries in the time range");
-    } else {
-        write_report(&mut session.out, &report)?;
+    match args.output.fetch::<Report>(&mut session, "/api/v1/cost", parameters).await? {
+        Some(report) if report.groups.is_empty() => session.reporter.info("no entries in the time range"),
+        Some(report) => {
+            write_report(&mut session.out, &report, args.output.queries).context("failed to write")?
+        }
+        None => {}
     }
     session.out.flush().context("failed to write")
 }
 
-fn write_report(out: &mut impl Write, report: &Report) -> io::Result<()> {
-    write_rows(out, &report.by.to_uppercase(), &report.groups, report.total_groups, report.stored_bytes)?;
+fn write_report(out: &mut impl Write, report: &Report, with_queries: bool) -> io::Result<()> {
+    write_rows(
+        out,
+        &report.by.to_uppercase(),
+        &report.groups,
+        report.total_groups,
+        report.stored_bytes,
+        with_queries,
+    )?;
     if report.groups.iter().any(|group| group.estimated_bytes > 0) {
         writeln!(out, "~ includes an estimate for lines that are not flushed yet")?;
     }
     let Some(detail) = &report.detail else { return Ok(()) };
     writeln!(out, "\nPatterns of {}, estimated from a sample:", detail.query)?;
-    write_rows(out, "PATTERN", &detail.patterns, detail.total_patterns, detail.stored_bytes)?;
+    write_rows(out, "PATTERN", &detail.patterns, detail.total_patterns, detail.stored_bytes, with_queries)?;
     let first = detail.patterns.first().map_or(&[][..], |pattern| &pattern.savings);
     for (subject, savings) in [("First pattern", first), (detail.query.as_str(), &detail.savings)] {
         for Saving { description, saved_bytes, snippet, cautions } in savings {
@@ -132,22 +128,20 @@ fn write_rows(
     rows: &[Row],
     count: usize,
     total_bytes: u64,
+    with_queries: bool,
 ) -> io::Result<()> {
-    let to_cells = |row: &Row| {
-        // Control characters from a log line must not reach the terminal.
-        let printable = row.value.chars().map(|c| if c.is_control() { ' ' } else { c });
-        let mut name: String = printable.take(MAX_NAME_CHARS).collect();
-        name.extend(row.value.chars().nth(MAX_NAME_CHARS).map(|_| '…'));
-        [
+    let mut cells = Vec::new();
+    for row in rows {
+        cells.push([
             format!("{}{}", if row.estimated_bytes > 0 { "~" } else { "" }, format_bytes(row.stored_bytes)),
-            format!("{:.0}%", 100.0 * row.stored_bytes as f64 / total_bytes.max(1) as f64),
+            format_share(row.stored_bytes, total_bytes),
             format_bytes(row.raw_bytes),
             format_count(row.lines),
-            if name.is_empty() { "(none)".to_owned() } else { name },
-        ]
-    };
+            if row.value.is_empty() { "(none)".to_owned() } else { cell(&row.value) },
+        ]);
+        cells.extend(with_queries.then(|| continuation(row.query.clone())));
+    }
     let align = [Align::Right, Align::Right, Align::Right, Align::Right, Align::Left];
-    let cells: Vec<_> = rows.iter().map(to_cells).collect();
     write_table(out, ["STORED", "SHARE", "RAW", "LINES", name], &cells, align)?;
     if count > rows.len() {
         writeln!(out, "and {} more", count - rows.len())?;

@@ -127,7 +127,7 @@ fn snippets_do_what_they_say() {
     let without = |word: &str| lines.iter().filter(|line| !line.contains(word)).cloned().collect::<Vec<_>>();
     // The second stream belongs to another service, although it has the same `job`.
     let (labels, other) = (json!({"job": NAME}), json!({"job": NAME, "app": "other"}));
-    let (dir, server) = Server::start_temp(&[]);
+    let (dir, server) = Server::start_temp(&["--set", "limits_config.reject_old_samples=false"]);
     server.push_lines(&labels, now() - 10 * DAY, MILLISECOND, &lines);
     server.push_lines(&other, now() - 10 * DAY, MILLISECOND, ["started"]);
     let detail = &cost(server.flush(), &[])["detail"];
