@@ -19,6 +19,8 @@ use super::selectors::without_internal_labels;
 
 /// The fraction of lines that a `sampling` stage keeps.
 const SAMPLING_RATE: f64 = 0.1;
+/// With more exclusions, a stage would be unreadable. It then has none, and a caution for the lines that they match.
+const MAX_EXCLUSIONS: usize = 3;
 /// The retention periods to suggest, in days. The first that is shorter than the current one applies.
 const RETENTION_DAYS: [i64; 3] = [7, 3, 1];
 /// Common ways in which a line declares the level debug or trace: a field, a word in capitals, and brackets.
@@ -84,7 +86,8 @@ impl Advisor<'_> {
     /// select its lines.
     pub(super) fn for_pattern(&self, index: usize, mined: &MinedPattern) -> Vec<Saving> {
         let compile = |pattern: &skald_patterns::Pattern| Regex::new(&pattern.to_regex(), Mode::Search).ok();
-        let except = mined.exclusions.iter().map(compile).collect();
+        let exclusions = if mined.exclusions.len() > MAX_EXCLUSIONS { &[] } else { &mined.exclusions[..] };
+        let except = exclusions.iter().map(compile).collect();
         let Some((line, except)) = compile(&mined.pattern).zip(except) else { return Vec::new() };
         let condition = Condition { label: None, line: Some(line), except };
         let effect = self.effect(&condition, |part| part.pattern == index);
