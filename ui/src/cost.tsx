@@ -225,11 +225,7 @@ function Savings({ title, query, savings }: { title: string; query: string; savi
             <p>
               <b>{description}.</b> {saved_bytes > 0 && `Saves about ${formatBytes(saved_bytes)}. `}
               <span class="muted">
-                Add to{' '}
-                {action === 'retention'
-                  ? "the server's configuration"
-                  : "the end of the collector's pipeline_stages"}
-                .
+                Add to {action === 'retention' ? "the server's configuration" : "the collector's pipeline"}.
               </span>
             </p>
             <button class="link" onClick={() => copyToClipboard(snippet, 'Snippet')}>

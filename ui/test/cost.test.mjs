@@ -14,7 +14,8 @@ const digest = (text, encoding) => createHash('sha512').update(text).digest(enco
 
 /** By raw bytes, `edge-proxy` is the largest service, and polling is the largest pattern of `media-store`. */
 async function startServer() {
-  const server = await Server.start('cost')
+  // The end of an epoch must not flush the entries.
+  const server = await Server.start('cost', 'ingester: {min_flush_bytes: 30MB}')
   const probe = `GET /healthz 200 from the load balancer, ${'all upstreams are reachable, '.repeat(8)}done`
   const upload = (i) => `stored chunk ${i} with checksum ${digest(`a${i}`, 'hex')}${digest(`b${i}`, 'hex')}`
   const poll = (i) => `level=debug msg="polled the upload queue and found nothing to do, sleeping" worker=${i % 4}`

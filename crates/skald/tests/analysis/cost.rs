@@ -49,7 +49,10 @@ fn block_bytes(data: &Path) -> u64 {
 fn ranks_by_stored_bytes_before_and_after_a_flush() {
     // All in one page, in several pages, and more than the ingester compresses for its estimate.
     for (pushes, lines) in [(1, 200), (1, 3000), (4, 4000)] {
-        let (dir, server) = Server::start_temp(&["--set", "limits_config.ingestion_rate_mb=1000"]);
+        // The end of an epoch must not flush the entries.
+        let settings =
+            ["--set", "limits_config.ingestion_rate_mb=1000", "--set", "ingester.min_flush_bytes=30MB"];
+        let (dir, server) = Server::start_temp(&settings);
         // Noon of a past day, so that the flush writes one block.
         let start = (now() / DAY - 1) * DAY + DAY / 2;
         (0..pushes).for_each(|push| push_services(&server, start + push * 60 * SECOND, lines));
