@@ -196,7 +196,6 @@ mod tests {
             for (index, sizes) in stream_sizes(&file).chunks(pods as usize).enumerate() {
                 let share = sizes.iter().sum::<u64>() as f64 / file.len() as f64;
                 let expected = alone[index] / alone.iter().sum::<f64>();
-                eprintln!("ACC {pods}x{rows} {} {share:.3} {expected:.3} {}", SERVICES[index], file.len());
                 assert!((share - expected).abs() < 0.05, "{pods}x{rows} {index}: {share} for {expected}");
             }
         }
