@@ -54,7 +54,7 @@ const TABS: Partial<Record<Tab, TabSpec>> = {
   // Analyses of the current query.
   patterns: { label: 'Patterns', Content: Patterns },
   compare: { label: 'Compare', Content: Compare, hidesFields: true },
-  runs: { label: 'Runs', Content: Runs },
+  runs: { label: 'Runs', Content: Runs, hidesFields: true },
   cost: { label: 'Cost', Content: Cost, hidesFields: true },
   // The state of the server.
   alerts: { label: 'Alerts', Content: Alerts, hidesFields: true },

@@ -241,28 +241,6 @@ export default {
     expect(parquet.subarray(0, 4) + parquet.subarray(-4) === 'PAR1PAR1', 'the Parquet file is complete')
   },
 
-  async 'runs tab shows ranks, errors and restarts'({ page, server }) {
-    const stream = (rank, start) => ({
-      stream: {
-        app: 'trainer',
-        pod: `trainer-${rank}`,
-        filename: `/var/log/pods/x_trainer-${rank}_1/main/${start}.log`,
-      },
-      values: makeEntries(20, (i) =>
-        JSON.stringify({ level: i === 19 && !start ? 'error' : 'info', msg: `step ${i}`, run_id: 'run-7', rank }),
-      ).map(([at, line]) => [String(BigInt(at) + BigInt(start) * 60_000_000_000n), line]),
-    })
-    await server.push([stream(0, 0), stream(0, 1), stream(1, 0)])
-    await page.goto(`${server.url}/?tab=runs&query=${encodeURIComponent('{app="trainer"}')}`)
-    const run = page.locator('.runs tr', { hasText: 'run-7' })
-    await waitVisible(run)
-    const cells = await run.locator('.number').allInnerTexts()
-    expect(cells.slice(2).join() === '60,2,1', `60 lines, 2 errors and 1 restart, got ${cells}`)
-    await run.getByRole('button', { name: 'Ranks or pods of run-7' }).click()
-    await page.locator('.subrow .link', { hasText: 'rank 1' }).click()
-    await page.waitForFunction(() => document.querySelectorAll('.row').length === 20)
-  },
-
   async 'status tab cancels a query'({ page }) {
     const server = await Server.start('queries')
     try {

@@ -1,0 +1,202 @@
+/** The diagnosis of one run, from `/api/v1/runs/diagnosis`: the cause, the follow-up errors and the ranks. */
+
+import { formatCount } from './histogram'
+import { Pending, Warnings, showLines, useReport } from './report'
+import { navigate, utc } from './state'
+import { type TimeSpan, formatTimeInput, needsDate, parseTime } from './time'
+
+export interface Run {
+  id: string
+  by: string
+  service: string
+  status: string
+  cause: string
+  first: string
+  last: string
+  lines: number
+  errors: number
+  restarts: number
+  ranks: number
+  query: string
+  context_query: string
+}
+
+const STATES = { error: 'failed first', killed: 'killed', silent: 'went silent', nan: 'NaN first', follow_up: 'follow-up' }
+
+interface Finding {
+  kind: keyof typeof STATES
+  worker: string
+  time: string
+  message: string
+  text: string
+  recovered: boolean
+}
+
+interface Worker {
+  name: string
+  host: string
+  state: Finding['kind'] | null
+  step: number | null
+  last: string | null
+  lines: number
+  errors: number
+  query: string
+  others_query: string
+}
+
+interface Report extends Run {
+  findings: Finding[]
+  workers: Worker[]
+  warnings: string[]
+}
+
+/** What a status means if there is no finding to show. */
+const EXPLANATIONS: Record<string, string> = {
+  running: 'The run is still logging, and has no error that it did not recover from.',
+  succeeded: 'The run logged that it completed.',
+  stopped: 'The run no longer logs, and no line says whether it completed or failed.',
+}
+
+export function toNanos(time: string): bigint {
+  const fraction = time.match(/\.(\d+)/)?.[1] ?? ''
+  return (parseTime(time.replace(/\.\d+/, ''), 0n) ?? 0n) + BigInt(fraction.padEnd(9, '0'))
+}
+
+export const formatMoment = (time: string, span: TimeSpan) =>
+  formatTimeInput(toNanos(time), utc.value).slice(needsDate(span, utc.value) ? 0 : 11)
+
+const runRange = (run: Run) => ({ from: String(toNanos(run.first)), to: String(toNanos(run.last) + 1n) })
+
+export const showRunLines = (run: Run, query: string) => showLines(query, runRange(run).from, runRange(run).to)
+
+function compare(run: Run, query: string, baseline: string, baselineRun = run) {
+  const { from: baselineFrom, to: baselineTo } = runRange(baselineRun)
+  navigate({ tab: 'compare', query, range: runRange(run), baseline, baselineFrom, baselineTo })
+}
+
+export function ErrorCount({ run, query, errors }: { run: Run; query: string; errors: number }) {
+  const show = () => showRunLines(run, `${query} | detected_level=~"error|critical|fatal"`)
+  return errors ? (
+    <button class="errors" title="Show the error lines" onClick={show}>
+      {formatCount(errors)}
+    </button>
+  ) : (
+    <>–</>
+  )
+}
+
+export function Diagnosis({ id, by, baseline }: { id: string; by: string; baseline?: Run }) {
+  const { report, error, span } = useReport<Report>('api/v1/runs/diagnosis', () => ({ run: id, by }), [id, by])
+  if (!report) return <Pending error={error} />
+
+  const { findings, workers } = report
+  const followUps = findings.filter(({ kind }) => kind === 'follow_up')
+  const hasOthers = workers.filter(({ lines }) => lines).length > 1
+  const describe = ({ worker, message, time }: Finding) => (
+    <>
+      {worker && <b>{worker}: </b>}
+      {message} <span class="muted">at {formatMoment(time, span)}</span>
+    </>
+  )
+  const explain = (finding: Finding) => {
+    const worker = workers.find(({ name, lines }) => name === finding.worker && lines)
+    const showInContext = () =>
+      navigate({ tab: 'lines', query: report.context_query, range: runRange(report), at: String(toNanos(finding.time)) })
+    return (
+      <article class={`finding${finding.recovered ? ' recovered' : ''}`}>
+        <h2>
+          {finding.recovered && 'Recovered from '}
+          {describe(finding)}
+        </h2>
+        {!finding.message.endsWith(finding.text) && (
+          // The end of a traceback has the exception and the failing call.
+          <div class="excerpt" tabIndex={0}>
+            <pre>{finding.text}</pre>
+          </div>
+        )}
+        <p class="run-actions">
+          <button class="link" onClick={showInContext}>
+            Show in the run’s lines
+          </button>
+          {worker && hasOthers && (
+            <button class="link" onClick={() => compare(report, worker.query, worker.others_query)}>
+              Compare {worker.name} with the others
+            </button>
+          )}
+        </p>
+      </article>
+    )
+  }
+  return (
+    <section aria-label={`Diagnosis of ${id}`}>
+      <Warnings warnings={report.warnings} />
+      {findings.every(({ recovered }) => recovered) && <p>{EXPLANATIONS[report.status]}</p>}
+      {findings.filter(({ kind, recovered }) => kind !== 'follow_up' && !recovered).map(explain)}
+      {followUps.length > 0 && (
+        <div class="follow-ups">
+          <h2>Follow-up errors</h2>
+          {followUps.map((finding) => (
+            <details>
+              <summary>{describe(finding)}</summary>
+              <pre>{finding.text}</pre>
+            </details>
+          ))}
+        </div>
+      )}
+      {findings.filter(({ recovered }) => recovered).map(explain)}
+      {workers.length > 0 && (
+        <table aria-label={`Ranks of ${id}`}>
+          <thead>
+            <tr>
+              <th>Rank</th>
+              <th>State</th>
+              <th class="optional">Pod</th>
+              <th class="number">Step</th>
+              {['Last line', 'Lines', 'Error lines', 'Other ranks'].map((name) => (
+                <th class="number optional">{name}</th>
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {workers.map((worker) => (
+              <tr key={worker.name}>
+                <td>
+                  <button class="link" onClick={() => showRunLines(report, worker.query)}>
+                    {worker.name}
+                  </button>
+                </td>
+                <td class={worker.state && worker.state !== 'follow_up' ? 'errors' : 'muted'}>
+                  {worker.state ? STATES[worker.state] : '–'}
+                </td>
+                <td class="optional">{worker.host}</td>
+                <td class="number">{worker.step ?? '–'}</td>
+                <td class="number optional">{worker.last ? formatMoment(worker.last, span) : '–'}</td>
+                <td class="number optional">{formatCount(worker.lines)}</td>
+                <td class="number optional">
+                  <ErrorCount run={report} query={worker.query} errors={worker.errors} />
+                </td>
+                <td class="number optional">
+                  {hasOthers && worker.lines > 0 && (
+                    <button class="link" onClick={() => compare(report, worker.query, worker.others_query)}>
+                      Compare
+                    </button>
+                  )}
+                </td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      )}
+      <p class="run-actions">
+        <button class="link" onClick={() => showRunLines(report, report.context_query)}>
+          Show all lines
+        </button>
+        {baseline && (
+          <button class="link" onClick={() => compare(report, report.context_query, baseline.context_query, baseline)}>
+            Compare with {baseline.id} ({baseline.status})
+          </button>
+        )}
+      </p>
+    </section>
+  )
+}

@@ -1,0 +1,86 @@
+// The Runs tab: finding runs, and finding out why one failed.
+import { readFileSync } from 'node:fs'
+import { START, Server, checkAccessibility, expect, makeEntries, rows, screenshot, startTask, waitVisible } from './harness.mjs'
+
+const SECOND = 1_000_000_000n
+
+/** Returns a recorded torchrun job as a stream that begins at `start`. */
+function recording(name, job, start) {
+  const path = new URL(`../../crates/skald/tests/analysis/torchrun/${name}.log`, import.meta.url)
+  const entries = [...readFileSync(path, 'utf8').matchAll(/^(\S+)\.(\d+)Z \w+ F (.*)$/gm)].map(
+    ([, time, nanos, line]) => [BigInt(Date.parse(`${time}Z`)) * 1_000_000n + BigInt(nanos), line],
+  )
+  const values = entries.map(([time, line]) => [String(time - entries[0][0] + start), line])
+  return { stream: { app: 'trainer', job, pod: `${job}-0` }, values }
+}
+
+async function startWithJobs() {
+  const server = await Server.start('runs')
+  const names = ['success', 'restart', 'nan', 'hang', 'kill', 'exception']
+  await server.push(names.map((name, i) => recording(name, `bert-${i + 1}`, START - BigInt(6 - i) * 300n * SECOND)))
+  return server
+}
+
+const runRow = (page, id) => page.locator('.runs > table > tbody > tr', { hasText: id }).first()
+const partsButton = (page, id) => page.getByRole('button', { name: `Parts of ${id}` })
+
+export default {
+  async 'task: find out why a run died'({ page }) {
+    const act = await startTask(page, await startWithJobs())
+    await act(() => page.getByRole('tab', { name: 'Runs' }).click())
+    await waitVisible(runRow(page, 'bert-6').getByText('rank 2: RuntimeError: mat1 and mat2'))
+    await waitVisible(runRow(page, 'bert-4').getByText('rank 3: went silent'))
+    await screenshot(page, 'runs')
+    await act(() => partsButton(page, 'bert-6').click())
+    const text = await page.getByRole('region', { name: 'Diagnosis of bert-6' }).innerText()
+    expect(/^rank 2: RuntimeError.*train\.py.*Connection closed/s.test(text), `the cause comes first: ${text}`)
+    await checkAccessibility(page)
+    await screenshot(page, 'runs-diagnosis')
+    await page.setViewportSize({ width: 420, height: 900 })
+    await screenshot(page, 'runs-narrow')
+    await act(() => page.getByRole('button', { name: 'Show in the run’s lines' }).click())
+    await waitVisible(rows(page, 'Traceback'))
+  },
+
+  async 'a diagnosis links to comparisons, and ticked runs are charted'({ page }) {
+    const server = await startWithJobs()
+    for (const [link, baseline] of [
+      ['Compare rank 3 with the others', /bert-4.*rank!~/],
+      ['Compare with bert-2', /job="bert-2"/],
+    ]) {
+      await page.goto(`${server.url}/?tab=runs`)
+      await partsButton(page, 'bert-4').click()
+      const response = page.waitForResponse(/api\/v1\/compare/)
+      await page.getByRole('button', { name: link }).click()
+      expect((await (await response).json()).status === 'compared', `"${link}" has lines on both sides`)
+      expect(baseline.test(new URL(page.url()).searchParams.get('baseline')), `the baseline matches ${baseline}`)
+    }
+    await page.goto(`${server.url}/?tab=runs`)
+    for (const id of ['bert-1', 'bert-3']) await page.getByRole('checkbox', { name: `Chart ${id}` }).check()
+    await waitVisible(page.locator('.run-curves').getByText('bert-3'))
+    await screenshot(page, 'runs-curves')
+  },
+
+  async 'lists finished runs of 30 days beside a busy service, with their ranks and errors'({ page }) {
+    const server = await Server.start('finished')
+    const traceback = ['Traceback (most recent call last):', '  File "t.py", line 3', 'RuntimeError: CUDA out of memory']
+    const labeled = (rank, lines) => ({
+      stream: { app: 'trainer', run_id: 'tuning-7', rank },
+      values: makeEntries(lines.length, (i) => lines[i]),
+    })
+    const earlier = START - 5n * 86400n * SECOND
+    await server.push([
+      labeled('0', ['step']),
+      labeled('1', traceback),
+      { stream: { app: 'sweep' }, values: makeEntries(20, () => '{"run_id": 4711, "msg": "step"}', SECOND, earlier) },
+      { stream: { app: 'web' }, values: makeEntries(3000, () => 'page served', 1000n, START + 500n * SECOND) },
+    ])
+    await page.goto(`${server.url}/?tab=runs&from=now-30d&to=now`)
+    await waitVisible(runRow(page, '4711').getByText('stopped'))
+    const [headers, cells] = await Promise.all(['th', 'td'].map((tag) => page.locator(`main ${tag}`).allInnerTexts()))
+    expect(/[1-9]/.test(cells[headers.indexOf('Errors')]), `the traceback counts as an error: ${cells}`)
+    await partsButton(page, 'tuning-7').click()
+    await page.getByRole('button', { name: 'rank 1', exact: true }).click()
+    await page.waitForFunction(() => document.querySelectorAll('.row').length === 3)
+  },
+}
