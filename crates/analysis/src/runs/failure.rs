@@ -298,11 +298,13 @@ fn is_killed(fault: &Event) -> bool {
 /// Orders faults by how little they say about why a worker ended.
 fn vagueness(fault: &Event) -> u8 {
     match fault.kind {
+        // Unattributed lines can come from several processes, so an earlier error hides nothing.
+        Kind::Peer if !fault.worker.is_known() => 1,
         Kind::Crash | Kind::Peer => 0,
         _ if is_killed(fault) => 0,
-        Kind::Error => 1,
-        Kind::Exit(_) => 2,
-        Kind::Terminated => 3,
-        _ => 4,
+        Kind::Error => 2,
+        Kind::Exit(_) => 3,
+        Kind::Terminated => 4,
+        _ => 5,
     }
 }
