@@ -60,8 +60,7 @@ export default {
     expect(BigInt(from) < START && START < BigInt(to), 'the range contains the lines that caused the alert')
 
     await alerts.first().getByRole('link', { name: 'Show lines' }).click()
-    await rows(page, 'worker-0').waitFor({ state: 'detached' })
-    await waitVisible(rows(page, 'attempt 2'))
-    strictEqual(await page.locator('.row').count(), 3)
+    await page.waitForFunction(() => document.querySelectorAll('.row').length === 3)
+    strictEqual(await rows(page, 'worker-1').count(), 3)
   },
 }

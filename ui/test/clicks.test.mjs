@@ -55,6 +55,7 @@ const QUERIES = [
   '{suite="clicks"} # | json {a="b"}',
   '{suite="clicks" # why\n} // | logfmt\n| json /* [5m] */ | missing!="x" # end',
   '({suite="clicks"} != "absent")',
+  '{suite="clicks"} != anywhere("absent") != field("absent=1")',
 ]
 
 /** Starts a server with random entries, half of them flushed. Entry `i` has the timestamp `START + i`. */
