@@ -21,7 +21,13 @@ export interface Run {
   context_query: string
 }
 
-const STATES = { error: 'failed first', killed: 'killed', silent: 'went silent', nan: 'NaN first', follow_up: 'follow-up' }
+const STATES = {
+  error: 'failed first',
+  killed: 'killed',
+  silent: 'went silent',
+  nan: 'NaN first',
+  follow_up: 'follow-up',
+}
 
 interface Finding {
   kind: keyof typeof STATES
@@ -101,7 +107,12 @@ export function Diagnosis({ id, by, baseline }: { id: string; by: string; baseli
   const explain = (finding: Finding) => {
     const worker = workers.find(({ name, lines }) => name === finding.worker && lines)
     const showInContext = () =>
-      navigate({ tab: 'lines', query: report.context_query, range: runRange(report), at: String(toNanos(finding.time)) })
+      navigate({
+        tab: 'lines',
+        query: report.context_query,
+        range: runRange(report),
+        at: String(toNanos(finding.time)),
+      })
     return (
       <article class={`finding${finding.recovered ? ' recovered' : ''}`}>
         <h2>
@@ -192,7 +203,10 @@ export function Diagnosis({ id, by, baseline }: { id: string; by: string; baseli
           Show all lines
         </button>
         {baseline && (
-          <button class="link" onClick={() => compare(report, report.context_query, baseline.context_query, baseline)}>
+          <button
+            class="link"
+            onClick={() => compare(report, report.context_query, baseline.context_query, baseline)}
+          >
             Compare with {baseline.id} ({baseline.status})
           </button>
         )}

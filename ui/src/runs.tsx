@@ -51,7 +51,9 @@ export function Runs() {
               aria-label={`Chart ${run.id}`}
               title="Chart the loss and other numbers of this run"
               checked={isTicked}
-              onChange={() => (ticked.value = isTicked ? ticked.value.filter((k) => k !== key) : [...ticked.value, key])}
+              onChange={() =>
+                (ticked.value = isTicked ? ticked.value.filter((k) => k !== key) : [...ticked.value, key])
+              }
             />
             <button class="link" aria-label={`Parts of ${run.id}`} aria-expanded={isOpen} onClick={toggle}>
               <Icon name={isOpen ? 'down' : 'right'} />

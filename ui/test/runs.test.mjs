@@ -1,6 +1,16 @@
 // The Runs tab: finding runs, and finding out why one failed.
 import { readFileSync } from 'node:fs'
-import { START, Server, checkAccessibility, expect, makeEntries, rows, screenshot, startTask, waitVisible } from './harness.mjs'
+import {
+  START,
+  Server,
+  checkAccessibility,
+  expect,
+  makeEntries,
+  rows,
+  screenshot,
+  startTask,
+  waitVisible,
+} from './harness.mjs'
 
 const SECOND = 1_000_000_000n
 
@@ -63,7 +73,11 @@ export default {
 
   async 'lists finished runs of 30 days beside a busy service, with their ranks and errors'({ page }) {
     const server = await Server.start('finished')
-    const traceback = ['Traceback (most recent call last):', '  File "t.py", line 3', 'RuntimeError: CUDA out of memory']
+    const traceback = [
+      'Traceback (most recent call last):',
+      '  File "t.py", line 3',
+      'RuntimeError: CUDA out of memory',
+    ]
     const labeled = (rank, lines) => ({
       stream: { app: 'trainer', run_id: 'tuning-7', rank },
       values: makeEntries(lines.length, (i) => lines[i]),
@@ -72,12 +86,17 @@ export default {
     await server.push([
       labeled('0', ['step']),
       labeled('1', traceback),
-      { stream: { app: 'sweep' }, values: makeEntries(20, () => '{"run_id": 4711, "msg": "step"}', SECOND, earlier) },
+      {
+        stream: { app: 'sweep' },
+        values: makeEntries(20, () => '{"run_id": 4711, "msg": "step"}', SECOND, earlier),
+      },
       { stream: { app: 'web' }, values: makeEntries(3000, () => 'page served', 1000n, START + 500n * SECOND) },
     ])
     await page.goto(`${server.url}/?tab=runs&from=now-30d&to=now`)
     await waitVisible(runRow(page, '4711').getByText('stopped'))
-    const [headers, cells] = await Promise.all(['th', 'td'].map((tag) => page.locator(`main ${tag}`).allInnerTexts()))
+    const [headers, cells] = await Promise.all(
+      ['th', 'td'].map((tag) => page.locator(`main ${tag}`).allInnerTexts()),
+    )
     expect(/[1-9]/.test(cells[headers.indexOf('Errors')]), `the traceback counts as an error: ${cells}`)
     await partsButton(page, 'tuning-7').click()
     await page.getByRole('button', { name: 'rank 1', exact: true }).click()
