@@ -108,19 +108,21 @@ export function Runs() {
       )}
       <Warnings warnings={warnings} />
       {runs.length ? (
-        <table aria-label="Runs">
-          <thead>
-            <tr>
-              <th>Run</th>
-              <th>Outcome</th>
-              <th class="optional">Service</th>
-              {['First seen', 'Last seen', 'Ranks', 'Lines', 'Errors', 'Restarts'].map((name) => (
-                <th class="number optional">{name}</th>
-              ))}
-            </tr>
-          </thead>
-          <tbody>{[...runs].sort((a, b) => urgency(a) - urgency(b)).flatMap(row)}</tbody>
-        </table>
+        <div class="run-list">
+          <table aria-label="Runs">
+            <thead>
+              <tr>
+                <th>Run</th>
+                <th>Outcome</th>
+                <th class="optional">Service</th>
+                {['First seen', 'Last seen', 'Workers', 'Lines', 'Errors', 'Restarts'].map((name) => (
+                  <th class="number optional">{name}</th>
+                ))}
+              </tr>
+            </thead>
+            <tbody>{[...runs].sort((a, b) => urgency(a) - urgency(b)).flatMap(row)}</tbody>
+          </table>
+        </div>
       ) : (
         <p class="empty">
           No runs in this time range. A run needs a label or field such as run_id, experiment_id, job or pod.

@@ -31,7 +31,7 @@ async function startWithJobs() {
   return server
 }
 
-const runRow = (page, id) => page.locator('.runs > table > tbody > tr', { hasText: id }).first()
+const runRow = (page, id) => page.locator('.run-list > table > tbody > tr', { hasText: id }).first()
 const partsButton = (page, id) => page.getByRole('button', { name: `Parts of ${id}` })
 
 export default {

@@ -59,9 +59,12 @@ pub(super) fn diagnose(activities: &[Activity], lines: &[Line], now: Timestamp) 
     let nan = first_nan(&attempt, current);
     let mut silent = attempt.lagging();
     silent.retain(|id| workers.get(id).is_some_and(|stats| stats.extent.last < now - MAX_INGESTION_DELAY));
-    let is_running = workers.values().any(|stats| is_recent(stats.extent, now));
+    let is_running = workers.values().any(|stats| is_recent(stats.extent, now, MAX_QUIET_TIME));
     if silent.is_empty() && !is_running && !attempt.is_done() {
         silent.extend(attempt.straggler().cloned());
+    }
+    if !attempt.is_done() && !current.iter().any(Event::is_progress) {
+        silent.extend(earliest_to_stop(&workers));
     }
     let status = if !findings.is_empty() {
         Status::Failed
@@ -141,8 +144,18 @@ fn first_nan(attempt: &Attempt<'_>, events: &[Event]) -> Option<Finding> {
     Some(Finding { message: format!("the loss became {value}: {}", first.message), recovered, ..finding })
 }
 
-fn is_recent(extent: Extent, now: Timestamp) -> bool {
+/// Returns the rank that stopped logging long before all others. This needs no training steps in the lines.
+fn earliest_to_stop(workers: &BTreeMap<WorkerId, WorkerStats>) -> Option<WorkerId> {
+    let ranks = workers.iter().filter(|(id, stats)| id.rank.is_some() && stats.extent.lines > 0);
+    let mut ends: Vec<_> = ranks.map(|(id, stats)| (stats.extent, id)).collect();
+    ends.sort_by_key(|(extent, _)| extent.last);
+    let [(first, id), (second, _), _, ..] = ends[..] else { return None };
+    let is_early = first.lines < second.lines && !is_recent(first, second.last, MAX_SHUTDOWN_TIME);
+    is_early.then(|| id.clone())
+}
+
+fn is_recent(extent: Extent, now: Timestamp, max_quiet_time: i64) -> bool {
     let intervals = i64::try_from(extent.lines).unwrap_or(i64::MAX) - 1;
     let interval = if intervals > 0 { (extent.last - extent.first) / intervals } else { 0 };
-    now.saturating_sub(extent.last) <= MAX_QUIET_TIME.max(interval.saturating_mul(MAX_QUIET_INTERVALS))
+    now.saturating_sub(extent.last) <= max_quiet_time.max(interval.saturating_mul(MAX_QUIET_INTERVALS))
 }

@@ -144,7 +144,7 @@ impl Evidence {
 
     /// Counts the lines and errors of each process.
     async fn count(&mut self, analyzer: &Analyzer, run: &Candidate, scope: &Scope) -> Result<()> {
-        let names = [run.key.as_str(), RANK, LEVEL, FILENAME, "container", "stream"];
+        let names = [run.key.as_str(), RANK, LEVEL, FILENAME, "service_name", "container", "stream"];
         let names: BTreeSet<_> = names.into_iter().chain(HOST_KEYS).chain(INSTANCE_KEYS).collect();
         let group_by = names.into_iter().map(str::to_owned).collect();
         let spec = SummarySpec { group_by, ..SummarySpec::default() };
@@ -162,7 +162,7 @@ impl Evidence {
             let instance = [value(INSTANCE_KEYS[0]), value(INSTANCE_KEYS[1]), attempt].join("/");
             self.activities.push(Activity {
                 origin: Origin { host: value(self.host_key).to_owned(), rank: value(RANK).parse().ok() },
-                container: value("container").to_owned(),
+                container: [value("service_name"), value("container")].join("/"),
                 instance: (value("stream") != "events").then_some(instance),
                 extent: if is_counted || errors > 0 { summary.extent } else { Extent::default() },
                 errors,

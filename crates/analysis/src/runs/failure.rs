@@ -148,6 +148,16 @@ impl<'a> Attempt<'a> {
             let kind = if is_killed(cause) { FindingKind::Killed } else { FindingKind::Error };
             findings.push(self.finding(kind, cause, worker));
             ordered.retain(|fault| !std::ptr::eq(*fault, cause) && fault.worker != *worker);
+            // The only worker without an error is not healthy: it may have died before the others noticed.
+            let spared: Vec<&WorkerId> =
+                workers.iter().copied().filter(|other| !faults.contains_key(other)).collect();
+            if let ([spared], 3..) = (&spared[..], workers.len())
+                && *spared != worker
+                && cause.kind == Kind::Crash
+                && peer.is_none()
+            {
+                findings.push(self.silence(spared));
+            }
         } else {
             findings.extend(silent.iter().take(MAX_SILENT_WORKERS).map(|worker| self.silence(worker)));
             ordered.retain(|fault| !silent.contains(&fault.worker));

@@ -151,6 +151,25 @@ fn finds_the_rank_that_the_others_left_behind() {
 }
 
 #[test]
+fn finds_a_silent_rank_without_steps() {
+    let mut log = Log::default();
+    for (rank, count) in [(0, 200), (1, 5), (2, 200)] {
+        for second in 0..count {
+            log.rank(f64::from(second), rank, "working");
+        }
+    }
+    log.expect(Status::Stalled, "rank 1: went silent");
+}
+
+#[test]
+fn only_rank_without_an_error_is_not_healthy() {
+    let mut log = Log::default();
+    log.steps(&[0, 1, 2], 0..9).raise(9.0, &[0, 2], "RuntimeError: odd");
+    let findings = log.expect(Status::Failed, "rank 0: RuntimeError: odd").findings;
+    assert_eq!((findings[1].kind, findings[1].worker.as_str()), (FindingKind::Silent, "rank 1"));
+}
+
+#[test]
 fn ingestion_delay_is_not_silence() {
     assert_eq!(
         Log::default().steps(&[0], 0..50).steps(&[1], 0..60).diagnose_after(1).status,
