@@ -122,7 +122,8 @@ export function Curves({ runs }: { runs: Run[] }) {
 }
 
 function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; series: Series[] }) {
-  const nameRun = (warning: string) => warning.replace(/^query (\d+)/, (_, number) => `run ${runs[number - 1].name}`)
+  const nameRun = (warning: string) =>
+    warning.replace(/^query (\d+)/, (_, number) => `run ${runs[number - 1].name}`)
   const warnings = <Warnings warnings={report.warnings.map(nameRun)} />
   if (!report.fields.length && !series.some(({ points }) => points.length))
     return (

@@ -6,6 +6,7 @@ import { Diagnosis, ErrorCount, type Run, formatMoment, showRunLines, toNanos } 
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { Pending, Warnings, useReport } from './report'
+import { navigate, view } from './state'
 import { SECOND, formatDuration } from './time'
 
 interface RunList {
@@ -31,16 +32,16 @@ export function Runs() {
   /** The key that the user chose. Empty lets the server detect it. */
   const by = useSignal('')
   const opened = useSignal('')
-  const ticked = useSignal<string[]>([])
+  const ticked = view.value.charted
   const { report, error, span } = useReport<RunList>('api/v1/runs', () => ({ by: by.value }), [by.value])
   if (!report) return <Pending error={error} />
 
   const { keys, runs, warnings } = report
-  const charted = ticked.value.flatMap((key) => runs.filter((run) => runKey(run) === key))
+  const charted = ticked.flatMap((key) => runs.filter((run) => runKey(run) === key))
   const row = (run: Run) => {
     const key = runKey(run)
     const isOpen = opened.value === key
-    const isTicked = ticked.value.includes(key)
+    const isTicked = ticked.includes(key)
     const toggle = () => (opened.value = isOpen ? '' : key)
     return [
       <tr key={key} class={isOpen ? 'open' : ''}>
@@ -51,9 +52,7 @@ export function Runs() {
               aria-label={`Chart ${run.id}`}
               title="Chart the loss and other numbers of this run"
               checked={isTicked}
-              onChange={() =>
-                (ticked.value = isTicked ? ticked.value.filter((k) => k !== key) : [...ticked.value, key])
-              }
+              onChange={() => navigate({ charted: isTicked ? ticked.filter((k) => k !== key) : [...ticked, key] })}
             />
             <button class="link" aria-label={`Parts of ${run.id}`} aria-expanded={isOpen} onClick={toggle}>
               <Icon name={isOpen ? 'down' : 'right'} />

@@ -23,6 +23,8 @@ export interface View {
   range: TimeRange
   /** Timestamp of the entry to scroll to and highlight, or empty. */
   at: string
+  /** The runs whose curves are charted, each as `key=ID`. */
+  charted: string[]
   /** The field and the horizontal axis of the curves of runs. Empty selects the server's default. */
   field: string
   x: string
@@ -45,6 +47,7 @@ function viewFromUrl(): View {
   return {
     query: get('query', ''),
     range: { from: get('from', 'now-1h'), to: get('to', 'now') },
+    charted: params.getAll('chart'),
     field: get('field', ''),
     x: get('x', ''),
     scale: get('scale', ''),
@@ -60,6 +63,7 @@ function viewFromUrl(): View {
 export function viewToUrl({
   query,
   range,
+  charted,
   field,
   x,
   scale,
@@ -76,6 +80,7 @@ export function viewToUrl({
     params.set('from', range.from)
     params.set('to', range.to)
   }
+  for (const run of charted) params.append('chart', run)
   for (const [name, value] of Object.entries({ field, x, scale })) if (value) params.set(name, value)
   if (at) params.set('at', at)
   if (tab !== 'lines') params.set('tab', tab)
