@@ -56,6 +56,14 @@ function toSeries(report: Report, runs: Run[]): Series[] {
   }))
 }
 
+/** Formats seconds as `4.5 s`, `3 min 20 s` or `26 h 5 min`. */
+function formatElapsed(seconds: number): string {
+  const minutes = Math.floor(seconds / 60)
+  if (minutes < 1) return `${formatValue(seconds)} s`
+  if (minutes < 60) return `${minutes} min ${Math.floor(seconds % 60)} s`
+  return `${Math.floor(minutes / 60)} h ${minutes % 60} min`
+}
+
 function horizontalAxis(x: string, series: Series[]): HorizontalAxis {
   const ends = series.flatMap(({ points }) => (points.length ? [points[0].x, points.at(-1)!.x] : []))
   const [min, max] = widen(Math.min(...ends), Math.max(...ends))
@@ -68,7 +76,7 @@ function horizontalAxis(x: string, series: Series[]): HorizontalAxis {
     ticks: ticks.map(([value, label]) => [value * unit, `${label} ${suffix}`]),
     describe: (value) =>
       x === 'time'
-        ? `${formatValue(value / unit)} ${suffix}`
+        ? formatElapsed(value)
         : `${AXES.get(x) ?? x} ${isCount ? Math.round(value) : formatValue(value, 6)}`,
   }
 }
