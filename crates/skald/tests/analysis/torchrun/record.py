@@ -26,7 +26,7 @@ JOBS = {
 
 def neutralize(line):
     line = line.replace(str(HERE), "/workspace").replace(sys.prefix, "/opt/conda")
-    line = re.sub(r"/home/conda/\S*?/work/", "/pytorch/", line)
+    line = re.sub(r"/\S*(?=/third_party/)", "/pytorch", line)
     return re.sub(rf"(host +: ).*|\b{re.escape(socket.gethostname())}\b", r"\1trainer-0", line)
 
 
