@@ -188,7 +188,11 @@ async fn aggregate(
         if merged.is_empty() {
             merged = partials;
         } else {
-            merged.iter_mut().zip(partials).for_each(|(total, partial)| total.merge(partial));
+            let merge = move |_: &Cancellation| {
+                merged.iter_mut().zip(partials).for_each(|(total, partial)| total.merge(partial));
+                Ok(merged)
+            };
+            merged = frontend.pool.run_for(&tenant, merge).await?.0;
         }
         drop(tenant_reservation);
         reservation.resize(merged.iter().map(PartialAggregate::memory_bytes).sum()).await?;

@@ -1,8 +1,8 @@
 //! Size queries: `index/stats`, `index/volume`, `index/volume_range`, and stored bytes.
 //!
 //! The numbers come from the stream indexes (per-block statistics of each stream) of one table snapshot and
-//! from the ingesters. No log lines are read from blocks, except a few pages for stored bytes. An entry that is duplicated across blocks counts
-//! once per block until compaction.
+//! from the ingesters. No log lines are read from blocks, except a few pages for stored bytes. An entry that
+//! is duplicated across blocks counts once per block until compaction.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;

@@ -73,7 +73,8 @@ pub(crate) fn parse_log(query: &str, bounds: QueryBounds) -> Result<(LogQuery, u
     }
 }
 
-/// Parses and compiles a metric query, or the `summary` of a log query. Also returns the size of its compiled regexes in bytes.
+/// Parses and compiles a metric query, or the `summary` of a log query. Also returns the size of its compiled
+/// regexes in bytes.
 pub(crate) fn parse_metric(
     query: &str,
     summary: Option<&SummaryTask>,

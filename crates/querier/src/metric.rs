@@ -16,6 +16,7 @@ use skald_removal::RemovalRules;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{MetricResult, MetricTask, SummaryTask};
+use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::block::Rollup;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -87,7 +88,11 @@ async fn compute(
         let merged = Box::pin(aggregation.run(blocks, others, &mut stats)).await?;
         // The aggregate's own reservation is held while it is encoded. The encoding is the smaller of the
         // two, so it is added to the task's reservation only afterwards.
-        encoded.push(merged.map_or_else(Vec::new, |(partial, _reservation)| partial.encode()));
+        let is_short = merged.as_ref().is_none_or(|(partial, _)| partial.memory_bytes() <= MAX_INLINE_BYTES);
+        let encode = move |_: &Cancellation| {
+            Ok(merged.map_or_else(Vec::new, |(partial, _reservation)| partial.encode()))
+        };
+        encoded.push(querier.pool.run_inline_if(is_short, &task.tenant, encode).await?.0);
         reservation.resize(compiled_bytes + 2 * encoded.iter().map(Vec::len).sum::<usize>()).await?;
     }
     Ok(MetricResult { partials: MetricResult::pack(&encoded), stats })
