@@ -15,7 +15,7 @@ mod workers;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
-use skald_model::{Result, Timestamp};
+use skald_model::{Cancellation, Result, Timestamp};
 
 use self::discovery::{Candidate, Discovery};
 use self::evidence::Depth;
@@ -230,23 +230,6 @@ async fn report(
     let scope = candidate.scope(selection, all);
     let now = now.min(selection.range.end);
     let (evidence, diagnosis) = Box::pin(evidence::examine(analyzer, candidate, &scope, depth, now)).await?;
-    let workers = diagnosis.workers.iter().map(|(id, stats)| {
-        let name = id.to_string();
-        let finding = diagnosis.findings.iter().find(|finding| finding.worker == name && !finding.recovered);
-        let (query, others_query) = evidence.worker_queries(&scope.context.query, &diagnosis.workers, id);
-        Worker {
-            name,
-            host: stats.host.clone(),
-            state: finding.map(|finding| finding.kind),
-            step: stats.step,
-            last: (stats.extent.lines > 0).then_some(Rfc3339(stats.extent.last)),
-            lines: stats.extent.lines,
-            errors: stats.errors,
-            query,
-            others_query,
-        }
-    });
-    let workers: Vec<_> = workers.filter(|worker| !worker.name.is_empty()).collect();
     let mut extent = candidate.extent;
     diagnosis.workers.values().for_each(|stats| extent.merge(stats.extent));
     let run = Run {
@@ -257,12 +240,36 @@ async fn report(
         lines: evidence.line_count,
         errors: diagnosis.workers.values().map(|stats| stats.errors).sum(),
         restarts: diagnosis.restarts,
-        ranks: workers.len(),
+        ranks: diagnosis.workers.keys().filter(|id| id.is_known()).count(),
         query: scope.query.clone(),
         context_query: scope.context.query.clone(),
         ..undiagnosed(candidate, selection)
     };
-    Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: evidence.warnings })
+    let build = move |cancellation: &Cancellation| {
+        let mut workers = Vec::new();
+        // A list shows no workers, and their queries take time that is quadratic in their number.
+        for (id, stats) in diagnosis.workers.iter().filter(|(id, _)| depth == Depth::Full && id.is_known()) {
+            cancellation.check()?;
+            let name = id.to_string();
+            let finding =
+                diagnosis.findings.iter().find(|finding| finding.worker == name && !finding.recovered);
+            let state = finding.map(|finding| finding.kind);
+            let (query, others_query) = evidence.worker_queries(&run.context_query, &diagnosis.workers, id);
+            workers.push(Worker {
+                name,
+                host: stats.host.clone(),
+                state,
+                step: stats.step,
+                last: (stats.extent.lines > 0).then_some(Rfc3339(stats.extent.last)),
+                lines: stats.extent.lines,
+                errors: stats.errors,
+                query,
+                others_query,
+            });
+        }
+        Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: evidence.warnings })
+    };
+    analyzer.compute(build).await
 }
 
 fn undiagnosed(candidate: &Candidate, selection: &Selection) -> Run {

@@ -180,7 +180,13 @@ impl Evidence {
         direction: Direction,
         limit: usize,
     ) -> Result<()> {
-        self.add(analyzer.entries(selection, direction, limit).await?, direction);
+        let entries = analyzer.entries(selection, direction, limit).await?;
+        let mut evidence = std::mem::take(self);
+        let add = move |_: &_| {
+            evidence.add(entries, direction);
+            Ok(evidence)
+        };
+        *self = analyzer.compute(add).await?;
         Ok(())
     }
 
