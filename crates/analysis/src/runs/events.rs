@@ -11,8 +11,10 @@ use skald_model::time::SECOND;
 use super::workers::{Origin, Roster, WorkerId};
 
 /// A rank in a launcher's prefix or in a field. Also used in LogQL.
-pub(super) const RANK_PATTERN: &str =
-    r#"(?:^(?:\S+: )?(?:\[default\d+\]:)?\[(?i:default|rank)[: ]*|rank["']: ?["']?|\brank=)(?P<rank>\d+)"#;
+pub(super) const RANK_PATTERN: &str = concat!(
+    r"(?:^(?:\S+: )?(?:\[default\d+\]:)?\[(?i:default|rank)[: ]*",
+    r#"|\b(?:global_|world_|local_)?rank["']: ?["']?|\brank=)(?P<rank>\d+)"#,
+);
 /// A loss that is not finite. Also used in LogQL.
 pub(super) const NAN_PATTERN: &str = r#"(?i)loss["']?(?: is| became)?[ =:]+(?:tensor\(|["'])?-?(?:nan|inf|infinity)\b|\b(?:nan|non-finite) loss"#;
 
@@ -35,7 +37,7 @@ regexes! {
     NAN = NAN_PATTERN;
     /// Programs initialize their best loss with infinity.
     BEST_LOSS = r"(?i)(?:best|min)[a-z_ ]{0,12}loss";
-    COLOR = r"\x1b\[[0-9;]*[A-Za-z]";
+    COLOR = r"\x1b\[[0-9;?]*[A-Za-z]";
     /// The prefixes of torchrun, PyTorch, MPI, Ray, pdsh and srun.
     PREFIX = r"^(?:\[[a-z_]+\d+\]: ?|\[[\d,]+\]<std...>:|\([^)]*pid=\d+[^)]*\) |[a-z][a-z0-9.-]*\d: | {0,3}\d+: )+";
     /// A local and a global rank, in nested prefixes or in torchrun's failure report.

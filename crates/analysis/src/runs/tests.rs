@@ -89,6 +89,12 @@ fn recording(name: &str) -> Log {
 }
 
 #[test]
+fn hyperparameters_are_not_ranks() {
+    assert_eq!(parse_rank("{'lora_rank': 16}"), None);
+    assert_eq!(parse_rank(r#"{"lora_rank": 16, "global_rank": 3}"#), Some(3));
+}
+
+#[test]
 fn explains_recorded_torchrun_jobs() {
     recording("success").expect(Status::Succeeded, "");
     recording("exception").expect(Status::Failed, "rank 2: RuntimeError: mat1 and mat2");
