@@ -2,6 +2,7 @@
 
 use axum::extract::{Request, State};
 use skald_analysis::runs;
+use skald_model::label_text::is_label_name;
 
 use super::{AnalysisRequest, invalid, respond};
 use crate::error::{ApiError, HandlerResult};
@@ -36,10 +37,7 @@ pub(crate) async fn diagnosis(State(state): State<QueryState>, request: Request)
 /// Returns the parameter `by`.
 fn key(request: &AnalysisRequest) -> Result<Option<&str>, ApiError> {
     let by = request.params.first("by");
-    let is_name = by.len() <= MAX_KEY_BYTES
-        && !by.starts_with(|c: char| c.is_ascii_digit())
-        && by.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if !is_name {
+    if by.len() > MAX_KEY_BYTES || !(by.is_empty() || is_label_name(by)) {
         return Err(invalid("by", format!("expected the name of a label or field, got {by:?}")));
     }
     Ok(Some(by).filter(|by| !by.is_empty()))
