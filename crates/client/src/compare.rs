@@ -141,7 +141,8 @@ impl Report {
         let mut rows = Vec::new();
         for Pattern { pattern, level, expected_lines, labels, difference } in &self.patterns {
             let change = match &*difference.change {
-                "more" => format!("{:.1}x more", difference.lines as f64 / expected_lines),
+                // The server rounds to hundredths, which can yield zero.
+                "more" => format!("{:.1}x more", difference.lines as f64 / expected_lines.max(0.01)),
                 "less" => format!("{:.1}x less", expected_lines / difference.lines as f64),
                 other => other.to_owned(),
             };

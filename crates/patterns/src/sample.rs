@@ -11,9 +11,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::codec::{put_bytes, put_i64, take_bytes, take_i64};
 
-/// The budget of a sample. An entry is charged at least [`MIN_ENTRY_BYTES`], so there are at most 16,384.
-const MAX_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
-const MIN_ENTRY_BYTES: usize = 512;
+/// The budget of a sample. An entry is charged at least [`MIN_ENTRY_BYTES`], so there are at most 4,096.
+/// A query holds one sample per level and two copies of its result, in as little as 16 MB of query memory.
+const MAX_BYTES: usize = if cfg!(test) { 8 << 10 } else { 1 << 20 };
+const MIN_ENTRY_BYTES: usize = 256;
 /// The estimated memory of a stream's count, in addition to its labels.
 const STREAM_OVERHEAD_BYTES: usize = 64;
 

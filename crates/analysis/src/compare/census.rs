@@ -131,7 +131,14 @@ impl Census {
                 continue;
             }
             let known = self.sampled_by_name.get(name).copied();
-            if self.value_count >= MAX_VALUES || (known.is_none() && self.sampled.len() >= MAX_FIELDS) {
+            // Known values are still counted. Otherwise the baseline, which comes last, would seem to lack them.
+            let is_full = match known {
+                Some(index) => {
+                    self.value_count >= MAX_VALUES && !self.sampled[index].by_value.contains_key(value)
+                }
+                None => self.value_count >= MAX_VALUES || self.sampled.len() >= MAX_FIELDS,
+            };
+            if is_full {
                 self.is_truncated = true;
                 continue;
             }
