@@ -238,7 +238,12 @@ fn compare(sides: &[Side; 2], limit: usize, cancellation: &Cancellation) -> Resu
         return Ok(report);
     }
     let tables: Vec<_> = sides.iter().flat_map(Side::summaries).map(|summary| &summary.shapes).collect();
-    let mined = mine(&tables, cancellation)?;
+    let mut mined = mine(&tables, cancellation)?;
+    // A generalized table does not tell which shapes it lacks.
+    if !tables.iter().any(|table| table.is_generalized()) {
+        let variants = patterns::new_variants(sides, &mined);
+        mined.add_shapes(&tables, &variants);
+    }
     let (mut ranked, growth) = patterns::rank(sides, &mined);
     report.omitted_patterns = ranked.len().saturating_sub(limit);
     ranked.truncate(limit);

@@ -74,6 +74,20 @@ impl Mined {
         })
     }
 
+    /// Appends a pattern for each of `shapes`, which must be counted in the mined `tables` and not be generalized.
+    /// The patterns that had their lines still count them, and their filters still match them.
+    pub fn add_shapes(&mut self, tables: &[&ShapeTable], shapes: &BTreeSet<&str>) {
+        let mut rows: Vec<Row<'_>> = Vec::new();
+        for (index, table) in tables.iter().enumerate() {
+            let all = table.iter().map(|(shape, stats)| (shape, index, stats));
+            rows.extend(all.filter(|row| shapes.contains(row.0)));
+        }
+        rows.sort_unstable_by_key(|row| (row.0, row.1));
+        for rows in rows.chunk_by(|a, b| a.0 == b.0) {
+            self.push(Pattern(rows[0].0.to_owned()), Vec::new(), &[rows]);
+        }
+    }
+
     fn push(&mut self, pattern: Pattern, exclusions: Vec<Pattern>, shapes: &[&[Row<'_>]]) {
         let position = self.patterns.len();
         self.by_shape.extend(shapes.iter().map(|rows| (rows[0].0.as_bytes().into(), position)));

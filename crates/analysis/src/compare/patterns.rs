@@ -1,7 +1,8 @@
 //! Ranks the patterns that differ between the sides.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use rustc_hash::FxHashMap;
 use skald_model::Labels;
 use skald_patterns::{LineStats, Mined, MinedPattern};
 
@@ -12,6 +13,11 @@ use crate::patterns::{LEVEL, Stats, filter};
 
 /// A pattern with fewer lines on both sides together says little about their relative size.
 const MIN_VOTING_LINES: f64 = 20.0;
+/// More new shapes than this in one pattern are the values of a variable.
+const MAX_NEW_VARIANTS: usize = 3;
+/// So are any, if more than this fraction of the pattern's baseline lines have a shape of their own. It estimates
+/// the probability that the next line has a new shape (the Good–Turing estimator).
+const MAX_UNIQUE_FRACTION: f64 = 0.1;
 
 /// A pattern that differs.
 pub(super) struct Ranked<'a> {
@@ -40,6 +46,40 @@ pub(super) struct Growth {
     high: f64,
     /// The ratio of the durations, if the sides differ only in time.
     pub(super) time: Option<f64>,
+}
+
+/// Returns the shapes of warnings and errors that the baseline lacks, but that a wildcard would hide among familiar
+/// lines, such as a new cause of a known error.
+pub(super) fn new_variants<'a>(sides: &'a [Side; 2], mined: &Mined) -> BTreeSet<&'a str> {
+    let mut known = FxHashMap::<&str, u64>::default();
+    for shape in sides[BASELINE].summaries().flat_map(|summary| summary.shapes.counts()) {
+        *known.entry(shape.text).or_default() += shape.extent.lines;
+    }
+    let mut unique_lines = vec![0.0_f64; mined.patterns.len()];
+    let unique = known.iter().filter(|(_, lines)| **lines == 1);
+    for index in unique.filter_map(|(text, _)| mined.classify_shape(text.as_bytes())) {
+        unique_lines[index] += 1.0;
+    }
+    let mut variants = BTreeMap::<usize, (BTreeSet<&'a str>, f64)>::new();
+    for (labels, summary) in &sides[SELECTION].groups {
+        if severity(labels.get(LEVEL).unwrap_or_default()) > 0.0 {
+            for shape in summary.shapes.counts().filter(|shape| !known.contains_key(shape.text)) {
+                let Some(index) = mined.classify_shape(shape.text.as_bytes()) else { continue };
+                let (shapes, lines) = variants.entry(index).or_default();
+                shapes.insert(shape.text);
+                *lines += shape.extent.lines as f64;
+            }
+        }
+    }
+    variants.retain(|index, (shapes, lines)| {
+        let [selected, baseline] = Counts::new(sides, &mined.patterns[*index]).lines;
+        // If no line is familiar, the sides differ in a name, such as that of the run.
+        let is_shared = baseline > 0.0 && *lines < selected;
+        is_shared
+            && shapes.len() <= MAX_NEW_VARIANTS
+            && unique_lines[*index] <= MAX_UNIQUE_FRACTION * baseline
+    });
+    variants.into_values().flat_map(|(shapes, _)| shapes).collect()
 }
 
 /// Returns the patterns that differ, most important first. Both sides must have lines.

@@ -105,6 +105,14 @@ fn reports_errors_that_all_multiply() {
 }
 
 #[test]
+fn wildcard_does_not_hide_a_new_variant_of_an_error() {
+    let line = |name: &str| format!("ERROR no route to the {name} service");
+    let known = || generated("app=a", 25, |index| line(["cart", "mail", "shop", "auth", "feed"][index % 5]));
+    let report = over_time(&[known(), generated("app=a", 1, |_| line("vault"))], &[known()]);
+    assert_eq!(patterns(&report), [(Change::New, "ERROR no route to the vault service")]);
+}
+
+#[test]
 fn longer_or_shorter_run_does_not_differ() {
     let job = |name: &str, minutes: i64| {
         let lines =
