@@ -228,7 +228,8 @@ impl Finding<'_> {
             && is_valid(&name)
             && let Some(rest) = query.strip_prefix('{')
         {
-            return format!("{{{name}={}, {rest}", quote(value));
+            let separator = if rest.trim_start().starts_with('}') { "" } else { ", " };
+            return format!("{{{name}={}{separator}{rest}", quote(value));
         }
         stages.extend(field.needs_json.then_some(" | json"));
         stages.extend(field.needs_logfmt.then_some(" | logfmt"));
