@@ -1,14 +1,14 @@
 /** Alerts tab: the firing and pending alerts with links to their logs, and the health of all rules. */
 
-import { signal } from '@preact/signals'
+import { effect, signal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import { type Labels, apiUrl, tenant } from './api'
 import { extractLogQuery, filterBy } from './logql'
 import { LogText } from './logtext'
-import { scanQuery } from './stages'
+import { logSources } from './sources'
 import { type View, changedView, navigate, nextPaint, refreshCount, utc, viewToUrl } from './state'
 import { Section, Table } from './status'
-import { SECOND, formatAgo, formatDuration, formatShort, parseTime } from './time'
+import { SECOND, formatAgo, formatDuration, formatShort, parseTime, secondsToNanos } from './time'
 
 interface Alert {
   labels: Labels
@@ -47,18 +47,25 @@ const MAX_ROWS = 200
 
 const rules = signal<Rule[] | undefined>(undefined)
 const error = signal('')
+effect(() => {
+  void tenant.value
+  rules.value = undefined
+  error.value = ''
+})
 
 async function loadRules() {
+  const requestedTenant = tenant.value
   try {
     // `request` would report the whole server as unreachable if a gateway cannot reach the ruler.
     const headers: Labels = tenant.value ? { 'X-Scope-OrgID': tenant.value } : {}
     const response = await fetch(apiUrl('prometheus/api/v1/rules', {}), { headers })
     if (!response.ok) throw new Error((await response.text()).trim() || `status ${response.status}`)
     const groups: Group[] = (await response.json()).data.groups ?? []
+    if (tenant.value !== requestedTenant) return
     rules.value = groups.flatMap((group) => group.rules.map((rule) => ({ ...rule, group })))
     error.value = ''
   } catch (cause) {
-    error.value = (cause as Error).message
+    if (tenant.value === requestedTenant) error.value = (cause as Error).message
   }
 }
 
@@ -80,7 +87,6 @@ export function AlertsBadge() {
 
 const isFiring = ({ state }: Alert) => state === 'firing'
 const parseTimestamp = (text: string) => parseTime(text, 0n) ?? 0n
-const toNanos = (seconds = 0) => BigInt(Math.round(seconds)) * SECOND
 
 export function Alerts() {
   useEffect(() => void loadRules(), [refreshCount.value])
@@ -89,7 +95,8 @@ export function Alerts() {
       Failed to load the rules: {error.value}
     </p>
   )
-  if (!rules.value) return failure || <p class="empty muted">Loading…</p>
+  if (failure && !rules.value?.length) return failure
+  if (!rules.value) return <p class="empty muted">Loading…</p>
   if (!rules.value.length)
     return (
       <div class="empty">
@@ -164,11 +171,12 @@ function AlertItem({ rule, alert }: { rule: Rule; alert: Alert }) {
   const { alertname: _, ...labels } = alert.labels
   const { summary, description, lines } = alert.annotations ?? {}
   const activeAt = parseTimestamp(alert.activeAt)
-  const since = activeAt + toNanos(isFiring(alert) ? rule.duration : 0)
+  const since = activeAt + secondsToNanos(isFiring(alert) ? (rule.duration ?? 0) : 0)
   const query = alertQuery(rule, labels)
   // The first evaluation that met the condition read the rule's range before `activeAt`.
-  const offset = toNanos(rule.group.queryOffset)
-  const from = String(activeAt - offset - toNanos(rangeSeconds(rule.query)))
+  const { windowSeconds = 0, offsetSeconds = 0 } = logSources(rule.query).at(0) ?? {}
+  const offset = secondsToNanos((rule.group.queryOffset ?? 0) + offsetSeconds)
+  const from = String(activeAt - offset - secondsToNanos(windowSeconds))
   return (
     <li class={alert.state}>
       <div class="heading">
@@ -220,18 +228,6 @@ function alertQuery(rule: Rule, labels: Labels): string {
   return Object.entries(labels)
     .filter(([name]) => !Object.hasOwn(rule.labels ?? {}, name))
     .reduce((text, [name, value]) => filterBy(text, { name, value, isLabel: false }), query)
-}
-
-const UNIT_SECONDS: Record<string, number> = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86400, w: 604800, y: 31536000 }
-
-/** Returns the length of the range, such as `[1h30m]`, that follows the first log query. */
-function rangeSeconds(query: string): number {
-  const { selector, stages } = scanQuery(query)
-  const range = query.slice((stages.at(-1) ?? selector).to).match(/\[(.*?)\]/)?.[1] ?? '5m'
-  return [...range.matchAll(/(\d+)(ms|[smhdwy])/g)].reduce(
-    (sum, [, count, unit]) => sum + Number(count) * UNIT_SECONDS[unit],
-    0,
-  )
 }
 
 /** A link to another view. It can also be copied, or opened in a new tab. */

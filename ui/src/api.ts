@@ -57,7 +57,10 @@ export function apiUrl(path: string, params: QueryParams): URL {
 const getJson = async (path: string, params: QueryParams, abort?: AbortSignal) =>
   (await request(path, params, { signal: abort })).json()
 
-/** Sends a request. Throws `ApiError` unless the status is 2xx. */
+/** Proxies commonly reject request lines of more than 8 KB. */
+const MAX_URL_LENGTH = 4096
+
+/** Sends a request, as a form if its URL would be too long. Throws `ApiError` unless the status is 2xx. */
 export async function request(path: string, params: QueryParams, options: RequestInit = {}): Promise<Response> {
   const headers: Record<string, string> = {
     Accept: 'application/json',
@@ -65,9 +68,12 @@ export async function request(path: string, params: QueryParams, options: Reques
   }
   if (tenant.value) headers['X-Scope-OrgID'] = tenant.value
   const abort = options.signal
+  const url = apiUrl(path, params)
+  const form = url.href.length > MAX_URL_LENGTH && { method: 'POST', body: new URLSearchParams(url.search) }
+  if (form) url.search = ''
   let response
   try {
-    response = await fetch(apiUrl(path, params), { headers, ...options })
+    response = await fetch(url, { headers, ...form, ...options })
   } catch (error) {
     if (!abort?.aborted) offline.value = true
     throw error

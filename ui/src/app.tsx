@@ -108,7 +108,8 @@ function App() {
   // Start a search, keeping the previous results visible until the new ones arrive. A layout effect runs before the
   // effects of child components, so this request is sent first.
   useLayoutEffect(() => {
-    if (!showsLines) return
+    // Other views report their own errors.
+    if (!showsLines) return void (error.value = '')
     const live = isLive(range) && !at
     const { feed: next, started } = initialSearch ?? startSearch()
     initialSearch = undefined
@@ -143,7 +144,9 @@ function App() {
     void search()
     return () => {
       cancelled = true
-      next.stopFollowing()
+      // The displayed feed stays usable until its successor has loaded.
+      if (feed.value === next) next.stopFollowing()
+      else next.close()
     }
   }, [showsLines, query.value, range.from, range.to, at, refreshCount.value, tenant.value])
 

@@ -1,9 +1,10 @@
 /** The diagnosis of one run, from `/api/v1/runs/diagnosis`: the cause, the follow-up errors and the ranks. */
 
+import { rfc3339ToNanos } from './api'
 import { formatCount } from './histogram'
 import { Pending, Warnings, showLines, useReport } from './report'
 import { navigate, utc } from './state'
-import { type TimeSpan, formatTimeInput, needsDate, parseTime } from './time'
+import { type TimeSpan, formatTimeInput, needsDate } from './time'
 
 export interface Run {
   id: string
@@ -63,10 +64,7 @@ const EXPLANATIONS: Record<string, string> = {
   stopped: 'The run no longer logs, and no line says whether it completed or failed.',
 }
 
-export function toNanos(time: string): bigint {
-  const fraction = time.match(/\.(\d+)/)?.[1] ?? ''
-  return (parseTime(time.replace(/\.\d+/, ''), 0n) ?? 0n) + BigInt(fraction.padEnd(9, '0'))
-}
+export const toNanos = (time: string) => BigInt(rfc3339ToNanos(time))
 
 export const formatMoment = (time: string, span: TimeSpan) =>
   formatTimeInput(toNanos(time), utc.value).slice(needsDate(span, utc.value) ? 0 : 11)

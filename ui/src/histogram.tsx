@@ -104,7 +104,9 @@ export function Histogram({ children }: { children: ComponentChildren }) {
 
   useEffect(() => {
     const abort = new AbortController()
+    let isLoading = false
     const load = async (isInitial: boolean) => {
+      isLoading = true
       const span = resolveRange(range)
       const width = plot.current?.clientWidth ?? 800
       const step = niceStep(span, Math.max(20, Math.min(120, width / 9)))
@@ -133,10 +135,11 @@ export function Histogram({ children }: { children: ComponentChildren }) {
       } catch (error) {
         if (!isAbort(error)) data.value = { ...data.value, loading: false, error: String((error as Error).message) }
       }
+      isLoading = false
     }
     void load(true)
     const timer = setInterval(() => {
-      if (isLive(range) && following.value && !document.hidden) void load(false)
+      if (!isLoading && isLive(range) && following.value && !document.hidden) void load(false)
     }, REFRESH_INTERVAL_MS)
     return () => {
       abort.abort()

@@ -17,11 +17,10 @@ import {
   isLive,
   niceStep,
   resolveRange,
+  secondsToNanos,
 } from './time'
 
 const REFRESH_INTERVAL_MS = 10_000
-
-const toNanos = (seconds: number) => BigInt(Math.round(seconds * 1000)) * MS
 
 /** Converts a query result to chart series, in descending order of their sums. */
 function toSeries(result: api.Series[]): Series[] {
@@ -46,7 +45,7 @@ function timeAxis(span: TimeSpan, step: number, series: Series[], utc: boolean):
     position: (time) => (time - start) / length,
     value: (position) => start + position * length,
     ticks: ticks.map((time) => [time, formatTick(time, length, utc)]),
-    describe: (time) => formatTimeInput(toNanos(time), utc),
+    describe: (time) => formatTimeInput(secondsToNanos(time), utc),
     maxGap: step * 1.5,
   }
 }
@@ -55,8 +54,8 @@ function timeAxis(span: TimeSpan, step: number, series: Series[], utc: boolean):
 function showLines({ query, windowSeconds, offsetSeconds }: LogSource) {
   const { range } = view.value
   const { start, end } = resolveRange(range)
-  const from = start - toNanos(offsetSeconds + windowSeconds)
-  const to = offsetSeconds ? String(end - toNanos(offsetSeconds)) : range.to
+  const from = start - secondsToNanos(offsetSeconds + windowSeconds)
+  const to = offsetSeconds ? String(end - secondsToNanos(offsetSeconds)) : range.to
   navigate({ query, tab: 'lines', range: { from: String(from > 0n ? from : SECOND), to } })
 }
 
@@ -69,7 +68,9 @@ export function MetricChart({ onError }: { onError: (message: string) => void })
 
   useEffect(() => {
     const abort = new AbortController()
+    let isLoading = false
     const load = () => {
+      isLoading = true
       const span = resolveRange({ from, to })
       const step = niceStep(span, 240)
       api
@@ -81,12 +82,13 @@ export function MetricChart({ onError }: { onError: (message: string) => void })
           onError(error.message)
           result.value = { series: [], span, step }
         })
+        .finally(() => (isLoading = false))
     }
     result.value = plan.value = undefined
     onError('')
     load()
     const timer = setInterval(() => {
-      if (isLive({ from, to }) && following.value && !document.hidden) load()
+      if (!isLoading && isLive({ from, to }) && following.value && !document.hidden) load()
     }, REFRESH_INTERVAL_MS)
     return () => {
       abort.abort()
@@ -112,7 +114,8 @@ export function MetricChart({ onError }: { onError: (message: string) => void })
     </div>
   )
   const zoom = (from: number, to: number) => {
-    if (to - from >= step) navigate({ range: { from: String(toNanos(from)), to: String(toNanos(to)) } })
+    if (to - from >= step)
+      navigate({ range: { from: String(secondsToNanos(from)), to: String(secondsToNanos(to)) } })
   }
   return (
     <div class="chart">

@@ -3,9 +3,9 @@
 import { useSignal } from '@preact/signals'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
-import { parseLevel, quote } from './logql'
+import { appendStage, parseLevel, parseQuery } from './logql'
 import { type Example, Examples, Pending, PatternText, Warnings, formatShare, showLines, useReport } from './report'
-import { navigate, query } from './state'
+import { navigate } from './state'
 import { formatBytes } from './status'
 import { SECOND, type TimeSpan, niceStep } from './time'
 
@@ -90,11 +90,14 @@ export function Patterns() {
 function PatternRow({ row, total, span }: { row: Pattern; total: number; span: TimeSpan }) {
   const isOpen = useSignal(false)
   const level = parseLevel(row.level)
-  // The server appends the filters of a pattern to the search. The first one selects it.
   const exclude = () => {
-    const base = row.query.slice(0, row.query.lastIndexOf(' |= pattern("')) || query.value
-    navigate({ query: `${base} != pattern(${quote(row.pattern)})` })
+    // The server appends the filter that selects the pattern, and then one for each overlapping pattern.
+    const { filters } = parseQuery(row.query)
+    const own = filters.findLast(({ text }) => text.startsWith('|= pattern('))!
+    navigate({ query: appendStage(row.query.slice(0, own.from).trimEnd(), `!${own.text.slice(1)}`) })
   }
+  // LogQL cannot negate a sequence of filters, so the lines of the overlapping patterns would disappear too.
+  const overlaps = row.query.lastIndexOf(' != pattern("') > row.query.lastIndexOf(' |= pattern("')
   return (
     <li class={`is-${level}`}>
       <span class="number">
@@ -119,7 +122,12 @@ function PatternRow({ row, total, span }: { row: Pattern; total: number; span: T
         >
           <Icon name={isOpen.value ? 'down' : 'right'} />
         </button>
-        <button title="Exclude these lines" aria-label="Exclude these lines" onClick={exclude}>
+        <button
+          title={overlaps ? 'Cannot be excluded without hiding lines of other patterns' : 'Exclude these lines'}
+          aria-label="Exclude these lines"
+          disabled={overlaps}
+          onClick={exclude}
+        >
           <Icon name="exclude" />
         </button>
       </span>

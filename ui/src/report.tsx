@@ -1,4 +1,4 @@
-/** What the Patterns and Compare tabs share: loading a report, and displaying patterns. */
+/** What the analysis tabs share: loading a report, and displaying patterns. */
 
 import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
@@ -73,7 +73,7 @@ export const Warnings = ({ warnings }: { warnings: string[] }) => (
 )
 
 export function formatShare(part: number, total: number): string {
-  const percent = (100 * part) / total
+  const percent = total ? (100 * part) / total : 0
   return part && percent < 0.1 ? '<0.1%' : `${percent.toFixed(part && percent < 10 ? 1 : 0)}%`
 }
 

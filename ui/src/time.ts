@@ -30,6 +30,8 @@ const UNIT_SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600, d: 86400, w
 
 export const now = () => BigInt(Date.now()) * MS
 
+export const secondsToNanos = (seconds: number) => BigInt(Math.round(seconds * 1000)) * MS
+
 export function isLive(range: TimeRange) {
   return range.to === 'now'
 }
