@@ -19,7 +19,7 @@ const MAX_LITERALS: usize = 4;
 /// A regular expression that reaches this length ignores the rest of the line.
 const MAX_REGEX_BYTES: usize = 4096;
 /// Matches a value up to a digit: glue and calendar names, then the start of a word.
-const NUMBER_REGEX: &str = r"(?:\W|[A-Z][a-z]{2}\b)*[\w./-]*\d";
+const NUMBER_REGEX: &str = r"(?:\W|[A-Z][a-z]{2}\b)*[\w./+-]*\d";
 
 /// A pattern of lines: a shape, parts of which may be wildcards. `Display` prints the text that
 /// [`Pattern::parse`] reads.
@@ -123,7 +123,7 @@ impl Pattern {
             }
             // Writing to a `String` cannot fail.
             let _ = match u8::try_from(character) {
-                Ok(MASK) => write!(regex, r"(?:{NUMBER_REGEX}[\w./µ-]*|[^ -~{letters}]|\[[AKm])+"),
+                Ok(MASK) => write!(regex, r"(?:{NUMBER_REGEX}[\w./+µ-]*|[^ -~{letters}]|\[[AKm])+"),
                 Ok(WORD) => write!(regex, r"(?:[^ \t\n]|{NUMBER_REGEX})+"),
                 Ok(CUT | ANY) => write!(regex, ".+"),
                 Ok(b'\t' | b'\n' | b'\r') => write!(regex, "{}", character.escape_default()),

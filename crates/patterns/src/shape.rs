@@ -1,6 +1,6 @@
 //! The shape of a line: the line with its values masked.
 //!
-//! A *word* is a run of ASCII letters, digits and `_-./`. A word with a digit is a value. Values with only
+//! A *word* is a run of ASCII letters, digits and `_-./+`. A word with a digit is a value. Values with only
 //! blanks and light punctuation between them, such as the parts of a timestamp, form one value, which also
 //! takes in the padding and the names of months and weekdays before it. Control characters, ANSI escape
 //! sequences and invalid UTF-8 are masked too, so a shape is valid UTF-8, and no byte of a line can be
@@ -32,7 +32,7 @@ const CLASSES: [u64; 256] = {
     let mut index = 0;
     while index < 256 {
         let byte = index as u8;
-        let word = byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/');
+        let word = byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/' | b'+');
         let glue = matches!(byte, b' ' | b'#' | b'%' | b'+'..=b'/' | b':' | b'@' | b'|' | b'~');
         let unusual = !matches!(byte, b' '..=b'~' | b'\t' | b'\n' | b'\r');
         classes[index] =

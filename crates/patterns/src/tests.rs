@@ -44,6 +44,7 @@ fn masks_values() {
     for (line, shape) in [
         (&b"2026-01-02T03:04:05.678+0000 took 5.1ms."[..], "<#> took <#>."),
         (b"[Sun Dec  4 04:51:09 2005] pod web-7d4b9-xkqzt ready", "[<#>] pod <#> ready"),
+        (b"dump Zm9v+DI+wVKO/x= in c++", "dump <#>= in c++"),
         (b"at Mon, 02 Jan 2006, not in May", "at <#>, not in May"),
         (b"   7: [    0.48] main.go:12 status=500", "<#>: [<#>] main.go:<#> status=<#>"),
         (b"\x1b[1;31mERROR\x1b[m full", "<#>ERROR<#> full"),

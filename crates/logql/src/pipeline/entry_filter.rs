@@ -18,6 +18,8 @@ const MIN_INFIX_BYTES: usize = 6;
 const MAX_NAME_BYTES: usize = 128;
 /// Only this much of a value is read as a quantity, so that a line is searched in linear time.
 const MAX_QUANTITY_BYTES: usize = 64;
+/// The length of an ANSI code that sets two 24-bit colors and a style.
+const MAX_COLOR_BYTES: usize = 40;
 
 /// A compiled line filter whose operands are `anywhere("…")` or `field("…")`.
 #[derive(Debug)]
@@ -174,7 +176,8 @@ impl Field {
         let mut is_nested = false;
         for end in self.last_word.find_iter(line).map(|start| start + self.last_word.needle().len()) {
             let start = end.saturating_sub(self.name.len());
-            let follows_word = line[..start].last().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
+            let follows_word = line[..start].last().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_')
+                && !ends_with_color(&line[..start]);
             if !is_same_name(&line[start..end], &self.name) {
                 is_nested = true;
             } else if !follows_word
@@ -226,10 +229,28 @@ fn is_same_name(a: &[u8], b: &[u8]) -> bool {
 /// Skips the closing quote and the `=`, `==` or `:` that follow a name.
 fn value_after_name(text: &[u8]) -> Option<&[u8]> {
     let quotes = text.iter().take(2).take_while(|b| b"\\\"'".contains(b)).count();
-    match text[quotes..].trim_ascii_start() {
-        [b'=', b'=', rest @ ..] | [b'=' | b':', rest @ ..] => Some(rest.trim_ascii_start()),
+    match skip_blanks(&text[quotes..]) {
+        [b'=', b'=', rest @ ..] | [b'=' | b':', rest @ ..] => Some(skip_blanks(rest)),
         _ => None,
     }
+}
+
+/// Skips whitespace and ANSI color codes.
+fn skip_blanks(mut text: &[u8]) -> &[u8] {
+    while let Some(rest) = strip_color(text.trim_ascii_start()) {
+        text = rest;
+    }
+    text.trim_ascii_start()
+}
+
+fn strip_color(text: &[u8]) -> Option<&[u8]> {
+    let rest = text.strip_prefix(b"\x1b[")?;
+    rest[rest.iter().take_while(|b| b.is_ascii_digit() || **b == b';').count()..].strip_prefix(b"m")
+}
+
+fn ends_with_color(text: &[u8]) -> bool {
+    let tail = &text[text.len().saturating_sub(MAX_COLOR_BYTES)..];
+    memchr::memrchr(0x1b, tail).and_then(|start| strip_color(&tail[start..])).is_some_and(<[u8]>::is_empty)
 }
 
 /// Returns `true` if an unquoted value ends before `rest`. A period or colon ends it only at the end of a
@@ -292,6 +313,8 @@ mod tests {
             ("status=500", r#"{"Status" : "500", "a":1}"#, true),
             ("status=500", r#"{"log":"{\"status\":\"500\"}"}"#, true),
             ("status=500", "failed (status=500), retrying", true),
+            ("status=500", "\x1b[36mstatus\x1b[0m=\x1b[1m\x1b[35m500\x1b[0m a=b", true),
+            ("status=500", "\x1b[36mmstatus\x1b[0m=500", false),
             ("status=500", "GET /?a=b&status=500", true),
             ("status=500", "ended with status: 500.", true),
             ("status=500", "status=5000 status=500.5 http_status=500 status 500", false),
