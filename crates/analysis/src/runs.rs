@@ -13,7 +13,7 @@ mod failure;
 mod tests;
 mod workers;
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
 use serde::Serialize;
 use skald_model::{Cancellation, Result, Timestamp};
 
@@ -99,7 +99,7 @@ pub enum Status {
     Stalled,
     /// It no longer logs, and no line says why.
     Stopped,
-    /// It was not diagnosed, because the list is too long.
+    /// It was not diagnosed, because the list is too long or its diagnosis failed.
     Unknown,
 }
 
@@ -178,9 +178,18 @@ pub async fn list(
         newest.iter().map(|run| report(analyzer, selection, run, &candidates, Depth::List, now)).collect();
     let mut reports = futures::stream::iter(reports).buffered(MAX_CONCURRENT_DIAGNOSES);
     let mut runs = Vec::new();
-    while let Some(report) = reports.try_next().await? {
-        runs.push(report.run);
-        warnings.extend(report.warnings);
+    for candidate in newest {
+        match reports.next().await {
+            Some(Ok(report)) => {
+                runs.push(report.run);
+                warnings.extend(report.warnings);
+            }
+            Some(Err(error)) => {
+                runs.push(undiagnosed(candidate, selection));
+                warnings.push(format!("some runs could not be diagnosed: {}", error.message));
+            }
+            None => break,
+        }
     }
     runs.extend(older.iter().map(|candidate| undiagnosed(candidate, selection)));
     if !older.is_empty() {

@@ -39,7 +39,13 @@ pub(super) fn diagnose(activities: &[Activity], lines: &[Line], now: Timestamp) 
         stats.errors = stats.errors.max(u64::from(matches!(event.kind, Kind::Crash | Kind::Peer)));
     }
 
-    let mut restarts = std::cmp::max_by_key(relaunches(&events), roster.restarts(activities), Vec::len);
+    let whole = Attempt::new(&events);
+    let mut restarts =
+        std::cmp::max_by_key(relaunches(&whole, &events), roster.restarts(activities), Vec::len);
+    // What starts after a task has failed for good is another task.
+    if let Some(failure) = whole.first_task_failure() {
+        restarts.retain(|time| *time < failure - MAX_CLOCK_SKEW);
+    }
     let restart_count = restarts.len();
     // A restart supersedes a failure only once the run makes progress again.
     if let Some(last) = events.iter().rfind(|event| event.is_progress() || event.kind == Kind::Done) {
@@ -96,13 +102,14 @@ pub(super) fn diagnose(activities: &[Activity], lines: &[Line], now: Timestamp) 
         let cause = previous.explain(&active(since)).into_iter().next();
         findings.extend(cause.map(|cause| Finding { recovered: true, ..cause }));
     }
+    findings.extend(attempt.survived_crashes());
     Diagnosis { status, findings, workers, restarts: restart_count }
 }
 
 /// Returns the times at which a launcher restarted its workers: exits that the run recovered from.
-fn relaunches(events: &[Event]) -> Vec<Timestamp> {
+fn relaunches(whole: &Attempt<'_>, events: &[Event]) -> Vec<Timestamp> {
     let (mut times, mut previous) = (Vec::new(), None::<usize>);
-    for (index, exit, is_recovered) in Attempt::new(events).faults() {
+    for (index, exit, is_recovered) in whole.faults() {
         if !is_recovered || !matches!(exit.kind, Kind::Exit(_)) {
             continue;
         }
@@ -141,7 +148,8 @@ fn first_nan(attempt: &Attempt<'_>, events: &[Event]) -> Option<Finding> {
     let first = nans.into_iter().min_by_key(|event| (event.step.unwrap_or(u64::MAX), event.time))?;
     let finding = attempt.finding(FindingKind::Nan, first, &first.worker);
     let value = if first.message.to_lowercase().contains("nan") { "NaN" } else { "infinite" };
-    Some(Finding { message: format!("the loss became {value}: {}", first.message), recovered, ..finding })
+    let lead = if recovered { "a loss that was" } else { "the loss became" };
+    Some(Finding { message: format!("{lead} {value}: {}", first.message), recovered, ..finding })
 }
 
 /// Returns the rank that stopped logging long before all others. This needs no training steps in the lines.

@@ -1,6 +1,6 @@
 //! Turns the lines of a run into events. All knowledge of what programs and launchers print is here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use regex::Regex;
@@ -10,15 +10,20 @@ use skald_model::time::SECOND;
 
 use super::workers::{Origin, Roster, WorkerId};
 
-/// A rank in a launcher's prefix or in a field. Also used in LogQL.
+/// A rank in a launcher's prefix or in a field, or else a local rank. Also used in LogQL.
 pub(super) const RANK_PATTERN: &str = concat!(
-    r"(?:^(?:\S+: )?(?:\[default\d+\]:)?\[(?i:default|rank)[: ]*",
-    r#"|\b(?:global_|world_|local_)?rank["']: ?["']?|\brank=)(?P<rank>\d+)"#,
+    r"(?s)^(?:(?:\S+: )?(?:\[default\d+\]:)?\[(?i:default|rank)[: ]*",
+    r#"|.*?\b(?:(?:global_|world_)?rank["']: ?["']?|rank=)|.*?\blocal_rank["']: ?["']?)(?P<rank>\d+)"#,
 );
-/// A loss that is not finite. Also used in LogQL.
-pub(super) const NAN_PATTERN: &str = r#"(?i)loss["']?(?: is| became)?[ =:]+(?:tensor\(|["'])?-?(?:nan|inf|infinity)\b|\b(?:nan|non-finite) loss"#;
+/// A loss that is not finite. Hugging Face logs it as 0 with a gradient norm of NaN. Also used in LogQL.
+pub(super) const NAN_PATTERN: &str = concat!(
+    r#"(?i)loss["']?(?: is| became)?[ =:]+(?:tensor\(|["'])?-?(?:nan|inf|infinity)\b|\b(?:nan|non-finite) loss"#,
+    r#"|\bloss["']?[ =:]+["']?0(?:\.0+)?["', ].*grad_norm["']?[ =:]+["']?nan"#,
+);
 
 const HEADER: &str = "Traceback (most recent call last):";
+/// Python writes this before an exception that it discards, as in a destructor.
+const IGNORED: &str = "Exception ignored ";
 /// The longest pause between the lines of one traceback.
 const MAX_TRACEBACK_PAUSE: i64 = 10 * SECOND;
 const MAX_MESSAGE_CHARS: usize = 300;
@@ -48,14 +53,23 @@ regexes! {
     CHAIN = r"^(?:During handling of the above|The above exception was|Original Traceback)";
     STEP = r#"(?i)(?:\b|_)(?:step|iter|iteration)["']?[ =:\[]+"?(\d+)"#;
     PROGRESS = r#"(?i)(?:\b|_)(?:step|iter|iteration|epoch|batch|loss)["']?[ =:\[]+["'-]?\d|\d%\|"#;
+    BAR_POSITION = r"\| *(\d+)/\d";
     WORLD_SIZE = r#"(?i)world[_ ]size["']?[ =:]+(\d+)"#;
     DONE = concat!(
         r"(?i)\b(?:training|tuning|run|job|experiment) (?:is |has )?(?:complete|finished|succeeded|done)",
-        r"|finished training|completed successfully|task as success|train_runtime|exits successfully",
-        r"|max_(?:epochs|steps)=\d+. reached|run_stop.*success",
+        r"|finished training|completed successfully|exits successfully|early stopping(?:\W*$| triggered| at )",
     );
+    /// A completion that a framework reports. Unlike a wrapper script, it does not do so after a crash.
+    VERDICT = concat!(
+        r"(?i)task as success|train_runtime|max_(?:epochs|steps)=\d+.? reached|signaling trainer to stop",
+        r"|run_stop.*success|job '\S+' succeeded",
+    );
+    TASK = r"(?i)task as (success|failed|up_for_retry)(?:.*?task_id=([\w.-]*\w))?";
+    WARNING = r"(?i)warn|^\[?W\d{4} ";
+    TIMEOUT = r"(?i)timeout|timed out";
+    LAUNCHER = r"^\S+ \S+ \d+ \S*torch/distributed/|closing signal";
     NOT_DONE = r"(?i)\b(?:not|with errors?|failed|aborted|until|when)\b|epoch \d+\W+training";
-    FAILED = r"(?i)\b(?:training|run|job|experiment) (?:has )?failed|task as failed";
+    FAILED = r"(?i)\b(?:training|run|job|experiment) (?:has )?failed|task as (?:failed|up_for_retry)";
     /// Errors that a process does not survive.
     FATAL = concat!(
         r"(?i)out of memory|\boom\b|oomkilled|oom-kill|cuda error|ecc error|no space left|segmentation fault",
@@ -75,10 +89,13 @@ regexes! {
     TERMINATED = r"(?i)SignalException|KeyboardInterrupt|(?:received|got|caught) (?:signal )?sigterm|CANCELLED AT";
     /// The rank that a peer blames.
     BLAMED = r"(?i)waiting for ranks? \[?(\d+)|ranks? (\d+)[\d, ]* failed to pass";
-    /// The end of a process, as torchrun, Kubernetes, `torch.multiprocessing`, Open MPI, srun and DeepSpeed report it.
+    /// The end of a process, as torchrun, Kubernetes, `torch.multiprocessing`, Open MPI, srun, DeepSpeed and
+    /// wrapper scripts report it.
     EXIT = concat!(
         r"failed \(exitcode: (?<code>-?\d+)\) local_rank: (?<local>\d+)|^ +exitcode +: (?<code2>-?\d+)",
         r"|reason=\w+ exit_code=(?<code3>\d+)|exits with return code = (?<code4>-?\d+)",
+        r"|(?i:\b(?:training|run|job|experiment|script|task) (?:finished|completed|exited|ended|done)\b.{0,40}?",
+        r"\b(?:(?:exit|return)[ _]?(?:code|status)|with code|rc)[ =:]+)(?<code6>-?[1-9]\d*)",
         r"|(?:[Pp]rocess|rank|task) (?<rank>\d+)(?: terminated with| with PID .* exited on|: Exited with|:) ",
         r"(?:exit code (?<code5>\d+)|signal (?<signal>\w+)|(?<killed>Killed|Out Of Memory)$|the following error)",
     );
@@ -139,6 +156,14 @@ pub(super) enum Kind {
     Exit(i32),
 }
 
+/// How an attempt of an Airflow task ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TaskState {
+    Success,
+    Failed,
+    UpForRetry,
+}
+
 impl Level {
     pub(super) fn new(name: Option<&str>) -> Self {
         match name {
@@ -161,6 +186,61 @@ impl Event {
 
     pub(super) fn is_fault(&self) -> bool {
         !matches!(self.kind, Kind::Other | Kind::Progress | Kind::Nan | Kind::Done | Kind::Exit(0))
+    }
+
+    /// Returns the words that lead up to the progress in this line. They recur in every iteration of a loop.
+    pub(super) fn progress_label(&self) -> String {
+        let end = PROGRESS.find(&self.text).map_or(0, |progress| progress.end());
+        let words = self.text[..end].split(|c: char| !c.is_alphanumeric());
+        words.filter(|word| word.chars().all(char::is_alphabetic)).collect()
+    }
+
+    /// Returns `true` if this line is from a later iteration than `previous`, which has the same label.
+    pub(super) fn advances(&self, previous: &Self) -> bool {
+        fn position(text: &str) -> &str {
+            BAR_POSITION.find(text).map_or(text, |position| position.as_str())
+        }
+        match self.step.zip(previous.step) {
+            Some((step, previous)) => step > previous,
+            None => position(&self.text) != position(&previous.text),
+        }
+    }
+
+    pub(super) fn is_verdict(&self) -> bool {
+        self.kind == Kind::Done && VERDICT.is_match(&self.text)
+    }
+
+    /// Returns `true` for an exception that the program may have caught. An uncaught one unwinds to the module.
+    pub(super) fn may_be_handled(&self) -> bool {
+        self.kind == Kind::Crash && !self.is_fatal() && !self.text.contains(", in <module>")
+    }
+
+    pub(super) fn is_fatal(&self) -> bool {
+        FATAL.is_match(&self.message)
+    }
+
+    pub(super) fn is_timeout(&self) -> bool {
+        TIMEOUT.is_match(&self.message)
+    }
+
+    /// Returns `true` for a warning or error line that is not about another worker.
+    pub(super) fn is_warning(&self) -> bool {
+        self.kind == Kind::Error || (WARNING.is_match(&self.text) && !PEER.is_match(&self.text))
+    }
+
+    pub(super) fn is_from_launcher(&self) -> bool {
+        self.kind == Kind::Report || LAUNCHER.is_match(&self.text)
+    }
+
+    /// Returns the state of the task that this line ends, and its ID if the line has one.
+    pub(super) fn task(&self) -> Option<(TaskState, Option<&str>)> {
+        let captures = TASK.captures(&self.text)?;
+        let state = match captures[1].to_ascii_lowercase().as_str() {
+            "success" => TaskState::Success,
+            "failed" => TaskState::Failed,
+            _ => TaskState::UpForRetry,
+        };
+        Some((state, captures.get(2).map(|id| id.as_str())))
     }
 
     /// Returns the rank that this error says it was waiting for.
@@ -198,6 +278,7 @@ pub(super) fn parse(lines: &[Line], roster: &Roster) -> Vec<Event> {
     let mut events = Vec::new();
     // The rank that the launcher's report is describing, and whether the launcher has resorted to SIGKILL.
     let (mut reported_rank, mut is_forced) = (None, false);
+    let mut ignoring = BTreeSet::new();
     for Line { time, origin, level, text } in join_tracebacks(lines) {
         let (worker, count) = (roster.resolve(&origin), events.len());
         for row in text.lines() {
@@ -220,7 +301,16 @@ pub(super) fn parse(lines: &[Line], roster: &Roster) -> Vec<Event> {
             });
         }
         if events.len() == count || text.contains(HEADER) {
-            let (kind, message) = classify(&text, level);
+            let (mut kind, message) = classify(&text, level);
+            let is_ignored = ignoring.remove(&origin) && matches!(kind, Kind::Crash | Kind::Peer);
+            if is_ignored || text.starts_with(IGNORED) {
+                kind = Kind::Other;
+                ignoring.extend((!is_ignored && !text.contains('\n')).then_some(origin));
+            }
+            // The W&B client outlives the program, and repeats its last metrics.
+            if text.starts_with("wandb: ") && matches!(kind, Kind::Other | Kind::Progress | Kind::Done) {
+                continue;
+            }
             let step = STEP.captures(&text).and_then(|captures| captures[1].parse().ok());
             let mut chars = message.trim().chars();
             let mut message: String = chars.by_ref().take(MAX_MESSAGE_CHARS).collect();
@@ -297,7 +387,7 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
         Kind::Report
     } else if level == Level::Error {
         Kind::Error
-    } else if DONE.is_match(text) && !NOT_DONE.is_match(text) {
+    } else if VERDICT.is_match(text) || (DONE.is_match(text) && !NOT_DONE.is_match(text)) {
         Kind::Done
     } else if PROGRESS.is_match(raw) && !raw.starts_with("  File ") {
         Kind::Progress
@@ -328,7 +418,7 @@ const SIGNALS: [(i32, &str); 6] = [
 ];
 
 fn exit_code(exit: &regex::Captures<'_>) -> i32 {
-    let mut codes = ["code", "code2", "code3", "code4", "code5"].into_iter();
+    let mut codes = ["code", "code2", "code3", "code4", "code5", "code6"].into_iter();
     let code = codes.find_map(|name| exit.name(name)?.as_str().parse::<i32>().ok());
     let signal = exit.name("signal").and_then(|signal| {
         let named = SIGNALS.iter().find(|(_, name)| *name == signal.as_str());

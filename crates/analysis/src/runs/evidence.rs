@@ -16,6 +16,8 @@ use crate::{Analyzer, Selection};
 
 const RANK: &str = "rank";
 const HOST_KEYS: [&str; 4] = ["pod", "k8s_pod_name", "host", "instance"];
+/// Takes the place of the host if a run has several tasks.
+const TASK: &str = "task_id";
 /// Labels that change when a container restarts, apart from [`FILENAME`].
 const INSTANCE_KEYS: [&str; 2] = ["container_id", "k8s_container_restart_count"];
 const FILENAME: &str = "filename";
@@ -144,13 +146,15 @@ impl Evidence {
 
     /// Counts the lines and errors of each process.
     async fn count(&mut self, analyzer: &Analyzer, run: &Candidate, scope: &Scope) -> Result<()> {
-        let names = [run.key.as_str(), RANK, LEVEL, FILENAME, "service_name", "container", "stream"];
+        let names = [run.key.as_str(), RANK, LEVEL, TASK, FILENAME, "service_name", "container", "stream"];
         let names: BTreeSet<_> = names.into_iter().chain(HOST_KEYS).chain(INSTANCE_KEYS).collect();
         let group_by = names.into_iter().map(str::to_owned).collect();
         let spec = SummarySpec { group_by, ..SummarySpec::default() };
         let summaries = analyzer.summarize(&scope.context.with_stages(&self.rank_parser), spec).await?;
         let is_present = |key: &&str| summaries.groups.iter().any(|(labels, _)| labels.get(key).is_some());
-        self.host_key = HOST_KEYS.into_iter().find(is_present).unwrap_or(HOST_KEYS[0]);
+        let tasks: BTreeSet<_> = summaries.groups.iter().filter_map(|(labels, _)| labels.get(TASK)).collect();
+        let host_key = HOST_KEYS.into_iter().find(is_present).unwrap_or(HOST_KEYS[0]);
+        self.host_key = if tasks.len() > 1 { TASK } else { host_key };
         for (labels, summary) in &summaries.groups {
             let value = |name: &str| labels.get(name).unwrap_or_default();
             let is_counted = scope.query == scope.context.query || labels.get(&run.key).is_some();
@@ -162,7 +166,7 @@ impl Evidence {
             let instance = [value(INSTANCE_KEYS[0]), value(INSTANCE_KEYS[1]), attempt].join("/");
             self.activities.push(Activity {
                 origin: Origin { host: value(self.host_key).to_owned(), rank: value(RANK).parse().ok() },
-                container: [value("service_name"), value("container")].join("/"),
+                container: [value("service_name"), value("container"), value(TASK)].join("/"),
                 instance: (value("stream") != "events").then_some(instance),
                 extent: if is_counted || errors > 0 { summary.extent } else { Extent::default() },
                 errors,

@@ -3,12 +3,12 @@
 //! When one rank fails, the others fail too, and often more loudly. Time alone does not identify the cause: clocks
 //! differ between hosts, and a rank that is killed or hangs logs nothing. The kind of each worker's first error does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 
-use super::events::{Event, Kind, json_message};
+use super::events::{Event, Kind, TaskState, json_message};
 use super::workers::WorkerId;
 use super::{Finding, FindingKind};
 use crate::Rfc3339;
@@ -17,12 +17,15 @@ use crate::Rfc3339;
 pub(super) const MAX_CLOCK_SKEW: i64 = 2 * SECOND;
 /// A process that still logs this long after an error has survived it.
 pub(super) const MAX_SHUTDOWN_TIME: i64 = 60 * SECOND;
+/// The number of lines after [`MAX_SHUTDOWN_TIME`] that show it. A wrapper script may add one or two.
+const MIN_SURVIVAL_LINES: usize = 3;
 /// A worker is behind if the others continued for this many of its logging intervals.
 const MAX_LAG_INTERVALS: u32 = 3;
 /// PyTorch aborts a process whose collective timed out.
 const ABORTED: Kind = Kind::Exit(-6);
 const MAX_FOLLOW_UPS: usize = 32;
 const MAX_SILENT_WORKERS: usize = 8;
+const MAX_SURVIVED_CRASHES: usize = 8;
 const LAST_LINES: usize = 5;
 
 /// The events of a run, or of one attempt between restarts.
@@ -31,6 +34,8 @@ pub(super) struct Attempt<'a> {
     trails: BTreeMap<&'a WorkerId, Trail<'a>>,
     /// The trail of all workers together.
     overall: Trail<'a>,
+    /// The reports of failed tasks, and for each whether a retry has superseded it.
+    task_failures: Vec<(&'a Event, bool)>,
 }
 
 /// The latest signs of life, with their positions among the events.
@@ -39,8 +44,13 @@ struct Trail<'a> {
     progress: Option<(usize, &'a Event)>,
     /// The latest progress at another step.
     previous: Option<(usize, &'a Event)>,
-    other: Option<(usize, &'a Event)>,
+    /// The latest progress with each label.
+    loops: BTreeMap<String, (usize, &'a Event)>,
+    /// The latest progress from which its loop advanced.
+    advanced: Option<usize>,
+    others: Vec<(usize, &'a Event)>,
     done: Option<usize>,
+    verdict: Option<usize>,
 }
 
 impl<'a> Attempt<'a> {
@@ -50,50 +60,98 @@ impl<'a> Attempt<'a> {
             trails.entry(&event.worker).or_default().add(index, event);
             overall.add(index, event);
         }
-        Self { events, trails, overall }
+        // The lines of different workers differ without any of them advancing.
+        overall.advanced = trails.values().filter_map(|trail| trail.advanced).max();
+        let (mut task_failures, mut succeeded) = (Vec::new(), BTreeSet::new());
+        for (index, event) in events.iter().enumerate().rev() {
+            let Some((state, id)) = event.task() else { continue };
+            let task = id.ok_or(&event.worker);
+            if state == TaskState::Success {
+                succeeded.insert(task);
+            } else {
+                let is_retrying =
+                    state == TaskState::UpForRetry && trails[&event.worker].continues_after(index);
+                task_failures.push((event, is_retrying || succeeded.contains(&task)));
+            }
+        }
+        task_failures.reverse();
+        Self { events, trails, overall, task_failures }
+    }
+
+    /// Returns the time of the first task failure that no retry has superseded.
+    pub(super) fn first_task_failure(&self) -> Option<Timestamp> {
+        self.task_failures.iter().find(|(_, is_superseded)| !is_superseded).map(|(report, _)| report.time)
     }
 
     /// Returns the faults with their positions, and for each whether the run recovered from it.
     pub(super) fn faults(&self) -> Vec<(usize, &'a Event, bool)> {
         let faults = || self.events.iter().enumerate().filter(|(_, event)| event.is_fault());
         let last_severe = faults().rfind(|(_, event)| event.kind != Kind::Error).map(|(index, _)| index);
-        let is_done = |trail: &Trail<'_>| trail.done > last_severe;
         let survived = |index: usize, fault: &Event| {
-            let trail = &self.trails[&fault.worker];
+            let (trail, overall) = (&self.trails[&fault.worker], &self.overall);
             let later = |sign: Option<(usize, &Event)>, delay: i64| {
                 sign.is_some_and(|(position, sign)| position > index && sign.time - fault.time >= delay)
             };
             if fault.kind == Kind::Error
-                && (later(trail.other, 0) || later(trail.progress, 0) || is_done(&self.overall))
+                && (later(trail.other(0), 0) || later(trail.progress, 0) || overall.done > last_severe)
             {
                 return true;
             }
-            is_done(trail)
-                || trail.continues_after(index, fault)
-                || (self.overall.progress.is_none() && later(trail.other, MAX_SHUTDOWN_TIME))
-                || (trail.progress.is_none() && later(self.overall.progress, MAX_SHUTDOWN_TIME))
+            // A wrapper script announces the end after a crash too, so that alone proves nothing.
+            let is_completed = |trail: &Trail<'_>| {
+                let done = trail.done.filter(|_| trail.done > last_severe && fault.may_be_handled());
+                done.is_some_and(|done| {
+                    later(trail.progress, 0) || self.events[done].text.contains("success")
+                })
+            };
+            let is_spoken_for = trail.progress.is_none() && later(overall.progress, 0);
+            trail.continues_after(index)
+                || trail.verdict > Some(index)
+                || is_completed(if is_spoken_for { overall } else { trail })
+                || (overall.progress.is_none()
+                    && later(trail.other(MIN_SURVIVAL_LINES - 1), MAX_SHUTDOWN_TIME))
+                || (is_spoken_for
+                    && overall.continues_after(index)
+                    && later(overall.progress, MAX_SHUTDOWN_TIME))
         };
         let mut faults: Vec<_> =
             faults().map(|(index, fault)| (index, fault, survived(index, fault))).collect();
         // Often only rank 0 logs progress, and so speaks for the others.
         let last_open = faults.iter().rfind(|(_, _, is_recovered)| !is_recovered);
-        if last_open.is_some_and(|(index, fault, _)| {
-            is_done(&self.overall) || self.overall.continues_after(*index, fault)
-        }) {
-            for (_, fault, is_recovered) in &mut faults {
-                *is_recovered |= self.trails[&fault.worker].progress.is_none();
-            }
+        let is_continued = last_open.is_some_and(|(index, ..)| self.overall.continues_after(*index));
+        for (_, fault, is_recovered) in &mut faults {
+            *is_recovered |= is_continued && self.trails[&fault.worker].progress.is_none();
+            // What other tasks do says nothing about the errors that ended a task.
+            let task = self.task_failures.iter().find(|(report, _)| {
+                (-MAX_CLOCK_SKEW..MAX_SHUTDOWN_TIME).contains(&(report.time - fault.time))
+                    && (report.worker == fault.worker || fault.worker.rank.is_some())
+            });
+            let own = self.task_failures.iter().find(|(report, _)| std::ptr::eq(*report, *fault));
+            *is_recovered = own.or(task).map_or(*is_recovered, |(_, is_superseded)| *is_superseded);
         }
         faults
     }
 
+    /// Returns the distinct crashes that the attempt recovered from, latest first.
+    pub(super) fn survived_crashes(&self) -> Vec<Finding> {
+        let (mut faults, mut seen) = (self.faults(), BTreeSet::new());
+        faults.reverse();
+        faults.retain(|&(_, fault, is_recovered)| {
+            is_recovered && fault.kind == Kind::Crash && seen.insert(&fault.message)
+        });
+        let crashes = faults.iter().take(MAX_SURVIVED_CRASHES);
+        let findings = crashes.map(|(_, crash, _)| self.finding(FindingKind::Error, crash, &crash.worker));
+        findings.map(|finding| Finding { recovered: true, ..finding }).collect()
+    }
+
     /// Returns `true` if a worker logged its completion and made no progress afterward.
     pub(super) fn is_done(&self) -> bool {
-        let is_final = |trail: &Trail<'_>| {
-            trail.done.is_some_and(|index| !trail.continues_after(index, &self.events[index]))
+        // A rank completes together with the others, but a task does not.
+        let is_final = |(worker, trail): (&&WorkerId, &Trail<'_>)| {
+            let scope = if worker.rank.is_some() { trail } else { &self.overall };
+            trail.done.is_some_and(|index| !scope.continues_after(index))
         };
-        self.trails.values().any(is_final)
-            || self.events.last().is_some_and(|last| last.kind == Kind::Exit(0))
+        self.trails.iter().any(is_final) || self.events.last().is_some_and(|last| last.kind == Kind::Exit(0))
     }
 
     /// Returns the cause of the attempt's failure and the follow-up errors, or nothing if it did not fail.
@@ -139,7 +197,16 @@ impl<'a> Attempt<'a> {
         }
         let cause = own.unwrap_or(first);
         let mut findings = Vec::new();
-        let is_own_first = own.is_some_and(|own| !own.worker.is_known()) || silent.is_empty();
+        // A worker that made progress without the silent ones did not need them. Their silence explains its error
+        // only if that is a timeout, or if several workers have one.
+        let crashes = ordered.iter().filter(|fault| fault.kind == Kind::Crash).count();
+        let is_independent = own.is_some_and(|own| {
+            own.worker.is_known()
+                && own.kind == Kind::Crash
+                && (own.is_fatal() || (crashes == 1 && !own.is_timeout()))
+        });
+        let is_own_first =
+            is_independent || own.is_some_and(|own| !own.worker.is_known()) || silent.is_empty();
         if is_own_first {
             // The launcher or the silence tells whose error it is.
             let exited = exit.map(|exit| &exit.worker).filter(|_| own.is_some());
@@ -151,7 +218,10 @@ impl<'a> Attempt<'a> {
             // The only worker without an error is not healthy: it may have died before the others noticed.
             let spared: Vec<&WorkerId> =
                 workers.iter().copied().filter(|other| !faults.contains_key(other)).collect();
-            if let ([spared], 3..) = (&spared[..], workers.len())
+            if is_independent && !silent.is_empty() {
+                findings.extend(silent.iter().take(MAX_SILENT_WORKERS).map(|worker| self.silence(worker)));
+            } else if let ([spared], 3..) = (&spared[..], workers.len())
+                && self.trails.get(spared).is_none_or(|trail| trail.done.is_none())
                 && *spared != worker
                 && cause.kind == Kind::Crash
                 && peer.is_none()
@@ -182,13 +252,19 @@ impl<'a> Attempt<'a> {
                 false
             };
             let max_delay = (last.time - previous.time).saturating_mul(MAX_LAG_INTERVALS.into());
-            let alive = trail.other.map_or(last.time, |(_, other)| other.time.max(last.time));
+            let alive = trail.other(0).map_or(last.time, |(_, other)| other.time.max(last.time));
             let is_late = latest.time - alive > max_delay.max(5 * MAX_CLOCK_SKEW)
                 && last.step.is_none_or(|step| Some(step) != top_step);
             let is_silent = (is_behind || is_late) && worker.is_known() && trail.done.is_none();
             is_silent.then_some((alive, *worker))
         });
         let mut lagging: Vec<_> = lagging.collect();
+        // If all workers but one stop at the same step, the program logs on only one of them from there on.
+        let steps: BTreeSet<_> = lagging.iter().map(|(_, worker)| self.step(worker)).collect();
+        let logging = self.trails.values().filter(|trail| trail.progress.is_some()).count();
+        if lagging.len() > 1 && lagging.len() + 1 == logging && steps.len() == 1 {
+            return Vec::new();
+        }
         lagging.sort();
         lagging.into_iter().map(|(_, worker)| worker.clone()).collect()
     }
@@ -226,9 +302,24 @@ impl<'a> Attempt<'a> {
             let missing = (0..size).map(with_rank).filter(|worker| workers.binary_search(&worker).is_err());
             quiet.extend(missing.take(workers.len() + 1));
         }
+        if quiet.is_empty() {
+            quiet.extend(
+                workers.iter().copied().filter(|worker| self.last_warning(worker).is_some()).cloned(),
+            );
+            return if quiet.len() * 2 <= workers.len() { quiet } else { Vec::new() };
+        }
         // If most workers report nothing, their silence means nothing.
         let vocal = workers.iter().filter(|worker| !is_quiet(worker)).count();
         if quiet.len() <= vocal { quiet } else { Vec::new() }
+    }
+
+    /// Returns the warning that `worker` logged when progress ended, if that is its last line before the first
+    /// error about a peer.
+    fn last_warning(&self, worker: &WorkerId) -> Option<&'a Event> {
+        let (_, progress) = self.overall.progress?;
+        let since = self.events.partition_point(|event| event.time < progress.time - MAX_CLOCK_SKEW);
+        let before = self.events[since..].iter().take_while(|event| event.kind != Kind::Peer);
+        before.filter(|event| event.worker == *worker).last().filter(|event| event.is_warning())
     }
 
     pub(super) fn step(&self, worker: &WorkerId) -> Option<u64> {
@@ -240,14 +331,17 @@ impl<'a> Attempt<'a> {
     }
 
     pub(super) fn silence(&self, worker: &WorkerId) -> Finding {
-        let message = match (self.step(worker), self.top_step()) {
-            (Some(step), Some(top)) if step < top => {
+        let warning = self.last_warning(worker);
+        let message = match (self.step(worker), self.top_step(), warning) {
+            (Some(step), Some(top), _) if step < top => {
                 format!("went silent after step {step}, while the others reached step {top}")
             }
-            (Some(step), _) => format!("went silent after step {step}, without an error"),
-            (None, _) => "went silent without an error".to_owned(),
+            (.., Some(warning)) => format!("went silent after a warning: {}", warning.message),
+            (Some(step), ..) => format!("went silent after step {step}, without an error"),
+            (None, ..) => "went silent without an error".to_owned(),
         };
-        let (time, text) = self.last_lines(worker);
+        let end = warning.map_or(Timestamp::MAX, |warning| warning.time);
+        let (time, text) = self.last_lines(|event| event.worker == *worker && event.time <= end);
         let first_peer = || self.events.iter().find(|event| event.kind == Kind::Peer).map(|event| event.time);
         let time = Rfc3339(time.or_else(first_peer).unwrap_or_default());
         Finding {
@@ -262,16 +356,24 @@ impl<'a> Attempt<'a> {
 
     pub(super) fn finding(&self, kind: FindingKind, event: &Event, worker: &WorkerId) -> Finding {
         let text = match event.kind {
-            Kind::Exit(_) => format!("{}\n{}", self.last_lines(worker).1, event.text).trim().to_owned(),
+            Kind::Exit(_) => {
+                // Unless the launcher prefixes its output, a worker's last words name no rank.
+                let is_prefixed = self.trails.get(worker).is_some_and(|trail| trail.progress.is_some());
+                let (_, lines) = self.last_lines(|line| {
+                    let may_be_own = !is_prefixed && !line.worker.is_known() && line.time <= event.time;
+                    line.worker == *worker || (may_be_own && !line.is_from_launcher())
+                });
+                format!("{lines}\n{}", event.text).trim().to_owned()
+            }
             _ => json_message(&event.text).filter(|text| text.contains('\n')).unwrap_or(event.text.clone()),
         };
         let (worker, time, message) = (worker.to_string(), Rfc3339(event.time), event.message.clone());
         Finding { kind, worker, time, message, text, recovered: false }
     }
 
-    /// Returns the time of the last line that `worker` wrote, and its last lines.
-    fn last_lines(&self, worker: &WorkerId) -> (Option<Timestamp>, String) {
-        let own = self.events.iter().rev().filter(|event| event.worker == *worker);
+    /// Returns the time of the last line that `is_own` accepts, and the last such lines.
+    fn last_lines(&self, is_own: impl Fn(&Event) -> bool) -> (Option<Timestamp>, String) {
+        let own = self.events.iter().rev().filter(|event| is_own(event));
         let own = own.filter(|event| !matches!(event.kind, Kind::Exit(_) | Kind::Terminated));
         let last: Vec<_> = own.take(LAST_LINES).collect();
         let rows: Vec<_> = last.iter().rev().map(|event| event.text.as_str()).collect();
@@ -286,18 +388,26 @@ impl<'a> Trail<'a> {
                 self.previous = self.progress;
             }
             self.progress = Some((index, event));
+            let last = self.loops.insert(event.progress_label(), (index, event));
+            let advanced = last.filter(|(_, last)| event.advances(last)).map(|(position, _)| position);
+            self.advanced = self.advanced.max(advanced);
         } else if event.kind == Kind::Done {
             self.done = Some(index);
+            self.verdict = event.is_verdict().then_some(index).or(self.verdict);
         } else if event.kind == Kind::Other {
-            self.other = Some((index, event));
+            self.others.push((index, event));
         }
     }
 
-    /// Returns `true` if there is progress after the event at `index`. A single step right after it proves nothing,
-    /// because it may have been written before.
-    fn continues_after(&self, index: usize, event: &Event) -> bool {
-        self.previous.is_some_and(|(position, _)| position > index)
-            || self.progress.is_some_and(|(_, last)| last.time - event.time > MAX_CLOCK_SKEW)
+    /// Returns the ordinary line that `skip` others follow.
+    fn other(&self, skip: usize) -> Option<(usize, &'a Event)> {
+        self.others.iter().rev().nth(skip).copied()
+    }
+
+    /// Returns `true` if a loop advances after the event at `index`. A single line proves nothing: it may have been
+    /// written before, or only mention a step.
+    fn continues_after(&self, index: usize) -> bool {
+        self.advanced > Some(index)
     }
 }
 

@@ -95,6 +95,12 @@ fn hyperparameters_are_not_ranks() {
 }
 
 #[test]
+fn global_rank_takes_precedence() {
+    assert_eq!(parse_rank(r#"{"local_rank": 1, "rank": 9}"#), Some(9));
+    assert_eq!(parse_rank(r#"{"local_rank": 1}"#), Some(1));
+}
+
+#[test]
 fn explains_recorded_torchrun_jobs() {
     recording("success").expect(Status::Succeeded, "");
     recording("exception").expect(Status::Failed, "rank 2: RuntimeError: mat1 and mat2");
@@ -132,10 +138,118 @@ fn reports_the_last_exception_of_a_chain() {
 fn handled_errors_are_not_failures() {
     let mut log = Log::default();
     log.steps(&[0, 1], 0..20).raise(5.5, &[1], "OSError: upload failed").rank(7.5, 0, "ERROR cache miss");
-    log.expect(Status::Stopped, "");
+    log.expect(Status::Stopped, "recovered from rank 1: OSError");
     assert_eq!(log.diagnose_after(10).status, Status::Running);
-    log.rank(20.0, 0, "Training completed").expect(Status::Succeeded, "");
+    log.rank(20.0, 0, "Training completed").expect(Status::Succeeded, "recovered from rank 1: OSError");
     log.raise(21.0, &[0], "OSError: disk quota").expect(Status::Failed, "rank 0: OSError: disk quota");
+}
+
+#[test]
+fn epilogues_do_not_undo_a_crash() {
+    for epilogue in [
+        "srun: error: gpu-03: task 0: Exited with exit code 1\nJob finished at Sat Dec 26 12:00:00 UTC 2026",
+        "Training finished with exit code 1",
+        "Training completed",
+        "wandb: Run summary:\nwandb:   train/global_step 30\nwandb:   epoch 3\nwandb:   loss 0.66",
+        "Summary:\nglobal_step 30\nepoch 3\nloss 0.66",
+        "Removing the checkpoint of step 10\nSaving emergency checkpoint at step 31",
+        "40%|## | 401/1000 [03:26<05:00]\n40%|## | 401/1000 [03:27<05:00]",
+    ] {
+        for (exception, delay) in [(OOM, 1.0), (OOM, 100.0), ("KeyError: 3", 5.0)] {
+            let mut log = Log::default();
+            log.steps(&[0], 0..31).raise(31.0, &[0], exception);
+            for row in epilogue.lines() {
+                log.rank(31.0 + delay, 0, row);
+            }
+            log.expect(Status::Failed, &format!("rank 0: {exception}"));
+        }
+    }
+    let mut log = Log::default();
+    log.steps(&[0], 0..9).rank(9.0, 0, "Training finished with exit code 1");
+    log.expect(Status::Failed, "rank 0: exited with code 1");
+}
+
+#[test]
+fn job_without_steps_recovers_by_logging_on() {
+    let mut log = Log::default();
+    log.raise(1.0, &[0], "OSError: retrying")
+        .rank(90.0, 0, "working")
+        .expect(Status::Failed, "rank 0: OSError");
+    log.rank(91.0, 0, "working").rank(92.0, 0, "working").expect(Status::Stopped, "recovered from rank 0");
+}
+
+#[test]
+fn only_a_retry_undoes_the_failure_of_a_task() {
+    for [train, cleanup] in [["train", "cleanup"], ["", ""]] {
+        let mut log = Log::default();
+        log.line(0.0, train, "INFO - Starting attempt 1")
+            .line(50.0, train, "Traceback (most recent call last):\n  File \"t.py\"\nKeyError: 3")
+            .line(51.0, train, "INFO - Marking task as FAILED. dag_id=d, task_id=train")
+            .line(70.0, cleanup, "INFO - Marking task as SUCCESS. dag_id=d, task_id=cleanup");
+        let cause = if train.is_empty() { "KeyError" } else { "train: KeyError" };
+        log.expect(Status::Failed, cause);
+        log.line(200.0, train, "INFO - Marking task as SUCCESS. dag_id=d, task_id=train");
+        log.expect(Status::Succeeded, &format!("recovered from {cause}"));
+    }
+}
+
+#[test]
+fn blames_the_rank_whose_last_words_were_a_warning() {
+    let mut log = Log::default();
+    log.steps(&[0, 1, 2, 3], 0..30).rank(3.5, 1, "WARN slow disk");
+    log.rank(31.0, 2, "NCCL WARN NET/IB : Got completion from peer with status=12 vendor err 129");
+    for rank in 0..4 {
+        log.rank(630.0, rank, NCCL_TIMEOUT);
+    }
+    log.expect(Status::Failed, "rank 2: went silent after a warning: NCCL WARN NET/IB");
+}
+
+#[test]
+fn quiet_ranks_do_not_explain_an_error_of_another() {
+    let mut log = Log::default();
+    log.steps(&[1, 2, 3], 0..3).steps(&[0], 0..60).expect(Status::Stopped, "");
+    assert_eq!(log.raise(60.0, &[0], OOM).expect(Status::Failed, "rank 0: torch.Out").findings.len(), 1);
+    let mut log = Log::default();
+    log.steps(&[1], 0..3).steps(&[0], 0..60).raise(60.0, &[0], "KeyError: 3");
+    assert_eq!(log.expect(Status::Failed, "rank 0: KeyError").findings[1].kind, FindingKind::Silent);
+}
+
+#[test]
+fn understands_how_frameworks_end() {
+    for ending in [
+        "`Trainer.fit` stopped: `max_epochs=2` reached.",
+        "Monitored metric val_loss did not improve in the last 3 records. Signaling Trainer to stop.",
+        "Training completed\nException ignored in: <function Loader.__del__>\nTraceback (most recent call last):\n  File\nKeyError: 3",
+    ] {
+        let mut log = Log::default();
+        log.steps(&[0], 0..9);
+        for row in ending.lines() {
+            log.rank(9.0, 0, row);
+        }
+        log.expect(Status::Succeeded, "");
+    }
+    let mut log = Log::default();
+    // Mixed precision skips a step whose gradients overflow.
+    log.line(1.0, "", "{'loss': 0.07, 'grad_norm': nan}").expect(Status::Stopped, "");
+    log.line(2.0, "", "{'loss': 0.0, 'grad_norm': nan}").line(
+        3.0,
+        "",
+        "{'train_runtime': 3, 'train_loss': 0.9}",
+    );
+    log.expect(Status::Diverged, "the loss became NaN");
+}
+
+#[test]
+fn exit_shows_the_last_lines_that_name_no_rank() {
+    let mut log = Log::default();
+    log.line(1.0, "pod", "shard 0042 has no samples left");
+    for pid in 0..7 {
+        log.line(2.0, "pod", &format!("Sending process {pid} closing signal SIGTERM"));
+    }
+    log.line(3.0, "pod", "failed (exitcode: 1) local_rank: 2 (pid: 7)");
+    assert!(
+        log.expect(Status::Failed, "rank 2: exited with code 1").findings[0].text.starts_with("shard 0042")
+    );
 }
 
 #[test]
@@ -196,7 +310,7 @@ fn rank_0_speaks_for_ranks_that_log_no_progress() {
     for rank in 0..4 {
         log.rank(0.0, rank, "starting");
     }
-    log.steps(&[0], 1..200).raise(20.0, &[1], "OSError: retrying").expect(Status::Stopped, "");
+    log.steps(&[0], 1..200).raise(20.0, &[1], "OSError: retrying").expect(Status::Stopped, "recovered");
     log.rank(800.0, 0, NCCL_TIMEOUT).expect(Status::Failed, "rank 0: [E1226");
     log.rank(800.0, 1, NCCL_TIMEOUT)
         .rank(800.0, 2, NCCL_TIMEOUT)
@@ -324,7 +438,7 @@ fn reads_errors_from_json_lines() {
 fn nan_is_the_cause_only_if_it_lasts() {
     let mut log = Log::default();
     log.steps(&[0, 1], 0..9).rank(3.5, 1, "{'loss': nan, 'epoch': 0.1}").rank(8.5, 0, "best loss: inf");
-    log.expect(Status::Stopped, "recovered from rank 1: the loss became NaN");
+    log.expect(Status::Stopped, "recovered from rank 1: a loss that was NaN");
     // The clock of rank 0 is behind.
     log.rank(10.0, 1, "step=9 loss=inf").rank(9.5, 0, "step=10 loss=nan");
     log.expect(Status::Diverged, "rank 1: the loss became infinite");

@@ -22,7 +22,7 @@ pub(super) struct Origin {
 #[derive(Debug)]
 pub(super) struct Activity {
     pub(super) origin: Origin,
-    /// The service and the name of the container.
+    /// The service, the name of the container, and the task.
     pub(super) container: String,
     /// Changes when the container restarts. `None` for Kubernetes events.
     pub(super) instance: Option<String>,
