@@ -6,8 +6,16 @@
 //! Names are lowercase and otherwise follow LogQL's parsers: `_` replaces punctuation and joins nested keys.
 //! Every word of a name but [`PROGRESS`] occurs in the line, so that a line filter can select the lines that have
 //! a field.
+//!
+//! Measurements of an evaluation get its name as a prefix: `[val] loss=3` has `val_loss`, and `[train] loss=1` has
+//! `loss`.
 
+use std::sync::LazyLock;
+
+use regex::bytes::Regex;
 use skald_model::EntryLabels;
+
+use super::axes::is_counter;
 
 /// The name of a fraction that has none in the line, such as the `450/1000` of a progress bar.
 pub(super) const PROGRESS: &str = "progress";
@@ -22,6 +30,15 @@ const QUALIFIERS: &str = "train training val valid validation eval test avg aver
 const STOP_WORDS: &str = "a an and are as at by for from in of on or the to with info debug warning error";
 /// Keys whose value names the number under the key `value`, as in `{"key": "accuracy", "value": 0.7}`.
 const NAMING_KEYS: &str = "key name metric tag";
+/// Words that name a split of the data other than the training set.
+pub(super) const EVALUATIONS: [&str; 6] = ["val", "valid", "validation", "eval", "evaluation", "test"];
+const TRAINING: &str = "train training";
+/// Keys whose value names the split of a whole record.
+const SPLIT_KEYS: [&str; 4] = ["split", "phase", "mode", "stage"];
+static SPLIT_FIELD: LazyLock<Regex> = LazyLock::new(|| {
+    let (keys, values) = (SPLIT_KEYS.join("|"), EVALUATIONS.join("|"));
+    Regex::new(&format!(r#"(?i-u)\b(?:{keys})["']? *[:=] *["']?({values})\b"#)).expect("the pattern is valid")
+});
 
 /// A number in a line.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -36,7 +53,7 @@ pub(super) struct Number {
 pub(super) struct Field {
     pub(super) name: String,
     pub(super) number: Number,
-    /// Whether the field comes from structured metadata or an extracted label, and is not in the line.
+    /// Whether the field or its prefix comes from structured metadata or an extracted label, and not from the line.
     pub(super) is_label: bool,
 }
 
@@ -53,6 +70,8 @@ pub(super) struct Extractor {
     prefixes: Vec<usize>,
     /// The value of the latest of the [`NAMING_KEYS`].
     alias: String,
+    /// The one of the [`EVALUATIONS`] that the next fields belong to.
+    split: Option<&'static str>,
 }
 
 impl Extractor {
@@ -63,9 +82,16 @@ impl Extractor {
         remove_escapes(line, &mut text);
         // Only the last record has the labels, so that they count once.
         let mut records = text.trim_ascii().split(|byte| *byte == b'\r').peekable();
+        let label = |key| labels.structured_metadata.get(key).or_else(|| labels.parsed.get(key));
+        let labeled = SPLIT_KEYS.into_iter().find_map(|key| evaluation(label(key)?.as_bytes()));
         while let Some(record) = records.next() {
             self.len = 0;
+            let named = SPLIT_FIELD.captures(record).and_then(|captures| evaluation(&captures[1]));
+            self.split = named.or(labeled);
             self.scan(record);
+            if named.is_none() && labeled.is_some() {
+                self.fields[..self.len].iter_mut().for_each(|field| field.is_label = true);
+            }
             if records.peek().is_none() {
                 for (name, value) in labels.structured_metadata.iter().chain(labels.parsed.iter()) {
                     if let Ok(value) = value.parse() {
@@ -91,6 +117,11 @@ impl Extractor {
                 self.scan_value(key, after)
             } else if byte.is_ascii_alphabetic() || byte == b'_' {
                 let (mut word, mut after) = split_word(rest);
+                // In `env=test` and `"env": "test"`, the word is not a split.
+                let is_assigned = previous == b'=' || matches!(after, [b'=' | b'"' | b'\'', ..]);
+                if !is_assigned && is_split(word) {
+                    self.split = evaluation(word);
+                }
                 // After `=`, the word is a value.
                 while previous != b'='
                     && is_in(QUALIFIERS, word)
@@ -163,7 +194,15 @@ impl Extractor {
 
     /// Adds a field that has the current name, without its first `skip` bytes.
     fn emit(&mut self, skip: usize, number: Number, is_label: bool) {
-        let (name, known) = (&self.name[skip..], &self.fields[..self.len]);
+        let (mut name, known) = (&self.name[skip..], &self.fields[..self.len]);
+        let prefixed;
+        if let Some(split) = self.split
+            && !is_counter(name)
+            && !name.split('_').any(|word| is_split(word.as_bytes()))
+        {
+            prefixed = format!("{split}_{name}");
+            name = &prefixed;
+        }
         let is_valid = (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.ends_with('_');
         if !is_valid || known.len() == MAX_FIELDS || known.iter().any(|field| field.name == name) {
             return;
@@ -230,6 +269,14 @@ fn split_word(text: &[u8]) -> (&[u8], &[u8]) {
         end += 1;
     }
     text.split_at(end)
+}
+
+fn evaluation(word: &[u8]) -> Option<&'static str> {
+    EVALUATIONS.into_iter().find(|known| known.as_bytes().eq_ignore_ascii_case(word))
+}
+
+fn is_split(word: &[u8]) -> bool {
+    evaluation(word).is_some() || is_in(TRAINING, word)
 }
 
 fn strip_quote(text: &[u8]) -> &[u8] {
@@ -337,7 +384,7 @@ mod tests {
             (r#"{"a": {"msg": "3/10 done", "b": 1}}"#, "progress=3 a_b=1"),
             (r#":::LOG {"key": "eval_accuracy", "value": 0.72}"#, "eval_accuracy=0.72"),
             (
-                r#"phase=val loss=-inf took=35ms acc="0.5" train/ppl=1,200.5"#,
+                r#"phase=train loss=-inf took=35ms acc="0.5" train/ppl=1,200.5"#,
                 "loss=-inf took=0.035 acc=0.5 train_ppl=1200.5",
             ),
             (
@@ -373,6 +420,24 @@ mod tests {
     }
 
     #[test]
+    fn evaluations_have_their_own_fields() {
+        let cases = [
+            ("[train] step=100 loss=1.5", "step=100 loss=1.5"),
+            ("[val] step=100 loss=3.5", "step=100 val_loss=3.5"),
+            ("Test: batch 3/10 Loss 2", "batch=3 test_loss=2"),
+            ("Epoch 1 | Valid: loss 2 | Train: loss 1", "epoch=1 valid_loss=2 loss=1"),
+            ("eval step 5 loss 2 eval_acc 1", "eval_step=5 eval_loss=2 eval_acc=1"),
+            (r#"{"loss": 2, "step": 1, "split": "validation"}"#, "validation_loss=2 step=1"),
+            ("loss=2 mode=eval", "eval_loss=2"),
+            (r#"env=test eval=false {"env": "test"} /data/val test.py val_acc=1 loss=2"#, "val_acc=1 loss=2"),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(describe(line, &[]), expected, "{line}");
+        }
+        assert_eq!(describe("loss=1", &[("phase", "val"), ("loss", "1")]), "val_loss=1");
+    }
+
+    #[test]
     fn ignores_times_addresses_and_ids() {
         let lines = [
             "INFO 2026-01-31 12:00:01,123 train.py:12 ip=10.0.0.1 at=12:30 on 2026/01/31",
@@ -403,7 +468,7 @@ mod tests {
         /// The line filter of a scan relies on this.
         #[test]
         fn each_word_of_a_name_is_in_the_line(
-            line in r#"([a-cé_./0-2 :={}"'\[\](),\\\r-]|\x1b\[1m|loss|key|value|nan|is ){0,40}"#,
+            line in r#"([a-cé_./0-2 :={}"'\[\](),\\\r-]|\x1b\[1m|loss|val |key|value|nan|is ){0,40}"#,
         ) {
             for field in describe(&line, &[]).split_whitespace() {
                 let name = field.split('=').next().unwrap();

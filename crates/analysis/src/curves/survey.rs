@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use skald_model::EntryLabels;
 
 use super::axes::is_counter;
-use super::extract::Extractor;
+use super::extract::{EVALUATIONS, Extractor};
 
 /// The maximum number of names that a survey tracks.
 const MAX_NAMES: usize = 20_000;
@@ -54,7 +54,7 @@ impl Survey {
         let best = losses.min_by_key(|(name, stats)| {
             // A rare one is a setting or a final summary.
             let is_rare = stats.count * 4 < most;
-            let is_evaluation = has_word(name, &["eval", "val", "valid", "validation", "test"]);
+            let is_evaluation = has_word(name, &EVALUATIONS);
             let is_main = *name == "loss" || has_word(name, &["train", "training", "total"]);
             (is_rare, is_evaluation, !is_main, !name.ends_with("loss"), name.len())
         });
