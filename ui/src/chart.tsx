@@ -210,7 +210,7 @@ export function Chart({ label, series, axis, controls, children, onZoom, onPick 
       <div class="chart-plot">
         <div class="y-axis" aria-hidden="true">
           {vertical.ticks.map(([value, text]) => (
-            <span key={value} style={{ translate: `0 ${y(value)}px` }}>
+            <span key={value} style={{ top: `${(y(value) / HEIGHT) * 100}%` }}>
               {text}
             </span>
           ))}

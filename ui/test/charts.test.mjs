@@ -62,6 +62,30 @@ export default {
     await waitVisible(rows(page, "'loss': nan"))
   },
 
+  async 'curves and their legend stay in view in a long list of runs'({ page }) {
+    const server = await Server.start('many-runs')
+    const values = (run) => makeEntries(40, (i) => `step=${i} loss=${i === run ? 'nan' : run / (i + 5)}`, SECOND)
+    await server.push(
+      Array.from({ length: 50 }, (_, run) => ({ stream: { run_id: `run-${run}` }, values: values(run) })),
+    )
+    for (const [width, height] of [
+      [1400, 900],
+      [1366, 650],
+      [420, 800],
+    ]) {
+      await page.setViewportSize({ width, height })
+      await open(page, server, { tab: 'runs' })
+      for (const name of ['Chart run-20', 'Chart run-45']) await page.getByRole('checkbox', { name }).check()
+      await curveEnds(page, 2)
+      await screenshot(page, `many-runs-${width}`)
+      for (const part of [page.getByLabel('Chart field'), page.locator('.chart svg'), legend(page)]) {
+        const box = await part.boundingBox()
+        expect(box.y > 0 && box.y + box.height <= height, `${part} is in view at ${width}×${height}`)
+      }
+    }
+    await checkAccessibility(page)
+  },
+
   async 'curves keep their settings in the URL and link to lines'({ page }) {
     await open(page, await startTrainingServer(), { tab: 'runs' })
     await page.getByRole('checkbox', { name: 'bert-a' }).check()
