@@ -885,6 +885,7 @@ components:
                     pattern: {type: string}
                     level: {type: string}
                     expected_lines: {type: number, description: The selection's lines if nothing had changed.}
+                    settings: {type: array, items: {type: object, properties: {name: {type: string}, value: {type: string}, baseline_value: {type: string}}}}
                     labels: {type: array, items: {type: object, properties: {name: {type: string}, value: {type: string}}}}
                     examples: {type: array, items: {type: object, properties: {timestamp: {type: string}, line: {type: string}}}}
               fields:
@@ -1110,7 +1111,7 @@ components:
     Difference:
       type: object
       properties:
-        change: {enum: [new, more, less, gone]}
+        change: {enum: [new, more, less, gone, changed]}
         lines: {type: integer}
         baseline_lines: {type: integer}
         query: {type: string, description: "Returns the selection's lines from `start` to `end`, or the baseline's if they are gone."}

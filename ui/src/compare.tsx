@@ -25,7 +25,7 @@ interface Totals {
 }
 
 interface Difference extends Span {
-  change: 'new' | 'more' | 'less' | 'gone'
+  change: 'new' | 'more' | 'less' | 'gone' | 'changed'
   lines: number
   baseline_lines: number
   query: string
@@ -37,6 +37,7 @@ interface PatternChange extends Difference {
   expected_lines: number
   labels: { name: string; value: string }[]
   examples: Example[]
+  settings: { name: string; value: string; baseline_value: string }[]
 }
 
 interface FieldChange extends Difference {
@@ -277,6 +278,15 @@ function PatternRow({ row }: { row: PatternChange }) {
         <button class="pattern" title="Show these lines" onClick={() => open(row)}>
           <PatternText pattern={pattern} level={level} />
         </button>
+        {row.settings.length > 0 && (
+          <p class="origin">
+            {row.settings.map(({ name, value, baseline_value }) => (
+              <code key={name}>
+                {name}: {baseline_value} → <b>{value}</b>
+              </code>
+            ))}
+          </p>
+        )}
         {row.labels.length > 0 && (
           <p class="origin">
             <span class="muted">from</span>

@@ -6,9 +6,12 @@
 mod census;
 mod fields;
 mod patterns;
+mod settings;
 mod statistics;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 use serde::Serialize;
@@ -83,7 +86,7 @@ pub struct Span {
     pub end: Rfc3339,
 }
 
-/// How the number of some lines differs from the baseline.
+/// How some lines differ from the baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
@@ -95,6 +98,8 @@ pub enum Change {
     Less,
     /// Only the baseline has them.
     Gone,
+    /// They are as frequent, but have other [settings](PatternChange::settings).
+    Changed,
 }
 
 /// The parts that patterns and fields have in common.
@@ -131,6 +136,19 @@ pub struct PatternChange {
     pub labels: Vec<LabelValue>,
     /// A few lines of [`Difference::query`], oldest first.
     pub examples: Vec<ExampleLine>,
+    /// The settings and versions in the lines that differ between two queries.
+    pub settings: Vec<SettingChange>,
+}
+
+/// A setting or version that has one value on each side.
+#[derive(Clone, Debug, Serialize)]
+pub struct SettingChange {
+    /// The word before the value.
+    pub name: String,
+    /// The value in the selection.
+    pub value: String,
+    /// The value in the baseline.
+    pub baseline_value: String,
 }
 
 /// The value of a label or field.
@@ -244,7 +262,11 @@ fn compare(sides: &[Side; 2], limit: usize, cancellation: &Cancellation) -> Resu
         let variants = patterns::new_variants(sides, &mined);
         mined.add_shapes(&tables, &variants);
     }
-    let (mut ranked, growth) = patterns::rank(sides, &mined);
+    // The rare lines of two time ranges are unrelated events.
+    let is_same_query = sides[SELECTION].log == sides[BASELINE].log;
+    let settings =
+        if is_same_query { BTreeMap::new() } else { settings::changes(sides, &mined, cancellation)? };
+    let (mut ranked, growth) = patterns::rank(sides, &mined, settings);
     report.omitted_patterns = ranked.len().saturating_sub(limit);
     ranked.truncate(limit);
 

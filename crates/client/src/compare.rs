@@ -84,8 +84,16 @@ struct Pattern {
     level: String,
     expected_lines: f64,
     labels: Vec<Label>,
+    settings: Vec<Setting>,
     #[serde(flatten)]
     difference: Difference,
+}
+
+#[derive(Deserialize)]
+struct Setting {
+    name: String,
+    value: String,
+    baseline_value: String,
 }
 
 #[derive(Deserialize)]
@@ -139,7 +147,7 @@ impl Report {
             writeln!(out, "\nNo differences in patterns, labels or fields.")?;
         }
         let mut rows = Vec::new();
-        for Pattern { pattern, level, expected_lines, labels, difference } in &self.patterns {
+        for Pattern { pattern, level, expected_lines, labels, settings, difference } in &self.patterns {
             let change = match &*difference.change {
                 // The server rounds to hundredths, which can yield zero.
                 "more" => format!("{:.1}x more", difference.lines as f64 / expected_lines.max(0.01)),
@@ -148,6 +156,9 @@ impl Report {
             };
             let [lines, baseline] = [difference.lines, difference.baseline_lines].map(format_count);
             rows.push([change, lines, baseline, cell(level), cell(pattern)]);
+            for Setting { name, value, baseline_value } in settings {
+                rows.push(continuation(format!("  {name}: {baseline_value} → {value}")));
+            }
             let labels: Vec<_> =
                 labels.iter().map(|label| format!("{}={}", label.name, quote(&label.value))).collect();
             rows.extend((!labels.is_empty()).then(|| continuation(format!("  from {}", labels.join(", ")))));

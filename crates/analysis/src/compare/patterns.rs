@@ -8,7 +8,7 @@ use skald_patterns::{LineStats, Mined, MinedPattern};
 
 use super::census::Census;
 use super::statistics::{excess, significance, surprise};
-use super::{BASELINE, Change, Difference, PatternChange, SELECTION, Side};
+use super::{BASELINE, Change, Difference, PatternChange, SELECTION, SettingChange, Side};
 use crate::patterns::{LEVEL, Stats, filter};
 
 /// A pattern with fewer lines on both sides together says little about their relative size.
@@ -27,6 +27,7 @@ pub(super) struct Ranked<'a> {
     counts: Counts<'a>,
     expected_lines: f64,
     score: f64,
+    settings: Vec<SettingChange>,
 }
 
 #[derive(Clone, Copy)]
@@ -83,11 +84,16 @@ pub(super) fn new_variants<'a>(sides: &'a [Side; 2], mined: &Mined) -> BTreeSet<
 }
 
 /// Returns the patterns that differ, most important first. Both sides must have lines.
-pub(super) fn rank<'a>(sides: &'a [Side; 2], mined: &Mined) -> (Vec<Ranked<'a>>, Growth) {
+pub(super) fn rank<'a>(
+    sides: &'a [Side; 2],
+    mined: &Mined,
+    mut settings: BTreeMap<usize, Vec<SettingChange>>,
+) -> (Vec<Ranked<'a>>, Growth) {
     let all: Vec<_> = mined.patterns.iter().map(|pattern| Counts::new(sides, pattern)).collect();
     let (growth, significance) = (Growth::new(sides, &all), significance(all.len()));
     let judge = |(index, counts): (usize, Counts<'a>)| {
         let [selected, baseline] = counts.lines;
+        let settings = settings.remove(&index).unwrap_or_default();
         let (change, ratio) = if baseline == 0.0 {
             (Change::New, growth.high)
         } else if selected == 0.0 {
@@ -97,19 +103,21 @@ pub(super) fn rank<'a>(sides: &'a [Side; 2], mined: &Mined) -> (Vec<Ranked<'a>>,
             (baseline * ratio >= min_expected).then_some((Change::Gone, ratio))?
         } else if excess(selected, baseline, growth.high) >= significance {
             (Change::More, growth.high)
+        } else if excess(baseline, selected, 1.0 / growth.low) >= significance {
+            (Change::Less, growth.low)
         } else {
-            (excess(baseline, selected, 1.0 / growth.low) >= significance)
-                .then_some((Change::Less, growth.low))?
+            (!settings.is_empty()).then_some((Change::Changed, selected / baseline))?
         };
         // On this scale, a single new error ranks with thousands of additional ordinary lines.
         let bonus = match change {
             Change::New => 1.0 + severity(counts.level),
             Change::More => severity(counts.level),
+            Change::Changed => 0.0,
             Change::Gone => -1.0,
             Change::Less => -2.0,
         };
         let score = surprise(selected, baseline, ratio).ln_1p() + bonus;
-        Some(Ranked { index, change, counts, expected_lines: baseline * ratio, score })
+        Some(Ranked { index, change, counts, expected_lines: baseline * ratio, score, settings })
     };
     let mut ranked: Vec<_> = all.into_iter().enumerate().filter_map(judge).collect();
     ranked.sort_by(|a, b| b.score.total_cmp(&a.score));
@@ -132,19 +140,22 @@ impl Ranked<'_> {
         let (pattern, side) = (&mined.patterns[self.index], self.change.side());
         let (text, stages) = (pattern.pattern.to_string(), filter(pattern));
         let narrow = |query: &str| format!("{query} {stages}");
+        let mut labels = census.origin(side, self.index, self.counts.lines[side], &text);
+        labels.retain(|label| self.settings.iter().all(|setting| setting.name != label.name));
         PatternChange {
             level: self.counts.level.to_owned(),
             difference: Difference::new(sides, self.change, self.counts.lines, narrow),
             expected_lines: (self.expected_lines * 100.0).round() / 100.0,
-            labels: census.origin(side, self.index, self.counts.lines[side], &text),
+            labels,
             examples: Stats::new(groups(sides, pattern, side).map(|(_, stats)| stats)).examples,
             pattern: text,
+            settings: self.settings.clone(),
         }
     }
 }
 
 /// Returns the groups of one side that have lines of `pattern`.
-fn groups<'a, 'p>(
+pub(super) fn groups<'a, 'p>(
     sides: &'a [Side; 2],
     pattern: &'p MinedPattern,
     side: usize,

@@ -125,6 +125,50 @@ fn longer_or_shorter_run_does_not_differ() {
     }
 }
 
+/// Compares two runs of four ranks that log `first` lines, train, and log `last` lines.
+fn compare_runs(first: [&str; 2], last: [&str; 2]) -> Report {
+    let job = |index: usize| {
+        let steps = (0..200).map(|step| format!("trained batch={step} temperature={index}"));
+        let lines = first[index].lines().map(str::to_owned).chain(steps);
+        let lines: Vec<_> = lines.chain(last[index].lines().map(str::to_owned)).collect();
+        let ranks = [0, 1, 2, 3].map(|rank| (format!("run={index} rank={rank}"), lines.clone()));
+        side(&format!(r#"{{run="{index}"}}"#), 0..10, &ranks)
+    };
+    run(job(SELECTION), job(BASELINE))
+}
+
+#[test]
+fn lists_changed_settings_after_new_patterns() {
+    let cases = [
+        ("config: lr=0.003 precision=fp16 pid=7", "config: lr=3e-05 precision=bf16 pid=8", "lr precision"),
+        ("NCCL version 2.21.5+cuda12.1", "NCCL version 2.18.1+cuda12.1", "version"),
+        ("using torch 2.4.0.", "using torch 2.3.1.", "torch"),
+        (r#"{"seq_len":8192,"layers":12}"#, r#"{"seq_len":4096,"layers":12}"#, "seq_len"),
+        ("  batch_size: 64", "  batch_size: 32", "batch_size"),
+    ];
+    for (new, old, names) in cases {
+        let report = compare_runs([new, old], ["giving up", ""]);
+        assert_eq!(patterns(&report), [(Change::New, "giving up"), (Change::Changed, new)]);
+        let settings = &report.patterns[1].settings;
+        assert_eq!(settings.iter().map(|setting| &*setting.name).collect::<Vec<_>>().join(" "), names);
+        assert!(settings.iter().all(|s| new.contains(&s.value) && old.contains(&s.baseline_value)));
+    }
+}
+
+#[test]
+fn ids_times_and_measurements_are_not_settings() {
+    let lines = |n: usize| {
+        format!(
+            "2026-01-0{n} 12:0{n}:00 train.py:{n} started: 12:0{n} pid={n} local_rank={n} jobId={n} host=gpu{n}\n\
+             peer=10.0.0.{n} master=10.0.0.1:{n} commit=a{n}f3c9e out=/tmp/{n} on 0{n}.01.2026\n\
+             loaded in {n} s, wait={n}ms warmup: {n} s, load_time={n} fill={n}% checksum=0.123{n}\n\
+             epoch 0 bleu={n}\nshard={n}\nshard=9"
+        )
+    };
+    let report = compare_runs([&lines(1), &lines(2)], ["final bleu=31.2", "final bleu=30.9"]);
+    assert_eq!(patterns(&report), []);
+}
+
 #[test]
 fn compares_one_rank_with_seven() {
     let rank = |rank: usize| {
