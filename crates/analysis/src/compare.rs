@@ -4,6 +4,7 @@
 //! are counted in a sample, which is stratified by level so that rare errors are well represented.
 
 mod census;
+pub(crate) mod codes;
 mod fields;
 mod patterns;
 mod settings;
@@ -163,7 +164,7 @@ pub struct LabelValue {
 /// A condition on a label or field that sets the selection apart.
 #[derive(Debug, Serialize)]
 pub struct FieldChange {
-    /// The name in LogQL.
+    /// The name in LogQL, or the description of a number in plain text.
     pub name: String,
     /// `=`, `>` or `<`.
     pub operator: &'static str,
@@ -276,8 +277,9 @@ fn compare(sides: &[Side; 2], limit: usize, cancellation: &Cancellation) -> Resu
         report.warnings.push("the lines have too many different fields, so not all were compared".to_owned());
     }
     report.patterns = ranked.iter().map(|pattern| pattern.describe(sides, &mined, &census)).collect();
+    let codes = codes::rows(sides, cancellation)?;
     (report.fields, report.omitted_fields) =
-        fields::rank(sides, &census, &report.patterns, growth.time, limit);
+        fields::rank(sides, &census, &report.patterns, codes, growth.time, limit);
     Ok(report)
 }
 

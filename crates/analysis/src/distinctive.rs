@@ -19,7 +19,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
 use rustc_hash::FxHashSet;
-use skald_model::{Cancellation, Direction, Error, LogEntry, Result, TimeRange, Timestamp, page_length};
+use skald_logql::Expr;
+use skald_model::{
+    Cancellation, Direction, Error, LogEntry, Result, SummarySpec, TimeRange, Timestamp, page_length,
+};
 use skald_patterns::Shaper;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData};
 use skald_rpc::memory::QueryReservation;
@@ -27,7 +30,9 @@ use skald_rpc::memory::QueryReservation;
 use self::blocks::{Blocks, EntryKey};
 use self::grades::{Grade, Grades};
 use self::plan::Plan;
-use crate::{Analyzer, Selection, patterns};
+use crate::compare::codes;
+use crate::patterns::{self, LEVEL};
+use crate::{Analyzer, Selection};
 
 /// One read returns at most this many entries, and at most about [`READ_BYTES`].
 const READ_ENTRIES: usize = 5000;
@@ -88,8 +93,9 @@ impl Distinctive {
         selection: &Selection,
         baseline: &[Selection],
     ) -> Result<Option<Self>> {
-        let pieces = try_join_all(baseline.iter().map(|piece| patterns::summarize(analyzer, piece, 0)));
-        let (selected, pieces) = try_join(patterns::summarize(analyzer, selection, 0), pieces).await?;
+        let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: 0, sample: true };
+        let pieces = try_join_all(baseline.iter().map(|piece| analyzer.summarize(piece, spec.clone())));
+        let (selected, pieces) = try_join(analyzer.summarize(selection, spec.clone()), pieces).await?;
         let mut warnings: Vec<_> = pieces.iter().chain([&selected]).flat_map(patterns::warnings).collect();
         warnings.sort();
         warnings.dedup();
@@ -100,12 +106,23 @@ impl Distinctive {
         // Rates over time are comparable only between two periods of the same streams.
         let is_period = baseline.iter().all(|piece| piece.range.intersect(&selection.range).is_empty());
         let period = is_period.then_some(selection.range);
+        let queries = [selection, baseline.first().unwrap_or(selection)].map(|side| side.query.clone());
         let compare = move |cancellation: &Cancellation| {
             let baseline: Vec<_> = pieces.iter().flat_map(|piece| &piece.groups).collect();
-            let result = Grades::new(&selected.groups, &baseline, period, cancellation);
+            let mut grades = Grades::new(&selected.groups, &baseline, period, cancellation)?;
+            // Like other slight changes, codes are the answer only if there is no failure to explain.
+            if !grades.targets.iter().any(|target| target.is_failure)
+                && let [Ok(Expr::Log(a)), Ok(Expr::Log(b))] = queries.map(|query| skald_logql::parse(&query))
+            {
+                let sides = [
+                    (&a, selected.groups.iter().map(|(_, summary)| summary).collect()),
+                    (&b, baseline.iter().map(|(_, summary)| summary).collect()),
+                ];
+                grades.add_codes(codes::find(&sides, cancellation)?, &selected.groups);
+            }
             // Moves the reservation into the closure too.
             drop(selected);
-            result
+            Ok(grades)
         };
         let grades = Arc::new(analyzer.compute(compare).await?);
 

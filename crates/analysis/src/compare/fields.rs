@@ -35,11 +35,12 @@ struct Judge<'a> {
 }
 
 /// Returns the `limit` most important conditions, and the number of further ones. Messages that the listed
-/// `patterns` show are not repeated.
+/// `patterns` show are not repeated. The rows of `codes` are ranked among them by their scores.
 pub(super) fn rank(
     sides: &[Side; 2],
     census: &Census,
     patterns: &[PatternChange],
+    codes: Vec<(f64, FieldChange)>,
     time_ratio: Option<f64>,
     limit: usize,
 ) -> (Vec<FieldChange>, usize) {
@@ -73,10 +74,12 @@ pub(super) fn rank(
             findings.extend(found.into_iter().take(MAX_ROWS_PER_FIELD));
         }
     }
-    findings.sort_by(|a, b| b.score.total_cmp(&a.score));
-    omitted += findings.len().saturating_sub(limit);
     let is_sampled = sides.iter().flat_map(Side::summaries).any(|summary| !summary.sample.is_complete());
-    (findings.into_iter().take(limit).map(|finding| finding.describe(sides, is_sampled)).collect(), omitted)
+    let described = findings.into_iter().map(|finding| (finding.score, finding.describe(sides, is_sampled)));
+    let mut rows: Vec<_> = described.chain(codes).collect();
+    rows.sort_by(|a, b| b.0.total_cmp(&a.0));
+    omitted += rows.len().saturating_sub(limit);
+    (rows.into_iter().take(limit).map(|(_, row)| row).collect(), omitted)
 }
 
 impl Judge<'_> {

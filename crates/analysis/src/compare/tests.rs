@@ -263,6 +263,65 @@ fn like_ranges_do_not_differ() {
     }
 }
 
+/// Returns 500 lines of `format`, in which `@` is a random number. `CODE` is `usual`, but `other` in `count` lines.
+fn coded(seed: u64, format: &str, usual: &str, other: &str, count: usize) -> [Stream; 1] {
+    let mut random = random(seed);
+    [generated("app=a", 500, |index| {
+        let code = if index < count { other } else { usual };
+        format.replace('@', &random(900).to_string()).replace("CODE", code)
+    })]
+}
+
+#[test]
+fn finds_codes_in_plain_text() {
+    let access = r#"10.0.0.@ - - [26/Dec/2026:13:01:02 +0000] "GET /a/@ HTTP/1.1" CODE @ "-" "curl/8.1""#;
+    let cases = [
+        (access, "200", "503", 200, r#"number after `"GET <_> <_>`=503"#),
+        (
+            "[GIN] 2026/12/26 - 13:01:02 | CODE |  @ms",
+            "200",
+            "500",
+            500,
+            "number after `[GIN] <_> - <_> |`=500",
+        ),
+        ("GET /cart CODE @ ms", "200 612", "502 97", 150, "number after `GET <_>`=502"),
+        ("worker @ exited with code CODE", "0", "137", 1, "number after `with code`=137"),
+        ("task ended (exit status CODE).", "0", "1", 1, "number after `(exit status`=1"),
+        ("[CODE] GET /a/@", "200", "429", 9, "leading number=429"),
+    ];
+    for (format, usual, other, count, expected) in cases {
+        let (selection, baseline) =
+            (coded(1, format, usual, other, count), coded(2, format, usual, other, 0));
+        let report = over_time(&selection, &baseline);
+        assert_eq!(fields(&report), [expected]);
+        let Difference { query, lines, .. } = &report.fields[0].difference;
+        let log = Side::new(query, vec![], vec![]).unwrap().log;
+        let predicate = skald_logql::LogQuery::compile(&log).predicate;
+        let returned = selection[0].1.iter().filter(|line| predicate.matches(line.as_bytes()));
+        assert_eq!([*lines as usize, returned.count()], [count; 2], "{query}");
+        let like = over_time(&coded(3, format, usual, other, count + 2), &selection);
+        assert_eq!(fields(&like), [""; 0], "{format}");
+    }
+}
+
+#[test]
+fn dates_counters_names_and_measurements_are_not_codes() {
+    let cases = [
+        ("Dec CODE 00:00:01 host cron: done", "31", "1", 250),
+        ("on CODE Dec it was done", "31", "1", 250),
+        ("starting epoch CODE", "3", "4", 250),
+        ("process CODE is ready", "17", "52", 500),
+        ("request took CODE ms", "0", "7", 3),
+        ("listening on port CODE", "8080", "9090", 3),
+        ("queue has CODE items", "0", "@", 100),
+    ];
+    for (format, usual, other, count) in cases {
+        let [mut selection] = coded(1, format, usual, other, count);
+        selection.1.iter_mut().enumerate().for_each(|(i, line)| *line = line.replace('@', &i.to_string()));
+        assert_eq!(fields(&over_time(&[selection], &coded(2, format, usual, other, 0))), [""; 0], "{format}");
+    }
+}
+
 proptest! {
     #[test]
     fn set_does_not_differ_from_itself(lines in prop::collection::vec("[a-c]{1,2}( [a-b]=[0-9]{1,2}){0,2}", 1..60)) {

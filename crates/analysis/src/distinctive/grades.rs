@@ -7,6 +7,7 @@ use skald_patterns::{Extent, Mined, Shaper, Summary, mine};
 use super::kinds::{Language, Line, Row, Severity};
 use super::scale::{Counts, Scale};
 use super::words::{Word, Words};
+use crate::compare::codes::{self, Code};
 use crate::patterns::LEVEL;
 
 /// A line with fewer new words is a variant of a known one.
@@ -36,6 +37,8 @@ pub(super) struct Grades {
     by_pattern: FxHashMap<(Option<usize>, Severity), Grade>,
     /// The patterns, if `by_pattern` needs them.
     mined: Mined,
+    /// Numbers that make a line notable, whatever its shape.
+    codes: Vec<Code>,
     /// The shapes that are always in the result.
     pub(super) targets: Vec<Target>,
     /// The number of lines in the selection.
@@ -129,8 +132,20 @@ impl Grades {
         }
     }
 
+    /// Adds the lines that have one of `codes`. They can be anywhere in `selection`.
+    pub(super) fn add_codes(&mut self, codes: Vec<Code>, selection: &[Group]) {
+        let mut extent = Extent::default();
+        selection.iter().for_each(|(_, summary)| extent.merge(summary.extent));
+        let target = |code: &Code| Target { extent, is_failure: false, word: Some(code.value.to_string()) };
+        self.targets.extend(codes.iter().map(target));
+        self.codes = codes;
+    }
+
     /// Returns the grade of an entry of the selection.
     pub(super) fn get(&self, shaper: &mut Shaper, entry: &LogEntry) -> Grade {
+        if codes::matches(&self.codes, &entry.line) {
+            return Grade::Notable;
+        }
         let (severity, shape) = (Severity::for_entry(entry), shaper.shape(&entry.line));
         let by_pattern = || self.by_pattern.get(&(self.mined.classify_shape(shape), severity));
         self.by_shape
