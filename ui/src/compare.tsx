@@ -5,7 +5,8 @@ import { useEffect, useMemo } from 'preact/hooks'
 import { type QueryParams, rfc3339ToNanos } from './api'
 import { Feed } from './feed'
 import { formatCount } from './histogram'
-import { parseLevel } from './logql'
+import { extractSelector, parseLevel, parseQuery } from './logql'
+import { Patterns } from './patterns'
 import { type Example, Examples, Pending, PatternText, Warnings, formatShare, showLines, useReport } from './report'
 import { Rows } from './rows'
 import { NO_BASELINE, navigate, query, refreshCount, utc, view } from './state'
@@ -93,20 +94,57 @@ export function Compare() {
         <DistinctiveLines span={span} params={params} />
       ) : isCompared ? (
         <Differences report={report} />
+      ) : report.status === 'empty_baseline' ? (
+        <>
+          <Warnings warnings={report.warnings.slice(1)} />
+          {parseQuery(query.value).filters.some(({ kind }) => kind === 'text' || kind === 'field') ? (
+            <WholeStreams span={span} params={params} />
+          ) : (
+            <SelectionPatterns />
+          )}
+        </>
       ) : (
         <div class="empty">
-          <h2>The {report.status === 'empty_baseline' ? 'baseline' : 'selection'} is empty</h2>
-          <p>
-            {report.status === 'empty_baseline'
-              ? 'It has no lines to compare with. Choose another baseline above.'
-              : 'No lines match the search in this time range.'}
-          </p>
+          <h2>The selection is empty</h2>
+          <p>No lines match the search in this time range.</p>
           <Warnings warnings={report.warnings.slice(1)} />
         </div>
       )}
     </div>
   )
 }
+
+/** Compares without the filters, which leave no baseline if they select something new, such as an alert's errors. */
+function WholeStreams({ span, params }: { span: TimeSpan; params: QueryParams }) {
+  const { baseline } = view.value
+  const selector = extractSelector(query.value)
+  const { report, error } = useReport<Report>(
+    'api/v1/compare',
+    () => ({ ...params, ...span, query: selector, baseline: baseline && extractSelector(baseline) }),
+    [],
+  )
+  if (!report && !error) return <Pending />
+  if (!report?.patterns.length && !report?.fields.length) return <SelectionPatterns />
+  return (
+    <>
+      <p class="note">
+        <b>The baseline is empty:</b> none of its lines pass the filters. Below, all lines of{' '}
+        <code>{selector}</code> are compared instead.
+      </p>
+      <Sides report={report} />
+      <Differences report={report} />
+    </>
+  )
+}
+
+const SelectionPatterns = () => (
+  <>
+    <p class="note">
+      <b>The baseline is empty.</b> Choose another one above. These are the patterns of the selection.
+    </p>
+    <Patterns />
+  </>
+)
 
 function BaselinePicker() {
   const { range, baseline, baselineFrom, baselineTo } = view.value

@@ -111,6 +111,24 @@ export default {
     await waitVisible(changes(page).filter({ hasText: 'ledger connection refused' }))
   },
 
+  async 'an empty baseline leads to the whole streams, or else to the patterns'({ page }) {
+    const { server, from, to } = await startIncident()
+    const open = (query, more) =>
+      page.goto(`${server.url}/?${new URLSearchParams({ tab: 'compare', query, from, to, ...more })}`)
+    const errors = '{app="billing"} | json | duration_ms>=900'
+    await open(errors)
+    await waitVisible(page.getByText('The baseline is empty'))
+    await waitVisible(changes(page).filter({ hasText: 'pool resized' }))
+    await checkAccessibility(page)
+    await screenshot(page, 'compare-whole-streams')
+    for (const query of [errors, '{app="billing"}']) {
+      await open(query, { baseline_from: 'now-5h', baseline_to: 'now-4h' })
+      await waitVisible(page.getByRole('list', { name: 'Patterns' }).getByText('ledger connection refused'))
+      await waitVisible(page.getByText('The baseline is empty'))
+    }
+    await screenshot(page, 'compare-no-baseline')
+  },
+
   async 'patterns obey the search, list errors first, and lead to the counted lines'({ page }) {
     const { server } = await startIncident()
     const patterns = page.getByRole('list', { name: 'Patterns' }).getByRole('listitem')
