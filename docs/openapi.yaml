@@ -177,6 +177,7 @@ paths:
       - {$ref: "#/components/parameters/Baseline"}
       - {$ref: "#/components/parameters/BaselineStart"}
       - {$ref: "#/components/parameters/BaselineEnd"}
+      - {$ref: "#/components/parameters/BaselineOffset"}
       - {$ref: "#/components/parameters/Direction"}
       - {$ref: "#/components/parameters/QueryTags"}
       - {$ref: "#/components/parameters/QueryLimits"}
@@ -193,8 +194,8 @@ paths:
       tags: [Query]
       x-access: read
       description: >-
-        Streams all matching entries, or one page if `limit` is set. `max_entries_limit_per_query` does not apply. With `baseline`,
-        `baseline_start` or `baseline_end`, returns only the entries that set the selection apart from the baseline.
+        Streams all matching entries, or one page if `limit` is set. `max_entries_limit_per_query` does not apply. With `baseline`
+        or a `baseline_*` parameter, returns only the entries that set the selection apart from the baseline.
       responses: {"200": {$ref: "#/components/responses/Entries"}, default: {$ref: "#/components/responses/Error"}}
     post: {operationId: exportEntriesPost, summary: Export the entries of a log query (form), tags: [Query], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
@@ -236,6 +237,7 @@ paths:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
       {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Baseline"},
       {$ref: "#/components/parameters/BaselineStart"}, {$ref: "#/components/parameters/BaselineEnd"},
+      {$ref: "#/components/parameters/BaselineOffset"},
       {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
       {name: limit, in: query, description: Maximum rows per list., schema: {type: integer, minimum: 1, maximum: 1000, default: 50}}]
     get: {operationId: compare, summary: Compare a selection with a baseline, tags: [Analysis], x-access: read,
@@ -736,6 +738,8 @@ components:
         selection's range if `baseline` is set, and otherwise ends where the selection starts.
       schema: {$ref: "#/components/schemas/Time"}
     BaselineEnd: {name: baseline_end, in: query, description: The exclusive end of the baseline., schema: {$ref: "#/components/schemas/Time"}}
+    BaselineOffset: {name: baseline_offset, in: query, schema: {$ref: "#/components/schemas/Duration"},
+      description: "Compares with the selection's range this much earlier. Excludes `baseline_start` and `baseline_end`."}
     Interval: {name: interval, in: query, description: The minimum time between the entries returned.,
       schema: {$ref: "#/components/schemas/Duration"}}
     Limit: {name: limit, in: query, description: The maximum number of log entries., schema: {type: integer, minimum: 1, default: 100}}

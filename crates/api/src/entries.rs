@@ -105,8 +105,9 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
     if !cursor.is_empty() {
         paginator.seek(cursor.parse().map_err(ApiError::bad_request)?);
     }
-    let has_baseline =
-        ["baseline", "baseline_start", "baseline_end"].iter().any(|name| params.all(name).next().is_some());
+    let has_baseline = ["baseline", "baseline_start", "baseline_end", "baseline_offset"]
+        .iter()
+        .any(|name| params.all(name).next().is_some());
     let distinctive = if has_baseline {
         let mut request = AnalysisRequest::new(state.clone(), query.tenant, &parts.headers, params)?;
         (request.now, request.analyzer.tags) = (now, query.tags);
@@ -144,10 +145,6 @@ async fn compare(
     request: &AnalysisRequest,
     limits: &RequestLimits,
 ) -> std::result::Result<Distinctive, ApiError> {
-    // Without this check, an unset variable in a script would silently change the baseline.
-    if request.params.all("baseline").any(|query| query.trim().is_empty()) {
-        return Err(invalid("baseline", "it is empty; expected a log query such as {app=\"api\"}"));
-    }
     let selection = request.selection().await?;
     let baseline = request.baseline(&selection).await?;
     limits.with_timeout(Distinctive::new(&request.analyzer, &selection, &baseline)).await?.ok_or_else(|| {

@@ -129,8 +129,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         }
     }
     if let Some(offset) = args.baseline_offset {
-        let start = args.times.range(session.now)?.start.saturating_sub(offset);
-        parameters.push(("baseline_start", time::format_exact(start)));
+        parameters.push(("baseline_offset", format!("{}ms", offset / 1_000_000)));
     }
     if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/compare", parameters).await? {
         report.write(&mut session.out, args.output.queries).context("failed to write")?;

@@ -1,11 +1,12 @@
-//! The baseline of a comparison: the parameters `baseline`, `baseline_start` and `baseline_end`.
+//! The baseline of a comparison: the parameters `baseline`, `baseline_start`, `baseline_end` and
+//! `baseline_offset`.
 
 use skald_analysis::Selection;
 use skald_model::{TimeRange, Timestamp};
 
 use super::{AnalysisRequest, invalid};
 use crate::error::ApiError;
-use crate::query::time::parse_timestamp;
+use crate::query::time::{parse_seconds_or_duration, parse_timestamp};
 
 impl AnalysisRequest {
     /// Returns the entries that `selection` is compared with: one query in up to two disjoint, non-empty time
@@ -15,8 +16,25 @@ impl AnalysisRequest {
     /// otherwise to the equally long range just before it. If both sides have the same query, the selection is
     /// cut out of the baseline, unless the two are identical.
     pub(crate) async fn baseline(&self, selection: &Selection) -> Result<Vec<Selection>, ApiError> {
-        let has_query = !self.params.first("baseline").trim().is_empty();
-        let (start, end) = (self.optional_time("baseline_start")?, self.optional_time("baseline_end")?);
+        // Without this check, an unset variable in a script would silently change the baseline.
+        if self.params.all("baseline").any(|query| query.trim().is_empty()) {
+            return Err(invalid("baseline", "it is empty; expected a log query such as {app=\"api\"}"));
+        }
+        let has_query = !self.params.first("baseline").is_empty();
+        let (mut start, end) = (self.optional_time("baseline_start")?, self.optional_time("baseline_end")?);
+        if let Some(text) = self.params.all("baseline_offset").next() {
+            if start.or(end).is_some() {
+                return Err(invalid("baseline_offset", "it excludes 'baseline_start' and 'baseline_end'"));
+            }
+            let offset =
+                parse_seconds_or_duration(text).ok().filter(|offset| *offset > 0).ok_or_else(|| {
+                    invalid(
+                        "baseline_offset",
+                        format!("expected a positive duration such as 1d, got {text:?}"),
+                    )
+                })?;
+            start = Some(selection.range.start.saturating_sub(offset));
+        }
         let length = selection.range.end.saturating_sub(selection.range.start);
         let range = match (start, end) {
             (Some(start), Some(end)) if end < start => {

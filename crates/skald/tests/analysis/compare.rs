@@ -87,6 +87,7 @@ fn baseline_has_defaults() {
     assert_eq!(outcome(start, &[("baseline", r#"{pod="json"}"#)]), json!(["compared", 200, true]));
     let later = (start + MINUTE).to_string();
     assert_eq!(outcome(start - MINUTE, &[("baseline_start", &later)]), json!(["compared", 450, false]));
+    assert_eq!(outcome(start + MINUTE, &[("baseline_offset", "2m")]), json!(["compared", 450, false]));
     assert_eq!(outcome(start - MINUTE, &[]), json!(["empty_baseline", 0, false]));
     assert_eq!(outcome(start + 2 * MINUTE, &[]), json!(["empty_selection", 450, false]));
     let (from, to) = ((start + 1).to_string(), (start + SECOND).to_string());
@@ -97,11 +98,24 @@ fn baseline_has_defaults() {
 }
 
 #[test]
+fn export_returns_the_lines_of_an_unusual_code() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 10 * MINUTE;
+    let lines = (0..120).map(|i| format!("worker {i} exited with code {}", if i == 90 { 137 } else { 0 }));
+    server.push_lines(&json!({"app": "shop"}), start, SECOND, lines);
+    let (from, to) = ((start + MINUTE).to_string(), (start + 2 * MINUTE).to_string());
+    let parameters = [("query", QUERY), ("start", &from), ("end", &to), ("baseline_offset", "1m")];
+    assert_eq!(server.export_lines(&parameters), ["worker 90 exited with code 137"]);
+}
+
+#[test]
 fn errors_name_the_bad_parameter() {
     let (_dir, server) = Server::start_temp(&[]);
     let bad = [
         ("query", ""),
+        ("baseline", ""),
         ("baseline", "{"),
+        ("baseline_offset", "1d"),
         ("baseline", r#"rate({a="b"}[1m])"#),
         ("baseline_start", "x"),
         ("baseline_end", "x"),

@@ -177,6 +177,7 @@ fn rejects_an_empty_baseline_and_names_bad_parameters() {
         ("baseline", r#"rate({run="old"}[1m])"#, "metric query"),
         ("baseline_start", "soon", ""),
         ("baseline_end", "soon", ""),
+        ("baseline_offset", "soon", "positive duration"),
     ] {
         let (status, body) = server.get(&url("/api/v1/entries", &[RUNS[0], (name, value)]));
         assert!(
