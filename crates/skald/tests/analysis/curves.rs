@@ -67,7 +67,7 @@ fn long_run_is_read_completely_and_rare_fields_are_found() {
     let spike = points.iter().find(|point| point["max"] == 70.0).unwrap();
     assert_eq!(spike["timestamp"], skald_model::rfc3339::format(start + 4_321_000));
     assert_eq!(points.last().unwrap()["y"], "+Inf");
-    assert_eq!(report["fields"], json!(["loss", "step", "perplexity"]));
+    assert_eq!(report["fields"], json!(["loss", "step", "evaluation_perplexity"]));
 }
 
 #[test]
