@@ -213,7 +213,8 @@ async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(
         let breakdown = Breakdown::new(&mined, &summaries.groups, group.size, cancellation)?;
         let others = || others.iter().map(|stream| &stream.labels);
         let selectors = candidates.into_iter().map(|candidate| candidate.finish(others(), &request.limits));
-        let advisor = Advisor { breakdown: &breakdown, selectors: selectors.collect::<Result<_>>()? };
+        let selectors = selectors.collect::<Result<Option<_>>>()?;
+        let advisor = selectors.map(|selectors| Advisor { breakdown: &breakdown, selectors });
 
         let mut sizes: Vec<_> = breakdown.pattern_sizes().into_iter().enumerate().collect();
         sizes.sort_by_key(|(_, size)| Reverse(size.stored_bytes));
@@ -225,12 +226,13 @@ async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(
                 query: format!("{} {}", group.query, patterns::filter(pattern)),
                 level: patterns::main_level(pattern, &summaries.groups).to_owned(),
                 size,
-                savings: advisor.for_pattern(index, pattern),
+                savings: advisor.iter().flat_map(|advisor| advisor.for_pattern(index, pattern)).collect(),
             })
         };
         let rows = sizes.into_iter().take(request.patterns).map(to_row).collect::<Result<_>>()?;
 
-        let mut savings = advisor.for_group(&streams, &request.limits);
+        let mut savings: Vec<_> =
+            advisor.iter().flat_map(|advisor| advisor.for_group(&streams, &request.limits)).collect();
         let first = summaries.groups.iter().map(|(_, summary)| summary.extent.first).min();
         if let Some((change, first)) = retention.zip(first) {
             let span = range.end.min(request.now).saturating_sub(first);
@@ -244,6 +246,15 @@ async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(
         }
         let mut warnings = patterns::warnings(&summaries);
         warnings.extend(breakdown.warning());
+        if advisor.is_none() {
+            warnings
+                .push("no collector stages are suggested: they would also match other services".to_owned());
+        }
+        if selectors::without_internal_labels(&selector).matchers.len() < selector.matchers.len() {
+            warnings.push(
+                "rules cannot select labels that start with __, so they may match more streams".to_owned(),
+            );
+        }
         Ok((Detail { group, total_patterns: mined.patterns.len(), patterns: rows, savings }, warnings))
     };
     analyzer.compute(build).await

@@ -70,13 +70,14 @@ impl Candidate {
         self.source.as_ref().map(|_| self.selector.to_string())
     }
 
-    /// Returns the selector, with matchers that exclude those of `streams` that have another source.
+    /// Returns the selector, with matchers that exclude those of `streams` that have another source. Returns
+    /// `None` if that takes too many.
     pub(super) fn finish<'a>(
         mut self,
         streams: impl Iterator<Item = &'a Labels>,
         limits: &Limits,
-    ) -> Result<Selector> {
-        let Some(own) = &self.source else { return Ok(self.selector) };
+    ) -> Result<Option<Selector>> {
+        let Some(own) = &self.source else { return Ok(Some(self.selector)) };
         let exclusion = |stream: &'a Labels| match source(stream, limits)? {
             SERVICE_NAME => Some((SERVICE_NAME, stream.get(SERVICE_NAME)?)),
             // This label takes precedence, so no stream with our source has it.
@@ -86,11 +87,14 @@ impl Candidate {
             .filter(|stream| self.selector.matches(Labels::as_ref(stream)))
             .filter_map(exclusion)
             .collect();
-        for (name, value) in exclusions.into_iter().take(MAX_EXCLUSIONS) {
+        if exclusions.len() > MAX_EXCLUSIONS {
+            return Ok(None);
+        }
+        for (name, value) in exclusions {
             let op = if value.is_empty() { MatchOp::Equal } else { MatchOp::NotEqual };
             self.selector.matchers.push(matcher(name, op, value)?);
         }
-        Ok(self.selector)
+        Ok(Some(self.selector))
     }
 }
 
@@ -124,7 +128,7 @@ mod tests {
         )
     }
 
-    fn translate(selector: &Selector, sent: &[Labels]) -> Vec<Selector> {
+    fn translate(selector: &Selector, sent: &[Labels]) -> Option<Vec<Selector>> {
         let limits = Limits::default();
         let all: Vec<_> = sent.iter().map(|labels| stored(labels, &limits)).collect();
         let members = all.iter().filter(|labels| selector.matches(Labels::as_ref(labels))).cloned().collect();
@@ -136,8 +140,19 @@ mod tests {
     fn excludes_only_the_labels_of_streams_that_would_match() {
         let sent = [&[("job", "a")][..], &[("app", "b"), ("job", "a")], &[("container", "c"), ("job", "d")]];
         let sent = sent.map(|pairs| Labels::from_pairs(pairs.iter().copied()));
-        let selectors = translate(&parse_selector(r#"{service_name="a"}"#).unwrap(), &sent);
+        let selectors = translate(&parse_selector(r#"{service_name="a"}"#).unwrap(), &sent).unwrap();
         assert_eq!(selectors.iter().map(Selector::to_string).collect::<Vec<_>>(), [r#"{job="a", app=""}"#]);
+    }
+
+    #[test]
+    fn has_no_selector_that_would_match_other_services() {
+        let other = |i: usize| Labels::from_pairs([("job", "a"), (SERVICE_NAME, format!("s{i}").as_str())]);
+        let selector = parse_selector(r#"{service_name="a"}"#).unwrap();
+        let mut sent = vec![Labels::from_pairs([("job", "a")])];
+        sent.extend((0..MAX_EXCLUSIONS).map(other));
+        assert_eq!(translate(&selector, &sent).unwrap()[0].matchers.len(), 1 + MAX_EXCLUSIONS);
+        sent.push(other(MAX_EXCLUSIONS));
+        assert!(translate(&selector, &sent).is_none());
     }
 
     proptest! {
@@ -157,7 +172,7 @@ mod tests {
             };
             let sent: Vec<_> = values.iter().map(to_labels).collect();
             let selector = parse_selector(selector).unwrap();
-            let selectors = translate(&selector, &sent);
+            let selectors = translate(&selector, &sent).unwrap();
             for labels in &sent {
                 let expected = selector.matches(stored(labels, &Limits::default()).as_ref());
                 let is_matched = selectors.iter().any(|selector| selector.matches(labels.as_ref()));
