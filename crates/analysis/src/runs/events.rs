@@ -50,6 +50,9 @@ regexes! {
     /// The line that follows the frames of a traceback.
     RAISED = r"^[A-Za-z_][\w.]*(?:\(\w+\))?(?::|$)";
     EXCEPTION = r"^[\w.]*(?:Error|Exception|Interrupt)(?::|$)";
+    /// An exception in a remark, from which the line may have got its level.
+    QUOTED_EXCEPTION = r"^(?<before>.*\w,? )\([\w.]*(?:Error|Exception): .*\)(?<after>.*)$";
+    COMPLAINT = r"(?i)err|fail|fatal|crit|abort|crash|died|exception|giving up|can(?:no|')t|could ?n|unable|^\[?[EF]\d{4} ";
     CHAIN = r"^(?:During handling of the above|The above exception was|Original Traceback)";
     STEP = r#"(?i)(?:\b|_)(?:step|iter|iteration)["']?[ =:\[]+"?(\d+)"#;
     PROGRESS = r#"(?i)(?:\b|_)(?:step|iter|iteration|epoch|batch|loss)["']?[ =:\[]+["'-]?\d|\d%\|"#;
@@ -385,7 +388,7 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
         Kind::Crash
     } else if FAILED.is_match(message) {
         Kind::Report
-    } else if level == Level::Error {
+    } else if level == Level::Error && !only_quotes_exception(raw) {
         Kind::Error
     } else if VERDICT.is_match(text) || (DONE.is_match(text) && !NOT_DONE.is_match(text)) {
         Kind::Done
@@ -395,6 +398,12 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
         Kind::Other
     };
     (kind, if kind == Kind::Nan { raw.lines().next().unwrap_or_default() } else { message }.to_owned())
+}
+
+fn only_quotes_exception(line: &str) -> bool {
+    QUOTED_EXCEPTION
+        .captures(line)
+        .is_some_and(|parts| !COMPLAINT.is_match(&parts["before"]) && !COMPLAINT.is_match(&parts["after"]))
 }
 
 /// Returns the message and the error of a JSON line.

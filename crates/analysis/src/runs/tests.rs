@@ -95,6 +95,22 @@ fn hyperparameters_are_not_ranks() {
 }
 
 #[test]
+fn a_quoted_exception_is_not_a_failure() {
+    for (line, level, status) in [
+        ("INFO done, skipped 3 samples (ValueError: bad)", Level::Harmless, Status::Stopped),
+        ("done, skipped 3 samples (ValueError: bad)", Level::Error, Status::Stopped),
+        ("Training completed, skipped 3 samples (ValueError: bad)", Level::Error, Status::Succeeded),
+        ("ERROR no samples left (ValueError: bad)", Level::Error, Status::Failed),
+        ("loading samples (ValueError: bad) failed", Level::Error, Status::Failed),
+        ("ValueError: bad (KeyError: 3)", Level::Error, Status::Failed),
+    ] {
+        let mut log = Log::default();
+        log.steps(&[0], 0..9).rank(9.0, 0, line).0.last_mut().unwrap().level = level;
+        assert_eq!(log.diagnose_after(3600).status, status, "{line}");
+    }
+}
+
+#[test]
 fn global_rank_takes_precedence() {
     assert_eq!(parse_rank(r#"{"local_rank": 1, "rank": 9}"#), Some(9));
     assert_eq!(parse_rank(r#"{"local_rank": 1}"#), Some(1));
