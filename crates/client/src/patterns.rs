@@ -113,7 +113,7 @@ fn write_report(out: &mut impl Write, report: &Report, with_queries: bool) -> io
 }
 
 impl ReportFlags {
-    /// Requests an analysis and prints its warnings. Returns `None` if the result has been printed as JSON.
+    /// Calls [`fetch`] with the limit and the format of these flags.
     pub(crate) async fn fetch<T: DeserializeOwned>(
         &self,
         session: &mut Session,
@@ -121,16 +121,26 @@ impl ReportFlags {
         mut parameters: Vec<(&str, String)>,
     ) -> Result<Option<T>> {
         parameters.push(("limit", self.limit.to_string()));
-        let body = session.client.get(path, &parameters).await?;
-        let unexpected = || format!("unexpected response from {path}");
-        for warning in serde_json::from_slice::<Warnings>(&body).with_context(unexpected)?.warnings {
-            session.reporter.warn(&format!("warning: {warning}"));
-        }
-        if self.output == ReportFormat::Json {
-            return session.out.write_all(&body).map(|()| None).context("failed to write");
-        }
-        serde_json::from_slice(&body).with_context(unexpected)
+        fetch(session, path, &parameters, self.output == ReportFormat::Json).await
     }
+}
+
+/// Requests an analysis and prints its warnings. With `as_json`, also prints the response, and returns `None`.
+pub(crate) async fn fetch<T: DeserializeOwned>(
+    session: &mut Session,
+    path: &str,
+    parameters: &[(&str, String)],
+    as_json: bool,
+) -> Result<Option<T>> {
+    let body = session.client.get(path, parameters).await?;
+    let unexpected = || format!("unexpected response from {path}");
+    for warning in serde_json::from_slice::<Warnings>(&body).with_context(unexpected)?.warnings {
+        session.reporter.warn(&format!("warning: {warning}"));
+    }
+    if as_json {
+        return session.out.write_all(&body).map(|()| None).context("failed to write");
+    }
+    serde_json::from_slice(&body).with_context(unexpected)
 }
 
 /// Returns `text` as one line of limited length that cannot control the terminal.

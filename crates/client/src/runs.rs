@@ -9,6 +9,7 @@ use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::metric::Align::{Left, Right};
 use crate::metric::write_table;
+use crate::patterns::fetch;
 use crate::reporter::format_count;
 use crate::session::Session;
 use crate::time::{self, Zone};
@@ -44,7 +45,6 @@ struct Response {
     status: String,
     findings: Vec<Finding>,
     workers: Vec<Worker>,
-    warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -85,15 +85,13 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     parameters.extend(args.by.clone().map(|by| ("by", by)));
     parameters.extend(args.run.clone().map(|run| ("run", run)));
     let path = if args.run.is_some() { "/api/v1/runs/diagnosis" } else { "/api/v1/runs" };
-    let body = session.client.get(path, &parameters).await?;
-    let response: Response = serde_json::from_slice(&body).context("unexpected response: expected runs")?;
-    response.warnings.iter().for_each(|warning| session.reporter.warn(warning));
+    let Some(response) = fetch::<Response>(&mut session, path, &parameters, args.json).await? else {
+        return session.out.flush().context("failed to write");
+    };
     let zone = if args.utc { Zone::Utc } else { Zone::Local };
     let format_time =
         |text: &str| time::parse(text, 0).map(|at| time::format_millis(at, zone)).unwrap_or_default();
-    if args.json {
-        session.out.write_all(&body)?;
-    } else if let Some(id) = &args.run {
+    if let Some(id) = &args.run {
         write_diagnosis(&mut session.out, id, &response, &format_time)?;
     } else if response.runs.is_empty() {
         session.reporter.info("no runs in this time range; try a longer --since, or --by");
