@@ -188,8 +188,11 @@ export default {
       numbers.size === 1000 && texts.length === 1000,
       `each of 1000 lines appears once, got ${numbers.size} distinct in ${texts.length} rows`,
     )
-    await page.locator('.scroller').evaluate((box) => box.scrollTo(0, 3000))
-    await sleep(300)
+    // The list's own scroll listener, which pauses the tail, runs before this one.
+    await page.locator('.scroller').evaluate(async (box) => {
+      box.scrollTo(0, 3000)
+      await new Promise((resolve) => box.addEventListener('scroll', resolve, { once: true }))
+    })
     await server.push([{ stream: { app: 'live' }, values: makeEntries(7, (i) => `late ${i}`, 1000n, now()) }])
     await page.locator('.newest', { hasText: '7 new lines' }).click()
     await waitVisible(rows(page, 'late 6'))
