@@ -19,6 +19,7 @@
 //! ```
 
 mod align;
+mod classes;
 mod cluster;
 mod codec;
 mod extent;

@@ -1,9 +1,10 @@
 //! A uniform sample of entries that does not depend on their order.
 //!
-//! The sample holds the entries with the smallest hashes that fit its budget, a *bottom-k sketch* (Cohen and
-//! Kaplan, 2007). Every partition of the same entries among blocks and ingesters yields the same sample.
+//! The sample holds the entries whose hash is below a threshold, which falls in fixed steps until they fit the
+//! budget: *adaptive sampling* (Flajolet, 1990). Every partition of the same entries among blocks and ingesters
+//! yields the same sample.
 
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 
 use skald_model::varint::{put_varint, take_varint};
 use skald_model::{Labels, LabelsRef, Timestamp};
@@ -21,8 +22,8 @@ const STREAM_OVERHEAD_BYTES: usize = 64;
 /// A uniform sample of entries, and the exact number of entries of each stream.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// The entries whose hash is below `threshold`, with the largest hash on top.
-    entries: BinaryHeap<(u64, SampledEntry)>,
+    /// The entries whose hash is below `threshold`, with their hashes.
+    entries: Vec<(u64, SampledEntry)>,
     threshold: u64,
     entry_bytes: usize,
     streams: BTreeMap<Labels, u64>,
@@ -55,7 +56,7 @@ impl SampledEntry {
 impl Default for Sample {
     fn default() -> Self {
         Self {
-            entries: BinaryHeap::new(),
+            entries: Vec::new(),
             threshold: u64::MAX,
             entry_bytes: 0,
             streams: BTreeMap::new(),
@@ -140,16 +141,15 @@ impl Sample {
     fn insert(&mut self, hash: u64, entry: SampledEntry) {
         self.entry_bytes += entry.charged_bytes();
         self.entries.push((hash, entry));
-        while let Some((largest, _)) = self.entries.peek().filter(|_| self.entry_bytes > MAX_BYTES) {
-            self.lower_threshold(*largest);
+        while self.entry_bytes > MAX_BYTES {
+            self.lower_threshold(self.threshold / 8 * 7);
         }
     }
 
     fn lower_threshold(&mut self, threshold: u64) {
         self.threshold = self.threshold.min(threshold);
-        while let Some((_, entry)) = self.entries.peek().filter(|(hash, _)| *hash >= self.threshold) {
+        for (_, entry) in self.entries.extract_if(.., |(hash, _)| *hash >= self.threshold) {
             self.entry_bytes -= entry.charged_bytes();
-            self.entries.pop();
         }
     }
 

@@ -11,6 +11,8 @@
 
 use std::ops::Range;
 
+use crate::classes::{Block, classify};
+
 /// In a shape or pattern, a masked value.
 pub(crate) const MASK: u8 = 1;
 /// In a shape or pattern, the omitted part of a line.
@@ -25,23 +27,6 @@ const MAX_TAIL_BYTES: usize = 512;
 /// The length of the longest shape.
 pub(crate) const MAX_SHAPE_BYTES: usize = MAX_LINE_BYTES;
 
-/// The classes of each byte, 16 bits apart in the order of the fields of [`Block`]. Shifting and adding the
-/// entries of 16 bytes yields all four bitmaps at once.
-const CLASSES: [u64; 256] = {
-    let mut classes = [0; 256];
-    let mut index = 0;
-    while index < 256 {
-        let byte = index as u8;
-        let word = byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/' | b'+');
-        let glue = matches!(byte, b' ' | b'#' | b'%' | b'+'..=b'/' | b':' | b'@' | b'|' | b'~');
-        let unusual = !matches!(byte, b' '..=b'~' | b'\t' | b'\n' | b'\r');
-        classes[index] =
-            word as u64 | (byte.is_ascii_digit() as u64) << 16 | (glue as u64) << 32 | (unusual as u64) << 48;
-        index += 1;
-    }
-    classes
-};
-
 /// Computes the shapes of lines. It holds only buffers.
 #[derive(Clone, Debug, Default)]
 pub struct Shaper {
@@ -49,31 +34,23 @@ pub struct Shaper {
     blocks: Vec<Block>,
 }
 
-/// Bitmaps of 64 bytes of a line. The lowest bit is the first byte.
-#[derive(Clone, Copy, Debug, Default)]
-struct Block {
-    word: u64,
-    /// At first the digits, then the words that contain one.
-    value: u64,
-    /// Bytes that join two values.
-    glue: u64,
-    /// All but printable ASCII and blanks.
-    unusual: u64,
-    /// Bytes that are masked although they are not in a word.
-    masked: u64,
-}
-
 impl Shaper {
     /// Returns the shape of `line`: opaque bytes that are equal for lines that differ only in their values.
     pub fn shape(&mut self, line: &[u8]) -> &[u8] {
         self.shape.clear();
+        if line.len() <= MAX_LINE_BYTES {
+            self.append(line);
+            if self.blocks.iter().all(|block| block.unusual == 0) {
+                return &self.shape;
+            }
+        }
         if let Some(frame) = last_frame(line) {
+            self.shape.clear();
             self.shape.push(CUT);
             self.append(frame);
             return &self.shape;
         }
         if line.len() <= MAX_LINE_BYTES {
-            self.append(line);
             return &self.shape;
         }
         let last_line = memchr::memrchr(b'\n', line.trim_ascii_end()).filter(|start| *start > MAX_HEAD_BYTES);
@@ -127,17 +104,8 @@ impl Shaper {
     /// Fills `blocks`, leaving only the glue that a value follows. The last block is never full, so every
     /// mask ends within a block.
     fn find_values(&mut self, line: &[u8]) {
-        let (full, rest) = line.as_chunks::<64>();
-        let mut padded = [b'"'; 64];
-        padded[..rest.len()].copy_from_slice(rest);
         self.blocks.clear();
-        let mut unusual = 0;
-        for bytes in full.iter().chain([&padded]) {
-            let block = Block::new(bytes);
-            unusual |= block.unusual;
-            self.blocks.push(block);
-        }
-        if unusual != 0 {
+        if classify(line, &mut self.blocks) {
             self.classify_unusual(line);
         }
         let mut carry = 0;
@@ -190,23 +158,6 @@ impl Shaper {
             block.glue &= !bit;
             *class(block) |= bit;
         }
-    }
-}
-
-impl Block {
-    #[inline(always)]
-    fn new(bytes: &[u8; 64]) -> Self {
-        let mut block = Self::default();
-        for (index, chunk) in bytes.as_chunks::<16>().0.iter().enumerate() {
-            let classes =
-                chunk.iter().rev().fold(0, |classes, byte| classes * 2 + CLASSES[usize::from(*byte)]);
-            let bitmap = |class: u32| (classes >> (16 * class) & 0xffff) << (16 * index);
-            block.word |= bitmap(0);
-            block.value |= bitmap(1);
-            block.glue |= bitmap(2);
-            block.unusual |= bitmap(3);
-        }
-        block
     }
 }
 

@@ -1,0 +1,147 @@
+//! Classifies the bytes of a line into bitmaps.
+
+/// The classes of each byte, 16 bits apart in the order of the fields of [`Block`]. Shifting and adding the
+/// entries of 16 bytes yields all four bitmaps at once.
+const CLASSES: [u64; 256] = {
+    let mut classes = [0; 256];
+    let mut index = 0;
+    while index < 256 {
+        let byte = index as u8;
+        let word = byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/' | b'+');
+        let glue = matches!(byte, b' ' | b'#' | b'%' | b'+'..=b'/' | b':' | b'@' | b'|' | b'~');
+        let unusual = !matches!(byte, b' '..=b'~' | b'\t' | b'\n');
+        classes[index] =
+            word as u64 | (byte.is_ascii_digit() as u64) << 16 | (glue as u64) << 32 | (unusual as u64) << 48;
+        index += 1;
+    }
+    classes
+};
+
+/// Bitmaps of 64 bytes of a line. The lowest bit is the first byte.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Block {
+    pub(crate) word: u64,
+    /// At first the digits, then the words that contain one.
+    pub(crate) value: u64,
+    /// Bytes that join two values.
+    pub(crate) glue: u64,
+    /// All but printable ASCII, tabs and line feeds.
+    pub(crate) unusual: u64,
+    /// Bytes that are masked although they are not in a word.
+    pub(crate) masked: u64,
+}
+
+/// Appends the blocks of `line`, of which the last is never full. Returns `true` if any byte is unusual.
+#[inline]
+pub(crate) fn classify(line: &[u8], blocks: &mut Vec<Block>) -> bool {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        #[expect(unsafe_code, reason = "the standard library has no safe dispatch on CPU features")]
+        // SAFETY: the function's only requirement is that the CPU supports AVX2.
+        return unsafe { avx2::classify(line, blocks) };
+    }
+    classify_with(line, blocks, portable)
+}
+
+#[inline(always)]
+fn classify_with(line: &[u8], blocks: &mut Vec<Block>, classify: impl Fn(&[u8; 64]) -> Block) -> bool {
+    let (full, rest) = line.as_chunks::<64>();
+    let mut padded = [b'"'; 64];
+    padded[..rest.len()].copy_from_slice(rest);
+    let mut unusual = 0;
+    for bytes in full.iter().chain([&padded]) {
+        let block = classify(bytes);
+        unusual |= block.unusual;
+        blocks.push(block);
+    }
+    unusual != 0
+}
+
+#[inline(always)]
+fn portable(bytes: &[u8; 64]) -> Block {
+    let mut block = Block::default();
+    for (index, chunk) in bytes.as_chunks::<16>().0.iter().enumerate() {
+        let classes = chunk.iter().rev().fold(0, |classes, byte| classes * 2 + CLASSES[usize::from(*byte)]);
+        let bitmap = |class: u32| (classes >> (16 * class) & 0xffff) << (16 * index);
+        block.word |= bitmap(0);
+        block.value |= bitmap(1);
+        block.glue |= bitmap(2);
+        block.unusual |= bitmap(3);
+    }
+    block
+}
+
+/// Looks up 32 bytes at once: a shuffle by the low nibble yields one bit for each high nibble.
+#[cfg(target_arch = "x86_64")]
+mod avx2 {
+    use std::arch::x86_64::{
+        __m256i, _mm256_and_si256, _mm256_cmpeq_epi8, _mm256_movemask_epi8, _mm256_set1_epi8,
+        _mm256_setr_epi64x, _mm256_setzero_si256, _mm256_shuffle_epi8, _mm256_srli_epi16,
+    };
+
+    use super::{Block, CLASSES};
+
+    /// By class and low nibble, the high nibbles of the bytes that the class treats unlike non-ASCII bytes, for
+    /// which a shuffle yields zero.
+    const TABLES: [[u8; 16]; 4] = {
+        let mut tables = [[0; 16]; 4];
+        let mut index = 0;
+        while index < 4 * 128 {
+            let (class, byte) = (index / 128, index % 128);
+            let differs = (CLASSES[byte] ^ CLASSES[128]) >> (16 * class) & 1;
+            tables[class][byte % 16] |= (differs as u8) << (byte / 16);
+            index += 1;
+        }
+        tables
+    };
+
+    #[target_feature(enable = "avx2")]
+    pub(super) fn classify(line: &[u8], blocks: &mut Vec<Block>) -> bool {
+        super::classify_with(line, blocks, |bytes| {
+            let (low, high) = (load(&bytes[..32]), load(&bytes[32..]));
+            let like_non_ascii =
+                |class: usize| misses(low, TABLES[class]) | misses(high, TABLES[class]) << 32;
+            Block {
+                word: !like_non_ascii(0),
+                value: !like_non_ascii(1),
+                glue: !like_non_ascii(2),
+                unusual: like_non_ascii(3),
+                masked: 0,
+            }
+        })
+    }
+
+    /// Compiles to one load of the first 32 `bytes`.
+    #[inline]
+    #[target_feature(enable = "avx2")]
+    fn load(bytes: &[u8]) -> __m256i {
+        let lane = |index: usize| i64::from_le_bytes(bytes.as_chunks().0[index]);
+        _mm256_setr_epi64x(lane(0), lane(1), lane(2), lane(3))
+    }
+
+    /// Returns the bitmap of the `bytes` that are not in `table`.
+    #[inline]
+    #[target_feature(enable = "avx2")]
+    fn misses(bytes: __m256i, table: [u8; 16]) -> u64 {
+        let high_nibbles = _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), _mm256_set1_epi8(7));
+        let bits = _mm256_shuffle_epi8(load([[1, 2, 4, 8, 16, 32, 64, 128]; 4].as_flattened()), high_nibbles);
+        let found = _mm256_and_si256(_mm256_shuffle_epi8(load([table; 2].as_flattened()), bytes), bits);
+        u64::from(_mm256_movemask_epi8(_mm256_cmpeq_epi8(found, _mm256_setzero_si256())) as u32)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_byte_has_its_portable_class_at_every_position() {
+        let line: Vec<u8> = (0..=255).cycle().take(256 + 64).collect();
+        for start in 0..64 {
+            let (mut actual, mut expected) = (Vec::new(), Vec::new());
+            classify(&line[start..], &mut actual);
+            classify_with(&line[start..], &mut expected, portable);
+            assert_eq!(actual, expected);
+        }
+    }
+}
