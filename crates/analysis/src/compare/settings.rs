@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use regex::Regex;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{Cancellation, Result};
 use skald_patterns::{Mined, Shaper};
 
@@ -26,8 +26,7 @@ const NOT_SETTINGS: &str = "id pid tid uid uuid hash seed run job task attempt r
     eta ms s sec secs seconds minutes loss acc accuracy score ppl perplexity reward norm mean avg throughput speed \
     mem memory free used usage util available allocated bytes count total";
 
-/// A word, and the text up to the next.
-static WORD: LazyLock<Regex> = LazyLock::new(|| regex(r"([0-9A-Za-z_.+/%-]+)([^0-9A-Za-z_.+/%-]*)"));
+static OTHER_WORDS: LazyLock<FxHashSet<&str>> = LazyLock::new(|| NOT_SETTINGS.split(' ').collect());
 static VERSION: LazyLock<Regex> =
     LazyLock::new(|| regex(r"^v?[0-9]{1,2}\.[0-9]{1,2}\.[0-9]{1,3}(\.?[a-z+-].*)?$"));
 /// A choice such as `adamw` or `bf16`.
@@ -116,7 +115,7 @@ fn values(
 
 /// Returns the assignments and versions in `line`, and whether each looks like a setting.
 fn named_values(line: &str) -> Vec<(&str, &str, bool)> {
-    let words: Vec<[&str; 2]> = WORD.captures_iter(line).map(|captures| captures.extract().1).collect();
+    let words: Vec<_> = words(line).collect();
     // A bare colon is part of a time, an address or a source location.
     let assigns = |gap: &str| gap != ":" && matches!(gap.trim_matches([' ', '"', '\'']), "=" | ":");
     let mut found = Vec::new();
@@ -128,10 +127,11 @@ fn named_values(line: &str) -> Vec<(&str, &str, bool)> {
             // The line reports progress.
             return Vec::new();
         }
-        if VERSION.is_match(value) || (is_numeric && lowercase.ends_with("version")) {
+        if (value.contains('.') && VERSION.is_match(value)) || (is_numeric && lowercase.ends_with("version"))
+        {
             found.push((name, value, true));
         } else if assigns(gap) && name.contains(|letter: char| letter.is_ascii_alphabetic()) {
-            let is_other = |word: &str| NOT_SETTINGS.split(' ').any(|other| other == word);
+            let is_other = |word: &str| OTHER_WORDS.contains(word);
             let is_excluded = lowercase.split(['_', '.', '/', '-']).any(is_other) || name.ends_with("Id");
             // A unit or prose follows.
             let continues = after == " " && words.get(index + 2).is_some_and(|[_, gap]| !assigns(gap));
@@ -144,6 +144,19 @@ fn named_values(line: &str) -> Vec<(&str, &str, bool)> {
         }
     }
     found
+}
+
+/// Returns each word of `line` with the text up to the next.
+fn words(line: &str) -> impl Iterator<Item = [&str; 2]> {
+    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"_.+/%-".contains(&byte);
+    let length = move |text: &str, of_word| text.bytes().take_while(|byte| is_word(*byte) == of_word).count();
+    let mut rest = &line[length(line, false)..];
+    std::iter::from_fn(move || {
+        let (word, after) = rest.split_at(length(rest, true));
+        let gap;
+        (gap, rest) = after.split_at(length(after, false));
+        (!word.is_empty()).then_some([word, gap])
+    })
 }
 
 /// Returns `true` for a number that a person would choose, such as `3e-05` or `4096`.
