@@ -16,7 +16,9 @@ const SECOND = 1_000_000_000n
 
 /** Returns a recorded torchrun job as a stream that begins at `start`. */
 function recording(name, job, start) {
-  const path = new URL(`../../crates/skald/tests/analysis/torchrun/${name}.log`, import.meta.url)
+  // `cargo system-test ui` runs a copy of this file.
+  const workspace = process.env.WORKSPACE ?? `${import.meta.dirname}/../..`
+  const path = `${workspace}/crates/skald/tests/analysis/torchrun/${name}.log`
   const entries = [...readFileSync(path, 'utf8').matchAll(/^(\S+)\.(\d+)Z \w+ F (.*)$/gm)].map(
     ([, time, nanos, line]) => [BigInt(Date.parse(`${time}Z`)) * 1_000_000n + BigInt(nanos), line],
   )

@@ -41,6 +41,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut test = Command::new("node");
     test.arg("test/test.mjs").arg(binary).arg(browser).arg(&args.only).current_dir(directory);
+    test.env("WORKSPACE", workspace::root());
     Ok(test.status().context("failed to start node")?.success())
 }
 
