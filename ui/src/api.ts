@@ -217,13 +217,25 @@ export interface DetectedLabel {
   cardinality: number
 }
 
-export async function detectedLabels(
+const MAX_UNDETECTED_LABELS = 20
+
+/** Returns the labels of the streams, including those that `detected_labels` omits because their values are numbers. */
+export async function streamLabels(
   query: string,
   start: bigint,
   end: bigint,
   abort?: AbortSignal,
 ): Promise<DetectedLabel[]> {
-  return (await getJson('loki/api/v1/detected_labels', { query, start, end }, abort)).detectedLabels ?? []
+  const get = (path: string) => getJson(`loki/api/v1/${path}`, { query, start, end }, abort)
+  const [detected, all] = await Promise.all([get('detected_labels'), get('labels')])
+  const labels: DetectedLabel[] = detected.detectedLabels ?? []
+  const known = new Set(labels.map(({ label }) => label))
+  const omitted = ((all.data ?? []) as string[]).filter((name) => !known.has(name) && !name.startsWith('__'))
+  const counted = omitted.slice(0, MAX_UNDETECTED_LABELS).map(async (label) => ({
+    label,
+    cardinality: (await get(`label/${encodeURIComponent(label)}/values`)).data?.length ?? 0,
+  }))
+  return [...labels, ...(await Promise.all(counted))]
 }
 
 export interface DetectedField {

@@ -45,7 +45,7 @@ export function Fields() {
   useEffect(() => {
     const abort = new AbortController()
     const { start, end } = resolveRange(range)
-    const labels = api.detectedLabels(extractSelector(text), start, end, abort.signal)
+    const labels = api.streamLabels(extractSelector(text), start, end, abort.signal)
     const fields = api.detectedFields(text, start, end, abort.signal).catch((error) => {
       if (api.isAbort(error)) throw error
       return []

@@ -303,6 +303,18 @@ export default {
     }
   },
 
+  async 'lists labels with numeric values'({ page }) {
+    const server = await Server.start('numeric')
+    try {
+      await server.push(['0', '1'].map((rank) => ({ stream: { app: 'a', rank }, values: makeEntries(1, () => 'x') })))
+      await page.goto(server.url)
+      await page.locator('.fields').getByRole('button', { name: /^rank/ }).click()
+      await page.getByTitle('Filter by rank = 1').waitFor()
+    } finally {
+      await server.close()
+    }
+  },
+
   async 'handles 10,000 values of one label'({ page }) {
     const server = await Server.start('values')
     try {

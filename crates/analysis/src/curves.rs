@@ -210,7 +210,9 @@ fn assemble(
     let field = names.next().filter(|first| names.all(|name| name == *first)).unwrap_or(field).to_owned();
     let mut series = Vec::new();
     for (mut tracks, number) in curves.into_iter().zip(1..) {
-        if chosen > 0 && !tracks.is_spread(0) {
+        if tracks.values == 0 {
+            warnings.push(format!("query {number} has no numeric field {}", tracks.field));
+        } else if chosen > 0 && !tracks.is_spread(0) {
             let instead = match axes[chosen] {
                 Axis::Time => "the time since each run's first value",
                 Axis::Index => "the number of each value",
@@ -234,4 +236,17 @@ fn assemble(
         });
     }
     Report { field, x: x.to_owned(), fields, series, warnings }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_about_an_unknown_field() {
+        let axes = [Axis::Step, Axis::Index];
+        let report =
+            assemble("nope", &axes, vec![Tracks::new("nope".to_owned(), &axes)], Vec::new(), Vec::new());
+        assert_eq!(report.warnings, ["query 1 has no numeric field nope"]);
+    }
 }

@@ -29,6 +29,8 @@ const DEBUG_EXPRESSIONS: [&str; 3] = [
     r"^.{0,80}\b(DEBUG|TRACE|DBG)\b",
     r"(?i)^.{0,80}\[(debug|trace) *\]",
 ];
+/// A line that has a higher level, and only mentions debug or trace after it.
+const HIGHER_LEVEL_FIRST: &str = r"(?is)(^[IWEF]\d{4} |\b(info?|notice|warn(ing)?|wrn|err(or)?|crit(ical)?|fatal|ftl|panic)\b).*\b(debug|trace|dbg)\b";
 
 /// A configuration change and its expected effect.
 #[derive(Debug, Serialize)]
@@ -106,10 +108,9 @@ impl Advisor<'_> {
         let labels =
             limits.log_level_fields.iter().filter(|name| streams.iter().any(|s| s.get(name).is_some()));
         let by_label = labels.filter_map(|name| Matcher::new(name, MatchOp::Match, "(?i)debug|trace").ok());
-        let by_line = DEBUG_EXPRESSIONS.iter().filter_map(|text| Regex::new(text, Mode::Search).ok());
-        let conditions = by_label
-            .map(|label| Condition { label: Some(label), ..Condition::default() })
-            .chain(by_line.map(|line| Condition { line: Some(line), ..Condition::default() }));
+        let by_line = DEBUG_EXPRESSIONS.into_iter().filter_map(Condition::debug_lines);
+        let conditions =
+            by_label.map(|label| Condition { label: Some(label), ..Condition::default() }).chain(by_line);
         let is_debug = |part: &Part<'_>| matches!(part.level, "debug" | "trace");
         // Losing a line by mistake is much worse than keeping one.
         let score = |effect: &Effect| effect.intended_bytes - 100.0 * effect.other_bytes;
@@ -157,6 +158,15 @@ impl Advisor<'_> {
 }
 
 impl Condition {
+    fn debug_lines(expression: &str) -> Option<Self> {
+        let compile = |text| Regex::new(text, Mode::Search).ok();
+        Some(Self {
+            label: None,
+            line: Some(compile(expression)?),
+            except: vec![compile(HIGHER_LEVEL_FIRST)?],
+        })
+    }
+
     fn matches(&self, line: &[u8], stream: Option<&Labels>) -> bool {
         self.label.iter().all(|m| stream.and_then(|labels| labels.get(&m.name)).is_some_and(|v| m.matches(v)))
             && self.line.iter().all(|regex| regex.is_match(line))
@@ -266,6 +276,19 @@ mod tests {
         fn yaml_strings_round_trip(text in r#"(?s)(.|['"\\ #:\x00-\x20\x7f-\xa0\u2028\u2029\ufeff\uffff]){0,20}"#) {
             let parsed: Vec<String> = serde_yaml_ng::from_str(&format!("- {}", yaml_string(&text))).unwrap();
             prop_assert_eq!(parsed, [text]);
+        }
+    }
+
+    #[test]
+    fn debug_drops_spare_higher_levels() {
+        let conditions = DEBUG_EXPRESSIONS.map(|text| Condition::debug_lines(text).unwrap());
+        let is_dropped = |line: &str| conditions.iter().any(|c| c.matches(line.as_bytes(), None));
+        for line in ["ERROR crashed, set LOG_LEVEL=DEBUG", "level=warn try level=debug", "[info] saw [debug]"]
+        {
+            assert!(!is_dropped(line), "{line}");
+        }
+        for line in ["12:00 DEBUG no ERROR", "level=debug error=none", "[trace] polled"] {
+            assert!(is_dropped(line), "{line}");
         }
     }
 

@@ -22,6 +22,9 @@ pub(super) const NAN_PATTERN: &str = concat!(
 );
 
 const HEADER: &str = "Traceback (most recent call last):";
+/// The C++ runtime writes this when an exception is not caught, and then its message after [`WHAT`].
+const ABORT: &str = "terminate called after throwing";
+const WHAT: &str = "what():";
 /// Python writes this before an exception that it discards, as in a destructor.
 const IGNORED: &str = "Exception ignored ";
 /// The longest pause between the lines of one traceback.
@@ -54,6 +57,12 @@ regexes! {
     QUOTED_EXCEPTION = r"^(?<before>.*\w,? )\([\w.]*(?:Error|Exception): .*\)(?<after>.*)$";
     COMPLAINT = r"(?i)err|fail|fatal|crit|abort|crash|died|exception|giving up|can(?:no|')t|could ?n|unable|^\[?[EF]\d{4} ";
     CHAIN = r"^(?:During handling of the above|The above exception was|Original Traceback)";
+    /// The message and the frames of a C++ exception.
+    NATIVE = r"^(?:\s*what\(\):|Exception raised from |frame #\d)";
+    CARRIES_ON = r"(?i)\b(?:continuing|ignoring|skipping|non-fatal)\b";
+    /// Errors that any connection can have, and the signs that it was one between ranks.
+    SOCKET = r"(?i)reset by peer|broken pipe";
+    COLLECTIVE = r"(?im)nccl|gloo|c10d|tcpstore|rendezvous|horovod|Dist\w+Error|^RuntimeError";
     STEP = r#"(?i)(?:\b|_)(?:step|iter|iteration)["']?[ =:\[]+"?(\d+)"#;
     PROGRESS = r#"(?i)(?:\b|_)(?:step|iter|iteration|epoch|batch|loss)["']?[ =:\[]+["'-]?\d|\d%\|"#;
     BAR_POSITION = r"\| *(\d+)/\d";
@@ -219,7 +228,17 @@ impl Event {
     }
 
     pub(super) fn is_fatal(&self) -> bool {
-        FATAL.is_match(&self.message)
+        FATAL.is_match(&self.message) || self.text.starts_with(ABORT)
+    }
+
+    /// Returns `true` for a lost connection to something other than a rank, such as an object store.
+    pub(super) fn is_external(&self) -> bool {
+        self.kind == Kind::Peer && SOCKET.is_match(&self.text) && !COLLECTIVE.is_match(&self.text)
+    }
+
+    /// Returns `true` if this line says that the program goes on despite an error.
+    pub(super) fn carries_on(&self) -> bool {
+        CARRIES_ON.is_match(&self.message)
     }
 
     pub(super) fn is_timeout(&self) -> bool {
@@ -315,9 +334,6 @@ pub(super) fn parse(lines: &[Line], roster: &Roster) -> Vec<Event> {
                 continue;
             }
             let step = STEP.captures(&text).and_then(|captures| captures[1].parse().ok());
-            let mut chars = message.trim().chars();
-            let mut message: String = chars.by_ref().take(MAX_MESSAGE_CHARS).collect();
-            message.extend(chars.next().map(|_| '…'));
             events.push(Event { time, worker, kind, step, message, text });
         }
     }
@@ -348,14 +364,15 @@ fn join_tracebacks(lines: &[Line]) -> Vec<Line> {
             let is_chained = is_header && merged.lines().next_back().is_some_and(|last| CHAIN.is_match(last));
             let is_exception = !traceback.has_exception && RAISED.is_match(&text);
             let is_frame = !traceback.has_exception && text.starts_with([' ', '\t']);
-            if is_exception || is_frame || is_chained || CHAIN.is_match(&text) {
+            let is_native = NATIVE.is_match(&text);
+            if is_exception || is_frame || is_native || is_chained || CHAIN.is_match(&text) {
                 *merged += &format!("\n{text}");
-                (traceback.time, traceback.has_exception) = (line.time, is_exception);
+                (traceback.time, traceback.has_exception) = (line.time, is_exception || is_native);
                 continue;
             }
         }
-        if is_header {
-            open.insert(key, Open { index: joined.len(), time: line.time, has_exception: false });
+        if is_header || text.starts_with(ABORT) {
+            open.insert(key, Open { index: joined.len(), time: line.time, has_exception: !is_header });
         }
         joined.push(Line { time: line.time, origin: line.origin.clone(), level: line.level, text });
     }
@@ -367,12 +384,13 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
     let unpacked = json_message(raw);
     let text = unpacked.as_deref().unwrap_or(raw);
     let rows: Vec<_> = text.lines().collect();
-    let is_traceback = text.contains(HEADER);
-    let follows_frames = |pair: &&[&str]| pair[0].starts_with([' ', '\t']) || pair[0].ends_with(HEADER);
-    let raised = rows.windows(2).filter(follows_frames).map(|pair| pair[1]).rfind(|row| RAISED.is_match(row));
-    let message = raised.filter(|_| is_traceback).or(rows.first().copied()).unwrap_or_default();
+    let what = rows.iter().find_map(|row| row.trim().strip_prefix(WHAT)).filter(|what| !what.is_empty());
+    let raised = last_raised(&rows).filter(|_| text.contains(HEADER));
+    let is_traceback = text.contains(HEADER) || what.is_some();
+    let message = raised.or(what).or(rows.first().copied()).unwrap_or_default();
     // Frames quote source code, which says nothing about the error.
-    let mentions = |regex: &Regex| rows.iter().any(|row| !row.starts_with("  ") && regex.is_match(row));
+    let prose = rows.iter().copied().filter(|row| !row.starts_with("  ") && !NATIVE.is_match(row));
+    let mentions = |regex: &Regex| prose.clone().chain(what).any(|row| regex.is_match(row));
     let may_be_error = is_traceback || level != Level::Harmless;
     let kind = if may_be_error && REPORT.is_match(message) {
         Kind::Report
@@ -397,7 +415,27 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
     } else {
         Kind::Other
     };
-    (kind, if kind == Kind::Nan { raw.lines().next().unwrap_or_default() } else { message }.to_owned())
+    let mut headline =
+        shorten(if kind == Kind::Nan { raw.lines().next().unwrap_or_default() } else { message });
+    // A chain starts with its root cause, whereas an "Original Traceback" follows its wrapper.
+    let link = rows.iter().position(|row| CHAIN.is_match(row) && !row.starts_with("Original"));
+    if let Some(root) = link.and_then(|link| last_raised(&rows[..link])).filter(|root| *root != message) {
+        headline += &format!(" (after {})", shorten(root));
+    }
+    (kind, headline)
+}
+
+/// Returns the last exception in the rows of a Python traceback.
+fn last_raised<'a>(rows: &[&'a str]) -> Option<&'a str> {
+    let follows_frames = |pair: &&[&str]| pair[0].starts_with([' ', '\t']) || pair[0].ends_with(HEADER);
+    rows.windows(2).filter(follows_frames).map(|pair| pair[1]).rfind(|row| RAISED.is_match(row))
+}
+
+fn shorten(message: &str) -> String {
+    let mut chars = message.trim().chars();
+    let mut short: String = chars.by_ref().take(MAX_MESSAGE_CHARS).collect();
+    short.extend(chars.next().map(|_| '…'));
+    short
 }
 
 fn only_quotes_exception(line: &str) -> bool {

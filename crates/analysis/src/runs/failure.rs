@@ -51,6 +51,7 @@ struct Trail<'a> {
     others: Vec<(usize, &'a Event)>,
     done: Option<usize>,
     verdict: Option<usize>,
+    has_crashed: bool,
 }
 
 impl<'a> Attempt<'a> {
@@ -107,6 +108,7 @@ impl<'a> Attempt<'a> {
             let is_spoken_for = trail.progress.is_none() && later(overall.progress, 0);
             trail.continues_after(index)
                 || trail.verdict > Some(index)
+                || (trail.done > last_severe && self.completes_despite(index, fault))
                 || is_completed(if is_spoken_for { overall } else { trail })
                 || (overall.progress.is_none()
                     && later(trail.other(MIN_SURVIVAL_LINES - 1), MAX_SHUTDOWN_TIME))
@@ -130,6 +132,26 @@ impl<'a> Attempt<'a> {
             *is_recovered = own.or(task).map_or(*is_recovered, |(_, is_superseded)| *is_superseded);
         }
         faults
+    }
+
+    /// Returns `true` if the rank of `fault`, the event at `index`, says that it completed training. A wrapper script
+    /// could say so too, so the rank must have announced that it goes on, or a rank without faults must agree.
+    fn completes_despite(&self, index: usize, fault: &Event) -> bool {
+        let trail = &self.trails[&fault.worker];
+        let completion = |trail: &Trail<'_>| trail.done.map(|done| self.events[done].text.to_lowercase());
+        let is_explicit = |trail: &Trail<'_>| completion(trail).is_some_and(|text| text.contains("training"));
+        let before = trail.others[..trail.others.partition_point(|(position, _)| *position < index)].last();
+        let is_announced = fault.carries_on()
+            || before.is_some_and(|(_, line)| fault.time - line.time <= MAX_CLOCK_SKEW && line.carries_on());
+        fault.worker.rank.is_some()
+            && !fault.is_fatal()
+            && matches!(fault.kind, Kind::Crash | Kind::Peer)
+            && is_explicit(trail)
+            && (is_announced
+                || self
+                    .trails
+                    .iter()
+                    .any(|(id, other)| id.rank.is_some() && !other.has_crashed && is_explicit(other)))
     }
 
     /// Returns the distinct crashes that the attempt recovered from, latest first.
@@ -180,6 +202,11 @@ impl<'a> Attempt<'a> {
             .min_by_key(|fault| {
                 let is_late = is_killed(fault) && fault.worker.is_known();
                 fault.time.saturating_sub(if is_late { MAX_CLOCK_SKEW } else { 0 })
+            })
+            .or_else(|| {
+                // A collective fails because of an error elsewhere, whatever the clocks say.
+                let collective = find(&|fault| fault.kind == Kind::Peer && !fault.is_external());
+                collective.and(find(&|fault| fault.is_external() && fault.worker.is_known()))
             })
             .or_else(|| {
                 find(&|fault| fault.kind == Kind::Error && (peer.is_none() || fault.worker.is_known()))
@@ -322,6 +349,17 @@ impl<'a> Attempt<'a> {
         before.filter(|event| event.worker == *worker).last().filter(|event| event.is_warning())
     }
 
+    /// Returns the last line of `worker` apart from crashes and exits, unless it is routine progress.
+    fn last_words(&self, worker: &WorkerId) -> Option<&'a Event> {
+        let own = self.events.iter().filter(|event| event.worker == *worker);
+        let mut own: Vec<_> = own.filter(|event| !event.is_fault() || event.kind == Kind::Error).collect();
+        let last = own.pop()?;
+        let label = last.progress_label();
+        let is_routine = last.is_progress()
+            && own.iter().any(|event| event.is_progress() && event.progress_label() == label);
+        (!is_routine).then_some(last)
+    }
+
     pub(super) fn step(&self, worker: &WorkerId) -> Option<u64> {
         self.trails.get(worker)?.progress?.1.step
     }
@@ -332,13 +370,15 @@ impl<'a> Attempt<'a> {
 
     pub(super) fn silence(&self, worker: &WorkerId) -> Finding {
         let warning = self.last_warning(worker);
+        let words = self.last_words(worker).map(|last| format!("; its last line: {}", last.message));
+        let ending = |otherwise: &str| words.clone().unwrap_or_else(|| otherwise.to_owned());
         let message = match (self.step(worker), self.top_step(), warning) {
             (Some(step), Some(top), _) if step < top => {
-                format!("went silent after step {step}, while the others reached step {top}")
+                format!("went silent after step {step}, while the others reached step {top}{}", ending(""))
             }
             (.., Some(warning)) => format!("went silent after a warning: {}", warning.message),
-            (Some(step), ..) => format!("went silent after step {step}, without an error"),
-            (None, ..) => "went silent without an error".to_owned(),
+            (Some(step), ..) => format!("went silent after step {step}{}", ending(", without an error")),
+            (None, ..) => format!("went silent{}", ending(" without an error")),
         };
         let end = warning.map_or(Timestamp::MAX, |warning| warning.time);
         let (time, text) = self.last_lines(|event| event.worker == *worker && event.time <= end);
@@ -383,6 +423,7 @@ impl<'a> Attempt<'a> {
 
 impl<'a> Trail<'a> {
     fn add(&mut self, index: usize, event: &'a Event) {
+        self.has_crashed |= event.is_fault() && event.kind != Kind::Error;
         if event.is_progress() {
             if self.progress.is_some_and(|(_, last)| last.step.is_none() || last.step != event.step) {
                 self.previous = self.progress;

@@ -151,6 +151,73 @@ fn reports_the_last_exception_of_a_chain() {
 }
 
 #[test]
+fn names_the_root_of_a_chain() {
+    let mut log = Log::default();
+    log.raise(1.0, &[0], "OSError: No space left on device")
+        .rank(1.0, 0, "During handling of the above exception, another exception occurred:")
+        .raise(1.0, &[0], "RuntimeError: unexpected pos")
+        .expect(
+            Status::Failed,
+            "rank 0: RuntimeError: unexpected pos (after OSError: No space left on device)",
+        );
+}
+
+#[test]
+fn explains_a_native_abort() {
+    for (what, cause) in
+        [("CUDA error: ECC", "rank 1: CUDA error: ECC"), (NCCL_TIMEOUT, "rank 2: went silent")]
+    {
+        let mut log = Log::default();
+        log.steps(&[0, 1, 2], 0..9)
+            .rank(9.0, 1, "terminate called after throwing an instance of 'c10::Error'")
+            .rank(9.0, 1, &format!("  what():  {what}"))
+            .rank(9.0, 1, "The stacktrace below might be incorrect.")
+            .rank(9.0, 1, "frame #0: c10d::ProcessGroupNCCL::abort()")
+            .rank(600.0, 0, NCCL_TIMEOUT);
+        assert!(
+            log.expect(Status::Failed, cause)
+                .findings
+                .iter()
+                .any(|finding| finding.text.contains("frame #0"))
+        );
+    }
+}
+
+#[test]
+fn quotes_the_last_words_of_a_silent_rank() {
+    for (line, ending) in [
+        ("Shard 7 is corrupt, exiting", "; its last line: Shard 7 is corrupt, exiting"),
+        ("No data at step 8", "; its last line: No data at step 8"),
+        ("step=8 loss=0.4", ", without an error"),
+    ] {
+        let mut log = Log::default();
+        log.steps(&[0, 1, 2], 0..9).rank(9.0, 1, line).raise(12.0, &[0, 2], CLOSED);
+        log.expect(Status::Failed, &format!("rank 1: went silent after step 8{ending}"));
+    }
+}
+
+#[test]
+fn external_connection_error_precedes_those_of_collectives() {
+    let mut log = Log::default();
+    log.steps(&[0, 1, 2], 0..9).raise(9.0, &[0, 1], CLOSED);
+    log.raise(10.0, &[2], "ConnectionResetError: [Errno 104] Connection reset by peer");
+    log.expect(Status::Failed, "rank 2: ConnectionResetError");
+}
+
+#[test]
+fn rank_recovers_by_completing() {
+    for (ranks, remark) in [(&[0, 1][..], "uploading"), (&[0][..], "WARNING upload failed, continuing")] {
+        let mut log = Log::default();
+        log.steps(ranks, 0..9).rank(9.0, 0, remark).raise(9.0, &[0], "HTTPError: 502");
+        for rank in ranks {
+            log.rank(14.0, *rank, "Training completed");
+        }
+        log.expect(Status::Succeeded, "recovered from rank 0: HTTPError");
+        log.rank(15.0, 0, "Job finished with exit code 1").expect(Status::Failed, "rank 0: HTTPError");
+    }
+}
+
+#[test]
 fn handled_errors_are_not_failures() {
     let mut log = Log::default();
     log.steps(&[0, 1], 0..20).raise(5.5, &[1], "OSError: upload failed").rank(7.5, 0, "ERROR cache miss");
