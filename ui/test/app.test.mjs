@@ -306,7 +306,9 @@ export default {
   async 'lists labels with numeric values'({ page }) {
     const server = await Server.start('numeric')
     try {
-      await server.push(['0', '1'].map((rank) => ({ stream: { app: 'a', rank }, values: makeEntries(1, () => 'x') })))
+      await server.push(
+        ['0', '1'].map((rank) => ({ stream: { app: 'a', rank }, values: makeEntries(1, () => 'x') })),
+      )
       await page.goto(server.url)
       await page.locator('.fields').getByRole('button', { name: /^rank/ }).click()
       await page.getByTitle('Filter by rank = 1').waitFor()
