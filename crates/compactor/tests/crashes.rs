@@ -436,7 +436,11 @@ fn archives_expired_entries_exactly_once() {
                 let mut rows = sim.rows(&snapshot).await;
                 // Include staged files that the archive table does not reference yet.
                 for path in list_files(&archive, &sim.tenant).await {
-                    rows.extend(Simulation::decode_rows(&sim.read_file_from(&archive_store, &path).await));
+                    let file = sim.read_file_from(&archive_store, &path).await;
+                    // The compactor may be killed before it retries a torn upload, which then holds no entries.
+                    if BlockMeta::parse(&file, file.len() as u64).is_ok() {
+                        rows.extend(Simulation::decode_rows(&file));
+                    }
                 }
                 assert!(
                     rows.keys().eq(sim.flushed.iter()),
