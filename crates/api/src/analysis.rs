@@ -87,10 +87,15 @@ impl AnalysisRequest {
 
     /// Parses LogQL. The inner error is the parser's.
     async fn parse_logql(&self, text: &str) -> Result<Result<Expr, Error>, ApiError> {
-        let text = text.to_owned();
+        let (text, expression_bytes) = (text.to_owned(), self.state.config.query_expression_bytes);
         let parse = move |_: &_| {
-            let budget = &mut RegexBudget::new(QueryBounds::default().expression_bytes);
-            Ok(skald_logql::parse_with_budget(&text, ParseOptions::default(), budget).map_err(Error::from))
+            let mut budget = RegexBudget::new(expression_bytes);
+            Ok(match skald_logql::parse_with_budget(&text, ParseOptions::default(), &mut budget) {
+                Err(_) if budget.is_exceeded() => {
+                    Err(QueryBounds { expression_bytes, ..QueryBounds::default() }.regex_memory_error())
+                }
+                parsed => parsed.map_err(Error::from),
+            })
         };
         Ok(self.analyzer.compute(parse).await?)
     }

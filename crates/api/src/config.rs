@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skald_model::QueryBounds;
 
 /// HTTP API configuration. Settings that also exist in Loki use Loki's names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +46,8 @@ pub struct Config {
     pub multi_tenant_queries_enabled: bool,
     /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub per_request_limits_enabled: bool,
+    /// Maximum memory of the regular expressions in the query of an analysis, in bytes.
+    pub query_expression_bytes: usize,
     /// Compresses responses over 1,400 bytes with gzip if the client accepts it.
     pub compress_responses: bool,
     /// Advertises pattern queries to Grafana's Logs Drilldown.
@@ -72,6 +75,7 @@ impl Default for Config {
             imports_allowed: false,
             multi_tenant_queries_enabled: false,
             per_request_limits_enabled: false,
+            query_expression_bytes: QueryBounds::default().expression_bytes,
             compress_responses: true,
             patterns_enabled: true,
             ui_enabled: true,

@@ -55,6 +55,7 @@ pub(super) fn http_router(
             imports_allowed: auth.is_some() || !config.auth_enabled || config.auth.imports_open,
             multi_tenant_queries_enabled: config.querier.multi_tenant_queries_enabled,
             per_request_limits_enabled: config.querier.per_request_limits_enabled,
+            query_expression_bytes: config.querier.query_expression_bytes as usize,
             compress_responses: config.frontend.compress_responses,
             patterns_enabled: config.pattern_ingester.enabled,
             ui_enabled: config.server.ui_enabled,
