@@ -3,7 +3,7 @@
 //! - Identity: [`TenantId`], [`Labels`], [`StreamId`], [`EntryHash`].
 //! - Write path: [`Push`], [`Batch`], [`PushStamp`], and stream placement with [`ring::Ring`].
 //! - Read path: [`Selector`], [`LinePredicate`], [`LogMerger`], [`Cancellation`].
-//! - Per-tenant policy: [`Limits`], [`Retention`], [`RemovalSpec`].
+//! - Per-tenant policy: [`Limits`], [`LabelPolicy`], [`Retention`], [`RemovalSpec`].
 //! - The [`Error`] type that crosses service boundaries.
 //!
 //! The crate does no I/O, spawns no tasks and never reads the clock; callers pass in the current time. It
@@ -29,6 +29,7 @@ pub mod digest;
 pub mod error;
 pub mod explain;
 pub mod interner;
+pub mod label_policy;
 pub mod label_text;
 pub mod labels;
 pub mod limits;
@@ -64,6 +65,7 @@ pub use digest::{Digest, EntryHash};
 pub use error::{Error, Kind, Result};
 pub use explain::{Explain, Step, StepStats};
 pub use interner::{PREFETCH_BATCH, StringInterner};
+pub use label_policy::LabelPolicy;
 pub use labels::{Labels, LabelsBuilder, LabelsRef, StreamId};
 pub use limits::{Limits, TenantLimits};
 pub use line_fields::{FieldReader, FieldReaderFactory, FieldValues, LineFormat};
