@@ -4,6 +4,7 @@
 //! - Write path: [`Push`], [`Batch`], [`PushStamp`], and stream placement with [`ring::Ring`].
 //! - Read path: [`Selector`], [`LinePredicate`], [`LogMerger`], [`Cancellation`].
 //! - Per-tenant policy: [`Limits`], [`LabelPolicy`], [`Retention`], [`RemovalSpec`].
+//! - Credentials that cannot be printed: [`Secret`], [`SecretUrl`].
 //! - The [`Error`] type that crosses service boundaries.
 //!
 //! The crate does no I/O, spawns no tasks and never reads the clock; callers pass in the current time. It
@@ -48,6 +49,7 @@ pub mod result;
 pub mod retention;
 pub mod rfc3339;
 pub mod ring;
+pub mod secret;
 pub mod stamp;
 pub mod summary;
 pub mod tenant;
@@ -75,6 +77,7 @@ pub use merge::{LogMerger, page_length};
 pub use removal::{RemovalSpec, Verdict};
 pub use result::{CacheStats, EntryLabels, LogEntry, QueryStats, ResultCells, ResultRows};
 pub use retention::Retention;
+pub use secret::{Secret, SecretUrl};
 pub use stamp::{PushId, PushStamp};
 pub use summary::SummarySpec;
 pub use tenant::TenantId;
