@@ -10,9 +10,12 @@ info:
     **Authentication** is off unless `auth.file` is set. The `x-access` field of each operation names the access that it then requires:
 
     - `open`: no credentials.
-    - `metrics`: no credentials while `auth.metrics_open` is true (the default), otherwise the `admin` permission.
+    - `metrics`: no credentials while `auth.metrics_open` is true (the default), otherwise the `operate` permission.
     - `authenticated`: any account.
-    - `read`, `write`, `admin`: an account with that permission.
+    - `read`, `write`, `delete`: that permission in the request's tenant.
+    - `rules`: the `rules` and `read` permissions in the request's tenant.
+    - `admin`: the `admin` permission in the request's tenant, or the `operate` permission.
+    - `operate`: the `operate` permission.
 
     **Forms.** Operations with a form body read their query parameters from the form first and the URL second. A mandatory parameter
     of such an operation is therefore marked as required in its description only. An empty value counts as absent.
@@ -439,35 +442,35 @@ paths:
     get: {operationId: listActiveQueries, summary: List the tenant's running queries, tags: [Active queries], x-access: read,
       responses: {"200": {$ref: "#/components/responses/ActiveQueries"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/active-queries/all:
-    get: {operationId: listAllActiveQueries, summary: List the running queries of all tenants, tags: [Active queries], x-access: admin,
+    get: {operationId: listAllActiveQueries, summary: List the running queries of all tenants, tags: [Active queries], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/ActiveQueries"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/active-queries/{id}:
-    delete: {operationId: cancelQuery, summary: Cancel a running query of any tenant, tags: [Active queries], x-access: admin,
+    delete: {operationId: cancelQuery, summary: Cancel a running query, tags: [Active queries], x-access: admin,
       parameters: [{name: id, in: path, required: true, schema: {type: string}}],
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   # Deletion
   /loki/api/v1/delete:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
-    get: {operationId: listDeleteRequests, summary: List delete requests, tags: [Deletion], x-access: admin,
+    get: {operationId: listDeleteRequests, summary: List delete requests, tags: [Deletion], x-access: delete,
       responses: {"200": {$ref: "#/components/responses/DeleteRequests"}, default: {$ref: "#/components/responses/Error"}}}
-    post: {operationId: createDeleteRequest, summary: Create a delete request, tags: [Deletion], x-access: admin,
+    post: {operationId: createDeleteRequest, summary: Create a delete request, tags: [Deletion], x-access: delete,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       parameters: [{$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/DeleteStart"},
         {$ref: "#/components/parameters/DeleteEnd"}, {$ref: "#/components/parameters/MaxInterval"}],
       responses: {"204": {$ref: "#/components/responses/DeleteAccepted"}, default: {$ref: "#/components/responses/Error"}}}
-    put: {operationId: createDeleteRequestPut, summary: Alias of POST, tags: [Deletion], x-access: admin,
+    put: {operationId: createDeleteRequestPut, summary: Alias of POST, tags: [Deletion], x-access: delete,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       parameters: [{$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/DeleteStart"},
         {$ref: "#/components/parameters/DeleteEnd"}, {$ref: "#/components/parameters/MaxInterval"}],
       responses: {"204": {$ref: "#/components/responses/DeleteAccepted"}, default: {$ref: "#/components/responses/Error"}}}
     delete: {operationId: cancelDeleteRequest, summary: Cancel a delete request that is not yet processed, tags: [Deletion],
-      x-access: admin,
+      x-access: delete,
       parameters: [{name: request_id, in: query, required: true, schema: {type: string}},
         {name: force, in: query, description: Also cancel a partly processed request., schema: {type: boolean, default: false}}],
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /loki/api/v1/cache/generation_numbers:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
-    get: {operationId: getDeleteGeneration, summary: Get the generation of the tenant's delete requests, tags: [Deletion], x-access: admin,
+    get: {operationId: getDeleteGeneration, summary: Get the generation of the tenant's delete requests, tags: [Deletion], x-access: delete,
       responses: {"200": {$ref: "#/components/responses/Generation"}, default: {$ref: "#/components/responses/Error"}}}
   # Rules
   /loki/api/v1/rules:
@@ -479,10 +482,10 @@ paths:
     get: {operationId: listNamespaceRuleGroups, summary: List the rule groups of a namespace, tags: [Rules], x-access: read,
       parameters: [{$ref: "#/components/parameters/RuleLabels"}],
       responses: {"200": {$ref: "#/components/responses/RuleGroups"}, default: {$ref: "#/components/responses/Error"}}}
-    post: {operationId: setRuleGroup, summary: Create or replace a rule group, tags: [Rules], x-access: admin,
+    post: {operationId: setRuleGroup, summary: Create or replace a rule group, tags: [Rules], x-access: rules,
       requestBody: {$ref: "#/components/requestBodies/RuleGroup"},
       responses: {"202": {$ref: "#/components/responses/RulerStatus"}, default: {$ref: "#/components/responses/Error"}}}
-    delete: {operationId: deleteRuleNamespace, summary: Delete a namespace and its rule groups, tags: [Rules], x-access: admin,
+    delete: {operationId: deleteRuleNamespace, summary: Delete a namespace and its rule groups, tags: [Rules], x-access: rules,
       responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
         default: {$ref: "#/components/responses/Error"}}}
   /loki/api/v1/rules/{namespace}/{group}:
@@ -490,7 +493,7 @@ paths:
       {$ref: "#/components/parameters/Group"}]
     get: {operationId: getRuleGroup, summary: Get a rule group, tags: [Rules], x-access: read,
       responses: {"200": {$ref: "#/components/responses/RuleGroup"}, default: {$ref: "#/components/responses/Error"}}}
-    delete: {operationId: deleteRuleGroup, summary: Delete a rule group, tags: [Rules], x-access: admin,
+    delete: {operationId: deleteRuleGroup, summary: Delete a rule group, tags: [Rules], x-access: rules,
       responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
         default: {$ref: "#/components/responses/Error"}}}
   /prometheus/api/v1/rules:
@@ -525,14 +528,14 @@ paths:
     get: {operationId: getMetrics, summary: Get metrics in the Prometheus text format, tags: [Status], x-access: metrics,
       responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
   /services:
-    get: {operationId: listServices, summary: List the services of the process and their states, tags: [Status], x-access: admin,
+    get: {operationId: listServices, summary: List the services of the process and their states, tags: [Status], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
   /config:
-    get: {operationId: getConfig, summary: "Get the effective configuration, with secrets redacted", tags: [Status], x-access: admin,
+    get: {operationId: getConfig, summary: "Get the effective configuration, with secrets redacted", tags: [Status], x-access: operate,
       parameters: [{name: mode, in: query, description: Return the changed settings or the defaults., schema: {enum: [diff, defaults]}}],
       responses: {"200": {$ref: "#/components/responses/Yaml"}, default: {$ref: "#/components/responses/Error"}}}
   /runtime_config:
-    get: {operationId: getRuntimeConfig, summary: Get the limits of all tenants that have overrides, tags: [Status], x-access: admin,
+    get: {operationId: getRuntimeConfig, summary: Get the limits of all tenants that have overrides, tags: [Status], x-access: operate,
       parameters: [{name: mode, in: query, description: Return only the overridden limits., schema: {enum: [diff]}}],
       responses: {"200": {$ref: "#/components/responses/Yaml"}, default: {$ref: "#/components/responses/Error"}}}
   /config/tenant/v1/limits:
@@ -547,9 +550,9 @@ paths:
     get: {operationId: getBuildInfo, summary: Get version and build information, tags: [Status], x-access: read,
       responses: {"200": {$ref: "#/components/responses/BuildInfo"}, default: {$ref: "#/components/responses/Error"}}}
   /log_level:
-    get: {operationId: getLogLevel, summary: Get the log level, tags: [Status], x-access: admin,
+    get: {operationId: getLogLevel, summary: Get the log level, tags: [Status], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/LogLevel"}, default: {$ref: "#/components/responses/Error"}}}
-    post: {operationId: setLogLevel, summary: Set the log level, tags: [Status], x-access: admin,
+    post: {operationId: setLogLevel, summary: Set the log level, tags: [Status], x-access: operate,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       parameters: [{name: log_level, in: query, description: Required., schema: {enum: [debug, info, warn, error]}}],
       responses: {"200": {$ref: "#/components/responses/LogLevel"}, "400": {$ref: "#/components/responses/LogLevel"},
@@ -561,11 +564,11 @@ paths:
       operationId: flush
       summary: Flush all in-memory entries to the tables
       tags: [Cluster]
-      x-access: admin
+      x-access: operate
       description: An ingester flushes itself. A distributor or query frontend flushes all ingesters.
       requestBody: {$ref: "#/components/requestBodies/Form"}
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}
-    get: {operationId: flushGet, summary: Alias of POST (403 for browsers), tags: [Cluster], x-access: admin,
+    get: {operationId: flushGet, summary: Alias of POST (403 for browsers), tags: [Cluster], x-access: operate,
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /flush/tenant:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Wait"}]
@@ -577,44 +580,44 @@ paths:
       operationId: prepareShutdown
       summary: Mark the ingester to flush and leave the cluster at its next shutdown
       tags: [Cluster]
-      x-access: admin
+      x-access: operate
       description: The mark is persistent.
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}
-    get: {operationId: getShutdownMark, summary: Get the shutdown mark (`set` or `unset`), tags: [Cluster], x-access: admin,
+    get: {operationId: getShutdownMark, summary: Get the shutdown mark (`set` or `unset`), tags: [Cluster], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
-    delete: {operationId: clearShutdownMark, summary: Clear the shutdown mark, tags: [Cluster], x-access: admin,
+    delete: {operationId: clearShutdownMark, summary: Clear the shutdown mark, tags: [Cluster], x-access: operate,
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /ingester/shutdown:
     parameters:
       - {name: flush, in: query, description: Flush in-memory entries first., schema: {type: boolean, default: true}}
       - {name: terminate, in: query, description: Exit the process afterward., schema: {type: boolean, default: true}}
       - {name: delete_ring_tokens, in: query, description: "Ignored, because tokens derive from the member name.", schema: {type: boolean}}
-    post: {operationId: shutDownIngester, summary: Take the ingester out of service, tags: [Cluster], x-access: admin,
+    post: {operationId: shutDownIngester, summary: Take the ingester out of service, tags: [Cluster], x-access: operate,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
-    get: {operationId: shutDownIngesterGet, summary: Alias of POST (403 for browsers), tags: [Cluster], x-access: admin,
+    get: {operationId: shutDownIngesterGet, summary: Alias of POST (403 for browsers), tags: [Cluster], x-access: operate,
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   /ring:
-    get: {operationId: getRing, summary: Get the ingester ring, tags: [Cluster], x-access: admin,
+    get: {operationId: getRing, summary: Get the ingester ring, tags: [Cluster], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/Ring"}, default: {$ref: "#/components/responses/Error"}}}
     post:
       operationId: forgetIngester
       summary: Remove a dead ingester from the registry
       tags: [Cluster]
-      x-access: admin
+      x-access: operate
       description: Entries that only this ingester held are lost. Returns 400 if the ingester is alive and 404 if it is unknown.
       parameters:
         - {name: forget, in: query, description: Required. The name of the ingester., schema: {type: string}}
       requestBody: {$ref: "#/components/requestBodies/Form"}
       responses: {"302": {description: Redirects to the ring page.}, default: {$ref: "#/components/responses/Error"}}
   /memberlist:
-    get: {operationId: listMembers, summary: List the cluster members, tags: [Cluster], x-access: admin,
+    get: {operationId: listMembers, summary: List the cluster members, tags: [Cluster], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/Members"}, default: {$ref: "#/components/responses/Error"}}}
   /compactor/ring:
-    get: {operationId: getCompactorRing, summary: List the compactors, tags: [Cluster], x-access: admin,
+    get: {operationId: getCompactorRing, summary: List the compactors, tags: [Cluster], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/Ring"}, default: {$ref: "#/components/responses/Error"}}}
   /compactor/status:
-    get: {operationId: getCompactorStatus, summary: Get the status of the tables that this compactor owns, tags: [Cluster], x-access: admin,
+    get: {operationId: getCompactorStatus, summary: Get the status of the tables that this compactor owns, tags: [Cluster], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/CompactorStatus"}, default: {$ref: "#/components/responses/Error"}}}
   # Web UI
   /:
@@ -688,10 +691,10 @@ paths:
     get: {operationId: legacyListNamespaceRuleGroups, summary: List the rule groups of a namespace, tags: [Rules], x-access: read,
       deprecated: true, parameters: [{$ref: "#/components/parameters/RuleLabels"}],
       responses: {"200": {$ref: "#/components/responses/RuleGroups"}, default: {$ref: "#/components/responses/Error"}}}
-    post: {operationId: legacySetRuleGroup, summary: Create or replace a rule group, tags: [Rules], x-access: admin, deprecated: true,
+    post: {operationId: legacySetRuleGroup, summary: Create or replace a rule group, tags: [Rules], x-access: rules, deprecated: true,
       requestBody: {$ref: "#/components/requestBodies/RuleGroup"},
       responses: {"202": {$ref: "#/components/responses/RulerStatus"}, default: {$ref: "#/components/responses/Error"}}}
-    delete: {operationId: legacyDeleteRuleNamespace, summary: Delete a namespace and its rule groups, tags: [Rules], x-access: admin,
+    delete: {operationId: legacyDeleteRuleNamespace, summary: Delete a namespace and its rule groups, tags: [Rules], x-access: rules,
       deprecated: true,
       responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
         default: {$ref: "#/components/responses/Error"}}}
@@ -700,7 +703,7 @@ paths:
       {$ref: "#/components/parameters/Group"}]
     get: {operationId: legacyGetRuleGroup, summary: Get a rule group, tags: [Rules], x-access: read, deprecated: true,
       responses: {"200": {$ref: "#/components/responses/RuleGroup"}, default: {$ref: "#/components/responses/Error"}}}
-    delete: {operationId: legacyDeleteRuleGroup, summary: Delete a rule group, tags: [Rules], x-access: admin, deprecated: true,
+    delete: {operationId: legacyDeleteRuleGroup, summary: Delete a rule group, tags: [Rules], x-access: rules, deprecated: true,
       responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
         default: {$ref: "#/components/responses/Error"}}}
 

@@ -1,11 +1,15 @@
-//! Built-in authentication and authorization: bearer tokens and HTTP basic auth, configured in a users file.
+//! Authentication and authorization.
 //!
-//! Disabled unless `auth.file` is set. Each route in [`routes`](crate::routes) declares an [`Access`] level,
-//! which a middleware enforces. A request without valid credentials gets 401. An account that lacks the
-//! permission or access to the tenant gets 403. Authorized requests continue with their tenant in
-//! `X-Scope-OrgID`, as they would behind an authenticating proxy. The file is reloaded when it changes; if
-//! the new version is invalid, the previous one stays in effect.
+//! Each route in [`routes`](crate::routes) declares an [`Access`] level, and every request passes through one
+//! middleware that enforces it. A request without valid credentials gets 401. An [`Account`] whose
+//! [`Grant`]s lack a permission in the request's tenant gets 403. Authorized requests continue with their
+//! tenant in `X-Scope-OrgID`, as they would behind an authenticating proxy.
+//!
+//! Authentication is disabled unless `auth.file` is set. The file is reloaded when it changes; if the new
+//! version is invalid, the previous one stays in effect.
 
+mod account;
+mod caller;
 mod credentials;
 mod secrets;
 #[cfg(test)]
@@ -19,22 +23,27 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::{Deserialize, Serialize};
+use skald_model::TenantId;
 use skald_runtime::Tasks;
 use skald_runtime::http::PeerAddress;
 use skald_runtime::reload::FileWatcher;
 
+pub use account::{Account, AccountKind, Grant, Permission};
+pub use caller::Access;
+pub(crate) use caller::Caller;
 pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
 pub use users::UsersFileError;
 
 use credentials::{Credentials, PasswordVerifier};
-use users::{Account, UsersFile};
+use users::UsersFile;
 
+use crate::config::Config;
 use crate::error::ApiError;
 use crate::push::IMPORT_HEADER;
-
-const TENANT_HEADER: &str = "x-scope-orgid";
+use crate::tenant::{TENANT_HEADER, query_tenant};
 
 /// Configuration of the built-in authentication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,37 +72,6 @@ impl Default for AuthConfig {
     }
 }
 
-/// A permission of an account, listed under `permissions` in the users file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Permission {
-    /// Push entries.
-    Write,
-    /// Run queries.
-    Read,
-    /// Delete entries, and inspect and control the process.
-    Admin,
-    /// Import entries from another store, bypassing most limits. Also requires [`Permission::Write`].
-    Import,
-}
-
-/// The access level that a route requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    /// No authentication.
-    Open,
-    /// No authentication if `auth.metrics_open` is set, otherwise the `admin` permission.
-    Metrics,
-    /// Any authenticated account, regardless of its permissions.
-    Authenticated,
-    /// The `write` permission.
-    Write,
-    /// The `read` permission.
-    Read,
-    /// The `admin` permission.
-    Admin,
-}
-
 /// Authenticates requests against the users file.
 pub struct Auth {
     config: AuthConfig,
@@ -119,6 +97,12 @@ impl Auth {
         self.users.clone().watch(tasks, self.config.reload_period);
     }
 
+    /// Returns the grants that the users file gives to the members of `groups`. Unknown groups give none.
+    pub fn group_grants<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Vec<Grant> {
+        let users = self.users.current();
+        groups.into_iter().flat_map(|group| users.group(group)).cloned().collect()
+    }
+
     /// Returns the account that matches the credentials in `headers`. `peer` is the client's address.
     async fn authenticate(
         &self,
@@ -138,100 +122,83 @@ impl Auth {
     }
 }
 
-/// Returns the request's tenant header after checking that `account` may access its tenants.
-///
-/// Without the header, defaults to the account's sole tenant, or returns `None` if the account has several.
-fn resolve_tenant(account: &Account, request: &Request) -> Result<Option<HeaderValue>, ApiError> {
-    let Some(requested) = request.headers().get(TENANT_HEADER) else {
-        let sole = account.sole_tenant().map(HeaderValue::from_str);
-        return sole.transpose().map_err(|_| ApiError::bad_request("account has an invalid tenant ID"));
-    };
-    // A multi-tenant query separates tenants with `|`.
-    let tenants = requested.to_str().unwrap_or_default();
-    match tenants.split('|').find(|tenant| !account.can_access_tenant(tenant)) {
-        None => Ok(Some(requested.clone())),
-        Some(forbidden) => Err(ApiError::new(
-            StatusCode::FORBIDDEN,
-            format!("account {} has no access to tenant {forbidden:?}", account.name()),
-        )),
-    }
-}
-
 /// Per-route state of the [`require_auth`] middleware.
 #[derive(Clone)]
 pub(crate) struct AuthGuard {
-    pub(crate) auth: Arc<Auth>,
+    /// `None` if authentication is disabled.
+    pub(crate) auth: Option<Arc<Auth>>,
+    pub(crate) config: Arc<Config>,
     pub(crate) access: Access,
 }
 
+/// Middleware that forwards authorized requests with their [`Caller`], and rejects others with 401 or 403.
+pub(crate) async fn require_auth(State(guard): State<AuthGuard>, request: Request, next: Next) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let mut caller = Caller { account: None, tenant: None, peer: parts.extensions.get().copied() };
+    match guard.admit(&mut caller, &mut parts).await {
+        Ok(()) => next.run(Request::from_parts(parts, body)).await,
+        Err(error) => refusal(error),
+    }
+}
+
 impl AuthGuard {
-    /// Authenticates and authorizes a request. Returns `None` if the route needs no authentication.
-    async fn authorize(
+    /// Decides whether a request may proceed, and prepares it for its handler. Fills in `caller` step by
+    /// step, so that it also describes a refused request.
+    async fn admit(&self, caller: &mut Caller, parts: &mut Parts) -> Result<(), ApiError> {
+        if let Some(auth) = self.required_auth() {
+            caller.account = Some(auth.authenticate(&parts.headers, caller.peer).await?);
+            parts.headers.remove(header::AUTHORIZATION);
+        }
+        caller.tenant = self.resolve_tenant(caller.account.as_deref(), &mut parts.headers)?;
+        if let Some(account) = &caller.account {
+            let is_import = parts.headers.contains_key(IMPORT_HEADER);
+            caller::authorize(account, self.access, caller.tenant.as_ref(), is_import)?;
+        }
+        parts.extensions.insert(caller.clone());
+        Ok(())
+    }
+
+    /// Returns the authenticator, unless the route needs no credentials.
+    fn required_auth(&self) -> Option<&Auth> {
+        self.auth.as_deref().filter(|auth| match self.access {
+            Access::Open => false,
+            Access::Metrics => !auth.config.metrics_open,
+            _ => true,
+        })
+    }
+
+    /// Returns the tenant that the request acts on. For an account, `X-Scope-OrgID` defaults to its sole
+    /// tenant, and is rewritten so that the handler reads exactly the tenant that is authorized.
+    fn resolve_tenant(
         &self,
-        headers: &HeaderMap,
-        peer: Option<PeerAddress>,
-    ) -> Result<Option<Arc<Account>>, ApiError> {
-        let permission = match self.access {
-            Access::Open => return Ok(None),
-            Access::Metrics if self.auth.config.metrics_open => return Ok(None),
-            Access::Authenticated => None,
-            Access::Write => Some(Permission::Write),
-            Access::Read => Some(Permission::Read),
-            Access::Metrics | Access::Admin => Some(Permission::Admin),
+        account: Option<&Account>,
+        headers: &mut HeaderMap,
+    ) -> Result<Option<TenantId>, ApiError> {
+        let Some(&permission) = self.access.tenant_permissions().first() else {
+            headers.remove(TENANT_HEADER);
+            return Ok(None);
         };
-        let account = self.auth.authenticate(headers, peer).await?;
-        let import = headers.contains_key(IMPORT_HEADER).then_some(Permission::Import);
-        match permission.into_iter().chain(import).find(|permission| !account.has_permission(*permission)) {
-            None => Ok(Some(account)),
-            Some(permission) => Err(ApiError::new(
-                StatusCode::FORBIDDEN,
-                format!("account {} has no permission to {}", account.name(), permission.verb()),
-            )),
+        let Some(account) = account else { return Ok(query_tenant(headers, &self.config).ok()) };
+        let invalid = || ApiError::bad_request("tenant ID contains unsupported characters");
+        let tenant = match headers.get(TENANT_HEADER) {
+            Some(ids) => Some(TenantId::parse_multi(ids.to_str().map_err(|_| invalid())?)?),
+            None => account.sole_tenant(permission),
+        };
+        if let Some(tenant) = &tenant {
+            headers.insert(TENANT_HEADER, HeaderValue::from_str(tenant.as_str()).map_err(|_| invalid())?);
         }
+        Ok(tenant)
     }
 }
 
-/// Middleware that forwards authorized requests and rejects others with 401 or 403.
-pub(crate) async fn require_auth(
-    State(guard): State<AuthGuard>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let peer = request.extensions().get().copied();
-    let result = match guard.authorize(request.headers(), peer).await {
-        Ok(None) => return next.run(request).await,
-        Ok(Some(account)) => resolve_tenant(&account, &request),
-        Err(e) => Err(e),
-    };
-    match result {
-        Ok(tenant) => {
-            if let Some(tenant) = tenant {
-                request.headers_mut().insert(TENANT_HEADER, tenant);
-            }
-            request.headers_mut().remove(header::AUTHORIZATION);
-            next.run(request).await
-        }
-        Err(e) => {
-            let needs_challenge = e.status == StatusCode::UNAUTHORIZED;
-            let mut response = e.into_response();
-            if needs_challenge {
-                let headers = response.headers_mut();
-                for scheme in ["Basic realm=\"skald\", charset=\"UTF-8\"", "Bearer realm=\"skald\""] {
-                    headers.append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
-                }
-            }
-            response
+/// Returns the response to a refused request. A 401 names the supported authentication schemes.
+fn refusal(error: ApiError) -> Response {
+    let needs_challenge = error.status == StatusCode::UNAUTHORIZED;
+    let mut response = error.into_response();
+    if needs_challenge {
+        for scheme in ["Basic realm=\"skald\", charset=\"UTF-8\"", "Bearer realm=\"skald\""] {
+            response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
         }
     }
-}
-
-impl Permission {
-    fn verb(self) -> &'static str {
-        match self {
-            Self::Write => "write",
-            Self::Read => "read",
-            Self::Admin => "administer",
-            Self::Import => "import",
-        }
-    }
+    response
 }

@@ -206,28 +206,24 @@ impl Builder {
                 methods = methods.layer(from_fn(browser_guard::reject_browser_get));
             }
             methods = methods.layer(Extension(self.forms.clone()));
-            if let Some(auth) = &self.auth {
-                let guard = AuthGuard { auth: auth.clone(), access: route.access };
-                methods = methods.layer(from_fn_with_state(guard, auth::require_auth));
-            }
+            methods = methods.layer(from_fn_with_state(self.guard(route.access), auth::require_auth));
             self.router = std::mem::take(&mut self.router).route(route.path, methods);
             self.routes.push(route);
         }
     }
 
+    fn guard(&self, access: Access) -> AuthGuard {
+        AuthGuard { auth: self.auth.clone(), config: self.config.clone(), access }
+    }
+
     /// Adds fallbacks and global middleware. The fallbacks require authentication too, so that
     /// unauthenticated clients get 401 for any path and cannot enumerate routes.
     fn finish(self) -> Api {
-        let mut router = match self.auth {
-            None => self.router.fallback(not_found).method_not_allowed_fallback(method_not_allowed),
-            Some(auth) => {
-                let guard =
-                    from_fn_with_state(AuthGuard { auth, access: Access::Authenticated }, auth::require_auth);
-                self.router
-                    .fallback(not_found.layer(guard.clone()))
-                    .method_not_allowed_fallback(method_not_allowed.layer(guard))
-            }
-        };
+        let guard = from_fn_with_state(self.guard(Access::Authenticated), auth::require_auth);
+        let mut router = self
+            .router
+            .fallback(not_found.layer(guard.clone()))
+            .method_not_allowed_fallback(method_not_allowed.layer(guard));
         if let Some(cors) = browser_guard::cors(&self.config) {
             router = router.layer(cors);
         }

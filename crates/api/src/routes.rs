@@ -7,7 +7,7 @@
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
-use crate::auth::Access::{self, Admin, Authenticated, Metrics, Open, Read, Write};
+use crate::auth::Access::{self, Admin, Authenticated, Delete, Metrics, Open, Operate, Read, Rules, Write};
 use crate::cluster::{self, ClusterState, LifecycleState};
 use crate::compactor::{self, CompactionState};
 use crate::deletes::{self, DeleteState};
@@ -29,11 +29,11 @@ pub(crate) fn process_routes() -> Vec<RouteEntry<StatusState>> {
     vec![
         route(Open, GET, "/ready", status::ready),
         route(Metrics, GET, "/metrics", status::metrics),
-        route(Admin, GET, "/services", status::services),
-        route(Admin, GET, "/config", status::config),
+        route(Operate, GET, "/services", status::services),
+        route(Operate, GET, "/config", status::config),
         route(Read, GET, "/config/tenant/v1/limits", status::tenant_limits),
-        route(Admin, GET, "/runtime_config", status::runtime_config),
-        route(Admin, GET.or(POST), "/log_level", status::log_level),
+        route(Operate, GET, "/runtime_config", status::runtime_config),
+        route(Operate, GET.or(POST), "/log_level", status::log_level),
         route(Read, GET, "/loki/api/v1/status/buildinfo", status::build_info),
         route(Read, GET.or(POST), "/loki/api/v1/format_query", status::format_query),
         route(Read, GET, "/loki/api/v1/drilldown-limits", drilldown::limits),
@@ -85,7 +85,7 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/api/v1/field-columns", detected::field_columns),
         route(Read, GET.or(POST), "/api/v1/curves", analysis::curves::curves),
         route(Read, GET, "/api/v1/active-queries", active_queries::list_for_tenant),
-        route(Admin, GET, "/api/v1/active-queries/all", active_queries::list_all),
+        route(Operate, GET, "/api/v1/active-queries/all", active_queries::list_all),
         route(Admin, DELETE, "/api/v1/active-queries/{id}", active_queries::cancel),
         route(Read, GET.or(POST), "/api/prom/query", query::legacy_query),
         route(Read, GET.or(POST), "/api/prom/label", query::legacy_labels),
@@ -103,45 +103,45 @@ pub(crate) fn tail_routes() -> Vec<RouteEntry<TailState>> {
 
 pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteState>> {
     vec![
-        route(Admin, GET, "/loki/api/v1/delete", deletes::list),
-        route(Admin, POST.or(PUT), "/loki/api/v1/delete", deletes::add),
-        route(Admin, DELETE, "/loki/api/v1/delete", deletes::cancel),
-        route(Admin, GET, "/loki/api/v1/cache/generation_numbers", deletes::generation),
+        route(Delete, GET, "/loki/api/v1/delete", deletes::list),
+        route(Delete, POST.or(PUT), "/loki/api/v1/delete", deletes::add),
+        route(Delete, DELETE, "/loki/api/v1/delete", deletes::cancel),
+        route(Delete, GET, "/loki/api/v1/cache/generation_numbers", deletes::generation),
     ]
 }
 
 pub(crate) fn flush_routes() -> Vec<RouteEntry<FlushState>> {
     vec![
-        mutating_get_route(Admin, GET.or(POST), "/flush", status::flush),
+        mutating_get_route(Operate, GET.or(POST), "/flush", status::flush),
         route(Admin, POST, "/flush/tenant", status::flush_tenant),
     ]
 }
 
 pub(crate) fn ingester_routes() -> Vec<RouteEntry<LifecycleState>> {
     vec![
-        route(Admin, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown),
-        mutating_get_route(Admin, GET.or(POST), "/ingester/shutdown", cluster::shutdown),
+        route(Operate, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown),
+        mutating_get_route(Operate, GET.or(POST), "/ingester/shutdown", cluster::shutdown),
     ]
 }
 
 pub(crate) fn compactor_routes() -> Vec<RouteEntry<CompactionState>> {
-    vec![route(Admin, GET, "/compactor/status", compactor::status)]
+    vec![route(Operate, GET, "/compactor/status", compactor::status)]
 }
 
 pub(crate) fn ruler_routes() -> Vec<RouteEntry<RuleState>> {
     vec![
         route(Read, GET, "/loki/api/v1/rules", rules::list),
         route(Read, GET, "/loki/api/v1/rules/{namespace}", rules::list_namespace),
-        route(Admin, POST, "/loki/api/v1/rules/{namespace}", rules::set),
-        route(Admin, DELETE, "/loki/api/v1/rules/{namespace}", rules::delete_namespace),
+        route(Rules, POST, "/loki/api/v1/rules/{namespace}", rules::set),
+        route(Rules, DELETE, "/loki/api/v1/rules/{namespace}", rules::delete_namespace),
         route(Read, GET, "/loki/api/v1/rules/{namespace}/{group}", rules::get),
-        route(Admin, DELETE, "/loki/api/v1/rules/{namespace}/{group}", rules::delete),
+        route(Rules, DELETE, "/loki/api/v1/rules/{namespace}/{group}", rules::delete),
         route(Read, GET, "/api/prom/rules", rules::list),
         route(Read, GET, "/api/prom/rules/{namespace}", rules::list_namespace),
-        route(Admin, POST, "/api/prom/rules/{namespace}", rules::set),
-        route(Admin, DELETE, "/api/prom/rules/{namespace}", rules::delete_namespace),
+        route(Rules, POST, "/api/prom/rules/{namespace}", rules::set),
+        route(Rules, DELETE, "/api/prom/rules/{namespace}", rules::delete_namespace),
         route(Read, GET, "/api/prom/rules/{namespace}/{group}", rules::get),
-        route(Admin, DELETE, "/api/prom/rules/{namespace}/{group}", rules::delete),
+        route(Rules, DELETE, "/api/prom/rules/{namespace}/{group}", rules::delete),
         route(Read, GET, "/prometheus/api/v1/rules", rules::group_states),
         route(Read, GET, "/prometheus/api/v1/alerts", rules::alerts),
     ]
@@ -149,9 +149,9 @@ pub(crate) fn ruler_routes() -> Vec<RouteEntry<RuleState>> {
 
 pub(crate) fn cluster_routes() -> Vec<RouteEntry<ClusterState>> {
     vec![
-        route(Admin, GET.or(POST), "/ring", cluster::ring),
-        route(Admin, GET, "/compactor/ring", compactor::ring),
-        route(Admin, GET, "/memberlist", cluster::memberlist),
+        route(Operate, GET.or(POST), "/ring", cluster::ring),
+        route(Operate, GET, "/compactor/ring", compactor::ring),
+        route(Operate, GET, "/memberlist", cluster::memberlist),
     ]
 }
 

@@ -5,7 +5,7 @@ use skald_model::{Error, Kind, TenantId};
 
 use crate::config::Config;
 
-const TENANT_HEADER: &str = "x-scope-orgid";
+pub(crate) const TENANT_HEADER: &str = "x-scope-orgid";
 
 /// Returns the single tenant in the header, or `no_auth_tenant` if `auth_enabled` is off.
 pub(crate) fn request_tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Error> {

@@ -12,8 +12,9 @@ use skald_model::Error;
 use skald_runtime::FairQueue;
 use skald_runtime::http::PeerAddress;
 
+use super::account::Account;
 use super::secrets::PasswordHash;
-use super::users::{Account, Users};
+use super::users::Users;
 use crate::error::ApiError;
 
 /// A valid password is evicted from the cache after this long without use.

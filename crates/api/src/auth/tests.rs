@@ -44,7 +44,7 @@ async fn send(auth: &Arc<Auth>, access: Access, headers: &[(&str, &str)]) -> (u1
         assert!(!request.headers().contains_key("authorization"), "credentials must be stripped");
         request.headers().get(TENANT_HEADER).map_or(String::new(), |v| v.to_str().unwrap().to_owned())
     };
-    let guard = AuthGuard { auth: auth.clone(), access };
+    let guard = AuthGuard { auth: Some(auth.clone()), config: Arc::default(), access };
     let router = Router::new().fallback(echo_tenant).layer(from_fn_with_state(guard, require_auth));
     let mut request = Request::builder();
     for (name, value) in headers {
@@ -74,15 +74,25 @@ async fn enforces_permissions_and_tenants() {
         // The tenant defaults to the account's sole tenant. Other tenants are rejected.
         (Access::Write, &token, "", (200, "a")),
         (Access::Write, &token, "a", (200, "a")),
-        (Access::Write, &token, "b", (403, "account agent has no access to tenant \"b\"")),
+        (
+            Access::Write,
+            &token,
+            "b",
+            (403, "account agent has no access to tenant \"b\": no permission to write there"),
+        ),
         (Access::Read, &token, "", (403, "account agent has no permission to read")),
         (Access::Read, &user, "b", (200, "b")),
         (Access::Read, &user, "a|b", (200, "a|b")),
-        (Access::Read, &user, "a|c", (403, "account grafana has no access to tenant \"c\"")),
+        (
+            Access::Read,
+            &user,
+            "a|c",
+            (403, "account grafana has no access to tenant \"c\": no permission to read there"),
+        ),
         (Access::Read, &user, "", (200, "")),
         (Access::Write, &user, "a", (403, "account grafana has no permission to write")),
         (Access::Admin, &user, "a", (403, "account grafana has no permission to administer")),
-        (Access::Authenticated, &user, "a", (200, "a")),
+        (Access::Authenticated, &user, "a", (200, "")),
         (Access::Authenticated, "", "a", (401, unauthenticated)),
     ] {
         let mut headers = vec![];

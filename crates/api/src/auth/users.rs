@@ -1,18 +1,14 @@
-//! The users file: YAML that lists users and tokens with their tenants and permissions.
+//! The users file: YAML that lists users, tokens and groups with their grants.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use skald_model::TenantId;
 use skald_runtime::reload::FileSource;
 
-use super::Permission;
+use super::account::{Account, AccountKind, Grant, Permission};
 use super::secrets::{PasswordHash, TokenHash};
-
-/// Grants access to all tenants.
-const WILDCARD: &str = "*";
 
 /// The users file is unreadable or invalid. The message names the file and the offending entry.
 #[derive(Debug, thiserror::Error)]
@@ -22,19 +18,11 @@ pub struct UsersFileError {
     reason: String,
 }
 
-/// A user or token with its tenants and permissions.
-#[derive(Debug)]
-pub(super) struct Account {
-    name: String,
-    /// The tenants that the account may access; `None` means all.
-    tenants: Option<Vec<String>>,
-    permissions: Vec<Permission>,
-}
-
-/// All accounts, indexed by user name and by token hash.
+/// All accounts, indexed by user name and by token hash, and the grants of each group.
 pub(super) struct Users {
     users: HashMap<String, (PasswordHash, Arc<Account>)>,
     tokens: HashMap<TokenHash, Arc<Account>>,
+    groups: HashMap<String, Vec<Grant>>,
 }
 
 /// The reloadable source of [`Users`].
@@ -68,66 +56,58 @@ impl FileSource for UsersFile {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct File {
-    #[serde(default)]
-    users: Vec<UserEntry>,
-    #[serde(default)]
-    tokens: Vec<TokenEntry>,
+    users: Vec<Entry>,
+    tokens: Vec<Entry>,
+    groups: Vec<Entry>,
 }
 
+/// A user, token or group. It has the keys of one grant inline, or a list of grants.
+// The keys are repeated because `flatten` would disable `deny_unknown_fields`, and a misspelled `selectors`
+// must not grant all streams.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct UserEntry {
+struct Entry {
     name: String,
-    password: String,
+    password: Option<String>,
+    sha256: Option<String>,
+    #[serde(default)]
+    tenants: Vec<String>,
+    #[serde(default, alias = "rights")]
+    permissions: Vec<Permission>,
+    #[serde(default)]
+    selectors: Vec<String>,
+    #[serde(default)]
+    grants: Vec<GrantEntry>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct GrantEntry {
     tenants: Vec<String>,
     #[serde(alias = "rights")]
     permissions: Vec<Permission>,
+    selectors: Vec<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TokenEntry {
-    name: String,
-    sha256: String,
-    tenants: Vec<String>,
-    #[serde(alias = "rights")]
-    permissions: Vec<Permission>,
-}
-
-impl Account {
-    fn new(name: String, tenants: Vec<String>, permissions: Vec<Permission>) -> Result<Arc<Self>, String> {
-        if tenants.is_empty() || permissions.is_empty() {
-            return Err(format!(
-                "account {name} has no tenants or no permissions; use \"*\" for all tenants"
-            ));
-        }
-        let has_wildcard = tenants.iter().any(|t| t == WILDCARD);
-        for tenant in tenants.iter().filter(|t| *t != WILDCARD) {
-            TenantId::new(tenant).map_err(|e| format!("{name}: {e}"))?;
-        }
-        Ok(Arc::new(Self { name, tenants: (!has_wildcard).then_some(tenants), permissions }))
+impl Entry {
+    fn grants(&self) -> Result<Vec<Grant>, String> {
+        let has_inline =
+            !(self.tenants.is_empty() && self.permissions.is_empty() && self.selectors.is_empty());
+        let grants = if self.grants.is_empty() {
+            Grant::new(&self.tenants, self.permissions.clone(), &self.selectors).map(|grant| vec![grant])
+        } else if has_inline {
+            Err("both grants and its own tenants, permissions or selectors; move them into grants".to_owned())
+        } else {
+            self.grants.iter().map(|g| Grant::new(&g.tenants, g.permissions.clone(), &g.selectors)).collect()
+        };
+        grants.map_err(|reason| format!("{} has {reason}", self.name))
     }
 
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
-
-    pub(super) fn has_permission(&self, permission: Permission) -> bool {
-        self.permissions.contains(&permission)
-    }
-
-    pub(super) fn can_access_tenant(&self, tenant: &str) -> bool {
-        self.tenants.as_ref().is_none_or(|allowed| allowed.iter().any(|t| t == tenant))
-    }
-
-    pub(super) fn sole_tenant(&self) -> Option<&str> {
-        match self.tenants.as_deref() {
-            Some([tenant]) => Some(tenant),
-            _ => None,
-        }
+    fn account(&self, kind: AccountKind) -> Result<Arc<Account>, String> {
+        Ok(Arc::new(Account::new(self.name.clone(), kind, self.grants()?)))
     }
 }
 
@@ -135,26 +115,42 @@ impl Users {
     pub(super) fn parse(yaml: &str) -> Result<Self, String> {
         let file: File = serde_yaml_ng::from_str(yaml).map_err(|e| e.to_string())?;
         let mut names = HashSet::new();
-        let mut users = HashMap::new();
-        let mut tokens = HashMap::new();
-        let mut check_unique = |name: &str| {
-            if names.insert(name.to_owned()) { Ok(()) } else { Err(format!("duplicate account name {name}")) }
-        };
-        for UserEntry { name, password, tenants, permissions } in file.users {
-            check_unique(&name)?;
-            let hash = PasswordHash::parse(&password).map_err(|e| {
+        if let Some(entry) = file.users.iter().chain(&file.tokens).find(|entry| !names.insert(&entry.name)) {
+            return Err(format!("duplicate account name {}", entry.name));
+        }
+        let (mut users, mut tokens, mut groups) = (HashMap::new(), HashMap::new(), HashMap::new());
+        for entry in &file.users {
+            let Entry { name, password: Some(password), sha256: None, .. } = entry else {
+                return Err(format!("user {} must have a password and no sha256", entry.name));
+            };
+            let hash = PasswordHash::parse(password).map_err(|e| {
                 format!("invalid password of {name}: expected a hash from `skald auth hash`: {e}")
             })?;
-            users.insert(name.clone(), (hash, Account::new(name, tenants, permissions)?));
+            users.insert(name.clone(), (hash, entry.account(AccountKind::User)?));
         }
-        for TokenEntry { name, sha256, tenants, permissions } in file.tokens {
-            check_unique(&name)?;
-            let hash = TokenHash::parse(&sha256).ok_or_else(|| {
+        for entry in &file.tokens {
+            let Entry { name, password: None, sha256: Some(sha256), .. } = entry else {
+                return Err(format!("token {} must have a sha256 and no password", entry.name));
+            };
+            let hash = TokenHash::parse(sha256).ok_or_else(|| {
                 format!("invalid sha256 of {name}: expected a hash from `skald auth hash --token`")
             })?;
-            tokens.insert(hash, Account::new(name, tenants, permissions)?);
+            tokens.insert(hash, entry.account(AccountKind::Token)?);
         }
-        Ok(Self { users, tokens })
+        for entry in &file.groups {
+            let Entry { name, password: None, sha256: None, .. } = entry else {
+                return Err(format!("group {} must have no password and no sha256", entry.name));
+            };
+            if groups.insert(name.clone(), entry.grants()?).is_some() {
+                return Err(format!("duplicate group name {name}"));
+            }
+        }
+        Ok(Self { users, tokens, groups })
+    }
+
+    /// Returns the grants of a group, or none if it is unknown.
+    pub(super) fn group(&self, name: &str) -> &[Grant] {
+        self.groups.get(name).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -1,0 +1,211 @@
+//! Accounts and their grants: who may do what, in which tenants, and on which streams.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use skald_logql::ParseOptions;
+use skald_model::{Selector, TenantId};
+
+/// Stands for every tenant except [`AUDIT_TENANT`].
+const WILDCARD: &str = "*";
+
+/// The tenant of the audit log. A grant must name it, and can only allow reading it.
+const AUDIT_TENANT: &str = "_audit";
+
+/// What a [`Grant`] allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Permission {
+    /// Push entries.
+    Write,
+    /// Import entries from another store, bypassing most limits. Also requires [`Self::Write`].
+    Import,
+    /// Run queries.
+    Read,
+    /// Store and delete rule groups. Also requires [`Self::Read`], because rules run queries.
+    Rules,
+    /// Create, list and cancel delete requests.
+    Delete,
+    /// Cancel a tenant's queries and flush it. Implies [`Self::Rules`] and [`Self::Delete`].
+    Admin,
+    /// Inspect and control the cluster. This is the only permission that does not apply to a tenant.
+    Operate,
+}
+
+/// Permissions in some tenants, optionally limited to some of their streams.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// Whether the grant lists [`WILDCARD`].
+    all_tenants: bool,
+    tenants: Vec<TenantId>,
+    permissions: Vec<Permission>,
+    /// The grant covers the streams that match any of these, or all streams if there are none.
+    selectors: Vec<Selector>,
+}
+
+/// How an account authenticates. Names are unique only within a kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AccountKind {
+    /// A name and password from the users file.
+    User,
+    /// A static bearer token from the users file.
+    Token,
+    /// A token signed by an OpenID Connect provider.
+    Oidc,
+}
+
+/// An authenticated identity. It may do whatever one of its grants allows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Account {
+    name: String,
+    kind: AccountKind,
+    grants: Vec<Grant>,
+}
+
+impl Account {
+    /// Creates an account. Without grants, it has no permissions.
+    pub fn new(name: String, kind: AccountKind, grants: Vec<Grant>) -> Self {
+        Self { name, kind, grants }
+    }
+
+    /// Returns the name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns how the account authenticates.
+    pub fn kind(&self) -> AccountKind {
+        self.kind
+    }
+
+    /// Returns `true` if the account has `permission` in any tenant, or for the cluster.
+    pub fn has_permission(&self, permission: Permission) -> bool {
+        self.grants_with(permission).next().is_some()
+    }
+
+    /// Returns `true` if the account has `permission` in `tenant`. For `a|b`, it must have it in both.
+    pub fn may(&self, tenant: &TenantId, permission: Permission) -> bool {
+        tenant.tenants().all(|tenant| self.grants.iter().any(|grant| grant.allows(&tenant, permission)))
+    }
+
+    /// Returns the selectors that limit `permission` in a single tenant, or `None` if it covers all streams.
+    ///
+    /// A stream is covered if it matches any selector. Without the permission, the list is empty.
+    pub fn selectors(&self, tenant: &TenantId, permission: Permission) -> Option<Vec<Selector>> {
+        let mut selectors = Vec::new();
+        for grant in self.grants.iter().filter(|grant| grant.allows(tenant, permission)) {
+            if grant.selectors.is_empty() {
+                return None;
+            }
+            selectors.extend_from_slice(&grant.selectors);
+        }
+        Some(selectors)
+    }
+
+    /// Returns `true` if the account has `permission` in tenants that its grants do not name.
+    pub fn has_all_tenants(&self, permission: Permission) -> bool {
+        self.grants_with(permission).any(|grant| grant.all_tenants)
+    }
+
+    /// Returns the named tenants in which the account has `permission`, sorted.
+    pub fn tenants(&self, permission: Permission) -> Vec<TenantId> {
+        let named = self.grants.iter().flat_map(|grant| {
+            grant.tenants.iter().filter(move |tenant| grant.allows(tenant, permission)).cloned()
+        });
+        let mut tenants: Vec<_> = named.collect();
+        tenants.sort();
+        tenants.dedup();
+        tenants
+    }
+
+    /// Returns the tenant of a request that names none: the only one with `permission`.
+    pub(super) fn sole_tenant(&self, permission: Permission) -> Option<TenantId> {
+        let mut tenants = self.tenants(permission);
+        if tenants.len() == 1 && !self.has_all_tenants(permission) { tenants.pop() } else { None }
+    }
+
+    fn grants_with(&self, permission: Permission) -> impl Iterator<Item = &Grant> {
+        self.grants.iter().filter(move |grant| grant.gives(permission))
+    }
+}
+
+impl Grant {
+    /// Parses a grant. `tenants` may contain `"*"`, and `selectors` are LogQL stream selectors.
+    ///
+    /// # Errors
+    /// Fails if a tenant or selector is invalid, or if permissions or the tenants for them are missing.
+    pub fn new(
+        tenants: &[String],
+        permissions: Vec<Permission>,
+        selectors: &[String],
+    ) -> Result<Self, String> {
+        if permissions.is_empty() || (tenants.is_empty() && permissions != [Permission::Operate]) {
+            return Err("no tenants or no permissions; use \"*\" for all tenants".to_owned());
+        }
+        let named = tenants.iter().filter(|tenant| *tenant != WILDCARD);
+        let parse_tenant =
+            |id: &String| TenantId::new(id).map_err(|e| format!("an invalid tenant {id:?}: {e}"));
+        Ok(Self {
+            all_tenants: tenants.iter().any(|tenant| tenant == WILDCARD),
+            tenants: named.map(parse_tenant).collect::<Result<_, _>>()?,
+            permissions,
+            selectors: selectors.iter().map(|text| parse_selector(text)).collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn allows(&self, tenant: &TenantId, permission: Permission) -> bool {
+        let covers_tenant = if tenant.as_str() == AUDIT_TENANT {
+            permission == Permission::Read && self.tenants.contains(tenant)
+        } else {
+            self.all_tenants || self.tenants.contains(tenant)
+        };
+        covers_tenant && self.gives(permission)
+    }
+
+    fn gives(&self, permission: Permission) -> bool {
+        let implied_by_admin = match permission {
+            Permission::Rules | Permission::Delete => true,
+            // Such an administrator already controls all data, so there is no tenant to protect from it.
+            Permission::Operate => self.all_tenants && self.selectors.is_empty(),
+            Permission::Write | Permission::Import | Permission::Read | Permission::Admin => false,
+        };
+        self.permissions.contains(&permission)
+            || (implied_by_admin && self.permissions.contains(&Permission::Admin))
+    }
+}
+
+fn parse_selector(text: &str) -> Result<Selector, String> {
+    match skald_logql::parse_selector(text, ParseOptions::default(), false) {
+        Ok(selector) if selector.matchers.is_empty() => {
+            Err("an empty selector; omit selectors to grant all streams".to_owned())
+        }
+        Ok(selector) => Ok(selector),
+        Err(e) => Err(format!("an invalid selector {text:?}: {e}")),
+    }
+}
+
+impl Permission {
+    /// Completes the sentence "… has no permission to".
+    pub(super) fn verb(self) -> &'static str {
+        match self {
+            Self::Write => "write",
+            Self::Import => "import",
+            Self::Read => "read",
+            Self::Rules => "change rules",
+            Self::Delete => "delete",
+            Self::Admin => "administer",
+            Self::Operate => "operate the cluster",
+        }
+    }
+}
+
+impl fmt::Display for AccountKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::User => "user",
+            Self::Token => "token",
+            Self::Oidc => "oidc",
+        })
+    }
+}
