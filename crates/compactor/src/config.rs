@@ -15,8 +15,8 @@ pub struct Config {
     /// check costs one small object store request per tenant.
     #[serde(with = "skald_runtime::units::duration")]
     pub compaction_interval: Duration,
-    /// The number of tenants that are compacted concurrently. Each uses one core and an equal fraction of
-    /// `memory_budget`.
+    /// The number of tenants with long jobs that are compacted concurrently. As many others may run beside
+    /// them. Each uses one core and an equal fraction of `memory_budget`.
     pub max_compaction_parallelism: usize,
     /// Memory for all rewrites of this process. A larger budget merges more blocks at a time and makes fewer,
     /// larger requests.
@@ -63,6 +63,9 @@ pub struct Config {
     #[serde(with = "skald_runtime::units::duration")]
     pub vacuum_interval: Duration,
 }
+
+/// A rewrite needs this much memory for its upload parts and a useful fan-in.
+const MIN_REWRITE_BUDGET: u64 = 32 << 20;
 
 /// Commonly queried fields.
 const DEFAULT_PREFERRED_FIELDS: [&str; 12] = [
@@ -128,7 +131,7 @@ impl Config {
             return Err("compactor.max_compaction_parallelism is 0; it must be at least 1".into());
         }
         let budget_per_rewrite = self.memory_budget / self.max_compaction_parallelism as u64;
-        if budget_per_rewrite < 32 << 20 {
+        if budget_per_rewrite < MIN_REWRITE_BUDGET {
             return Err(format!(
                 "compactor.memory_budget is {} bytes with compactor.max_compaction_parallelism of {}; it must be at least \
                  32MB per concurrent compaction",
@@ -162,16 +165,30 @@ impl Config {
         self.retention_delete_delay / 4
     }
 
-    /// Returns the memory budget of one rewrite. An eighth of `memory_budget` is headroom for untracked
-    /// memory: with 1 GB blocks, the allocator and the object store client used another 5%.
-    pub(crate) fn rewrite_memory_bytes(&self) -> u64 {
-        self.memory_budget / 8 * 7 / self.max_compaction_parallelism.max(1) as u64
+    /// Returns the maximum number of concurrent [turns](crate::turns).
+    pub(crate) fn max_turns(&self) -> usize {
+        self.max_compaction_parallelism.max(1).saturating_mul(2)
+    }
+
+    /// Returns the memory budget of one rewrite on a compactor that owns `tenants` tables. An eighth of
+    /// `memory_budget` is headroom for untracked memory: with 1 GB blocks, the allocator and the object store
+    /// client used another 5%.
+    pub(crate) fn rewrite_memory_bytes(&self, tenants: usize) -> u64 {
+        let rewrites = tenants.clamp(self.max_compaction_parallelism.max(1), self.max_turns());
+        (self.memory_budget / rewrites as u64).max(MIN_REWRITE_BUDGET) / 8 * 7
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn concurrent_rewrites_share_the_budget() {
+        let config = Config { memory_budget: 512 << 20, max_compaction_parallelism: 2, ..Config::default() };
+        let mebibytes = [1, 2, 4, 1000].map(|tenants| config.rewrite_memory_bytes(tenants) >> 20);
+        assert_eq!(mebibytes, [224, 224, 112, 112]);
+    }
 
     #[test]
     fn validation_errors_name_the_setting() {

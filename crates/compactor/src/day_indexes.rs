@@ -26,23 +26,36 @@ impl DayIndexRegistry {
 }
 
 impl Compactor {
-    /// Writes missing day indexes, newest first, and deletes stale ones. Errors are only logged, because a
-    /// missing index only slows down series queries.
-    pub(crate) async fn update_day_indexes(&self, tenant: &TenantId, snapshot: &Snapshot, deadline: Instant) {
+    /// Writes missing day indexes, newest first, and deletes stale ones. Returns `false` if it stopped at
+    /// `deadline`, after at least one index. Errors are only logged, because a missing index only slows down
+    /// series queries.
+    pub(crate) async fn update_day_indexes(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Snapshot,
+        deadline: Instant,
+    ) -> bool {
         let existing = self.day_indexes.0.lock().remove(tenant);
         match self.try_update_day_indexes(tenant, snapshot, existing, deadline).await {
-            Ok(existing) => drop(self.day_indexes.0.lock().insert(tenant.clone(), existing)),
-            Err(error) => tracing::warn!(%tenant, %error, "failed to update day indexes"),
+            Ok((existing, is_done)) => {
+                self.day_indexes.0.lock().insert(tenant.clone(), existing);
+                is_done
+            }
+            Err(error) => {
+                tracing::warn!(%tenant, %error, "failed to update day indexes");
+                true
+            }
         }
     }
 
+    /// Returns the indexes that exist afterwards, and whether all are written.
     async fn try_update_day_indexes(
         &self,
         tenant: &TenantId,
         snapshot: &Snapshot,
         existing: Option<BTreeSet<DayIndexName>>,
         deadline: Instant,
-    ) -> table::Result<BTreeSet<DayIndexName>> {
+    ) -> table::Result<(BTreeSet<DayIndexName>, bool)> {
         let indexes = DayIndexes::new(&self.deps.catalog, tenant);
         let mut existing = match existing {
             Some(existing) => existing,
@@ -55,6 +68,7 @@ impl Compactor {
             day.is_some_and(|day| now.saturating_sub(day.end).div_euclid(SECOND) >= close_after_secs)
         };
         let mut required = BTreeSet::new();
+        let (mut has_written, mut is_done) = (false, true);
         for day in
             snapshot.blocks.chunk_by(|a, b| a.date == b.date).rev().filter(|day| is_closed(day[0].date))
         {
@@ -62,7 +76,10 @@ impl Compactor {
             // index with a new name, and the old one is deleted below. A day with too few compacted blocks
             // gets no index.
             let Some(name) = DayIndexName::for_blocks(day) else { continue };
-            if !existing.contains(&name) && Instant::now() < deadline {
+            let is_missing = !existing.contains(&name);
+            if is_missing && has_written && Instant::now() >= deadline {
+                is_done = false;
+            } else if is_missing {
                 match indexes.write(&name, day).await {
                     Err(error @ table::Error::Unreadable { .. }) => {
                         tracing::warn!(%tenant, %error, "skipping day index because a block is unreadable")
@@ -70,6 +87,7 @@ impl Compactor {
                     result => {
                         result?;
                         existing.insert(name.clone());
+                        has_written = true;
                     }
                 }
             }
@@ -79,6 +97,6 @@ impl Compactor {
             indexes.remove(name).await?;
         }
         existing.retain(|name| required.contains(name));
-        Ok(existing)
+        Ok((existing, is_done))
     }
 }

@@ -12,6 +12,7 @@
 //!
 //! - Merges are streaming: memory use does not depend on the block size.
 //! - A file is never deleted while a table references it, or while an in-flight commit may reference it.
+//! - Tenants are served round-robin, so a backlog or a failure of one does not block the others.
 //! - Query results do not change, except for the entries that the policy removes.
 //!
 //! # Example
@@ -41,11 +42,12 @@ pub mod removal;
 mod restore;
 mod scheduler;
 mod status;
+mod turns;
 pub mod vacuum;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -67,6 +69,7 @@ use queried_fields::QueriedFieldsCache;
 pub use removal::{KeepAllPolicy, RemovalPlan, RemovalPolicy};
 pub use restore::{RestoreOutcome, restore};
 use status::StatusRegistry;
+use turns::Turns;
 
 /// The dependencies of a [`Compactor`].
 pub struct Dependencies {
@@ -100,7 +103,10 @@ pub struct Compactor {
     pub(crate) last_vacuum: Mutex<HashMap<TenantId, Instant>>,
     /// Set while the disk that stores the tables is nearly full.
     pub(crate) disk_pressure: AtomicBool,
-    /// Starts the next round early. A *round* processes the table of each owned tenant once.
+    pub(crate) turns: Turns,
+    /// The number of tenants in the last listing.
+    pub(crate) owned_tenants: AtomicUsize,
+    /// Starts the next passes early.
     pub(crate) wakeup: Notify,
     pub(crate) queried_fields: QueriedFieldsCache,
     pub(crate) day_indexes: DayIndexRegistry,
@@ -121,13 +127,15 @@ impl Compactor {
             published_manifests: Mutex::default(),
             last_vacuum: Mutex::default(),
             disk_pressure: AtomicBool::new(false),
+            turns: Turns::new(config),
+            owned_tenants: AtomicUsize::new(0),
             wakeup: Notify::new(),
             queried_fields: QueriedFieldsCache::default(),
             day_indexes: DayIndexRegistry::default(),
         }))
     }
 
-    /// Reports whether the disk that stores the tables is nearly full. If it is, a round starts immediately,
+    /// Reports whether the disk that stores the tables is nearly full. If it is, passes start immediately,
     /// and vacuum deletes removed blocks without waiting for `retention_delete_delay`.
     pub fn report_disk_pressure(&self, is_nearly_full: bool) {
         let was_nearly_full = self.disk_pressure.swap(is_nearly_full, Ordering::Relaxed);
@@ -143,6 +151,10 @@ impl Compactor {
 
     pub(crate) fn has_disk_pressure(&self) -> bool {
         self.disk_pressure.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn rewrite_memory_bytes(&self) -> u64 {
+        self.config.rewrite_memory_bytes(self.owned_tenants.load(Ordering::Relaxed))
     }
 
     /// Spawns the compaction loop. It runs until `tasks` are cancelled.

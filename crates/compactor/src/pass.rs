@@ -1,6 +1,6 @@
 //! One pass over a table: retention and deletes, merges, Delta log maintenance, and vacuum.
 //!
-//! The scheduler runs one pass per tenant and round. *Removals* are the deleted and expired entries, which a
+//! A pass takes one or more [turns](crate::turns). *Removals* are the deleted and expired entries, which a
 //! [`RemovalPlan`] selects. A *run* is a sequence of blocks in stream order; see [`crate::plan::Run`].
 //!
 //! A tenant's delete requests are stored in a list, whose version number is its *generation*.
@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use skald_model::{Error, Result, TenantId, TimeRange};
 use skald_storage::block::BlockOptions;
 use skald_storage::rewrite::{RewriteOptions, RewriteResult, rewrite};
@@ -37,6 +38,26 @@ pub(crate) enum PassOutcome {
     NotOwned,
     /// The directory contains no Skald table, or only an operator's copy of one.
     NoTable,
+}
+
+/// The state that a pass keeps between its turns.
+#[derive(Default)]
+struct Pass {
+    /// When the pass stops compacting, so that a backlog delays neither vacuum nor the next removal plan by
+    /// more than `compaction_interval`. Set by the first turn.
+    deadline: Option<Instant>,
+    /// Whether a job has run. A pass runs one regardless of its deadline, so that it always makes progress.
+    has_run_job: bool,
+    /// The most recent removal plan.
+    removals: RemovalPlan,
+    /// The generation for which `removals` was planned.
+    planned_generation: Option<u64>,
+    conflicts: usize,
+    /// The paths of unreadable blocks.
+    skipped: BTreeSet<String>,
+    /// The paths of blocks that turned out to have no entries to remove.
+    unchanged: BTreeSet<String>,
+    corruption: Option<table::Error>,
 }
 
 /// A planned rewrite: a merge, or the rewrite of a single block.
@@ -77,50 +98,77 @@ impl Compactor {
         }
     }
 
-    /// Compacts a table until no work is left or `deadline` passes, then maintains its log and vacuums it.
-    pub(crate) async fn run_pass(&self, tenant: &TenantId, deadline: Instant) -> Result<PassOutcome> {
+    /// Compacts a table until no work is left or `compaction_interval` has passed, then maintains its log and
+    /// vacuums it.
+    pub(crate) async fn run_pass(&self, tenant: &TenantId) -> Result<PassOutcome> {
+        let mut pass = Pass::default();
+        loop {
+            let pass = &mut pass;
+            // The future of a turn is large, so it is created only when it can start.
+            let turn = self.turns.run(tenant, move |turn_end| self.run_turn(tenant, pass, turn_end).boxed());
+            if let Some(outcome) = turn.await? {
+                return Ok(outcome);
+            }
+        }
+    }
+
+    /// Continues a pass until `turn_end`. Returns `None` if the pass needs another turn.
+    async fn run_turn(
+        &self,
+        tenant: &TenantId,
+        pass: &mut Pass,
+        turn_end: Instant,
+    ) -> Result<Option<PassOutcome>> {
         let catalog = &self.deps.catalog;
+        // The wait for a turn can be long, and only a current snapshot shows that a delete request is processed.
         let snapshot = match catalog.snapshot(tenant).await {
             Ok(snapshot) if snapshot.version != NO_VERSION => snapshot,
             // The table does not exist, or this version of Skald did not write it (`Foreign`).
-            Ok(_) | Err(table::Error::Foreign { .. }) => return Ok(PassOutcome::NoTable),
+            Ok(_) | Err(table::Error::Foreign { .. }) => return Ok(Some(PassOutcome::NoTable)),
             Err(error) => return Err(error.into()),
         };
-        if catalog.is_copy(tenant).await? {
+        if pass.deadline.is_none() && catalog.is_copy(tenant).await? {
             tracing::debug!(%tenant, "skipping a copy of another tenant's table");
-            return Ok(PassOutcome::NoTable);
+            return Ok(Some(PassOutcome::NoTable));
         }
-        let mut removals = RemovalPlan::default();
-        let compacted = Box::pin(self.compact(tenant, snapshot, &mut removals, deadline)).await;
-        if matches!(compacted, Ok(PassOutcome::NotOwned)) {
+        let compacted = Box::pin(self.compact(tenant, snapshot, pass, turn_end)).await;
+        if matches!(compacted, Ok(None | Some(PassOutcome::NotOwned))) {
             return compacted;
         }
         // Each step runs even if an earlier one failed: on a full disk only vacuum can make progress.
         let maintained = catalog.maintain(tenant).await;
-        let vacuumed = Box::pin(self.vacuum_if_due(tenant, &*removals.removal)).await;
+        let vacuumed = Box::pin(self.vacuum_if_due(tenant, &*pass.removals.removal)).await;
         let outcome = compacted?;
         maintained?;
         vacuumed.map(|()| outcome)
     }
 
-    /// Applies retention and deletes, and merges blocks. Stores the most recent removal plan in `removals`.
+    /// Applies retention and deletes, merges blocks, and writes day indexes. Returns `None` if the turn ended
+    /// with work left.
     async fn compact(
         &self,
         tenant: &TenantId,
         mut snapshot: Arc<Snapshot>,
-        removals: &mut RemovalPlan,
-        deadline: Instant,
-    ) -> Result<PassOutcome> {
+        pass: &mut Pass,
+        turn_end: Instant,
+    ) -> Result<Option<PassOutcome>> {
         let catalog = &self.deps.catalog;
-        let mut planned_generation = None;
-        let mut conflicts = 0;
-        // Paths of unreadable blocks, and of blocks that turned out to have no entries to remove.
-        let mut skipped = BTreeSet::new();
-        let mut unchanged = BTreeSet::new();
-        let mut corruption = None;
+        let Pass {
+            deadline,
+            has_run_job,
+            removals,
+            planned_generation,
+            conflicts,
+            skipped,
+            unchanged,
+            corruption,
+        } = pass;
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.config.compaction_interval);
+        // Planning alone may use up the quantum, so each turn runs at least one job.
+        let mut is_first_job = true;
         let outcome = loop {
             if !self.deps.ownership.owns(tenant.as_str()) {
-                break PassOutcome::NotOwned;
+                return Ok(Some(PassOutcome::NotOwned));
             }
             // A delete request applies only to entries that were received before it, so a merge must not mix
             // entries from before and after a request. The removal plan keeps them apart only for the
@@ -134,11 +182,19 @@ impl Compactor {
             self.publish_to_archive(tenant, &snapshot).await?;
             let mut dropped = existing_paths(&snapshot, &removals.drop);
             dropped.retain(|path| !skipped.contains(path));
-            let tasks = self.plan_tasks(&snapshot, removals, &skipped, &unchanged);
+            let tasks = self.plan_tasks(&snapshot, removals, skipped, unchanged);
             self.update_status(tenant, &snapshot, &tasks, dropped.len());
-            if Instant::now() >= deadline {
-                let is_done = tasks.is_empty() && dropped.is_empty();
-                break if is_done { PassOutcome::Done } else { PassOutcome::OutOfTime };
+            if tasks.is_empty()
+                && dropped.is_empty()
+                && self.update_day_indexes(tenant, &snapshot, turn_end).await
+            {
+                break PassOutcome::Done;
+            }
+            if std::mem::replace(has_run_job, true) && Instant::now() >= deadline {
+                break PassOutcome::OutOfTime;
+            }
+            if !std::mem::take(&mut is_first_job) && Instant::now() >= turn_end {
+                return Ok(None);
             }
             let (inputs, result) = if !dropped.is_empty() {
                 if self.deps.archive.is_some() {
@@ -149,7 +205,8 @@ impl Compactor {
                 let inputs: Vec<String> = task.runs.iter().flatten().map(|b| b.path.clone()).collect();
                 (inputs, self.execute(tenant, &snapshot, removals, task).await)
             } else {
-                break PassOutcome::Done;
+                // Only day indexes are left.
+                return Ok(None);
             };
             match result {
                 Ok(after) => {
@@ -160,8 +217,8 @@ impl Compactor {
                         Box::pin(self.vacuum_if_due(tenant, &*removals.removal)).await?;
                     }
                 }
-                Err(table::Error::Conflict { reason, .. }) if conflicts < MAX_CONFLICTS => {
-                    conflicts += 1;
+                Err(table::Error::Conflict { reason, .. }) if *conflicts < MAX_CONFLICTS => {
+                    *conflicts += 1;
                     self.metrics.conflicts.inc();
                     tracing::debug!(%tenant, reason, "commit conflict, retrying on a new snapshot");
                     snapshot = catalog.snapshot(tenant).await?;
@@ -172,7 +229,7 @@ impl Compactor {
                     tracing::error!(%tenant, %error, "failed to compact an unreadable block; see `skald table check`");
                     catalog.count_corruption(ObjectKind::Block);
                     skipped.extend(Box::pin(self.find_corrupt(tenant, &snapshot, inputs)).await?);
-                    corruption = Some(error);
+                    *corruption = Some(error);
                 }
                 Err(error) => {
                     self.metrics.failures.inc();
@@ -180,10 +237,7 @@ impl Compactor {
                 }
             }
         };
-        if outcome == PassOutcome::Done {
-            self.update_day_indexes(tenant, &snapshot, deadline).await;
-        }
-        corruption.map_or(Ok(outcome), |error| Err(error.into()))
+        corruption.take().map_or(Ok(Some(outcome)), |error| Err(error.into()))
     }
 
     /// Returns the corrupt inputs of a failed rewrite, so that the others can be retried. Returns all inputs
@@ -232,6 +286,8 @@ impl Compactor {
             // Rewriting one block at a time needs the least free space.
             jobs.retain(|job| job.inputs().all(|block| !due.contains(&*block.path)));
         }
+        // Merges that remove entries go first, so that a backlog of other merges does not delay a delete.
+        jobs.sort_by_cached_key(|job| job.inputs().all(|block| !due.contains(&*block.path)));
         let merged: BTreeSet<&str> = jobs.iter().flat_map(Job::inputs).map(|b| b.path.as_str()).collect();
         let unmerged = usable.iter().filter(|b| !merged.contains(b.path.as_str()));
         let (to_filter, others): (Vec<_>, Vec<_>) = unmerged.partition(|b| due.contains(&*b.path));
@@ -251,7 +307,7 @@ impl Compactor {
             min_slice_bytes: config.min_block_bytes,
             target_bytes: config.target_block_bytes,
             min_blocks: config.min_blocks,
-            max_runs: RewriteOptions::max_runs(config.rewrite_memory_bytes()).max(2),
+            max_runs: RewriteOptions::max_runs(self.rewrite_memory_bytes()).max(2),
             push_list_retention: seconds(self.deps.push_list_retention),
             close_after: seconds(config.close_after),
             late_after: seconds(config.late_after),
@@ -268,7 +324,7 @@ impl Compactor {
             block: BlockOptions::default(),
             fields: self.config.field_options(),
             target_bytes: job.target_bytes,
-            memory_bytes: self.config.rewrite_memory_bytes(),
+            memory_bytes: self.rewrite_memory_bytes(),
             range: TimeRange::ALL,
             slice: job.slice_nanos,
             level: job.level,
@@ -287,7 +343,7 @@ impl Compactor {
     }
 
     pub(crate) fn single_block_options(&self, block: &BlockEntry) -> RewriteOptions {
-        let (fields, memory_bytes) = (self.config.field_options(), self.config.rewrite_memory_bytes());
+        let (fields, memory_bytes) = (self.config.field_options(), self.rewrite_memory_bytes());
         RewriteOptions::for_single_block(block, fields, memory_bytes, self.deps.name.clone())
     }
 
@@ -440,7 +496,7 @@ impl Compactor {
             update_from_snapshot(s, snapshot);
             let previous =
                 std::mem::replace(&mut s.pending_merges, tasks.iter().filter(is_merge).count() as u64);
-            // A round can take minutes, so the gauge does not wait for its end.
+            // A pass can take minutes, so the gauge does not wait for its end.
             self.metrics.pending_merges.add(s.pending_merges as i64 - previous as i64);
             let blocks = tasks.iter().flat_map(|t| &t.runs).flatten();
             s.pending_bytes = blocks.map(|b| b.size()).sum();

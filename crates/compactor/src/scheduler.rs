@@ -1,12 +1,15 @@
-//! The compaction loop. Each *round* makes one *pass* over the table of every owned tenant.
+//! The compaction loop. Every `compaction_interval`, it starts a *pass* over each owned table that has none
+//! running. Passes are independent of each other, and share the compactor by taking [turns](crate::turns).
 
 use std::collections::HashSet;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
-use skald_model::{Result, TenantId};
+use futures::stream::{self, FuturesUnordered};
+use futures::{Stream, StreamExt as _};
+use skald_model::TenantId;
 use skald_runtime::CancellationToken;
 use tokio::time::Instant;
 
@@ -14,78 +17,112 @@ use crate::Compactor;
 use crate::metrics::Action;
 use crate::pass::PassOutcome;
 
+/// The minimum time between two listings of the tenants.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A *round* lasts until every owned table has had a complete pass. Only the metrics depend on it: no pass
+/// waits for a round to end.
+struct Round {
+    started: Instant,
+    remaining: HashSet<TenantId>,
+    is_success: bool,
+}
+
 impl Compactor {
-    /// Runs rounds until cancelled. Cancellation is safe at any point: commits are atomic, and vacuum deletes
+    /// Runs passes until cancelled. Cancellation is safe at any point: commits are atomic, and vacuum deletes
     /// files that were uploaded but not committed.
     pub(crate) async fn run(self: Arc<Self>, token: CancellationToken) {
-        tokio::select! {
-            () = token.cancelled() => {}
-            () = self.run_rounds() => {}
-        }
+        token.run_until_cancelled(self.run_passes()).await;
         self.metrics.running.set(0);
     }
 
-    async fn run_rounds(&self) {
-        // Jitter keeps compactors that start together from running their rounds at the same time.
-        let jitter = skald_runtime::random() % 1000;
-        self.sleep_until(Instant::now() + self.config.compaction_interval.mul_f64(jitter as f64 / 1000.0))
-            .await;
-        loop {
+    async fn run_passes(&self) {
+        let mut listings = pin!(self.listings());
+        let mut passes = FuturesUnordered::new();
+        let mut running = HashSet::new();
+        let mut round: Option<Round> = None;
+        let new_pass = |tenant: TenantId| {
             let started = Instant::now();
-            self.metrics.running.set(1);
-            let is_done = self.run_round().await;
-            self.metrics.running.set(0);
-            self.metrics.round_seconds.set(started.elapsed().as_secs_f64());
-            // If a tenant ran out of time, start the next round right away.
-            let interval = if is_done { self.config.compaction_interval } else { Duration::ZERO };
-            self.sleep_until(started + interval.max(MIN_ROUND_INTERVAL)).await;
+            async move { (self.run_and_record_pass(&tenant).await, tenant, started) }
+        };
+        loop {
+            tokio::select! {
+                biased;
+                Some(tenants) = listings.next() => {
+                    let round = round.get_or_insert_with(|| {
+                        Round { started: Instant::now(), remaining: tenants.iter().cloned().collect(), is_success: true }
+                    });
+                    let owned: HashSet<&TenantId> = tenants.iter().collect();
+                    round.remaining.retain(|tenant| owned.contains(tenant));
+                    passes.extend(tenants.into_iter().filter(|t| running.insert(t.clone())).map(new_pass));
+                    self.update_gauges();
+                }
+                Some((outcome, tenant, started)) = passes.next() => {
+                    if let Some(round) = round.as_mut().filter(|round| round.started <= started) {
+                        round.remaining.remove(&tenant);
+                        round.is_success &= outcome.is_some();
+                    }
+                    if outcome == Some(PassOutcome::OutOfTime) {
+                        passes.push(new_pass(tenant));
+                    } else {
+                        running.remove(&tenant);
+                    }
+                }
+            }
+            self.metrics.running.set(i64::from(!running.is_empty()));
+            if let Some(round) = round.take_if(|round| round.remaining.is_empty()) {
+                self.update_gauges();
+                self.record_round(round.started, round.is_success);
+            }
         }
     }
 
-    /// Sleeps until `deadline`, or until disk pressure triggers an early wakeup.
-    async fn sleep_until(&self, deadline: Instant) {
-        // The timeout is the usual outcome.
-        let _ = tokio::time::timeout_at(deadline, self.wakeup.notified()).await;
+    /// Yields the owned tenants every `compaction_interval`, and early on disk pressure.
+    fn listings(&self) -> impl Stream<Item = Vec<TenantId>> {
+        let interval = self.config.compaction_interval;
+        // Jitter keeps compactors that start together from working at the same time.
+        let first = Instant::now() + interval.mul_f64((skald_runtime::random() % 1000) as f64 / 1000.0);
+        let listings = stream::unfold(first, move |due| async move {
+            // The timeout is the usual outcome.
+            let _ = tokio::time::timeout_at(due, self.wakeup.notified()).await;
+            let next = Instant::now() + interval.max(MIN_INTERVAL);
+            Some((self.list_tenants().await, next))
+        });
+        listings.filter_map(std::future::ready)
     }
 
     /// Makes one pass over each owned table. Returns `false` if a pass ran out of time with work left.
     pub async fn run_round(&self) -> bool {
+        let tenants = self.list_tenants().await.unwrap_or_default();
+        let passes = tenants.iter().map(|tenant| self.run_and_record_pass(tenant));
+        !futures::future::join_all(passes).await.contains(&Some(PassOutcome::OutOfTime))
+    }
+
+    /// Returns the owned tenants and evicts the state of all others. Returns `None` if the listing failed.
+    async fn list_tenants(&self) -> Option<Vec<TenantId>> {
         let started = Instant::now();
-        let result = self.owned_tenants().await;
-        let record_round = |is_success: bool| {
-            self.metrics.record_round(started.elapsed(), is_success, self.deps.clock.now() as f64 / 1e9);
-        };
-        let tenants = match result {
+        let mut tenants = match self.deps.catalog.tenants().await {
             Ok(tenants) => tenants,
             Err(error) => {
-                tracing::warn!(%error, "failed to list tables, retrying in the next round");
-                record_round(false);
-                return true;
+                tracing::warn!(%error, "failed to list tables, retrying after the compaction interval");
+                self.record_round(started, false);
+                return None;
             }
         };
+        tenants.retain(|tenant| self.deps.ownership.owns(tenant.as_str()));
+        self.owned_tenants.store(tenants.len(), Ordering::Relaxed);
         let owned: HashSet<&TenantId> = tenants.iter().collect();
         self.status.retain(|tenant| owned.contains(tenant));
         self.published_manifests.lock().retain(|tenant, _| owned.contains(tenant));
         self.last_vacuum.lock().retain(|tenant, _| owned.contains(tenant));
         self.queried_fields.retain(|tenant| owned.contains(tenant));
         self.day_indexes.retain(|tenant| owned.contains(tenant));
-        let deadline = Instant::now() + self.config.compaction_interval;
-        let concurrency = self.config.max_compaction_parallelism.max(1);
-        let mut results = Vec::with_capacity(tenants.len());
-        let mut queued = tenants.iter();
-        // The future of a pass is large, so it is created only when it can start.
-        let mut passes: FuturesUnordered<_> = queued
-            .by_ref()
-            .take(concurrency)
-            .map(|tenant| self.run_and_record_pass(tenant, deadline).boxed())
-            .collect();
-        while let Some(result) = passes.next().await {
-            results.push(result);
-            passes.extend(queued.next().map(|tenant| self.run_and_record_pass(tenant, deadline).boxed()));
-        }
-        self.update_gauges();
-        record_round(results.iter().all(Option::is_some));
-        !results.contains(&Some(PassOutcome::OutOfTime))
+        Some(tenants)
+    }
+
+    fn record_round(&self, started: Instant, is_success: bool) {
+        self.metrics.round_seconds.set(started.elapsed().as_secs_f64());
+        self.metrics.record_round(started.elapsed(), is_success, self.deps.clock.now() as f64 / 1e9);
     }
 
     /// Updates the gauges that aggregate over all tables.
@@ -106,17 +143,11 @@ impl Compactor {
         metrics.removal.oldest_request_age.set(age as f64 / 1e9);
     }
 
-    async fn owned_tenants(&self) -> Result<Vec<TenantId>> {
-        let mut tenants = self.deps.catalog.tenants().await?;
-        tenants.retain(|tenant| self.deps.ownership.owns(tenant.as_str()));
-        Ok(tenants)
-    }
-
     /// Makes a pass over one table and records its status and metrics. Returns `None` if the pass failed.
-    async fn run_and_record_pass(&self, tenant: &TenantId, deadline: Instant) -> Option<PassOutcome> {
+    async fn run_and_record_pass(&self, tenant: &TenantId) -> Option<PassOutcome> {
         let started = Instant::now();
         let removed_before = self.status.get(tenant).rows_removed;
-        let result = self.run_pass(tenant, deadline).await;
+        let result = self.run_pass(tenant).await;
         if matches!(result, Ok(PassOutcome::NoTable)) {
             return Some(PassOutcome::NoTable);
         }
@@ -133,12 +164,9 @@ impl Compactor {
         match result {
             Ok(outcome) => Some(outcome),
             Err(error) => {
-                tracing::warn!(%tenant, %error, "failed to compact table, retrying in the next round");
+                tracing::warn!(%tenant, %error, "failed to compact table, retrying after the compaction interval");
                 None
             }
         }
     }
 }
-
-/// The minimum time between the starts of two rounds.
-const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
