@@ -11,8 +11,11 @@ pub const MAX_TENANT_ID_BYTES: usize = 150;
 /// The directory for cluster-wide objects. It is next to the tenant directories, so its name is reserved.
 const RESERVED: &str = "_skald";
 
+/// The tenant of the audit log.
+const AUDIT: &str = "_audit";
+
 /// A validated tenant ID that is safe to use as a directory name: up to 150 bytes of `0-9A-Za-z!-_.*'()`,
-/// excluding `.`, `..` and `_skald`.
+/// excluding `.`, `..`, `_skald`, and other spellings of `_skald` and `_audit`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TenantId(Arc<str>);
 
@@ -31,13 +34,25 @@ impl TenantId {
         if id == "." || id == ".." {
             return Err(Error::invalid("tenant ID is '.' or '..'"));
         }
-        if id == RESERVED {
+        // Some file systems ignore case and trailing dots, so that these would name the same directories.
+        let is_spelling = |name: &str| id.trim_end_matches('.').eq_ignore_ascii_case(name);
+        if is_spelling(RESERVED) || (is_spelling(AUDIT) && id != AUDIT) {
             return Err(Error::invalid(format!("tenant ID '{id}' is not allowed")));
         }
         if let Some(bad) = id.chars().find(|c| !(c.is_ascii_alphanumeric() || "!-_.*'()".contains(*c))) {
             return Err(Error::invalid(format!("tenant ID '{id}' contains unsupported character '{bad}'")));
         }
         Ok(Self(id.into()))
+    }
+
+    /// Returns the tenant that holds the audit log. Clients can read it, but never change it.
+    pub fn audit() -> Self {
+        Self(AUDIT.into())
+    }
+
+    /// Returns `true` if this is the tenant that holds the audit log.
+    pub fn is_audit(&self) -> bool {
+        self.as_str() == AUDIT
     }
 
     /// Builds the ID for a multi-tenant query: the distinct IDs, sorted and joined by `|`. Returns `None` if
@@ -102,6 +117,15 @@ mod tests {
         assert_eq!((one.as_str(), one.is_multi_tenant()), ("a", false));
         for invalid in ["", "|", "a|", "a|b/c"] {
             assert!(TenantId::parse_multi(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn rejects_other_spellings_of_reserved_names() {
+        assert!(TenantId::new("_audit").unwrap().is_audit());
+        assert!(!TenantId::new("_audit2").unwrap().is_audit());
+        for id in ["_AUDIT", "_Audit", "_audit.", "_skald", "_SKALD", "_skald.."] {
+            assert!(TenantId::new(id).is_err(), "{id}");
         }
     }
 

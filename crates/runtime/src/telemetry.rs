@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, util::SubscriberInitExt as _};
 
-pub use level::LogLevel;
+pub use level::{AUDIT_TARGET, LogLevel};
 pub use line::{Format, Sink};
 pub use otlp::Config as TracingConfig;
 

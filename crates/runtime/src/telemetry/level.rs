@@ -10,6 +10,9 @@ use tracing_subscriber::layer::{Context, Filter};
 
 use super::Error;
 
+/// The target of events that are logged at every log level.
+pub const AUDIT_TARGET: &str = "audit";
+
 /// Levels from least to most verbose. [`LogLevel`] stores an index into this array.
 const LEVELS: [(&str, Level); 5] = [
     ("error", Level::ERROR),
@@ -93,7 +96,7 @@ pub(super) struct LogFilter(LogLevel);
 impl LogFilter {
     fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
         let level = self.0.level();
-        if metadata.is_span() {
+        if metadata.is_span() || metadata.target() == AUDIT_TARGET {
             return *metadata.level() <= level.max(Level::INFO);
         }
         let cap = NOISY_TARGETS.iter().find(|(t, _)| metadata.target().starts_with(t)).map(|(_, l)| *l);
