@@ -5,12 +5,13 @@
 //! [`Grant`]s lack a permission in the request's tenant gets 403. Authorized requests continue with their
 //! tenant in `X-Scope-OrgID`, as they would behind an authenticating proxy.
 //!
-//! Authentication is disabled unless `auth.file` is set. The file is reloaded when it changes; if the new
-//! version is invalid, the previous one stays in effect.
+//! Authentication is disabled unless `auth.file` or [`auth.oidc.issuer`](oidc) is set. The file is reloaded
+//! when it changes; if the new version is invalid, the previous one stays in effect.
 
 mod account;
 mod caller;
 mod credentials;
+pub mod oidc;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -27,9 +28,9 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use skald_model::TenantId;
-use skald_runtime::Tasks;
 use skald_runtime::http::PeerAddress;
 use skald_runtime::reload::FileWatcher;
+use skald_runtime::{Clock, SystemClock, Tasks};
 
 pub use account::{Account, AccountKind, Grant, Permission};
 pub use caller::Access;
@@ -38,6 +39,7 @@ pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
 pub use users::UsersFileError;
 
 use credentials::{Credentials, PasswordVerifier};
+use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider};
 use users::UsersFile;
 
 use crate::config::Config;
@@ -49,7 +51,7 @@ use crate::tenant::{TENANT_HEADER, query_tenant};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuthConfig {
-    /// Path of the file with users and tokens. An empty path disables authentication.
+    /// Path of the file with users, tokens and groups. May be empty.
     pub file: PathBuf,
     /// Interval at which the file is polled for changes.
     #[serde(with = "skald_runtime::units::duration")]
@@ -59,6 +61,8 @@ pub struct AuthConfig {
     /// Allows any client to import entries from another store when multi-tenancy is enabled and `file` is not
     /// set.
     pub imports_open: bool,
+    /// The OpenID Connect provider whose tokens are accepted.
+    pub oidc: OidcConfig,
 }
 
 impl Default for AuthConfig {
@@ -68,33 +72,62 @@ impl Default for AuthConfig {
             reload_period: Duration::from_secs(10),
             metrics_open: true,
             imports_open: false,
+            oidc: OidcConfig::default(),
         }
     }
 }
 
-/// Authenticates requests against the users file.
+impl AuthConfig {
+    /// Returns `true` if requests need credentials.
+    pub fn is_enabled(&self) -> bool {
+        !self.file.as_os_str().is_empty() || self.oidc.is_enabled()
+    }
+}
+
+/// The configuration of authentication cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The users file is unreadable or invalid.
+    #[error("auth.file: {0}")]
+    UsersFile(UsersFileError),
+    /// A setting of `auth.oidc` is invalid. The message names it.
+    #[error("{0}")]
+    Oidc(String),
+}
+
+/// Authenticates requests against the users file and the OpenID Connect provider.
 pub struct Auth {
     config: AuthConfig,
     users: Arc<FileWatcher<UsersFile>>,
     verifier: PasswordVerifier,
+    oidc: Option<Arc<Provider>>,
 }
 
 impl Auth {
-    /// Loads the users file. Returns `None` if none is configured.
+    /// Loads the users file. Returns `None` if authentication is disabled.
     ///
     /// # Errors
-    /// Fails if the file is unreadable or invalid.
-    pub fn load(config: &AuthConfig) -> Result<Option<Arc<Self>>, UsersFileError> {
-        if config.file.as_os_str().is_empty() {
-            return Ok(None);
-        }
-        let users = Arc::new(FileWatcher::load(UsersFile(config.file.clone()))?);
-        Ok(Some(Arc::new(Self { config: config.clone(), users, verifier: PasswordVerifier::new() })))
+    /// Fails if a file is unreadable or invalid. Does not contact the provider.
+    pub fn load(config: &AuthConfig) -> Result<Option<Arc<Self>>, LoadError> {
+        Self::load_with_clock(config, Arc::new(SystemClock))
     }
 
-    /// Spawns a background task on `tasks` that reloads the file when it changes.
+    fn load_with_clock(config: &AuthConfig, clock: Arc<dyn Clock>) -> Result<Option<Arc<Self>>, LoadError> {
+        if !config.is_enabled() {
+            return Ok(None);
+        }
+        let users =
+            Arc::new(FileWatcher::load(UsersFile(config.file.clone())).map_err(LoadError::UsersFile)?);
+        let oidc = Provider::new(&config.oidc, clock).map_err(LoadError::Oidc)?;
+        Ok(Some(Arc::new(Self { config: config.clone(), users, verifier: PasswordVerifier::new(), oidc })))
+    }
+
+    /// Spawns the background tasks that reload the file when it changes, and fetch the provider's keys.
     pub fn watch(&self, tasks: &Tasks) {
         self.users.clone().watch(tasks, self.config.reload_period);
+        if let Some(provider) = &self.oidc {
+            provider.clone().watch(tasks);
+        }
     }
 
     /// Returns the grants that the users file gives to the members of `groups`. Unknown groups give none.
@@ -112,7 +145,10 @@ impl Auth {
         let users = self.users.current();
         let credentials = Credentials::from_headers(headers);
         let account = match credentials {
-            Some(Credentials::Token(token)) => users.by_token(&token),
+            Some(Credentials::Token(token)) => match users.by_token(&token) {
+                Some(account) => Some(account),
+                None => self.authenticate_oidc(&token, headers.get(ID_TOKEN_HEADER)).await?,
+            },
             Some(Credentials::Basic { user, password }) => {
                 self.verifier.verify(&users, &user, password, peer).await?
             }
@@ -148,6 +184,7 @@ impl AuthGuard {
         if let Some(auth) = self.required_auth() {
             caller.account = Some(auth.authenticate(&parts.headers, caller.peer).await?);
             parts.headers.remove(header::AUTHORIZATION);
+            parts.headers.remove(ID_TOKEN_HEADER);
         }
         caller.tenant = self.resolve_tenant(caller.account.as_deref(), &mut parts.headers)?;
         if let Some(account) = &caller.account {
@@ -191,11 +228,14 @@ impl AuthGuard {
     }
 }
 
-/// Returns the response to a refused request. A 401 names the supported authentication schemes.
+/// Returns the response to a refused request. A 401 names the token's fault or the supported schemes.
 fn refusal(error: ApiError) -> Response {
     let needs_challenge = error.status == StatusCode::UNAUTHORIZED;
+    let token_challenge = oidc::challenge(&error);
     let mut response = error.into_response();
-    if needs_challenge {
+    if let Some(challenge) = token_challenge {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    } else if needs_challenge {
         for scheme in ["Basic realm=\"skald\", charset=\"UTF-8\"", "Bearer realm=\"skald\""] {
             response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
         }

@@ -119,6 +119,9 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     } = deps;
     let config = Arc::new(config);
     let metrics = Metrics::new(&registry)?;
+    if let Some(provider) = auth.as_deref().and_then(Auth::oidc) {
+        provider.register_metrics(&registry)?;
+    }
     let (wait, max_lag) = (config.inflight_wait, config.max_body_lag);
     let push_config = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
     let budget = BodyBudget::new(PUSHES, push_config, &registry)?;

@@ -328,6 +328,7 @@ impl Config {
                 "invalid tracing.sample_ratio: expected a value between 0 and 1, got {ratio}"
             ));
         }
+        self.auth.oidc.validate().map_err(Error)?;
         self.validate_compactor()?;
         self.ruler.validate().map_err(Error)?;
         self.ruler_storage.validate().map_err(Error)?;

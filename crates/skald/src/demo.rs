@@ -45,8 +45,10 @@ async fn serve(loaded: LoadedConfig) -> Result<()> {
 
 fn build_client(config: &Config) -> Result<PushClient> {
     let server = &config.server;
-    if server.http_listen_port == 0 || !config.auth.file.as_os_str().is_empty() || config.auth_enabled {
-        bail!("the demo requires a fixed HTTP port, and neither auth.file nor auth_enabled may be set");
+    if server.http_listen_port == 0 || config.auth.is_enabled() || config.auth_enabled {
+        bail!(
+            "the demo requires a fixed HTTP port, and none of auth.file, auth.oidc and auth_enabled may be set"
+        );
     }
     let host = match server.http_listen_address.as_str() {
         "" | "0.0.0.0" | "::" => "127.0.0.1",

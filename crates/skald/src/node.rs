@@ -123,7 +123,7 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
     config::Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
         .and_then(|overrides| overrides.verify())
         .context("runtime_config.file")?;
-    Auth::load(&config.auth).context("auth.file")?;
+    Auth::load(&config.auth)?;
     let server = &config.server;
     ServerTls::load(config::HTTP_TLS, &server.http_tls_config, &server.tls_policy())?;
     ServerTls::load(config::GRPC_TLS, &server.grpc_tls_config, &server.tls_policy())?;
@@ -378,7 +378,7 @@ impl Node {
     }
 
     fn load_auth(&self, config: &Config) -> Result<Option<Arc<Auth>>> {
-        let auth = Auth::load(&config.auth).context("auth.file")?;
+        let auth = Auth::load(&config.auth)?;
         let is_exposed =
             !self.address.ip().is_loopback() && !config.server.http_tls_config.requires_client_cert();
         match &auth {

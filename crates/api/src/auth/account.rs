@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use skald_logql::ParseOptions;
-use skald_model::{Selector, TenantId};
+use skald_model::{Selector, TenantId, Timestamp};
 
 /// Stands for every tenant except [`AUDIT_TENANT`].
-const WILDCARD: &str = "*";
+pub(super) const WILDCARD: &str = "*";
 
 /// The tenant of the audit log. A grant must name it, and can only allow reading it.
-const AUDIT_TENANT: &str = "_audit";
+pub(super) const AUDIT_TENANT: &str = "_audit";
 
 /// What a [`Grant`] allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,12 +61,27 @@ pub struct Account {
     name: String,
     kind: AccountKind,
     grants: Vec<Grant>,
+    expires_at: Option<Timestamp>,
 }
 
 impl Account {
     /// Creates an account. Without grants, it has no permissions.
     pub fn new(name: String, kind: AccountKind, grants: Vec<Grant>) -> Self {
-        Self { name, kind, grants }
+        Self { name, kind, grants, expires_at: None }
+    }
+
+    /// Sets the time at which the account's credentials expire.
+    pub(super) fn with_expiry(self, expires_at: Timestamp) -> Self {
+        Self { expires_at: Some(expires_at), ..self }
+    }
+
+    /// Returns the time at which the account's credentials expire. Those of the users file never do.
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        self.expires_at
+    }
+
+    pub(super) fn has_grants(&self) -> bool {
+        !self.grants.is_empty()
     }
 
     /// Returns the name.

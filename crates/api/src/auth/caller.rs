@@ -68,6 +68,9 @@ pub(super) fn authorize(
     let forbidden = |reason: String| {
         Err(ApiError::new(StatusCode::FORBIDDEN, format!("account {} has no {reason}", account.name())))
     };
+    if !account.has_grants() {
+        return forbidden("grants: its token lists no group of auth.file and no tenant".to_owned());
+    }
     match access {
         Access::Admin | Access::Operate | Access::Metrics if account.has_permission(Permission::Operate) => {
             return Ok(());

@@ -25,7 +25,7 @@ pub(super) struct Users {
     groups: HashMap<String, Vec<Grant>>,
 }
 
-/// The reloadable source of [`Users`].
+/// The reloadable source of [`Users`]. An empty path stands for a file without entries.
 pub(super) struct UsersFile(pub(super) PathBuf);
 
 impl UsersFile {
@@ -44,6 +44,9 @@ impl FileSource for UsersFile {
     }
 
     fn read(&self) -> Result<String, UsersFileError> {
+        if self.0.as_os_str().is_empty() {
+            return Ok("{}".to_owned());
+        }
         std::fs::read_to_string(&self.0).map_err(|e| self.error(format!("failed to read file: {e}")))
     }
 
