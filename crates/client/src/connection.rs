@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use skald_model::{Secret, SecretUrl};
 use skald_push::Credentials;
 use skald_runtime::units::parse_duration;
 use url::Url;
@@ -21,7 +22,7 @@ const DEFAULT_ADDRESS: &str = "http://127.0.0.1:3100";
 pub struct Connection {
     /// Server URL, including any path prefix [env: SKALD_ADDR, LOKI_ADDR] [default: http://127.0.0.1:3100]
     #[arg(long, value_name = "URL")]
-    pub(crate) addr: Option<String>,
+    pub(crate) addr: Option<SecretUrl>,
     /// Tenant ID [env: SKALD_ORG_ID, LOKI_ORG_ID]
     #[arg(long, visible_alias = "org-id", value_name = "NAME")]
     pub(crate) tenant: Option<String>,
@@ -30,11 +31,11 @@ pub struct Connection {
     pub(crate) username: Option<String>,
     /// Password for basic authentication; prefer the environment variable [env: SKALD_PASSWORD,
     /// LOKI_PASSWORD]
-    #[arg(long)]
-    pub(crate) password: Option<String>,
+    #[arg(long, allow_hyphen_values = true)]
+    pub(crate) password: Option<Secret>,
     /// Bearer token; prefer the environment variable [env: SKALD_BEARER_TOKEN, LOKI_BEARER_TOKEN]
-    #[arg(long, value_name = "TOKEN")]
-    pub(crate) bearer_token: Option<String>,
+    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
+    pub(crate) bearer_token: Option<Secret>,
     /// File containing the bearer token [env: SKALD_BEARER_TOKEN_FILE, LOKI_BEARER_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     pub(crate) bearer_token_file: Option<PathBuf>,
@@ -42,7 +43,7 @@ pub struct Connection {
     pub(crate) tls: TlsFlags,
     /// Additional request header; may be repeated
     #[arg(long = "header", value_name = "NAME: VALUE")]
-    pub(crate) headers: Vec<String>,
+    pub(crate) headers: Vec<Secret>,
     /// Request gzip-compressed responses
     #[arg(long)]
     pub(crate) compress: bool,
@@ -77,19 +78,22 @@ impl Connection {
     /// Returns quiet, plain-HTTP flags without retries, for a server that the caller started locally.
     pub fn for_local_server(address: std::net::SocketAddr) -> Self {
         let timeout = Duration::from_secs(60);
-        Self { addr: Some(format!("http://{address}")), timeout, quiet: true, ..Self::default() }
+        Self { addr: Some(format!("http://{address}").into()), timeout, quiet: true, ..Self::default() }
     }
 
     /// Merges the flags with the environment variables that `env` looks up.
     pub(crate) fn resolve(&self, env: impl Fn(&str) -> Option<String>) -> Result<Settings> {
         let flag_or_env =
             |flag: &Option<String>, name: &str| flag.clone().or_else(|| prefixed_env_var(&env, name));
+        let secret = |flag: &Option<Secret>, name: &str| {
+            flag_or_env(&flag.as_ref().map(|flag| flag.expose().to_owned()), name)
+        };
 
         let mut headers = HeaderMap::new();
         if let Some(tenant) = flag_or_env(&self.tenant, "ORG_ID") {
             headers.insert("x-scope-orgid", header_value("tenant", &tenant)?);
         }
-        let mut token = flag_or_env(&self.bearer_token, "BEARER_TOKEN");
+        let mut token = secret(&self.bearer_token, "BEARER_TOKEN");
         let env_file = || prefixed_env_var(&env, "BEARER_TOKEN_FILE").map(PathBuf::from);
         if token.is_none()
             && let Some(path) = self.bearer_token_file.clone().or_else(env_file)
@@ -101,7 +105,7 @@ impl Connection {
         let credentials = match (user, token) {
             (Some(_), Some(_)) => bail!("basic authentication and a bearer token are mutually exclusive"),
             (Some(username), None) => {
-                let password = flag_or_env(&self.password, "PASSWORD").unwrap_or_default();
+                let password = secret(&self.password, "PASSWORD").unwrap_or_default();
                 Some(Credentials::Basic { username, password })
             }
             (None, Some(token)) => Some(Credentials::Bearer(token)),
@@ -113,12 +117,14 @@ impl Connection {
         }
         for header in &self.headers {
             let (name, text) =
-                header.split_once(':').with_context(|| format!("--header {header}: expected NAME: VALUE"))?;
-            let name: HeaderName =
-                name.trim().parse().with_context(|| format!("--header {header}: invalid header name"))?;
-            headers.append(name, header_value("--header", text.trim())?);
+                header.expose().split_once(':').context("invalid --header: expected NAME: VALUE")?;
+            let name: HeaderName = name.trim().parse().context("invalid --header: invalid header name")?;
+            let mut value = header_value("--header", text.trim())?;
+            value.set_sensitive(true);
+            headers.append(name, value);
         }
-        let address = flag_or_env(&self.addr, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.into());
+        let address = self.addr.clone().or_else(|| prefixed_env_var(&env, "ADDR").map(SecretUrl::new));
+        let address = address.unwrap_or_else(|| DEFAULT_ADDRESS.into());
         Ok(Settings {
             address: parse_address(&address)?,
             headers,
@@ -144,8 +150,10 @@ fn invalid_header_message(source: &str) -> String {
     format!("invalid {source}: contains characters that are not allowed in an HTTP header")
 }
 
-fn parse_address(text: &str) -> Result<Url> {
-    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
+fn parse_address(text: &SecretUrl) -> Result<Url> {
+    let url = Url::parse(text.expose())
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
     url.with_context(|| format!("invalid server address {text}: expected a URL such as {DEFAULT_ADDRESS}"))
 }
 

@@ -49,7 +49,7 @@ impl Client {
             accept_gzip: settings.compress,
             timeout: settings.timeout,
         });
-        let http = http.context("failed to set up the HTTP client")?;
+        let http = http.context("failed to set up the HTTP client")?.with_base_url(&settings.address);
         Ok(Self { http, settings, tls, reporter })
     }
 

@@ -20,9 +20,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result, ensure};
-use skald_model::Selector;
 use skald_model::label_text::parse_selector;
 use skald_model::time::{Direction, SECOND, TimeRange};
+use skald_model::{Secret, SecretUrl, Selector};
 use skald_runtime::units::parse_nanos;
 use tokio::task::JoinSet;
 
@@ -82,14 +82,14 @@ struct SourceFlags {
     #[arg(long, value_name = "NAME")]
     from_username: Option<String>,
     /// Password for the source; prefer the environment variable [env: SKALD_FROM_PASSWORD]
-    #[arg(long, value_name = "PASSWORD")]
-    from_password: Option<String>,
+    #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
+    from_password: Option<Secret>,
     /// Bearer token for the source; prefer the environment variable [env: SKALD_FROM_BEARER_TOKEN]
-    #[arg(long, value_name = "TOKEN")]
-    from_bearer_token: Option<String>,
+    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
+    from_bearer_token: Option<Secret>,
     /// Additional request header for the source; may be repeated
     #[arg(long = "from-header", value_name = "NAME: VALUE")]
-    from_headers: Vec<String>,
+    from_headers: Vec<Secret>,
 }
 
 fn parse_selector_flag(text: &str) -> Result<Selector, String> {
@@ -118,7 +118,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     };
     // These arguments identify the import, so that a state file is resumed only by the same command.
     let job = [
-        format!("{address} to {}", session.client.url("/")),
+        format!("{} to {}", identify(&address), identify(&session.client.url("/").as_str().into())),
         format!("tenants {:?} {:?}", args.source.from_tenant, args.connection.tenant),
         format!("{:?} {:?} {:?}", start_time, args.since, args.to),
         args.selector.as_ref().map(Selector::to_string).unwrap_or_default(),
@@ -207,23 +207,29 @@ async fn copy_all(
     Ok(Outcome::Success)
 }
 
+/// Identifies a server in the state file. A hash distinguishes URLs that differ only in their redacted parts.
+fn identify(url: &SecretUrl) -> String {
+    let hash = xxhash_rust::xxh3::xxh3_64(url.expose().as_bytes()) as u32;
+    if url.is_public() { url.to_string() } else { format!("{url} ({hash:08x})") }
+}
+
 /// Splits the `--from` values into the source URL and an optional start time.
-fn split_from_flags(from: &[String]) -> Result<(String, Option<String>)> {
+fn split_from_flags(from: &[String]) -> Result<(SecretUrl, Option<String>)> {
     let (addresses, times): (Vec<_>, Vec<_>) = from.iter().cloned().partition(|text| text.contains("://"));
     match (&addresses[..], &times[..]) {
-        ([address], []) => Ok((address.clone(), None)),
-        ([address], [time]) => Ok((address.clone(), Some(time.clone()))),
+        ([address], []) => Ok((address.as_str().into(), None)),
+        ([address], [time]) => Ok((address.as_str().into(), Some(time.clone()))),
         _ => anyhow::bail!(
             "invalid --from: expected one server URL, such as http://loki:3100, and at most one time"
         ),
     }
 }
 
-fn source_client(args: &Args, address: &str, session: &Session) -> Result<Client> {
+fn source_client(args: &Args, address: &SecretUrl, session: &Session) -> Result<Client> {
     let SourceFlags { from_tenant, from_username, from_password, from_bearer_token, from_headers } =
         &args.source;
     let connection = Connection {
-        addr: Some(address.to_owned()),
+        addr: Some(address.clone()),
         tenant: from_tenant.clone().or_else(|| args.connection.tenant.clone()),
         username: from_username.clone(),
         password: from_password.clone(),
@@ -248,7 +254,7 @@ mod tests {
     fn splits_from_into_url_and_time() {
         let from =
             |values: &[&str]| split_from_flags(&values.iter().map(ToString::to_string).collect::<Vec<_>>());
-        let loki = "http://loki:3100".to_owned();
+        let loki = SecretUrl::new("http://loki:3100");
         assert_eq!(from(&["http://loki:3100"]).unwrap(), (loki.clone(), None));
         assert_eq!(from(&["now-1d", "http://loki:3100"]).unwrap(), (loki, Some("now-1d".into())));
         assert!(from(&["now-1d"]).is_err());

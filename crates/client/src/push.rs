@@ -113,8 +113,8 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
 
 /// Returns the flags that direct a query to the same server and tenant. Credentials are omitted.
 fn query_flags(connection: &Connection) -> String {
-    let address = connection.addr.as_ref().filter(|address| !address.contains('@'));
-    let flags = [("--addr", address), ("--tenant", connection.tenant.as_ref())];
+    let address = connection.addr.as_ref().filter(|address| address.is_public()).map(ToString::to_string);
+    let flags = [("--addr", address.as_ref()), ("--tenant", connection.tenant.as_ref())];
     flags.iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", shell_quote((*value)?)))).collect()
 }
 

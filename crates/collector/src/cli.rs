@@ -89,7 +89,10 @@ impl Arguments {
         while let Some(argument) = arguments.next() {
             let Some(flag) = argument.strip_prefix('-').map(|flag| flag.strip_prefix('-').unwrap_or(flag))
             else {
-                return Err(format!("unexpected argument {argument:?}"));
+                return Err(format!(
+                    "unexpected argument {:?}",
+                    skald_model::SecretUrl::new(argument.as_str())
+                ));
             };
             if flag.is_empty() {
                 break;

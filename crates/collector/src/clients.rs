@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
+use skald_push::settings::parse_headers;
 use skald_push::{
     Authorization, Destination, DropReason, Dropped, Event, Push, PushClient, PushResponse, RetryPolicy,
-    SendSettings, Sender, Worker,
+    SendSettings, Sender, Worker, printable_host,
 };
 use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
 use tokio::time::Instant;
@@ -51,11 +52,10 @@ impl Clients {
         }
         for (index, config) in configs.iter().enumerate() {
             if configs[..index].contains(config) {
-                return Err(
-                    "duplicate client configs are not allowed, found duplicate for the client with the URL "
-                        .to_owned()
-                        + &config.url,
-                );
+                return Err(format!(
+                    "duplicate client configs are not allowed, found duplicate for the client with the URL {}",
+                    config.url
+                ));
             }
         }
         let clients = configs
@@ -127,21 +127,13 @@ impl Client {
     fn new(config: &ClientConfig, metrics: &ClientMetrics) -> Result<Self, String> {
         let mut url = config.validate()?.ok_or("client needs target URL")?;
         let http = config.http();
-        let host = match url.port() {
-            Some(port) => format!("{}:{port}", url.host_str().unwrap_or_default()),
-            None => url.host_str().unwrap_or_default().to_owned(),
-        };
+        let host = printable_host(&url).to_owned();
         let authorization = http.authorization(&url, config.timeout.0)?;
-        // The credentials are sent in a header. Strip them from the URL, which appears in logs.
+        // The credentials are sent in a header, and those of the configuration take precedence.
         let _ = url.set_username("").and_then(|()| url.set_password(None));
-        let mut headers = HeaderMap::new();
-        for (name, value) in &config.headers {
-            let invalid = |e: String| format!("client header {name}: {e}");
-            let header = HeaderName::try_from(name).map_err(|e| invalid(e.to_string()))?;
-            if header == "x-scope-orgid" && !config.tenant_id.is_empty() {
-                continue;
-            }
-            headers.insert(header, HeaderValue::from_str(value).map_err(|e| invalid(e.to_string()))?);
+        let mut headers = parse_headers(&config.headers).map_err(|e| format!("client {e}"))?;
+        if !config.tenant_id.is_empty() {
+            headers.remove("x-scope-orgid");
         }
         let client = http.client(headers, config.timeout.0)?;
         Ok(Self {

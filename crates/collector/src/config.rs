@@ -12,16 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use serde_yaml_ng::Value;
 
 pub(crate) use client::ClientConfig;
 pub(crate) use discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents, KubernetesRole,
 };
 pub(crate) use expand::expand_env;
-pub(crate) use http::{HttpConfig, Secret, TlsConfig};
+pub(crate) use http::{HttpConfig, TlsConfig};
 pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup};
 pub(crate) use server::ServerConfig;
+use values::Ignored;
 pub(crate) use values::{Period, Size};
 
 use crate::relabel::Relabeling;
@@ -45,7 +45,7 @@ pub(crate) struct Config {
     pub(crate) spool: SpoolConfig,
     /// Accepted for compatibility and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
-    tracing: Option<Value>,
+    tracing: Option<Ignored>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) wal: Option<WalConfig>,
 }
@@ -164,11 +164,11 @@ pub(crate) struct OptionsConfig {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct WalConfig {
     pub(crate) enabled: bool,
-    dir: Option<Value>,
-    max_segment_age: Option<Value>,
-    cleaner: Option<Value>,
-    watcher: Option<Value>,
-    drain_timeout: Option<Value>,
+    dir: Option<Ignored>,
+    max_segment_age: Option<Ignored>,
+    cleaner: Option<Ignored>,
+    watcher: Option<Ignored>,
+    drain_timeout: Option<Ignored>,
 }
 
 /// Settings from command-line flags.
@@ -254,7 +254,7 @@ mod tests {
         let overrides = Overrides { external_labels: labels.into(), ..Overrides::default() };
         let text = "client: {url: x, external_labels: {a: file}}\nclients: [{url: y}]";
         let config = Config::parse(text, &overrides).unwrap();
-        assert_eq!(config.clients.iter().map(|c| c.url.as_str()).collect::<Vec<_>>(), ["x", "y"]);
+        assert_eq!(config.clients.iter().map(|c| c.url.expose()).collect::<Vec<_>>(), ["x", "y"]);
         let expected = [("a".into(), "file".into()), ("b".into(), "flag".into())];
         assert_eq!(config.clients[0].external_labels, expected.into());
     }

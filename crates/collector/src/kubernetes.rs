@@ -13,8 +13,9 @@ use http::header::AUTHORIZATION;
 use http_body_util::BodyExt as _;
 use kube::Client;
 use kube::client::Body;
+use skald_model::SecretUrl;
+use skald_push::settings::parse_url;
 use tower::BoxError;
-use url::Url;
 
 use crate::config::HttpConfig;
 
@@ -23,7 +24,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(660);
 
 /// The settings for connecting to an API server.
 pub(crate) struct ApiServerConfig<'c> {
-    pub(crate) api_server: &'c str,
+    pub(crate) api_server: &'c SecretUrl,
     pub(crate) kubeconfig_file: &'c str,
     pub(crate) http: HttpConfig,
 }
@@ -31,7 +32,7 @@ pub(crate) struct ApiServerConfig<'c> {
 impl ApiServerConfig<'_> {
     /// Creates a client from `kubeconfig_file`, or else `api_server`, or else the in-cluster configuration.
     pub(crate) fn client(&self) -> Result<Client, String> {
-        let kubeconfig = match (self.kubeconfig_file, self.api_server) {
+        let kubeconfig = match (self.kubeconfig_file, self.api_server.expose()) {
             ("", "") => None,
             ("", _) => return self.explicit_client(),
             (file, _) => Some(Path::new(file)),
@@ -42,8 +43,7 @@ impl ApiServerConfig<'_> {
     /// Runs `kube` over our own HTTP client, because Promtail's settings (OAuth 2.0, password files) have no
     /// equivalent in a kubeconfig.
     fn explicit_client(&self) -> Result<Client, String> {
-        let server: Url =
-            self.api_server.parse().map_err(|e| format!("api_server {}: {e}", self.api_server))?;
+        let server = parse_url("api_server", self.api_server)?;
         let authorization = Arc::new(self.http.authorization(&server, READ_TIMEOUT)?);
         let http = self.http.client(HeaderMap::new(), READ_TIMEOUT)?;
         let base =

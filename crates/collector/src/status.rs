@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
+use skald_model::SecretUrl;
 use skald_push::{Request, RetryPolicy};
 use url::Url;
 
@@ -50,7 +51,7 @@ pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("failed to get collector status from {address}: {error}");
+            eprintln!("failed to get collector status from {}: {error}", SecretUrl::new(address));
             ExitCode::FAILURE
         }
     }

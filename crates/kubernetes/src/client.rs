@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use http::{Request, Response, StatusCode};
 use kube::client::Body;
-use kube::config::Kubeconfig;
+use kube::config::{Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
-use skald_model::Timestamp;
+use skald_model::{SecretUrl, Timestamp};
 use skald_runtime::{Clock as _, SystemClock, format_error_chain};
 use tokio::sync::Mutex;
 use tower::BoxError;
@@ -56,7 +56,7 @@ impl From<kube::Error> for Error {
 pub fn connect(kubeconfig: Option<&Path>) -> Result<Client, Error> {
     let load = || -> Result<Connection, BoxError> {
         let mut config = match kubeconfig {
-            Some(path) => Config::try_from(Kubeconfig::read_from(path)?)?,
+            Some(path) => Config::try_from(read_kubeconfig(path)?)?,
             None => Config::incluster()?,
         };
         // Callers retry with their own backoff.
@@ -73,6 +73,17 @@ pub fn connect(kubeconfig: Option<&Path>) -> Result<Client, Error> {
     })?);
     let namespace = connection.config.default_namespace.clone();
     Ok(Client::new(tower::service_fn(move |request| connection.clone().send(request)), namespace))
+}
+
+fn read_kubeconfig(path: &Path) -> Result<Kubeconfig, BoxError> {
+    Kubeconfig::read_from(path).map_err(|error| match error {
+        // The parser's error quotes the surrounding lines, which may hold a token.
+        KubeconfigError::Parse(error) => {
+            let line = error.location().map(|location| format!(" at line {}", location.line()));
+            format!("invalid YAML or unexpected value{}", line.unwrap_or_default()).into()
+        }
+        error => error.into(),
+    })
 }
 
 /// Reloads credentials after a 401, as client-go does. `kube` would use them until they expire.
@@ -101,8 +112,8 @@ impl Connection {
             }
         };
         let response = client.send(request).await;
-        let response = response
-            .map_err(|e| format!("request to {} failed: {}", self.config.cluster_url, Error::from(e)))?;
+        let server = || SecretUrl::new(self.config.cluster_url.to_string());
+        let response = response.map_err(|e| format!("request to {} failed: {}", server(), Error::from(e)))?;
         if response.status() == StatusCode::UNAUTHORIZED {
             *self.client.lock().await = None;
         }

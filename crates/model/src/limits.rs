@@ -14,6 +14,7 @@ pub use self::policy::{BlockedQuery, PolicySelector, RateStrategy, ShardStreams}
 pub use self::rate::{RateLimit, TokenBucket};
 pub use self::removal::{DeletionMode, StreamRetention};
 
+use crate::Secret;
 use crate::time::SECOND;
 
 /// The limits of one tenant. Field names and semantics follow Loki's `limits_config`, and so do the defaults
@@ -147,9 +148,9 @@ pub struct Limits {
     /// Evaluation delay in nanoseconds, so that rules see late entries. A rule group can override it.
     pub ruler_evaluation_delay_duration: i64,
     /// Per-tenant Alertmanager settings of `ruler`, as JSON. Empty if not overridden.
-    pub ruler_alertmanager_config: String,
+    pub ruler_alertmanager_config: Secret,
     /// Per-tenant `ruler.remote_write.clients` settings, as JSON. Empty if not overridden.
-    pub ruler_remote_write_config: String,
+    pub ruler_remote_write_config: Secret,
     /// Disables remote write for the tenant's rules.
     pub ruler_remote_write_disabled: bool,
 
@@ -267,8 +268,8 @@ impl Default for Limits {
             ruler_max_rules_per_rule_group: 0,
             ruler_max_rule_groups_per_tenant: 0,
             ruler_evaluation_delay_duration: 0,
-            ruler_alertmanager_config: String::new(),
-            ruler_remote_write_config: String::new(),
+            ruler_alertmanager_config: Secret::default(),
+            ruler_remote_write_config: Secret::default(),
             ruler_remote_write_disabled: false,
             tenant_limits_allow_publish: [
                 "discover_log_levels",

@@ -105,6 +105,11 @@ impl fmt::Display for Secret {
 }
 
 impl SecretUrl {
+    /// Returns `true` if the URL prints in full.
+    pub fn is_public(&self) -> bool {
+        self.to_string() == self.0
+    }
+
     /// Splits a comma-separated list. A comma separates only if a scheme or nothing follows it, because a
     /// password or a query may contain commas.
     pub fn split_list(&self) -> Vec<Self> {
@@ -127,6 +132,21 @@ impl fmt::Display for SecretUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let urls: Vec<_> = self.split_list().iter().map(|url| redact_url(&url.0)).collect();
         f.write_str(&urls.join(","))
+    }
+}
+
+/// Removes the input that a serde error quotes, for a document that contains credentials.
+///
+/// A misplaced credential never reaches its own type: the error for `basic_auth: me:hunter2` comes from the
+/// struct, as `invalid type: string "me:hunter2", expected struct BasicAuth`.
+pub fn omit_input(error: impl fmt::Display) -> String {
+    let message = error.to_string();
+    let start = ["invalid type", "invalid value"]
+        .into_iter()
+        .filter_map(|kind| Some(message.find(kind)? + kind.len()));
+    match (start.min(), message.rfind(", expected ")) {
+        (Some(start), Some(end)) if start < end => format!("{}{}", &message[..start], &message[end..]),
+        _ => message,
     }
 }
 
@@ -199,6 +219,13 @@ mod tests {
         ] {
             assert_eq!(SecretUrl::new(url).to_string(), expected, "{url}");
         }
+    }
+
+    #[test]
+    fn omits_input_from_serde_errors() {
+        let error = serde_json::from_str::<Vec<u8>>(r#""hush, expected hush""#).unwrap_err();
+        assert_eq!(omit_input(error), "invalid type, expected a sequence at line 1 column 21");
+        assert_eq!(omit_input("missing field `url`"), "missing field `url`");
     }
 
     proptest! {

@@ -67,7 +67,8 @@ impl PushClient {
     pub async fn push_once(&self, batch: &EncodedBatch, mut headers: HeaderMap) -> PushResponse {
         headers.insert(ACCEPT, HeaderValue::from_static(PUSH_REPORT_MEDIA_TYPE));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let mut response = match self.http.send(&self.request(batch, headers)).await {
+        let request = self.request(batch, headers);
+        let mut response = match self.http.send(&request).await {
             Ok(response) => response,
             Err(error) => return PushResponse::from_error(&error),
         };
@@ -79,7 +80,11 @@ impl PushClient {
                 Err(error) => return PushResponse::from_error(&transport_error(&self.url, error)),
             }
         }
-        PushResponse::new(response.status().as_u16(), response.headers(), &body)
+        let mut response = PushResponse::new(response.status().as_u16(), response.headers(), &body);
+        if response.failure().is_some() {
+            response.message = self.http.redaction.message(&request, response.message);
+        }
+        response
     }
 
     fn request(&self, batch: &EncodedBatch, mut headers: HeaderMap) -> Request {

@@ -2,6 +2,7 @@
 
 use std::io::Read as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use reqwest::redirect::Policy;
 use rustls::ClientConfig;
 use url::Url;
 
+use crate::redaction::{Redaction, printable_host};
 use crate::retry::{RetryPolicy, retry_after};
 
 /// Maximum size of a decompressed response body. A page of query results is far smaller.
@@ -29,7 +31,7 @@ pub const USER_AGENT: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
 /// Loki's status code for blocked ingestion. It is in the 2xx range, so it must be checked explicitly.
 pub(crate) const STATUS_INGESTION_BLOCKED: u16 = 260;
 
-/// A failed request.
+/// A failed request. It contains none of the credentials of the request.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The server returned an error status.
@@ -122,6 +124,7 @@ pub struct HttpClient {
     /// For other methods. Follows only 307 and 308: other redirects turn the request into a GET without a
     /// body, whose success would be mistaken for that of the write.
     writes: reqwest::Client,
+    pub(crate) redaction: Arc<Redaction>,
 }
 
 impl HttpClient {
@@ -138,8 +141,15 @@ impl HttpClient {
     /// # Errors
     /// Fails if `proxy` or the system proxy settings are invalid.
     pub fn with_proxy(settings: HttpSettings, proxy: Option<&Url>) -> Result<Self, reqwest::Error> {
-        let proxy = proxy.map(|url| reqwest::Proxy::all(url.clone())).transpose()?;
-        Self::build(|| proxy.iter().cloned().fold(reqwest::Client::builder(), ClientBuilder::proxy), settings)
+        let redaction = Redaction::new(&settings.headers, proxy);
+        let proxy = proxy
+            .map(|url| reqwest::Proxy::all(url.clone()).map_err(reqwest::Error::without_url))
+            .transpose()?;
+        Self::build(
+            || proxy.iter().cloned().fold(reqwest::Client::builder(), ClientBuilder::proxy),
+            settings,
+            redaction,
+        )
     }
 
     /// Creates a client that sends all requests to a Unix domain socket, regardless of the host in their URL.
@@ -147,10 +157,23 @@ impl HttpClient {
     /// # Errors
     /// Fails if the settings are invalid.
     pub fn with_unix_socket(settings: HttpSettings, socket: &Path) -> Result<Self, reqwest::Error> {
-        Self::build(|| reqwest::Client::builder().unix_socket(socket), settings)
+        let redaction = Redaction::new(&settings.headers, None);
+        Self::build(|| reqwest::Client::builder().unix_socket(socket), settings, redaction)
     }
 
-    fn build(builder: impl Fn() -> ClientBuilder, settings: HttpSettings) -> Result<Self, reqwest::Error> {
+    /// Declares that the caller builds request URLs by appending a public path and query to `base`, so that errors
+    /// can show them. By default, any part of a request URL is treated as a possible credential.
+    #[must_use]
+    pub fn with_base_url(mut self, base: &Url) -> Self {
+        Arc::make_mut(&mut self.redaction).base = Some(base.clone());
+        self
+    }
+
+    fn build(
+        builder: impl Fn() -> ClientBuilder,
+        settings: HttpSettings,
+        redaction: Redaction,
+    ) -> Result<Self, reqwest::Error> {
         let HttpSettings { mut headers, tls, accept_gzip, timeout } = settings;
         if accept_gzip {
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
@@ -163,13 +186,19 @@ impl HttpClient {
                 .connect_timeout(CONNECT_TIMEOUT)
                 .read_timeout(timeout)
                 .redirect(redirects)
+                // The `Referer` header would disclose the URL to the target of a redirect.
+                .referer(false)
                 .build()
         };
         let keep_body = Policy::custom(|attempt| match attempt.status().as_u16() {
             307 | 308 => Policy::default().redirect(attempt),
             _ => attempt.stop(),
         });
-        Ok(Self { reads: build(Policy::default())?, writes: build(keep_body)? })
+        Ok(Self {
+            reads: build(Policy::default())?,
+            writes: build(keep_body)?,
+            redaction: Arc::new(redaction),
+        })
     }
 
     /// Sends a request, retrying according to `policy`, and returns the body of the successful response.
@@ -222,12 +251,14 @@ impl HttpClient {
     pub async fn open(&self, request: &Request) -> Result<HttpResponse, Error> {
         let inner = self.send(request).await?;
         let (status, retry_after) = (inner.status(), retry_after(inner.headers()));
-        let response = HttpResponse { url: request.url.clone(), inner };
+        let response =
+            HttpResponse { url: request.url.clone(), path: self.redaction.path(&request.url), inner };
         if status.is_success() && status.as_u16() != STATUS_INGESTION_BLOCKED {
             return Ok(response);
         }
-        let message = parse_error_body(&response.into_bytes().await?);
-        Err(Error::Status { path: request.url.path().to_owned(), status, message, retry_after })
+        let path = response.path.clone();
+        let message = self.redaction.message(request, parse_error_body(&response.into_bytes().await?));
+        Err(Error::Status { path, status, message, retry_after })
     }
 }
 
@@ -235,6 +266,8 @@ impl HttpClient {
 #[derive(Debug)]
 pub struct HttpResponse {
     url: Url,
+    /// The path for error messages.
+    path: String,
     inner: reqwest::Response,
 }
 
@@ -255,18 +288,18 @@ impl HttpResponse {
         let mut body = Vec::new();
         while let Some(chunk) = self.next_chunk().await? {
             if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-                return Err(response_too_large(self.url.path()));
+                return Err(response_too_large(&self.path));
             }
             body.extend_from_slice(&chunk);
         }
         let is_gzip = self.inner.headers().get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip");
-        if is_gzip { gunzip(self.url.path(), &body) } else { Ok(body.into()) }
+        if is_gzip { gunzip(&self.path, &body) } else { Ok(body.into()) }
     }
 }
 
 pub(crate) fn transport_error(url: &Url, error: reqwest::Error) -> Error {
-    let server = url.origin().ascii_serialization();
-    // A URL with a long query string would bury the cause in the error message.
+    let server = format!("{}://{}", url.scheme(), printable_host(url));
+    // The URL may contain credentials.
     let source = error.without_url();
     if source.is_connect() {
         Error::Connect { server, source }
@@ -310,7 +343,6 @@ pub fn parse_error_body(body: &[u8]) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use axum::Router;
@@ -373,7 +405,7 @@ pub(crate) mod tests {
     async fn returns_server_error_after_last_retry() {
         let (router, calls) = scripted_router(&[429; 9]);
         let error = fetch(serve(router).await).await.unwrap_err();
-        assert_eq!(error.to_string(), "/x: server returned 429 Too Many Requests: not now");
+        assert_eq!(error.to_string(), "/<secret>: server returned 429 Too Many Requests: not now");
         assert_eq!(calls.load(Ordering::SeqCst), 4);
     }
 

@@ -36,6 +36,7 @@ mod client;
 mod credentials;
 mod dns;
 mod http_client;
+mod redaction;
 mod response;
 mod retry;
 mod sender;
@@ -51,6 +52,7 @@ pub use dns::{SrvRecord, lookup_srv};
 pub use http_client::{
     CONNECT_TIMEOUT, Error, HttpClient, HttpResponse, HttpSettings, Request, USER_AGENT, parse_error_body,
 };
+pub use redaction::printable_host;
 pub use response::PushResponse;
 pub use retry::{RetryPolicy, is_retryable_status, retry_after};
 pub use sender::{

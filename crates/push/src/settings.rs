@@ -1,15 +1,15 @@
 //! HTTP client settings in the format of Prometheus' `http_config`.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::header::HeaderMap;
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, SupportedProtocolVersion, version};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
+use skald_model::{Secret, SecretUrl};
 use skald_runtime::tls::{Identity, Pem, Trust, client_config_for_versions, system_roots};
 use url::Url;
 
@@ -18,30 +18,6 @@ use crate::{HttpClient, HttpSettings};
 
 const SEVERAL_METHODS: &str =
     "at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured";
-
-/// A string that is redacted in debug output and when serialized.
-#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
-pub struct Secret(pub String);
-
-impl Secret {
-    /// Returns `true` if the secret is not set.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "" } else { "<secret>" })
-    }
-}
-
-impl Serialize for Secret {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&format_args!("{self:?}"))
-    }
-}
 
 /// The `basic_auth` section.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -89,13 +65,13 @@ pub struct OAuth2 {
     /// The scopes to request.
     pub scopes: Vec<String>,
     /// The URL of the token endpoint.
-    pub token_url: String,
+    pub token_url: SecretUrl,
     /// Additional form parameters of the token request.
-    pub endpoint_params: BTreeMap<String, String>,
+    pub endpoint_params: BTreeMap<String, Secret>,
     /// TLS settings for token requests.
     pub tls_config: TlsConfig,
     /// The proxy for token requests.
-    pub proxy_url: String,
+    pub proxy_url: SecretUrl,
 }
 
 /// The `tls_config` section. Certificates and keys are PEM-encoded.
@@ -149,7 +125,7 @@ impl TlsConfig {
             }
         };
         let certificate = load_pem("cert", &self.cert, &self.cert_file)?;
-        let identity = match (certificate, load_pem("key", &self.key.0, &self.key_file)?) {
+        let identity = match (certificate, load_pem("key", self.key.expose(), &self.key_file)?) {
             (None, None) => None,
             (Some(cert), Some(key)) => Some(Identity::new(&cert, &key).map_err(|e| e.to_string())?),
             _ => return Err("tls_config: certificate and key must be set together".into()),
@@ -189,6 +165,29 @@ fn load_pem(setting: &str, inline: &str, file: &Path) -> Result<Option<Pem>, Str
     }
 }
 
+/// Parses the value of the setting `name`. The result is not redacted, so pass it only to an [`HttpClient`].
+///
+/// # Errors
+/// Fails if `url` is invalid. The error names the setting and redacts the URL.
+pub fn parse_url(name: &str, url: &SecretUrl) -> Result<Url, String> {
+    url.expose().parse().map_err(|e| format!("invalid {name} {url}: {e}"))
+}
+
+/// Converts a `headers` setting. The values are marked as sensitive, which keeps them out of errors.
+///
+/// # Errors
+/// Fails if a name or value is not allowed in an HTTP header.
+pub fn parse_headers(headers: &BTreeMap<String, Secret>) -> Result<HeaderMap, String> {
+    let parse = |(name, value): (&String, &Secret)| {
+        // In YAML, `{name:value}` is a name without a value.
+        let name = HeaderName::try_from(name).map_err(|e| format!("headers: {e}"))?;
+        let mut value = HeaderValue::from_str(value.expose()).map_err(|e| format!("header {name}: {e}"))?;
+        value.set_sensitive(true);
+        Ok((name, value))
+    };
+    headers.iter().map(parse).collect()
+}
+
 impl HttpClient {
     /// Creates a client that sends `headers` with every request. An empty `proxy` means no explicit proxy.
     ///
@@ -197,13 +196,10 @@ impl HttpClient {
     pub fn from_settings(
         headers: HeaderMap,
         tls: &TlsConfig,
-        proxy: &str,
+        proxy: &SecretUrl,
         timeout: Duration,
     ) -> Result<Self, String> {
-        let proxy: Option<Url> = match proxy {
-            "" => None,
-            proxy => Some(proxy.parse().map_err(|e| format!("invalid proxy_url {proxy}: {e}"))?),
-        };
+        let proxy = (!proxy.is_empty()).then(|| parse_url("proxy_url", proxy)).transpose()?;
         let settings = HttpSettings { headers, tls: tls.to_client_config()?, accept_gzip: false, timeout };
         Self::with_proxy(settings, proxy.as_ref())
             .map_err(|e| format!("failed to set up the HTTP client: {e}"))
@@ -288,16 +284,19 @@ impl CredentialSettings<'_> {
             sources.push(Source::Token { scheme: "Bearer".into(), token });
         }
         if let Some(oauth2) = self.oauth2 {
-            let invalid = |e: url::ParseError| format!("invalid oauth2.token_url {}: {e}", oauth2.token_url);
             let http =
                 HttpClient::from_settings(HeaderMap::new(), &oauth2.tls_config, &oauth2.proxy_url, timeout)?;
             sources.push(Source::OAuth2(Box::new(authorization::OAuth2::new(OAuth2Settings {
                 http,
-                url: oauth2.token_url.parse().map_err(invalid)?,
+                url: parse_url("oauth2.token_url", &oauth2.token_url)?,
                 client_id: oauth2.client_id.clone(),
                 client_secret: secret_source(&oauth2.client_secret, oauth2.client_secret_file.as_deref()),
                 scopes: oauth2.scopes.clone(),
-                parameters: oauth2.endpoint_params.clone().into_iter().collect(),
+                parameters: oauth2
+                    .endpoint_params
+                    .iter()
+                    .map(|(name, value)| (name.clone(), value.expose().to_owned()))
+                    .collect(),
             }))));
         }
         if sources.len() > 1 {
@@ -317,7 +316,10 @@ fn credentials_from_url(url: &Url) -> Option<authorization::Authorization> {
 }
 
 fn secret_source(inline: &Secret, file: Option<&Path>) -> SecretSource {
-    file.map_or_else(|| SecretSource::Inline(inline.0.clone()), |file| SecretSource::File(file.to_owned()))
+    file.map_or_else(
+        || SecretSource::Inline(inline.expose().to_owned()),
+        |file| SecretSource::File(file.to_owned()),
+    )
 }
 
 #[cfg(test)]
@@ -334,7 +336,7 @@ mod tests {
             async move { source.header().await.unwrap().to_str().unwrap().to_owned() }
         };
         assert_eq!(header(CredentialSettings::default()).await, "Basic dUB4OnAvcQ==");
-        let token = Secret("t".into());
+        let token = Secret::new("t");
         let settings = CredentialSettings { bearer_token: Some(&token), ..CredentialSettings::default() };
         assert_eq!(header(settings).await, "Bearer t");
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_model::relabel::{RelabelConfig, Relabeling};
-use skald_push::settings::{Authorization, BasicAuth, OAuth2, Secret, TlsConfig};
-use url::Url;
+use skald_model::{Secret, SecretUrl};
+use skald_push::settings::{Authorization, BasicAuth, OAuth2, TlsConfig, parse_url};
 
 /// The `ruler` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct Config {
     /// Comma-separated tenants whose rules are not evaluated.
     pub disabled_tenants: String,
     /// Base URL of Grafana or Skald's web UI, for links in alerts.
-    pub external_url: String,
+    pub external_url: SecretUrl,
     /// UID of the Grafana data source that those links open.
     pub datasource_uid: String,
     /// Labels added to outgoing alerts. They do not override an alert's own labels.
@@ -72,7 +72,7 @@ impl Default for Config {
             resend_delay: Duration::from_secs(60),
             enabled_tenants: String::new(),
             disabled_tenants: String::new(),
-            external_url: String::new(),
+            external_url: SecretUrl::default(),
             datasource_uid: String::new(),
             external_labels: BTreeMap::new(),
             alert_lines: 0,
@@ -99,12 +99,12 @@ impl Config {
         }
         let AlertmanagerConfig { alert_relabel_configs, alertmanager_url, .. } = &self.alertmanager;
         Relabeling::compile(alert_relabel_configs).map_err(|e| invalid("alert_relabel_configs", &e))?;
-        for url in alertmanager_url.split(',').map(str::trim).filter(|url| !url.is_empty()) {
-            Url::parse(url).map_err(|e| invalid("alertmanager_url", &e))?;
+        for url in alertmanager_url.split_list() {
+            parse_url("ruler.alertmanager_url", &url)?;
         }
         for (name, client) in &self.remote_write.clients {
             let key = format!("remote_write.clients.{name}");
-            Url::parse(&client.url).map_err(|e| invalid(&format!("{key}.url"), &e))?;
+            parse_url(&format!("ruler.{key}.url"), &client.url)?;
             Relabeling::compile(&client.write_relabel_configs)
                 .map_err(|e| invalid(&format!("{key}.write_relabel_configs"), &e))?;
         }
@@ -117,7 +117,7 @@ impl Config {
 #[serde(default)]
 pub struct AlertmanagerConfig {
     /// Comma-separated Alertmanager URLs. Every alert is posted to `<url>/api/v2/alerts` on each.
-    pub alertmanager_url: String,
+    pub alertmanager_url: SecretUrl,
     /// Sends alerts to every address that a URL's host name resolves to. A name like
     /// `_http._tcp.alertmanager` is resolved as a DNS SRV record.
     pub enable_alertmanager_discovery: bool,
@@ -138,7 +138,7 @@ pub struct AlertmanagerConfig {
 impl Default for AlertmanagerConfig {
     fn default() -> Self {
         Self {
-            alertmanager_url: String::new(),
+            alertmanager_url: SecretUrl::default(),
             enable_alertmanager_discovery: false,
             alertmanager_refresh_interval: Duration::from_secs(60),
             alert_relabel_configs: Vec::new(),
@@ -233,7 +233,7 @@ impl Default for RemoteWriteConfig {
 #[serde(default, deny_unknown_fields)]
 pub struct WriteClientConfig {
     /// URL of the remote write endpoint.
-    pub url: String,
+    pub url: SecretUrl,
     /// Name used in metrics. Defaults to the client's key in `clients`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
@@ -241,7 +241,7 @@ pub struct WriteClientConfig {
     #[serde(with = "skald_runtime::units::duration")]
     pub remote_timeout: Duration,
     /// Extra headers sent with every request.
-    pub headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, Secret>,
     /// Relabeling rules applied to outgoing series.
     pub write_relabel_configs: Vec<RelabelConfig>,
     /// Basic auth credentials.
@@ -257,8 +257,8 @@ pub struct WriteClientConfig {
     #[serde(skip_serializing_if = "TlsConfig::is_default")]
     pub tls_config: TlsConfig,
     /// Proxy URL.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub proxy_url: String,
+    #[serde(skip_serializing_if = "SecretUrl::is_empty")]
+    pub proxy_url: SecretUrl,
     /// Ignored: redirects are always followed.
     pub follow_redirects: bool,
     /// Ignored: HTTP/2 is used whenever the endpoint supports it.
@@ -270,7 +270,7 @@ pub struct WriteClientConfig {
 impl Default for WriteClientConfig {
     fn default() -> Self {
         Self {
-            url: String::new(),
+            url: SecretUrl::default(),
             name: String::new(),
             remote_timeout: Duration::from_secs(30),
             headers: BTreeMap::new(),
@@ -279,7 +279,7 @@ impl Default for WriteClientConfig {
             authorization: None,
             oauth2: None,
             tls_config: TlsConfig::default(),
-            proxy_url: String::new(),
+            proxy_url: SecretUrl::default(),
             follow_redirects: true,
             enable_http2: true,
             queue_config: QueueConfig::default(),

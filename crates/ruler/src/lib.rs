@@ -45,6 +45,7 @@ mod group;
 mod lint;
 mod metrics;
 mod notifier;
+mod overrides;
 mod query_client;
 mod remote_write;
 mod response;
@@ -65,19 +66,7 @@ pub use config::{
 pub use dry_run::{ActiveAlert, DryRun, DryRunOptions, RuleOutcome};
 pub use evaluator::recorded_labels;
 pub use lint::{Lint, lint_groups, selectors};
+pub use overrides::{redacted_alertmanager_overrides, redacted_remote_write_overrides};
 pub use query_client::{FrontendQueryClient, QueryClient, Sample};
 pub use remote_write::{BackfillSeries, encode_remote_write};
 pub use ruler::{Dependencies, Ruler};
-
-/// Validates a tenant's `ruler_alertmanager_config` and `ruler_remote_write_config` overrides. Each is a JSON
-/// string, or empty if unset.
-///
-/// # Errors
-/// Returns a message that names the invalid setting.
-pub fn validate_tenant_overrides(alertmanager: &str, remote_write: &str) -> Result<(), String> {
-    notifier::apply_overrides(&AlertmanagerConfig::default(), alertmanager)
-        .map_err(|e| format!("ruler_alertmanager_config: {e}"))?;
-    remote_write::apply_overrides(&Default::default(), remote_write)
-        .map_err(|e| format!("ruler_remote_write_config: {e}"))?;
-    Ok(())
-}

@@ -6,7 +6,7 @@
 
 mod alertmanager;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use chrono::{DateTime, SecondsFormat};
@@ -161,8 +161,9 @@ impl Notifier {
         });
         let stop = CancellationToken::new();
         let mut alertmanagers = vec![];
-        for url in config.alertmanager_url.split(',').map(str::trim).filter(|url| !url.is_empty()) {
-            match Alertmanager::new(url, tenant, &config, self.clock.clone(), &self.metrics) {
+        let mut names = HashSet::new();
+        for url in config.alertmanager_url.split_list() {
+            match Alertmanager::new(&url, &mut names, tenant, &config, self.clock.clone(), &self.metrics) {
                 Ok(alertmanager) => alertmanagers.push(Arc::new(alertmanager)),
                 Err(error) => tracing::error!(%tenant, error, "failed to create Alertmanager client"),
             }
@@ -183,37 +184,15 @@ impl Notifier {
 
     /// Returns the global configuration with the tenant's overrides applied.
     fn tenant_config(&self, tenant: &TenantId) -> AlertmanagerConfig {
-        let config = apply_overrides(&self.config, &self.limits.for_tenant(tenant).ruler_alertmanager_config);
+        let config = crate::overrides::alertmanager(
+            self.config.clone(),
+            &self.limits.for_tenant(tenant).ruler_alertmanager_config,
+        );
         config.unwrap_or_else(|error| {
             tracing::error!(%tenant, %error, "ignoring invalid ruler_alertmanager_config");
             self.config.clone()
         })
     }
-}
-
-/// Applies a tenant's overrides, a JSON object whose keys replace top-level settings.
-///
-/// # Errors
-/// Fails if `overrides` is not a JSON object or has an invalid value.
-pub(crate) fn apply_overrides(
-    config: &AlertmanagerConfig,
-    overrides: &str,
-) -> serde_json::Result<AlertmanagerConfig> {
-    if overrides.is_empty() {
-        return Ok(config.clone());
-    }
-    let overrides: BTreeMap<String, serde_json::Value> = serde_json::from_str(overrides)?;
-    let has_client = overrides.contains_key("alertmanager_client");
-    let mut settings = serde_json::to_value(config)?;
-    for (key, value) in overrides {
-        settings[key] = value;
-    }
-    let mut merged: AlertmanagerConfig = serde_json::from_value(settings)?;
-    if !has_client {
-        // Serialization redacts secrets, so restore the original client settings.
-        merged.alertmanager_client = config.alertmanager_client.clone();
-    }
-    Ok(merged)
 }
 
 /// Returns a URL that opens `query` in Grafana Explore or in Skald's web UI.
@@ -257,16 +236,5 @@ mod tests {
         assert!(explore_link("", "a", "uid", None).contains("%22uid%22%3A%22uid%22"));
         let link = explore_link("", "a", "", Some(TimeRange::new(1_500_000, 2_500_000)));
         assert!(link.contains("%22range%22%3A%7B%22from%22%3A%221%22%2C%22to%22%3A%223%22%7D"), "{link}");
-    }
-
-    #[test]
-    fn overrides_preserve_other_settings() {
-        let mut config =
-            AlertmanagerConfig { notification_queue_capacity: 7, ..AlertmanagerConfig::default() };
-        config.alertmanager_client.basic_auth_password.0 = "secret".into();
-        let overrides = r#"{"alertmanager_url": "http://mine", "enable_alertmanager_v2": true}"#;
-        let merged = apply_overrides(&config, overrides).unwrap();
-        assert_eq!(merged, AlertmanagerConfig { alertmanager_url: "http://mine".into(), ..config.clone() });
-        assert!(apply_overrides(&config, r#"{"notification_timeout": "soon"}"#).is_err());
     }
 }

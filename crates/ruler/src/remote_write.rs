@@ -180,7 +180,9 @@ impl RemoteWriter {
         if !self.config.enabled || limits.ruler_remote_write_disabled {
             return ClientConfigs::new();
         }
-        apply_overrides(&self.config.clients, &limits.ruler_remote_write_config).unwrap_or_else(|error| {
+        let clients =
+            crate::overrides::remote_write(self.config.clients.clone(), &limits.ruler_remote_write_config);
+        clients.unwrap_or_else(|error| {
             tracing::error!(%tenant, %error, "ignoring invalid ruler_remote_write_config");
             self.config.clients.clone()
         })
@@ -238,35 +240,6 @@ pub fn encode_remote_write(series: &[BackfillSeries]) -> Result<Vec<u8>, String>
     let series = series.iter().map(|series| TimeSeries::new(&series.labels, &series.samples)).collect();
     let request = WriteRequest { series }.encode_to_vec();
     snap::raw::Encoder::new().compress_vec(&request).map_err(|e| e.to_string())
-}
-
-/// Applies a tenant's overrides, a JSON map from client name to settings. An unknown name adds a client.
-///
-/// # Errors
-/// Fails if `overrides` does not have that shape or has an invalid value.
-pub(crate) fn apply_overrides(clients: &ClientConfigs, overrides: &str) -> serde_json::Result<ClientConfigs> {
-    let mut merged = clients.clone();
-    let overrides: BTreeMap<String, serde_json::Map<String, serde_json::Value>> = match overrides {
-        "" => return Ok(merged),
-        json => serde_json::from_str(json)?,
-    };
-    for (name, overrides) in overrides {
-        let base = clients.get(&name).cloned().unwrap_or_default();
-        let mut settings = serde_json::to_value(&base)?;
-        let has_credentials =
-            ["basic_auth", "authorization", "oauth2"].iter().any(|k| overrides.contains_key(*k));
-        for (key, value) in overrides {
-            settings[key] = value;
-        }
-        let mut config: WriteClientConfig = serde_json::from_value(settings)?;
-        if !has_credentials {
-            // Serialization redacts secrets, so restore the original credentials.
-            (config.basic_auth, config.authorization, config.oauth2) =
-                (base.basic_auth, base.authorization, base.oauth2);
-        }
-        merged.insert(name, config);
-    }
-    Ok(merged)
 }
 
 fn sanitize_file_name(name: &str) -> String {

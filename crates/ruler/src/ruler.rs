@@ -104,7 +104,7 @@ impl Ruler {
             None => store,
         };
         let metrics = Metrics::new(registry)?;
-        let (labels, url) = (config.external_labels.clone(), config.external_url.clone());
+        let (labels, url) = (config.external_labels.clone(), config.external_url.expose().to_owned());
         let external = Arc::new(ExternalConfig { labels, url });
         let state_store = Arc::new(StateStore::new(deps.state_storage, clock.clone(), deps.name));
         let writes = metrics.writes.clone();

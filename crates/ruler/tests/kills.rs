@@ -437,12 +437,12 @@ fn group(alert: usize) -> RuleGroup {
 
 fn config(alertmanager_urls: String, remote_write_url: String) -> Config {
     let mut config = Config { resend_delay: Duration::from_nanos(RESEND_DELAY as u64), ..Config::default() };
-    config.alertmanager.alertmanager_url = alertmanager_urls;
+    config.alertmanager.alertmanager_url = alertmanager_urls.into();
     config.alertmanager.notification_timeout = Duration::from_millis(300);
     let queue_config =
         QueueConfig { batch_send_deadline: Duration::from_millis(100), ..QueueConfig::default() };
     let client = WriteClientConfig {
-        url: remote_write_url,
+        url: remote_write_url.into(),
         remote_timeout: Duration::from_secs(1),
         queue_config,
         ..WriteClientConfig::default()

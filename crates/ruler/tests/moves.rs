@@ -68,7 +68,7 @@ fn start_ruler(
 ) -> (Arc<Ruler>, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let queue_config = QueueConfig { batch_send_deadline: Duration::ZERO, ..QueueConfig::default() };
-    let client = WriteClientConfig { url: url.to_owned(), queue_config, ..WriteClientConfig::default() };
+    let client = WriteClientConfig { url: url.into(), queue_config, ..WriteClientConfig::default() };
     let mut config = Config::default();
     config.wal.dir = directory.path().to_owned();
     config.remote_write.enabled = true;

@@ -59,7 +59,7 @@ async fn exports_spans_with_remote_parent() {
     let collector = Collector::default();
     let routes = tonic::service::Routes::new(TraceServiceServer::new(collector.clone()));
     let endpoint = format!("http://{}", serve(skald_runtime::grpc::router(routes)).await);
-    let config = TracingConfig { endpoint, ..TracingConfig::default() };
+    let config = TracingConfig { endpoint: endpoint.into(), ..TracingConfig::default() };
     let telemetry = Telemetry::start(&LogConfig::default(), &config, &Registry::new()).unwrap();
 
     let address = serve(Router::new().route("/", get(handler))).await;

@@ -324,7 +324,7 @@ fn flush_local_server(config: &Config) {
     let running = last_start.filter(|_| skald_ingester::Instance::is_running(&config.ingester.wal.dir));
     let flushed = running.context("the server is not running").and_then(|last_start| {
         let url = format!("http://{}{}/flush", last_start.address, config.server.http_path_prefix);
-        crate::health::request("POST", &url, &skald_client::TlsFlags::default(), FLUSH_TIMEOUT)
+        crate::health::request("POST", &url.into(), &skald_client::TlsFlags::default(), FLUSH_TIMEOUT)
     });
     if let Err(error) = flushed {
         println!(

@@ -68,7 +68,7 @@ pub(crate) enum Command {
     Health {
         /// The URL of the server's readiness endpoint.
         #[arg(long, default_value = "http://127.0.0.1:3100/ready", alias = "health.url")]
-        url: String,
+        url: skald_model::SecretUrl,
         #[command(flatten)]
         tls: skald_client::TlsFlags,
     },
@@ -96,7 +96,7 @@ pub(crate) enum ConfigCommand {
         #[arg(long = "config.expand-env", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
         expand_env: bool,
     },
-    /// Print the effective configuration as YAML, with secrets masked.
+    /// Print the effective configuration as YAML, with secrets redacted.
     Show(ServeArgs),
 }
 
@@ -308,9 +308,11 @@ impl ServeArgs {
             flags.push(Flag { name: name.into(), key, value: value.into() });
         };
         for assignment in set {
-            let (name, value) = assignment
-                .split_once('=')
-                .ok_or_else(|| format!("--set {assignment}: expected KEY=VALUE"))?;
+            // Whatever follows the key may be a secret, even if the `=` is missing.
+            let is_key = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+            let (name, rest) =
+                assignment.split_at(assignment.find(|c| !is_key(c)).unwrap_or(assignment.len()));
+            let value = rest.strip_prefix('=').ok_or_else(|| format!("--set {name}: expected KEY=VALUE"))?;
             add_flag(name, name, value);
         }
         if let Some(listen) = listen {

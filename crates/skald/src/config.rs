@@ -16,7 +16,6 @@ mod overrides;
 mod renamed;
 mod rule_storage;
 mod s3_url;
-mod secrets;
 mod sections;
 mod storage;
 #[cfg(test)]
@@ -253,9 +252,9 @@ impl Config {
         memory::peak_bytes(&target_roles(&self.target), &to_tree(self))
     }
 
-    /// Returns the configuration as YAML, with secrets masked.
+    /// Returns the configuration as YAML, with secrets redacted.
     pub(crate) fn to_yaml(&self) -> String {
-        tree_to_yaml(&secrets::mask(to_tree(self)))
+        tree_to_yaml(&to_tree(self))
     }
 
     /// Returns the keys that differ from the defaults as YAML.
@@ -274,7 +273,7 @@ impl Config {
         let mut defaults = Config::default();
         defaults.derive_defaults();
         let changed = difference(&to_tree(self), &to_tree(&defaults));
-        secrets::mask(changed.unwrap_or_else(|| Value::Object(serde_json::Map::new())))
+        changed.unwrap_or_else(|| Value::Object(serde_json::Map::new()))
     }
 
     /// Returns `true` if this process is part of a cluster: either it lists members to join (the first
@@ -302,8 +301,10 @@ impl Config {
                 *dir = prefix.join(name);
             }
         }
-        secrets::extract_credentials(&mut self.common.storage.s3);
-        secrets::extract_credentials(&mut self.ruler_storage.bucket.s3);
+        for storage in [&mut self.common.storage, &mut self.ruler_storage.bucket, &mut self.compactor.archive]
+        {
+            s3_url::extract_credentials(&mut storage.s3);
+        }
     }
 
     fn validate(&self) -> Result<(), Error> {
@@ -382,7 +383,8 @@ impl Config {
     }
 }
 
-/// Serializes the configuration to a JSON tree that contains every key.
+/// Serializes the configuration to a JSON tree that contains every key. Secrets are redacted, so only the tree
+/// of the defaults can be read back.
 fn to_tree(config: &Config) -> Value {
     serde_json::to_value(config).expect("configuration serializes to JSON")
 }

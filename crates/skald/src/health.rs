@@ -9,28 +9,31 @@ use anyhow::{Context as _, Result, bail};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use skald_client::TlsFlags;
+use skald_model::SecretUrl;
 
 use crate::config::env_var;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Succeeds if a GET request to `url` returns 200 or 204.
-pub(crate) fn check(url: &str, tls: &TlsFlags) -> Result<()> {
+pub(crate) fn check(url: &SecretUrl, tls: &TlsFlags) -> Result<()> {
     request("GET", url, tls, TIMEOUT)
 }
 
 /// Sends a request without a body. Succeeds if the response is 200 or 204 and arrives within `timeout`.
-pub(crate) fn request(method: &str, url: &str, tls: &TlsFlags, timeout: Duration) -> Result<()> {
-    let (rest, port, is_tls) = match url.split_once("://") {
+pub(crate) fn request(method: &str, url: &SecretUrl, tls: &TlsFlags, timeout: Duration) -> Result<()> {
+    let (rest, port, is_tls) = match url.expose().split_once("://") {
         Some(("http", rest)) => (rest, 80, false),
         Some(("https", rest)) => (rest, 443, true),
         _ => bail!("invalid URL {url}: expected http:// or https://"),
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, "ready"));
     let host_and_port = if host.contains(':') { host.to_owned() } else { format!("{host}:{port}") };
-    let address =
-        host_and_port.to_socket_addrs().with_context(|| format!("failed to resolve {host}"))?.next();
-    let address = address.with_context(|| format!("no address found for {host}"))?;
+    let address = host_and_port
+        .to_socket_addrs()
+        .with_context(|| format!("failed to resolve the host of {url}"))?
+        .next();
+    let address = address.with_context(|| format!("no address found for {url}"))?;
     let stream = TcpStream::connect_timeout(&address, TIMEOUT)
         .with_context(|| format!("failed to connect to {address}"))?;
     stream.set_read_timeout(Some(timeout))?;

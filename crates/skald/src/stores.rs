@@ -105,11 +105,17 @@ fn parse_location(primary: &Storage, location: &str) -> Result<Storage> {
     let mut storage = Storage { prefix: prefix.trim_matches('/').into(), ..Storage::default() };
     match scheme {
         "file" => return Ok(Storage::from_directory(rest.into())),
+        _ if rest.contains(['@', '?']) => {
+            bail!(
+                "invalid location {}: credentials belong in the configuration or the environment",
+                skald_model::SecretUrl::new(location)
+            )
+        }
         _ if bucket.is_empty() => bail!("invalid location {location}: missing bucket name"),
         "s3" => {
             storage.s3 = store::S3Config { bucketnames: bucket.into(), ..primary.s3.clone() };
             if let Some(endpoint) = env_var("AWS_ENDPOINT_URL").filter(|_| primary.s3.endpoint.is_empty()) {
-                (storage.s3.endpoint, storage.s3.s3forcepathstyle) = (endpoint, true);
+                (storage.s3.endpoint, storage.s3.s3forcepathstyle) = (endpoint.into(), true);
             }
         }
         "gs" => storage.gcs = store::GcsConfig { bucket_name: bucket.into(), ..primary.gcs.clone() },
@@ -130,7 +136,10 @@ pub(crate) fn canonical_location(storage: &Storage) -> String {
     if let Some(directory) = storage.directory() {
         return absolute_path(&directory).display().to_string();
     }
-    match [&storage.s3.endpoint, &storage.azure.account_name].into_iter().find(|host| !host.is_empty()) {
+    match [storage.s3.endpoint.expose(), &storage.azure.account_name]
+        .into_iter()
+        .find(|host| !host.is_empty())
+    {
         Some(host) => format!("{} at {}", storage.location(), host.rsplit('@').next().unwrap_or(host)),
         None => storage.location(),
     }

@@ -17,7 +17,7 @@ pub mod retry;
 mod space;
 
 pub use config::{
-    AzureConfig, EncryptionConfig, FilesystemConfig, GcsConfig, S3Config, S3TlsConfig, Secret, StoreConfig,
+    AzureConfig, EncryptionConfig, FilesystemConfig, GcsConfig, S3Config, S3TlsConfig, StoreConfig,
 };
 pub(crate) use error::is_full;
 pub use error::{Error, Result};

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use prometheus::Registry;
+use skald_model::Secret;
 use skald_model::{Digest, TenantId, time::DAY};
-use skald_storage::store::{S3Config, Secret, StoreConfig, open};
+use skald_storage::store::{S3Config, StoreConfig, open};
 use skald_storage::table::{
     BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, block_path,
 };
@@ -82,7 +83,7 @@ impl SeaweedFs {
 
     fn config(&self) -> S3Config {
         S3Config {
-            endpoint: format!("127.0.0.1:{}", self.s3_port),
+            endpoint: format!("127.0.0.1:{}", self.s3_port).into(),
             bucketnames: BUCKET.into(),
             access_key_id: "key".into(),
             secret_access_key: Secret::new("secret"),

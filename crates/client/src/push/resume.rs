@@ -17,12 +17,13 @@ pub(super) fn instructions(
     let mut address = settings.address.clone();
     let has_user_info = !address.username().is_empty() || address.password().is_some();
     let _ = address.set_username("").and_then(|()| address.set_password(None));
+    let is_public = skald_model::SecretUrl::new(address.as_str()).is_public();
     let tenant = settings.headers.get("x-scope-orgid").and_then(|tenant| tenant.to_str().ok());
     let path = |path: Option<&Path>| Some(std::path::absolute(path?).ok()?.display().to_string());
     let tls = &settings.tls;
     let flags = [
         ("resume", path(Some(dir))),
-        ("addr", Some(address.to_string())),
+        ("addr", is_public.then(|| address.to_string())),
         ("tenant", tenant.map(str::to_owned)),
         ("username", connection.username.clone()),
         ("bearer-token-file", path(connection.bearer_token_file.as_deref())),
@@ -38,7 +39,8 @@ pub(super) fn instructions(
         ("--password", connection.password.is_some()),
         ("--bearer-token", connection.bearer_token.is_some()),
         ("--header", !connection.headers.is_empty()),
-        ("the credentials in --addr", has_user_info),
+        ("--addr", !is_public),
+        ("the credentials in --addr", is_public && has_user_info),
     ]);
     let note = if secrets.is_empty() { String::new() } else { format!(", adding {}", secrets.join(" and ")) };
     format!(

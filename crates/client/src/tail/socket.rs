@@ -60,7 +60,7 @@ impl Socket {
     ) -> Result<Result<Self, Disconnect>> {
         let mut url = client.url(path);
         url.query_pairs_mut().extend_pairs(parameters);
-        let origin = url.origin().ascii_serialization();
+        let origin = format!("{}://{}", url.scheme(), skald_push::printable_host(&url));
         let disconnect = |reason: String| Ok(Err(Disconnect::new(reason)));
         let transport = match timeout(CONNECT_TIMEOUT, connect(client, &url)).await {
             Ok(Ok(transport)) => transport,

@@ -82,7 +82,7 @@ async fn serve(router: Router) -> String {
 
 fn client(address: String) -> Client {
     let connection = Connection {
-        addr: Some(address),
+        addr: Some(address.into()),
         timeout: Duration::from_secs(60),
         retries: 5,
         ..Connection::default()

@@ -74,7 +74,7 @@ pub(super) fn assign(root: &Path, clients: &[ClientConfig]) -> Vec<PathBuf> {
 fn fields(index: usize, client: &ClientConfig) -> Vec<String> {
     let hash = |text: &str| format!("{:08x}", xxh3_64(text.as_bytes()) as u32);
     let name = if client.name.is_empty() { NO_NAME.to_owned() } else { hash(&client.name) };
-    vec![index.to_string(), name, hash(&client.url), hash(&client.tenant_id)]
+    vec![index.to_string(), name, hash(client.url.expose()), hash(&client.tenant_id)]
 }
 
 #[cfg(test)]

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skald_push::settings::tls_versions;
+use skald_model::{Secret, SecretUrl};
+use skald_push::settings::{parse_url, tls_versions};
 use url::Url;
 
 use super::http::with_http;
@@ -14,7 +15,7 @@ with_http! {
     pub(crate) struct ClientConfig {
         #[serde(skip_serializing_if = "String::is_empty")]
         name: String = String::new(),
-        url: String = String::new(),
+        url: SecretUrl = SecretUrl::default(),
         #[serde(skip_serializing_if = "String::is_empty")]
         tenant_id: String = String::new(),
         /// The maximum time to wait before sending a batch that is not full.
@@ -27,7 +28,7 @@ with_http! {
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         external_labels: BTreeMap<String, String> = BTreeMap::new(),
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-        headers: BTreeMap<String, String> = BTreeMap::new(),
+        headers: BTreeMap<String, Secret> = BTreeMap::new(),
     }
 }
 
@@ -39,7 +40,7 @@ impl ClientConfig {
         if self.url.is_empty() {
             return Ok(None);
         }
-        let url: Url = self.url.parse().map_err(|e| format!("invalid client URL {}: {e}", self.url))?;
+        let url = parse_url("client URL", &self.url)?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(format!("invalid client URL {}: expected http:// or https://", self.url));
         }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skald_model::{Secret, SecretUrl};
 
-use super::http::{Secret, with_http};
+use super::http::with_http;
 use super::values::Period;
 
 with_http! {
@@ -13,8 +14,8 @@ with_http! {
         role: KubernetesRole = KubernetesRole::Unset,
         /// The address of the API server. If this and `kubeconfig_file` are empty, the in-cluster
         /// configuration is used.
-        #[serde(skip_serializing_if = "String::is_empty")]
-        api_server: String = String::new(),
+        #[serde(skip_serializing_if = "SecretUrl::is_empty")]
+        api_server: SecretUrl = SecretUrl::default(),
         #[serde(skip_serializing_if = "String::is_empty")]
         kubeconfig_file: String = String::new(),
         namespaces: Namespaces = Namespaces::default(),
@@ -27,8 +28,8 @@ with_http! {
 with_http! {
     /// A source that emits Kubernetes events and container terminations as log lines (`kubernetes_events`).
     pub(crate) struct KubernetesEvents {
-        #[serde(skip_serializing_if = "String::is_empty")]
-        api_server: String = String::new(),
+        #[serde(skip_serializing_if = "SecretUrl::is_empty")]
+        api_server: SecretUrl = SecretUrl::default(),
         #[serde(skip_serializing_if = "String::is_empty")]
         kubeconfig_file: String = String::new(),
         /// The namespaces to watch. Empty means all.
@@ -48,7 +49,7 @@ with_http! {
     /// Docker container discovery (`docker_sd_configs`). Logs are read through the Docker API.
     pub(crate) struct DockerDiscovery {
         /// The address of the Docker daemon: `unix:///var/run/docker.sock` or `tcp://HOST:PORT`.
-        host: String = String::new(),
+        host: SecretUrl = SecretUrl::default(),
         /// The target port for containers that expose none.
         port: u16 = 80,
         /// Filters for the Docker API's container list.
@@ -72,7 +73,7 @@ pub(crate) struct DockerFilter {
 with_http! {
     /// Consul service discovery (`consul_sd_configs`).
     pub(crate) struct ConsulDiscovery {
-        server: String = "localhost:8500".into(),
+        server: SecretUrl = "localhost:8500".into(),
         #[serde(skip_serializing_if = "String::is_empty")]
         path_prefix: String = String::new(),
         #[serde(skip_serializing_if = "Secret::is_empty")]

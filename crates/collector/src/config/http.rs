@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-pub(crate) use skald_push::settings::{Authorization, BasicAuth, OAuth2, Secret, TlsConfig};
+use skald_model::{Secret, SecretUrl};
+pub(crate) use skald_push::settings::{Authorization, BasicAuth, OAuth2, TlsConfig};
 
 /// Authentication, TLS and proxy settings of an HTTP client.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -13,7 +14,7 @@ pub(crate) struct HttpConfig {
     pub(crate) bearer_token: Secret,
     pub(crate) bearer_token_file: Option<PathBuf>,
     pub(crate) tls_config: TlsConfig,
-    pub(crate) proxy_url: String,
+    pub(crate) proxy_url: SecretUrl,
 }
 
 /// Declares a config struct that has the [`HttpConfig`] fields inlined next to its own, as in Promtail's
@@ -31,23 +32,23 @@ macro_rules! with_http {
             authorization: Option<$crate::config::http::Authorization>,
             #[serde(skip_serializing_if = "Option::is_none")]
             oauth2: Option<$crate::config::http::OAuth2>,
-            #[serde(skip_serializing_if = "crate::config::Secret::is_empty")]
-            bearer_token: $crate::config::Secret,
+            #[serde(skip_serializing_if = "skald_model::Secret::is_empty")]
+            bearer_token: skald_model::Secret,
             #[serde(skip_serializing_if = "Option::is_none")]
             bearer_token_file: Option<std::path::PathBuf>,
             #[serde(skip_serializing_if = "crate::config::TlsConfig::is_default")]
             tls_config: $crate::config::TlsConfig,
-            #[serde(skip_serializing_if = "String::is_empty")]
-            proxy_url: String,
+            #[serde(skip_serializing_if = "skald_model::SecretUrl::is_empty")]
+            proxy_url: skald_model::SecretUrl,
             #[serde(skip_serializing_if = "String::is_empty")]
             no_proxy: String,
             proxy_from_environment: bool,
             #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-            proxy_connect_header: std::collections::BTreeMap<String, Vec<String>>,
+            proxy_connect_header: std::collections::BTreeMap<String, Vec<skald_model::Secret>>,
             follow_redirects: bool,
             enable_http2: bool,
-            #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-            http_headers: std::collections::BTreeMap<String, serde_yaml_ng::Value>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            http_headers: Option<$crate::config::values::Ignored>,
         }
 
         impl Default for $name {
@@ -60,7 +61,7 @@ macro_rules! with_http {
                     bearer_token: Default::default(),
                     bearer_token_file: None,
                     tls_config: Default::default(),
-                    proxy_url: String::new(),
+                    proxy_url: Default::default(),
                     no_proxy: String::new(),
                     proxy_from_environment: false,
                     proxy_connect_header: Default::default(),

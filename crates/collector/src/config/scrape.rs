@@ -10,7 +10,7 @@ use super::discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents,
 };
 use super::server::ServerConfig;
-use super::values::{Period, Size};
+use super::values::{Ignored, Period, Size};
 use crate::relabel::RelabelConfig;
 
 /// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.
@@ -41,19 +41,19 @@ pub(crate) struct ScrapeConfig {
     pub(crate) journal: Option<Journal>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) gelf: Option<Gelf>,
-    // Fields of type `Value` below are parsed only so that `unsupported` can report them.
+    // Fields of type `Ignored` below are parsed only so that `unsupported` can report them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) kafka: Option<Value>,
+    pub(crate) kafka: Option<Ignored>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) windows_events: Option<Value>,
+    pub(crate) windows_events: Option<Ignored>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) gcplog: Option<Value>,
+    pub(crate) gcplog: Option<Ignored>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) azure_event_hubs: Option<Value>,
+    pub(crate) azure_event_hubs: Option<Ignored>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) cloudflare: Option<Value>,
+    pub(crate) cloudflare: Option<Ignored>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) heroku_drain: Option<Value>,
+    pub(crate) heroku_drain: Option<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) kubernetes_sd_configs: Vec<KubernetesDiscovery>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -63,27 +63,27 @@ pub(crate) struct ScrapeConfig {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) dns_sd_configs: Vec<DnsDiscovery>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) consulagent_sd_configs: Vec<Value>,
+    pub(crate) consulagent_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) dockerswarm_sd_configs: Vec<Value>,
+    pub(crate) dockerswarm_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) marathon_sd_configs: Vec<Value>,
+    pub(crate) marathon_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) ec2_sd_configs: Vec<Value>,
+    pub(crate) ec2_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) gce_sd_configs: Vec<Value>,
+    pub(crate) gce_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) azure_sd_configs: Vec<Value>,
+    pub(crate) azure_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) openstack_sd_configs: Vec<Value>,
+    pub(crate) openstack_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) digitalocean_sd_configs: Vec<Value>,
+    pub(crate) digitalocean_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) triton_sd_configs: Vec<Value>,
+    pub(crate) triton_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) nerve_sd_configs: Vec<Value>,
+    pub(crate) nerve_sd_configs: Vec<Ignored>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) serverset_sd_configs: Vec<Value>,
+    pub(crate) serverset_sd_configs: Vec<Ignored>,
 }
 
 impl ScrapeConfig {
@@ -119,8 +119,8 @@ impl ScrapeConfig {
             "the OpenTelemetry Collector, which sends to Skald over OTLP, has a receiver for it";
         const USE_WINDOWS_AGENT: &str = "Grafana Alloy or Fluent Bit can send Windows events to Skald";
         const USE_FILE_SD: &str = "write its targets to files and use file_sd_configs";
-        let is_set = |value: &Option<Value>| value.is_some();
-        let is_nonempty = |values: &Vec<Value>| !values.is_empty();
+        let is_set = |value: &Option<Ignored>| value.is_some();
+        let is_nonempty = |values: &Vec<Ignored>| !values.is_empty();
         [
             ("kafka", is_set(&self.kafka), USE_OTEL),
             ("gcplog", is_set(&self.gcplog), USE_OTEL),

@@ -1,10 +1,9 @@
 //! HTTP server configuration.
 
 use serde::{Deserialize, Serialize};
-use serde_yaml_ng::Value;
 use skald_runtime::tls::{MinVersion, ServerTlsConfig};
 
-use super::values::Period;
+use super::values::{Ignored, Period};
 
 /// Declares `ServerConfig`. The arguments are the Promtail settings that are accepted but ignored.
 macro_rules! server_config {
@@ -29,7 +28,7 @@ macro_rules! server_config {
             #[serde(skip_serializing_if = "Option::is_none")]
             pub(crate) http_tls_config: Option<ServerTlsConfig>,
             pub(crate) tls_min_version: MinVersion,
-            $(#[serde(skip_serializing_if = "Option::is_none")] $unused: Option<Box<Value>>,)*
+            $(#[serde(skip_serializing_if = "Option::is_none")] $unused: Option<Ignored>,)*
         }
 
         impl Default for ServerConfig {

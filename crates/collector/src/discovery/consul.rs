@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderValue, Method};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skald_kubernetes::or_default;
+use skald_push::settings::parse_url;
 use skald_push::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
 use url::Url;
 
@@ -71,22 +72,23 @@ struct HealthCheck {
 impl ConsulDiscoverer {
     pub(super) fn new(config: &ConsulDiscovery) -> Result<Self, String> {
         let config_error = |e: String| format!("consul_sd_configs: {e}");
-        let address = format!("{}://{}", config.scheme, config.server);
-        let server: Url = address.parse().map_err(|e| config_error(format!("{address}: {e}")))?;
+        let address = format!("{}://{}", config.scheme, config.server.expose());
+        let server = parse_url("server", &address.into()).map_err(config_error)?;
         let mut headers = HeaderMap::new();
         if !config.token.is_empty() {
-            let token =
-                HeaderValue::from_str(&config.token.0).map_err(|e| config_error(format!("token: {e}")))?;
+            let mut token = HeaderValue::from_str(config.token.expose())
+                .map_err(|e| config_error(format!("token: {e}")))?;
+            token.set_sensitive(true);
             headers.insert("x-consul-token", token);
         }
         let http = config.http();
         let basic_auth = (!config.username.is_empty()).then(|| Authorization::Basic {
             username: SecretSource::Inline(config.username.clone()),
-            password: SecretSource::Inline(config.password.0.clone()),
+            password: SecretSource::Inline(config.password.expose().to_owned()),
         });
         let authorization =
             http.authorization(&server, REQUEST_TIMEOUT).map_err(config_error)?.or(basic_auth);
-        let http = http.client(headers, REQUEST_TIMEOUT).map_err(config_error)?;
+        let http = http.client(headers, REQUEST_TIMEOUT).map_err(config_error)?.with_base_url(&server);
         Ok(Self { config: config.clone(), http, server, authorization })
     }
 

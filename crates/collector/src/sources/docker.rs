@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
+use skald_push::settings::parse_url;
 use skald_push::{Error, HttpClient, HttpResponse, HttpSettings, Request, RetryPolicy};
 use skald_runtime::CancellationToken;
 use skald_runtime::tls::{Trust, client_config};
@@ -64,7 +65,7 @@ impl DockerSource {
         metrics: Metrics,
     ) -> Result<Self, String> {
         let (http, server) = build_client(&config)?;
-        Ok(Self { config, http, server, relabeling, outbox, positions, metrics })
+        Ok(Self { config, http: http.with_base_url(&server), server, relabeling, outbox, positions, metrics })
     }
 
     /// Reads the logs of all containers until `stop` is cancelled.
@@ -233,8 +234,8 @@ impl DockerSource {
 /// Returns an HTTP client and the base URL for the configured daemon.
 fn build_client(config: &DockerDiscovery) -> Result<(HttpClient, Url), String> {
     let parse =
-        |address: &str| address.parse::<Url>().map_err(|e| format!("docker_sd_configs: host {address}: {e}"));
-    if let Some(socket) = config.host.strip_prefix("unix://") {
+        |address: &str| parse_url("host", &address.into()).map_err(|e| format!("docker_sd_configs: {e}"));
+    if let Some(socket) = config.host.expose().strip_prefix("unix://") {
         let tls = client_config(Trust::SkipVerification, None).map_err(|e| e.to_string())?;
         let settings =
             HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
@@ -243,10 +244,10 @@ fn build_client(config: &DockerDiscovery) -> Result<(HttpClient, Url), String> {
     }
     let http = config.http();
     let has_tls = http.tls_config != crate::config::TlsConfig::default();
-    let address = match config.host.strip_prefix("tcp://") {
+    let address = match config.host.expose().strip_prefix("tcp://") {
         Some(rest) if has_tls => format!("https://{rest}"),
         Some(rest) => format!("http://{rest}"),
-        None => config.host.clone(),
+        None => config.host.expose().to_owned(),
     };
     Ok((http.client(HeaderMap::new(), READ_TIMEOUT)?, parse(&address)?))
 }

@@ -34,6 +34,16 @@ impl Node {
         Error::new(self.line, format!("invalid value: expected {expected}, got {found}"))
     }
 
+    /// Like [`Node::type_error`], but omits a scalar: it was meant for a nested setting, which may be a secret.
+    fn collection_error(&self, expected: &str) -> Error {
+        match self.kind {
+            NodeKind::Scalar { .. } => {
+                Error::new(self.line, format!("invalid value: expected {expected}, got a scalar"))
+            }
+            _ => self.type_error(expected),
+        }
+    }
+
     fn resolve_scalar(&self) -> Option<Scalar> {
         match &self.kind {
             NodeKind::Scalar { text, plain: true } => Some(Scalar::resolve(text)),
@@ -123,7 +133,7 @@ impl<'de> Deserializer<'de> for &'de Node {
         let items = match &self.kind {
             NodeKind::Sequence(items) => items.as_slice(),
             _ if self.is_null() => &[],
-            _ => return Err(self.type_error("a sequence")),
+            _ => return Err(self.collection_error("a sequence")),
         };
         visitor.visit_seq(SeqDeserializer::new(items.iter())).map_err(|e: Error| e.with_line(self))
     }
@@ -132,7 +142,7 @@ impl<'de> Deserializer<'de> for &'de Node {
         let pairs = match &self.kind {
             NodeKind::Mapping(pairs) => pairs.as_slice(),
             _ if self.is_null() => &[],
-            _ => return Err(self.type_error("a map")),
+            _ => return Err(self.collection_error("a map")),
         };
         visitor.visit_map(MappingAccess { rest: pairs, value: None }).map_err(|e: Error| e.with_line(self))
     }
@@ -188,7 +198,16 @@ impl<'de> MapAccess<'de> for MappingAccess<'de> {
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
         let Some(((key, value), rest)) = self.rest.split_first() else { return Ok(None) };
         (self.rest, self.value) = (rest, Some(value));
-        seed.deserialize(key).map(Some).map_err(|e| e.with_line(key))
+        seed.deserialize(key).map(Some).map_err(|error| {
+            // In `{password: a,b}` and `{password:a}`, a part of the secret is a key without a value.
+            if value.is_null() {
+                return Error::new(
+                    key.line,
+                    "field not found: unknown key without a value; quote values that contain commas",
+                );
+            }
+            error.with_line(key)
+        })
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {

@@ -1,6 +1,6 @@
 //! Client for one Alertmanager URL: notification queue, retries and DNS discovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderVal
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
-use skald_model::{Labels, TenantId};
-use skald_push::settings::{BasicAuth, CredentialSettings, Secret, TlsConfig};
-use skald_push::{Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv};
+use skald_model::{Labels, SecretUrl, TenantId};
+use skald_push::settings::{BasicAuth, CredentialSettings, TlsConfig, parse_url};
+use skald_push::{Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host};
 use skald_runtime::{Backoff, Clock, LogThrottle};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -31,6 +31,8 @@ const ALERTS_PATH: &str = "/api/v2/alerts";
 pub(super) struct Alertmanager {
     tenant: TenantId,
     url: Url,
+    /// The redacted URL, for logs and metrics.
+    name: String,
     http: HttpClient,
     authorization: Option<Authorization>,
     /// DNS refresh interval; `None` if discovery is disabled.
@@ -49,18 +51,20 @@ pub(super) struct Alertmanager {
 }
 
 impl Alertmanager {
-    /// Creates a client for the Alertmanager at `address`.
+    /// Creates a client for the Alertmanager at `address`, and adds its name to the `names` of the tenant's
+    /// other clients.
     ///
     /// # Errors
     /// Fails if the URL, credentials or TLS settings are invalid.
     pub(super) fn new(
-        address: &str,
+        address: &SecretUrl,
+        names: &mut HashSet<String>,
         tenant: &TenantId,
         config: &AlertmanagerConfig,
         clock: Arc<dyn Clock>,
         metrics: &NotificationMetrics,
     ) -> Result<Self, String> {
-        let mut url: Url = address.parse().map_err(|e| format!("alertmanager_url {address:?}: {e}"))?;
+        let mut url = parse_url("alertmanager_url", address)?;
         let timeout = config.notification_timeout;
         let client = &config.alertmanager_client;
         let basic = BasicAuth {
@@ -73,8 +77,7 @@ impl Alertmanager {
             credentials: client.credentials.clone(),
             credentials_file: Some(client.credentials_file.clone()).filter(|f| !f.as_os_str().is_empty()),
         };
-        let has_header_auth =
-            header_auth.credentials != Secret::default() || header_auth.credentials_file.is_some();
+        let has_header_auth = !header_auth.credentials.is_empty() || header_auth.credentials_file.is_some();
         let credentials = CredentialSettings {
             basic_auth: (!basic.username.is_empty()).then_some(&basic),
             authorization: has_header_auth.then_some(&header_auth),
@@ -96,9 +99,15 @@ impl Alertmanager {
             (CONTENT_TYPE, HeaderValue::from_static("application/json")),
             (HeaderName::from_static("x-scope-orgid"), header),
         ]);
-        let labels = [url.as_str(), tenant.as_str()];
+        // URLs that differ only in their credentials print alike, but need separate series.
+        let mut name = SecretUrl::new(url.as_str()).to_string();
+        if names.contains(&name) {
+            name = format!("{name} ({})", names.len() + 1);
+        }
+        names.insert(name.clone());
+        let labels = [name.as_str(), tenant.as_str()];
         Ok(Self {
-            http: HttpClient::from_settings(headers, &tls, "", timeout)?,
+            http: HttpClient::from_settings(headers, &tls, &SecretUrl::default(), timeout)?,
             authorization,
             discovery_interval: config
                 .enable_alertmanager_discovery
@@ -115,6 +124,7 @@ impl Alertmanager {
             error_throttle: LogThrottle::default(),
             tenant: tenant.clone(),
             url,
+            name,
         })
     }
 
@@ -155,7 +165,7 @@ impl Alertmanager {
                     failures += 1;
                     self.errors.inc_by(count);
                     if let Some(repeats) = self.error_throttle.record() {
-                        let (tenant, url) = (&self.tenant, self.url.as_str());
+                        let (tenant, url) = (&self.tenant, self.name.as_str());
                         tracing::warn!(%tenant, url, error, repeats, "failed to send alerts, retrying");
                     }
                     self.requeue(batch);
@@ -241,8 +251,8 @@ impl DnsCache {
                 Ok(self.urls.clone())
             }
             _ if !self.urls.is_empty() => Ok(self.urls.clone()),
-            Ok(_) => Err(format!("no DNS records for {host}")),
-            Err(error) => Err(format!("failed to resolve {host}: {error}")),
+            Ok(_) => Err(format!("no DNS records for {}", printable_host(url))),
+            Err(error) => Err(format!("failed to resolve {}: {error}", printable_host(url))),
         }
     }
 }

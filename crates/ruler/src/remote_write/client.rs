@@ -10,8 +10,9 @@ use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
+use skald_model::SecretUrl;
 use skald_model::relabel::{Relabeling, TargetLabels};
-use skald_push::settings::CredentialSettings;
+use skald_push::settings::{CredentialSettings, parse_headers, parse_url};
 use skald_push::{Authorization, Error, HttpClient, Request, RetryPolicy};
 use skald_runtime::{Backoff, LogThrottle};
 use url::Url;
@@ -59,7 +60,7 @@ impl WriteClient {
         position_file: PathBuf,
         metrics: &WriteMetrics,
     ) -> Result<Self, String> {
-        let mut url: Url = config.url.parse().map_err(|e| format!("url {}: {e}", config.url))?;
+        let mut url = parse_url("url", &config.url)?;
         let credentials = CredentialSettings {
             basic_auth: config.basic_auth.as_ref(),
             authorization: config.authorization.as_ref(),
@@ -73,13 +74,13 @@ impl WriteClient {
             (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
             (HeaderName::from_static("x-prometheus-remote-write-version"), HeaderValue::from_static("0.1.0")),
         ]);
-        let tenant_header = ("X-Scope-OrgID".to_owned(), tenant.to_owned());
-        let org_id_header = add_org_id_header.then_some((&tenant_header.0, &tenant_header.1));
-        for (name, value) in org_id_header.into_iter().chain(&config.headers) {
-            let invalid = |e: String| format!("header {name}: {e}");
-            let header = HeaderName::try_from(name).map_err(|e| invalid(e.to_string()))?;
-            headers.insert(header, HeaderValue::from_str(value).map_err(|e| invalid(e.to_string()))?);
+        if add_org_id_header {
+            headers.insert(
+                "x-scope-orgid",
+                HeaderValue::from_str(tenant).map_err(|e| format!("tenant {tenant}: {e}"))?,
+            );
         }
+        headers.extend(parse_headers(&config.headers)?);
         let http =
             HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, config.remote_timeout)?;
         let relabeling = (!config.write_relabel_configs.is_empty())
@@ -87,7 +88,8 @@ impl WriteClient {
             .transpose()?;
         let display_name = if config.name.is_empty() { name } else { &config.name };
         let remote_name = format!("{tenant}-rw-{display_name}");
-        let labels = [remote_name.as_str(), tenant, url.as_str()];
+        let redacted_url = SecretUrl::new(url.as_str()).to_string();
+        let labels = [remote_name.as_str(), tenant, redacted_url.as_str()];
         let text = std::fs::read_to_string(&position_file).unwrap_or_default();
         Ok(Self {
             counters: Counters {
@@ -259,7 +261,10 @@ impl WriteClient {
     }
 
     fn request_error(&self, error: &impl ToString) -> Error {
-        Error::InvalidResponse { path: self.url.path().to_owned(), reason: error.to_string() }
+        Error::InvalidResponse {
+            path: SecretUrl::new(self.url.path()).to_string(),
+            reason: error.to_string(),
+        }
     }
 
     fn is_retryable(&self, error: &Error) -> bool {
@@ -337,7 +342,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (url, mut accepted) = start_mock_endpoint().await;
         let queue_config = QueueConfig { batch_send_deadline: Duration::ZERO, ..QueueConfig::default() };
-        let config = WriteClientConfig { url, queue_config, ..WriteClientConfig::default() };
+        let config = WriteClientConfig { url: url.into(), queue_config, ..WriteClientConfig::default() };
         let metrics = Metrics::new(&Registry::new()).unwrap().writes;
         let position = directory.path().join("position");
         let client = WriteClient::new("c", &config, "t", true, position, &metrics).unwrap();

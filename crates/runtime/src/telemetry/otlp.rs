@@ -6,6 +6,7 @@ use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
 use serde::{Deserialize, Serialize};
+use skald_model::SecretUrl;
 use tracing::level_filters::LevelFilter;
 use tracing::{Metadata, Subscriber};
 use tracing_subscriber::Layer;
@@ -23,20 +24,20 @@ pub struct Config {
     /// The OTLP/gRPC endpoint, for example `http://localhost:4317`. If empty, falls back to the environment
     /// variables `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` and `OTEL_EXPORTER_OTLP_ENDPOINT`. Without an endpoint,
     /// tracing is off and has no overhead.
-    pub endpoint: String,
+    pub endpoint: SecretUrl,
     /// The fraction of root traces to sample, from 0 to 1. Other traces follow the caller's decision.
     pub sample_ratio: f64,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { enabled: true, endpoint: String::new(), sample_ratio: 1.0 }
+        Self { enabled: true, endpoint: SecretUrl::default(), sample_ratio: 1.0 }
     }
 }
 
 impl Config {
     #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variables")]
-    fn endpoint(&self) -> Option<String> {
+    fn endpoint(&self) -> Option<SecretUrl> {
         if !self.enabled {
             return None;
         }
@@ -45,17 +46,21 @@ impl Config {
                 .into_iter()
                 .find_map(|name| std::env::var(name).ok().filter(|v| !v.is_empty()))
         };
-        if self.endpoint.is_empty() { from_environment() } else { Some(self.endpoint.clone()) }
+        if self.endpoint.is_empty() {
+            from_environment().map(SecretUrl::new)
+        } else {
+            Some(self.endpoint.clone())
+        }
     }
 }
 
 pub(super) fn provider(config: &Config) -> Result<Option<SdkTracerProvider>, Error> {
     let Some(endpoint) = config.endpoint() else { return Ok(None) };
-    let exporter = SpanExporter::builder()
-        .with_tonic()
-        .with_endpoint(&endpoint)
-        .build()
-        .map_err(|e| Error::Otlp { endpoint, reason: e.to_string() })?;
+    let exporter =
+        SpanExporter::builder().with_tonic().with_endpoint(endpoint.expose()).build().map_err(|e| {
+            let reason = e.to_string().replace(endpoint.expose(), &endpoint.to_string());
+            Error::Otlp { endpoint, reason }
+        })?;
     #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variable")]
     let name = std::env::var("OTEL_SERVICE_NAME").unwrap_or_else(|_| "skald".into());
     let resource = Resource::builder()

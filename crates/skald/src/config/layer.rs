@@ -195,6 +195,15 @@ pub(super) fn format_errors(errors: figment::Error) -> String {
             None => path.join("."),
         };
         match &error.kind {
+            // A scalar in place of a section or list was meant for one of its keys, which may be a secret.
+            Kind::InvalidType(_, expected)
+                if expected.starts_with("struct ")
+                    || expected.ends_with("map")
+                    || expected.ends_with("sequence") =>
+            {
+                let expected = if expected.ends_with("sequence") { "a list" } else { "a map" };
+                format!("{source}: expected {expected}")
+            }
             Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
                 format!("{source}: expected {expected}, found {found}")
             }

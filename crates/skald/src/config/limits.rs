@@ -43,8 +43,8 @@ const RETENTION_RULES: &str = "retention_stream";
 /// Timestamps or maps of timestamps, which `Limits` stores in nanoseconds since the Unix epoch.
 const TIMESTAMPS: [&str; 2] = ["block_ingestion_until", "block_ingestion_policy_until"];
 
-/// Per-tenant ruler settings, which `Limits` stores as a JSON string (empty if unset).
-const RULER_SETTINGS: [&str; 2] = ["ruler_alertmanager_config", "ruler_remote_write_config"];
+/// Per-tenant ruler settings, which `Limits` stores as a secret JSON string (empty if unset).
+pub(super) const RULER_SETTINGS: [&str; 2] = ["ruler_alertmanager_config", "ruler_remote_write_config"];
 
 /// Nested sections, which are merged key by key instead of being replaced.
 const SECTIONS: [&str; 2] = ["shard_streams", "otlp_config"];
@@ -116,7 +116,7 @@ fn get_path_mut<'a>(map: &'a mut Map<String, Value>, key: &str) -> Option<&'a mu
     }
 }
 
-/// Converts `limits` to the file format.
+/// Converts `limits` to the file format, with secrets redacted.
 pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
     let Ok(Value::Object(mut map)) = serde_json::to_value(limits) else { return Map::new() };
     for key in DURATIONS {
@@ -132,11 +132,8 @@ pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
     for period in retention_periods_mut(&mut map) {
         *period = period.as_i64().map(units::format_nanos).into();
     }
-    for key in RULER_SETTINGS {
-        if let Some(value) = map.get_mut(key) {
-            let settings = value.as_str().and_then(|text| serde_json::from_str(text).ok());
-            *value = settings.unwrap_or_else(|| Value::Object(Map::new()));
-        }
+    for (key, settings) in redacted_ruler_settings(limits) {
+        map.insert(key.to_owned(), settings.unwrap_or_default());
     }
     for key in TIMESTAMPS {
         match map.get_mut(key) {
@@ -146,6 +143,14 @@ pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
         }
     }
     map
+}
+
+/// Returns each of [`RULER_SETTINGS`] with its printable value, or the reason why it is invalid.
+fn redacted_ruler_settings(limits: &Limits) -> impl Iterator<Item = (&'static str, Result<Value, String>)> {
+    RULER_SETTINGS.into_iter().zip([
+        skald_ruler::redacted_alertmanager_overrides(&limits.ruler_alertmanager_config),
+        skald_ruler::redacted_remote_write_overrides(&limits.ruler_remote_write_config),
+    ])
 }
 
 /// Formats a timestamp as RFC 3339. As in Loki, an unset timestamp becomes Go's zero time.
@@ -177,10 +182,14 @@ fn from_config_map(mut map: Map<String, Value>) -> Result<Limits, String> {
         parse_in_place(&mut map, key, |text| units::parse_bytes(text).map(Value::from))?;
     }
     for key in RULER_SETTINGS {
-        if let Some(Value::Object(settings)) = map.get(key) {
-            let text = if settings.is_empty() { String::new() } else { map[key].to_string() };
-            map[key] = text.into();
-        }
+        let text = match map.get(key) {
+            // A string is already JSON, and is validated below.
+            None | Some(Value::String(_)) => continue,
+            Some(Value::Object(settings)) if settings.is_empty() => String::new(),
+            Some(settings @ Value::Object(_)) => settings.to_string(),
+            Some(_) => return Err(format!("{key}: expected a map")),
+        };
+        map[key] = text.into();
     }
     for period in retention_periods_mut(&mut map) {
         if let Value::String(text) = &*period {
@@ -285,10 +294,9 @@ fn validate(limits: &Limits) -> Result<(), String> {
     if !(200..600).contains(&status) {
         return Err(format!("invalid block_ingestion_status_code: expected 200 to 599, got {status}"));
     }
-    skald_ruler::validate_tenant_overrides(
-        &limits.ruler_alertmanager_config,
-        &limits.ruler_remote_write_config,
-    )?;
+    for (key, settings) in redacted_ruler_settings(limits) {
+        settings.map_err(|e| format!("{key}: {e}"))?;
+    }
     let otlp = &limits.otlp_config;
     let rules = |key: &'static str, rules: &[AttributeRule]| {
         let regexes = rules.iter().filter(|r| !r.regex.is_empty());

@@ -11,10 +11,8 @@ use skald_model::{Limits, TenantId};
 use skald_runtime::reload::{FileSource, FileWatcher};
 use skald_runtime::{MetricFactory, Tasks};
 
-use super::limits::to_config_map;
-use super::{
-    Config, Error, LimitsSection, RuntimeConfig, keys, read_file, secrets, to_tree, tree_to_yaml, yaml,
-};
+use super::limits::{RULER_SETTINGS, to_config_map};
+use super::{Config, Error, LimitsSection, RuntimeConfig, keys, read_file, to_tree, tree_to_yaml, yaml};
 
 /// Provides the limits of each tenant. If a reload fails, the last valid overrides stay in effect.
 pub(crate) struct Overrides(Arc<FileWatcher<OverrideFiles>>);
@@ -30,7 +28,7 @@ struct OverrideFiles {
 #[derive(Default)]
 struct TenantOverrides {
     limits: HashMap<TenantId, Arc<Limits>>,
-    /// Each tenant's overrides, in the file format.
+    /// Each tenant's overrides, in the file format. The ruler's settings are not redacted.
     overrides: BTreeMap<TenantId, LimitOverrides>,
 }
 
@@ -88,22 +86,31 @@ impl Overrides {
 
     /// Returns the limits of one tenant as YAML.
     pub(crate) fn limits_to_yaml(&self, tenant: &TenantId) -> String {
-        tree_to_yaml(&secrets::mask(Value::Object(to_config_map(&self.for_tenant(tenant)))))
+        tree_to_yaml(&Value::Object(to_config_map(&self.for_tenant(tenant))))
     }
 
     /// Returns the limits of all tenants with overrides as YAML.
     pub(crate) fn to_yaml(&self, view: LimitsView) -> String {
         let tenants = self.0.current();
         let limits = |(tenant, overrides): (&TenantId, &LimitOverrides)| {
+            let all = to_config_map(&self.for_tenant(tenant));
             let values = match view {
-                LimitsView::All => to_config_map(&self.for_tenant(tenant)),
-                LimitsView::Diff => overrides.clone(),
+                LimitsView::All => all,
+                LimitsView::Diff => {
+                    let mut diff = overrides.clone();
+                    for (key, value) in
+                        diff.iter_mut().filter(|(key, _)| RULER_SETTINGS.contains(&key.as_str()))
+                    {
+                        *value = all[key].clone();
+                    }
+                    diff
+                }
             };
             (tenant.to_string(), Value::Object(values))
         };
         let overrides: Map<String, Value> = tenants.overrides.iter().map(limits).collect();
         let tree = Map::from_iter([("overrides".to_owned(), Value::Object(overrides))]);
-        tree_to_yaml(&secrets::mask(Value::Object(tree)))
+        tree_to_yaml(&Value::Object(tree))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Loki's URL shorthand for an S3 section: `s3: s3://key:secret@host-or-region/bucket`.
 
 use serde_json::{Map, Value};
+use skald_storage::store::S3Config;
 
 const INVALID_URL: &str = "invalid S3 URL in key s3: expected s3://key:secret@region/bucket or \
                            http://key:secret@host:9000/bucket";
@@ -54,6 +55,24 @@ pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), String> {
     Ok(())
 }
 
+/// Strips the credentials from the endpoint URL and uses them as the access key, unless one is already set.
+pub(super) fn extract_credentials(s3: &mut S3Config) {
+    let endpoint = s3.endpoint.clone();
+    let url = endpoint.expose();
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |end| end + 3));
+    // A secret key may contain `/`. An `@` in a query does not end credentials.
+    let Some((credentials, location)) =
+        rest.rsplit_once('@').filter(|(start, _)| !start.contains(['?', '#']))
+    else {
+        return;
+    };
+    s3.endpoint = format!("{scheme}{location}").into();
+    if let Some((key, secret)) = credentials.split_once(':').filter(|_| s3.access_key_id.is_empty()) {
+        s3.access_key_id = percent_decode(key);
+        s3.secret_access_key = percent_decode(secret).into();
+    }
+}
+
 /// Returns `true` if the section has settings that imply TLS.
 fn has_tls_settings(section: &Map<String, Value>) -> bool {
     let http = section.get("http_config").and_then(Value::as_object);
@@ -64,7 +83,7 @@ fn has_tls_settings(section: &Map<String, Value>) -> bool {
 }
 
 /// Decodes percent escapes such as `%2F`.
-pub(super) fn percent_decode(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
@@ -119,6 +138,17 @@ mod tests {
             endpoint("s3://k:s@minio:9000/b", json!({"insecure_skip_verify": true})),
             "https://minio:9000"
         );
+    }
+
+    #[test]
+    fn extracts_credentials_from_endpoint() {
+        for secret in ["se%2Fc,r@t", "se/c,r@t"] {
+            let endpoint = format!("http://key:{secret}@minio:9000").into();
+            let mut s3 = S3Config { endpoint, ..S3Config::default() };
+            extract_credentials(&mut s3);
+            assert_eq!((s3.endpoint.expose(), s3.access_key_id.as_str()), ("http://minio:9000", "key"));
+            assert_eq!(s3.secret_access_key.expose(), "se/c,r@t");
+        }
     }
 
     #[test]

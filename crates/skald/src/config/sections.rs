@@ -252,6 +252,11 @@ impl Storage {
             let backends = buckets.join(", ");
             return Err(format!("{key} configures multiple backends ({backends}); only one is supported"));
         }
+        let names = [&self.s3.bucketnames, &self.gcs.bucket_name, &self.azure.container_name];
+        if names.iter().any(|name| name.contains(['@', '?']) || name.contains("://")) {
+            // The name is printed in many places, and a URL may contain credentials.
+            return Err(format!("invalid bucket name in {key}: expected a name, not a URL"));
+        }
         if self.s3.bucketnames.contains(',') {
             let names = &self.s3.bucketnames;
             return Err(format!("invalid {key}.s3.bucketnames {names:?}: only one bucket is supported"));

@@ -100,7 +100,7 @@ fn loads_helm_chart_config() {
     let store = config.common.storage.store_config();
     let s3 = store.s3.unwrap();
     assert!(store.filesystem.is_none());
-    assert_eq!((s3.bucketnames.as_str(), s3.endpoint.as_str()), ("chunks", "minio.loki.svc:9000"));
+    assert_eq!((s3.bucketnames.as_str(), s3.endpoint.expose()), ("chunks", "minio.loki.svc:9000"));
     // A number is coerced where a string is expected.
     assert_eq!(s3.access_key_id, "123456");
     assert_eq!(config.limits_config.limits.max_line_size, 512 << 10);
@@ -113,7 +113,7 @@ fn resolves_bucket_in_storage_config() {
     let LoadedConfig { config, ignored, .. } = load_fixture("aws-storage-config.yaml");
     let s3 = config.common.storage.store_config().s3.unwrap();
     assert_eq!((s3.bucketnames.as_str(), s3.region.as_str()), ("my-loki-bucket", "eu-central-1"));
-    assert_eq!((s3.access_key_id.as_str(), s3.secret_access_key.reveal()), ("AKIA/X", "se+cret"));
+    assert_eq!((s3.access_key_id.as_str(), s3.secret_access_key.expose()), ("AKIA/X", "se+cret"));
     assert!(names(&ignored).contains(&"storage_config.tsdb_shipper"));
     let other = "schema_config: {configs: [{from: 2024-01-01, object_store: swift}]}";
     check_error(other, &["swift", "filesystem, s3, gcs or azure"]);
@@ -196,7 +196,7 @@ fn suggests_closest_key() {
 fn reports_invalid_values() {
     check_error("server: {http_listen_port: abc}", &["server.http_listen_port", "u16", "abc", "skald.yaml"]);
     check_error("server: {http_listen_port: 70000}", &["server.http_listen_port", "70000"]);
-    check_error("server: 7", &["server", "7"]);
+    check_error("server: 7", &["server: expected a map"]);
     check_error("auth_enabled: maybe", &["auth_enabled", "boolean", "maybe"]);
     check_error("ingester: {flush_interval: soon}", &["ingester.flush_interval", "soon", "30s"]);
     check_error("ingester: {memory_budget: 1 XB}", &["ingester.memory_budget", "1 XB", "256KB"]);
@@ -330,7 +330,7 @@ fn loki_flags_configure_bucket() {
         vec![flag("-s3.url", url), flag("-s3.force-path-style", "true"), flag("-legacy-read-mode", "false")];
     let LoadedConfig { config, ignored, .. } = load(flags).unwrap();
     assert_eq!(config.common.storage.location(), "s3://logs");
-    assert_eq!(config.common.storage.s3.endpoint, "http://minio:9000");
+    assert_eq!(config.common.storage.s3.endpoint.expose(), "http://minio:9000");
     assert!(config.common.storage.s3.s3forcepathstyle);
     assert_eq!(names(&ignored), ["-legacy-read-mode"]);
     assert!(load(vec![flag("-memberlist.tls-enabled", "false")]).is_ok());

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use saphyr_parser::{Event, Parser};
 use serde_json::{Map, Value};
 use serde_yaml_ng::Value as Yaml;
+use skald_model::secret::omit_input;
 
 /// Parses a YAML document. Converts keys to strings, resolves anchors and merge keys, and omits null values.
 ///
@@ -15,7 +16,8 @@ pub(super) fn parse(text: &str) -> Result<Value, String> {
     if let Some(error) = duplicate_key_error(text) {
         return Err(error);
     }
-    let mut yaml: Yaml = serde_yaml_ng::from_str(text).map_err(|e| format!("invalid YAML: {e}"))?;
+    let mut yaml: Yaml =
+        serde_yaml_ng::from_str(text).map_err(|e| format!("invalid YAML: {}", omit_input(e)))?;
     yaml.apply_merge().map_err(|e| format!("invalid YAML: {e}"))?;
     match to_json(yaml)? {
         Value::Null => Ok(Value::Object(Map::new())),

@@ -5,6 +5,7 @@ use anyhow::{Context as _, Error, Result};
 use http::Method;
 use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use skald_client::{Connection, Session, TimeFlags};
+use skald_model::SecretUrl;
 use skald_model::TimeRange;
 use skald_push::settings::{CredentialSettings, TlsConfig};
 use skald_push::{Authorization, HttpClient, Request, RetryPolicy};
@@ -23,7 +24,7 @@ pub(crate) struct Args {
     /// The remote write endpoint, for example http://prometheus:9090/api/v1/write. It must accept
     /// out-of-order samples; in Prometheus, set storage.tsdb.out_of_order_time_window
     #[arg(long, value_name = "URL")]
-    to_url: Url,
+    to_url: SecretUrl,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
@@ -76,16 +77,16 @@ struct RemoteWriteClient {
 }
 
 impl RemoteWriteClient {
-    fn new(url: &Url) -> Result<Self> {
+    fn new(url: &SecretUrl) -> Result<Self> {
+        let mut url = skald_push::settings::parse_url("--to-url", url).map_err(Error::msg)?;
         let timeout = std::time::Duration::from_secs(60);
         let headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
             (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
         ]);
-        let http =
-            HttpClient::from_settings(headers, &TlsConfig::default(), "", timeout).map_err(Error::msg)?;
-        let authorization = CredentialSettings::default().authorization(url, timeout).map_err(Error::msg)?;
-        let mut url = url.clone();
+        let http = HttpClient::from_settings(headers, &TlsConfig::default(), &SecretUrl::default(), timeout)
+            .map_err(Error::msg)?;
+        let authorization = CredentialSettings::default().authorization(&url, timeout).map_err(Error::msg)?;
         let _ = url.set_username("").and_then(|()| url.set_password(None));
         Ok(Self { http, url, authorization })
     }

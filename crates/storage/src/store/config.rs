@@ -1,9 +1,9 @@
 //! Object store configuration. Settings that Loki also has use Loki's names.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use skald_model::{Secret, SecretUrl};
 
 use super::fault::FaultConfig;
 use super::hedge::HedgingConfig;
@@ -66,7 +66,7 @@ impl Default for FilesystemConfig {
 #[serde(default)]
 pub struct S3Config {
     /// Host, `host:port` or URL of the service. Defaults to the region's AWS endpoint.
-    pub endpoint: String,
+    pub endpoint: SecretUrl,
     /// The bucket name. The key is plural as in Loki, but exactly one bucket is supported.
     pub bucketnames: String,
     /// The region. Defaults to `AWS_REGION`, then to `us-east-1`. Most S3-compatible stores ignore it.
@@ -137,38 +137,4 @@ pub struct AzureConfig {
     pub client_secret: Secret,
     /// Microsoft Entra tenant ID of the service principal.
     pub tenant_id: String,
-}
-
-/// A string that is redacted in logs and in `config show`.
-#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
-pub struct Secret(String);
-
-impl Secret {
-    /// Wraps `value`.
-    pub fn new(value: impl Into<String>) -> Self {
-        Self(value.into())
-    }
-
-    /// Returns the unredacted value.
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-
-    /// Returns true if it is not set.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "unset" } else { "<secret>" })
-    }
-}
-
-impl Serialize for Secret {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(if self.0.is_empty() { "" } else { "<secret>" })
-    }
 }

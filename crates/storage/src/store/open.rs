@@ -13,6 +13,8 @@ use object_store::{
     BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig,
 };
 use prometheus::Registry;
+use skald_model::SecretUrl;
+use skald_model::secret::omit_input;
 use skald_runtime::Backoff;
 
 use super::config::{AzureConfig, EncryptionConfig, GcsConfig, S3Config, S3TlsConfig, StoreConfig};
@@ -127,7 +129,7 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
         builder = builder.with_region(&config.region);
     }
     if !config.endpoint.is_empty() {
-        let endpoint = endpoint_url(&config.endpoint, config.insecure);
+        let endpoint = endpoint_url(config.endpoint.expose(), config.insecure);
         builder = builder.with_allow_http(endpoint.starts_with("http://"));
         builder = if config.s3forcepathstyle || has_ip_host(&endpoint) {
             builder.with_endpoint(endpoint).with_virtual_hosted_style_request(false)
@@ -136,13 +138,23 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
             builder.with_endpoint(host).with_virtual_hosted_style_request(true)
         };
     }
+    // The errors of `object_store` quote the request URL. The endpoint may also come from the environment.
+    let keys = [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint];
+    for endpoint in keys.iter().filter_map(|key| builder.get_config_value(key)).map(SecretUrl::new) {
+        let origin = endpoint.expose().split('/').take(3).collect::<Vec<_>>().join("/");
+        if endpoint.expose().contains(['@', '?', '#']) || !SecretUrl::new(origin).is_public() {
+            return Err(Error::Config(format!(
+                "invalid s3.endpoint {endpoint}: expected a host and port without credentials or a query"
+            )));
+        }
+    }
     if !config.access_key_id.is_empty() {
         builder = builder
             .with_access_key_id(&config.access_key_id)
-            .with_secret_access_key(config.secret_access_key.reveal());
+            .with_secret_access_key(config.secret_access_key.expose());
     }
     if !config.session_token.is_empty() {
-        builder = builder.with_token(config.session_token.reveal());
+        builder = builder.with_token(config.session_token.expose());
     }
     builder = with_encryption(builder, &config.sse)?;
     let name = format!("bucket {bucket:?}");
@@ -199,7 +211,7 @@ async fn open_gcs(config: &GcsConfig, store: &StoreConfig) -> Result<Arc<dyn Obj
         .with_client_options(client_options())
         .with_retry(client_retry_config());
     if !config.service_account.is_empty() {
-        builder = builder.with_service_account_key(config.service_account.reveal());
+        builder = builder.with_service_account_key(config.service_account.expose());
     }
     verify_bucket(format!("bucket {bucket:?}"), "common.storage.gcs", builder.build(), store).await
 }
@@ -213,10 +225,10 @@ async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn
         .with_client_options(client_options())
         .with_retry(client_retry_config());
     if !config.account_key.is_empty() {
-        builder = builder.with_access_key(config.account_key.reveal());
+        builder = builder.with_access_key(config.account_key.expose());
     } else if !config.client_secret.is_empty() {
         let AzureConfig { client_id, client_secret, tenant_id, .. } = config;
-        builder = builder.with_client_secret_authorization(client_id, client_secret.reveal(), tenant_id);
+        builder = builder.with_client_secret_authorization(client_id, client_secret.expose(), tenant_id);
     } else if !config.client_id.is_empty() {
         builder = builder.with_client_id(&config.client_id);
     }
@@ -232,7 +244,7 @@ async fn verify_bucket<S: ObjectStore>(
     built: object_store::Result<S>,
     config: &StoreConfig,
 ) -> Result<Arc<dyn ObjectStore>> {
-    let store = built.map_err(|e| Error::Config(format!("{setting}: {e}")))?;
+    let store = built.map_err(|e| Error::Config(format!("{setting}: {}", omit_input(e))))?;
     if config.read_only {
         return Ok(Arc::new(store));
     }

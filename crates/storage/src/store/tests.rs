@@ -92,7 +92,7 @@ fn parses_loki_settings_and_redacts_secrets() {
         "secret_access_key": "hush", "s3forcepathstyle": true, "insecure": true}}"#;
     let config: StoreConfig = serde_json::from_str(json).unwrap();
     let s3 = config.s3.as_ref().unwrap();
-    assert_eq!(s3.secret_access_key.reveal(), "hush");
+    assert_eq!(s3.secret_access_key.expose(), "hush");
     assert!(s3.s3forcepathstyle && s3.insecure);
     assert!(!format!("{config:?}").contains("hush"));
     assert!(!serde_json::to_string(&config).unwrap().contains("hush"));

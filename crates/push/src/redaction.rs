@@ -1,0 +1,150 @@
+//! Keeps credentials out of request errors.
+//!
+//! An error names the server and the path, and quotes the response. A server may echo the request in that
+//! response, as in `Cannot POST /hooks/TOKEN`, so the credentials that were sent are removed from it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header::{CONTENT_TYPE, HeaderMap};
+use percent_encoding::percent_decode_str;
+use skald_model::SecretUrl;
+use skald_model::secret::REDACTED;
+use url::{Position, Url, form_urlencoded};
+
+use crate::Request;
+
+/// Shorter values stay in a response, because they would match parts of ordinary words.
+const MIN_SECRET_BYTES: usize = 4;
+
+/// What an HTTP client must not print.
+#[derive(Clone, Default)]
+pub(crate) struct Redaction {
+    /// The credentials that accompany every request.
+    secrets: Vec<String>,
+    /// The configured part of the request URLs. If `None`, a request's entire URL is configured.
+    pub(crate) base: Option<Url>,
+}
+
+impl std::fmt::Debug for Redaction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(REDACTED)
+    }
+}
+
+impl Redaction {
+    pub(crate) fn new(headers: &HeaderMap, proxy: Option<&Url>) -> Self {
+        let mut secrets = header_secrets(headers);
+        secrets.extend(proxy.into_iter().flat_map(url_secrets));
+        Self { secrets, base: None }
+    }
+
+    /// Returns the printable form of the path of a request.
+    pub(crate) fn path(&self, url: &Url) -> String {
+        let base = self.base.as_ref().map(|base| base.path().trim_end_matches('/'));
+        match base.and_then(|base| Some((base, url.path().strip_prefix(base)?))) {
+            Some((base, rest)) => format!("{}{rest}", SecretUrl::new(base)),
+            None => SecretUrl::new(url.path()).to_string(),
+        }
+    }
+
+    /// Removes the credentials of `request` from a message of the server.
+    pub(crate) fn message(&self, request: &Request, message: String) -> String {
+        let mut secrets = self.secrets.clone();
+        secrets.extend(header_secrets(&request.headers));
+        secrets.extend(url_secrets(self.base.as_ref().unwrap_or(&request.url)));
+        let content_type = request.headers.get(CONTENT_TYPE);
+        if self.base.is_none() && content_type.is_some_and(|kind| kind == "application/x-www-form-urlencoded")
+        {
+            secrets.extend(form_values(&String::from_utf8_lossy(&request.body)));
+        }
+        secrets.retain(|secret| secret.len() >= MIN_SECRET_BYTES);
+        // One secret may contain another.
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        secrets.iter().fold(message, |message, secret| message.replace(secret, REDACTED))
+    }
+}
+
+/// Returns the `host` or `host:port` of `url` for messages and metric labels.
+///
+/// If an `@` follows them, they may be the start of a password with an unescaped `/`, and are redacted.
+pub fn printable_host(url: &Url) -> &str {
+    if url[Position::BeforePath..].contains('@') {
+        REDACTED
+    } else {
+        &url[Position::BeforeHost..Position::AfterPort]
+    }
+}
+
+/// Returns the sensitive header values, and the token or password in each.
+fn header_secrets(headers: &HeaderMap) -> Vec<String> {
+    let mut secrets = Vec::new();
+    for value in headers.values().filter(|value| value.is_sensitive()) {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        let basic = value.strip_prefix("Basic ").and_then(|token| STANDARD.decode(token).ok());
+        let basic = String::from_utf8_lossy(basic.as_deref().unwrap_or_default());
+        // Some services take a token as the username.
+        secrets.extend(basic.splitn(2, ':').map(str::to_owned));
+        secrets.extend(value.split_once(' ').map(|(_, token)| token.to_owned()));
+        secrets.push(value.into_owned());
+    }
+    secrets
+}
+
+/// Returns the parts of `url` that [`SecretUrl`] redacts, both encoded and decoded.
+fn url_secrets(url: &Url) -> Vec<String> {
+    let (username, password) = (url.username(), url.password().unwrap_or_default());
+    let segments = url.path().split('/').filter(|segment| !SecretUrl::new(format!("/{segment}")).is_public());
+    let mut secrets = form_values(url.query().unwrap_or_default());
+    secrets.extend(segments.chain([username, password]).flat_map(|part| [part.to_owned(), decode(part)]));
+    if !username.is_empty() {
+        secrets.push(STANDARD.encode(format!("{}:{}", decode(username), decode(password))));
+    }
+    secrets
+}
+
+/// Returns the values of a query or form, both encoded and decoded. A key without a value counts as a value.
+fn form_values(form: &str) -> Vec<String> {
+    let encoded =
+        form.split('&').map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value).to_owned());
+    encoded.chain(form_urlencoded::parse(form.as_bytes()).map(|(_, value)| value.into_owned())).collect()
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Credentials;
+
+    fn request(url: &str, headers: HeaderMap) -> Request {
+        Request { method: http::Method::POST, url: url.parse().unwrap(), headers, body: bytes::Bytes::new() }
+    }
+
+    #[test]
+    fn removes_echoed_credentials() {
+        let basic = Credentials::Basic { username: "me".into(), password: "hush".into() }.header().unwrap();
+        let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, basic)]);
+        let request = request("http://h/T0KEN/push?key=a%2Fbcd", headers);
+        let message = "no /T0KEN/push?key=a%2Fbcd (a/bcd) for me:hush, bWU6aHVzaA==";
+        assert_eq!(
+            Redaction::default().message(&request, message.into()),
+            "no /<secret>/push?key=<secret> (<secret>) for me:<secret>, <secret>"
+        );
+    }
+
+    #[test]
+    fn prints_what_follows_the_base() {
+        let redaction = Redaction { base: "http://h/T0KEN/".parse().ok(), ..Redaction::default() };
+        let request = request("http://h/T0KEN/labels?query=wrong", HeaderMap::new());
+        assert_eq!(redaction.path(&request.url), "/<secret>/labels");
+        assert_eq!(redaction.message(&request, "T0KEN: wrong".into()), "<secret>: wrong");
+    }
+
+    #[test]
+    fn redacts_host_that_may_be_a_password() {
+        assert_eq!(printable_host(&"http://u:p@h:1/x".parse().unwrap()), "h:1");
+        assert_eq!(printable_host(&"http://u:p@ss/word@h".parse().unwrap()), REDACTED);
+    }
+}
