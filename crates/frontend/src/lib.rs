@@ -194,7 +194,7 @@ impl Frontend {
             let replicas = self.replicas(tenant, self.topology.view(), warnings);
             let mut snapshot = self.snapshot(tenant, stale_attempts > 0).await?;
             // Delete requests depend on the table version, so resolve the rules again on each attempt.
-            let rules = self.resolver.query_rules(tenant, &snapshot, self.clock.now()).await?;
+            let rules = self.query_rules(tenant, &snapshot).await?;
             if !skipped_blocks.is_empty() {
                 snapshot = Arc::new(snapshot.without_blocks(skipped_blocks.clone()));
             }

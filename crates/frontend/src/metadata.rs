@@ -132,7 +132,9 @@ pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Res
 pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumnStats> {
     let (task, _reservation) = streams_task(frontend, request).await?;
     let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
-    let blocks: Vec<_> = snapshot.select(task.range, &task.selectors).collect();
+    let rules = frontend.query_rules(&task.tenant, &snapshot).await?;
+    let blocks =
+        RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range).blocks;
     // Blocks are sorted by day, so a fixed stride samples the whole time range.
     let sample = blocks.iter().copied().step_by(blocks.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1));
     let send = |querier: Arc<dyn Querier>, blocks| {

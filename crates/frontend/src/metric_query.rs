@@ -120,6 +120,10 @@ async fn run(
     limits: &Limits,
 ) -> Result<QueryResponse> {
     let query = Arc::new(MetricQuery::compile(expr)?);
+    // A range selector reads before the start of the query, so `max_query_length` applies to it as well.
+    for leaf in query.leaves() {
+        apply_range_limits(leaf.time_range(Steps::instant(steps.end())), limits, frontend.clock.now())?;
+    }
     let allows_partial = allows_partial_results(tags);
     let query_limits = QueryLimits { max_series: if allows_partial { 0 } else { limits.max_query_series } };
     let warnings = Warnings::default();

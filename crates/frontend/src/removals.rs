@@ -1,12 +1,32 @@
-//! Block pruning by removal rules (delete requests and retention), and the rules left for tasks to apply.
+//! The removal rules of a read (delete requests, retention and `max_query_lookback`), block pruning by them,
+//! and the rules left for tasks to apply.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use skald_model::{RemovalSpec, TimeRange, Verdict};
+use skald_model::{RemovalSpec, Result, TenantId, TimeRange, Verdict};
 use skald_removal::RemovalRules;
-use skald_storage::table::BlockEntry;
+use skald_storage::table::{BlockEntry, Snapshot};
+
+use crate::Frontend;
+
+impl Frontend {
+    /// Returns the rules for a read of `snapshot`.
+    pub(crate) async fn query_rules(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalRules> {
+        let rules = self.resolver.query_rules(tenant, snapshot, self.clock.now()).await?;
+        Ok(self.limit_lookback(tenant, rules))
+    }
+
+    /// Hides the entries beyond `max_query_lookback` as if they had expired. Clamping a request's time range is
+    /// not enough, because range selectors, offsets and label queries read outside of it.
+    pub(crate) fn limit_lookback(&self, tenant: &TenantId, rules: RemovalRules) -> RemovalRules {
+        match self.limits.for_tenant(tenant).max_query_lookback {
+            ..=0 => rules,
+            lookback => rules.with_min_cutoff(self.clock.now().saturating_sub(lookback)),
+        }
+    }
+}
 
 /// The blocks that a query must read: those that are not entirely deleted or expired.
 pub(crate) struct RemainingBlocks<'a> {

@@ -184,11 +184,12 @@ impl TailContext {
         self.frontend.clock.now().saturating_sub(CATCH_UP_MARGIN)
     }
 
-    /// Removes entries that are already past retention on arrival. Delete requests are irrelevant here,
-    /// because they do not apply to entries received after them.
+    /// Removes entries that are already past retention or the lookback on arrival. Delete requests are
+    /// irrelevant here, because they do not apply to entries received after them.
     fn remove_expired(&self, entries: &mut Vec<LogEntry>) {
         let (tenant, now) = (&self.query.tenant, self.frontend.clock.now());
-        match self.frontend.resolver.expiry_rules(tenant, now) {
+        let rules = self.frontend.resolver.expiry_rules(tenant, now);
+        match rules.map(|rules| self.frontend.limit_lookback(tenant, rules)) {
             Ok(rules) if rules.is_empty() => {}
             Ok(rules) => {
                 entries.retain(|e| e.timestamp >= rules.cutoff_for(e.labels.stream.as_ref()));

@@ -131,6 +131,14 @@ impl RemovalRules {
         Self { generation: self.generation, deletes, cutoffs, default_cutoff: cutoff, size_cutoff }
     }
 
+    /// Also removes the entries of all streams before `cutoff`.
+    #[must_use]
+    pub fn with_min_cutoff(self, cutoff: Timestamp) -> Self {
+        let raise = |(selector, own): &(Selector, Timestamp)| (selector.clone(), cutoff.max(*own));
+        let cutoffs = self.cutoffs.iter().map(raise).collect();
+        Self { cutoffs, default_cutoff: self.default_cutoff.max(cutoff), ..self }
+    }
+
     /// Returns whether the rules may remove any entry of `source` in `min..=max`.
     pub fn may_affect(&self, source: &EntrySource, min: Timestamp, max: Timestamp) -> bool {
         self.latest_cutoff() > min

@@ -200,6 +200,17 @@ fn rejects_non_log_queries() {
 }
 
 #[test]
+fn minimum_cutoff_overrides_only_longer_retention() {
+    let day = MIN_STREAM_PERIOD;
+    let rule =
+        |app: &str, period| StreamRetention { selector: format!("{{app={app:?}}}"), priority: 1, period };
+    let limits = Limits { retention_stream: vec![rule("a", day), rule("b", 5 * day)], ..Limits::default() };
+    let retention = Retention::from_limits(&limits).unwrap();
+    let rules = RemovalRules::new(0, Arc::default(), &retention, 10 * day).with_min_cutoff(8 * day);
+    assert_eq!(["a", "b", "c"].map(|app| rules.cutoff_for(labels(app).as_ref()) / day), [9, 8, 8]);
+}
+
+#[test]
 fn spec_contains_only_rules_in_query_range() {
     // The spec is the form in which rules are sent to other processes. The shortest retention period that a
     // stream may have is one day.
