@@ -61,6 +61,8 @@ pub struct AuthConfig {
     /// Allows any client to import entries from another store when multi-tenancy is enabled and `file` is not
     /// set.
     pub imports_open: bool,
+    /// Allows authentication to be enabled although gossip or gRPC accepts processes without credentials.
+    pub cluster_open: bool,
     /// The OpenID Connect provider whose tokens are accepted.
     pub oidc: OidcConfig,
 }
@@ -72,6 +74,7 @@ impl Default for AuthConfig {
             reload_period: Duration::from_secs(10),
             metrics_open: true,
             imports_open: false,
+            cluster_open: false,
             oidc: OidcConfig::default(),
         }
     }

@@ -27,8 +27,8 @@ pub struct MemberlistConfig {
     pub join_members: Vec<String>,
     /// The name of the cluster. This process ignores members of other clusters.
     pub cluster_label: String,
-    /// A file with the cluster's shared keys, one per line. The first key signs gossip packets, and packets
-    /// that no key verifies are dropped. If empty, packets are not signed.
+    /// A file with the cluster's shared keys, one per line. The first key signs gossip packets and
+    /// authenticates gRPC calls, and those that no key verifies are rejected. If empty, all are accepted.
     pub gossip_key_file: PathBuf,
     /// The interval between gossip rounds. A shorter one propagates changes faster but sends more packets.
     #[serde(with = "skald_runtime::units::duration")]

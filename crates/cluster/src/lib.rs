@@ -39,4 +39,5 @@ pub use member::{MemberInfo, Role, State};
 pub use membership::Membership;
 pub use ownership::Ownership;
 pub use topology::{AbsentIngester, Topology, View};
+pub use transport::PeerTokens;
 pub use watcher::KnownMember;

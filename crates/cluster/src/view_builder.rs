@@ -14,6 +14,7 @@ use skald_runtime::tls::ClientTls;
 
 use crate::member::{MemberInfo, Role, State};
 use crate::topology::{AbsentIngester, Member, View};
+use crate::transport::PeerTokens;
 
 /// The contents of a [`View`], with addresses instead of clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,6 +77,7 @@ pub struct ViewBuilder {
     config: ClientConfig,
     limits: MessageLimits,
     tls: Option<ClientTls>,
+    tokens: PeerTokens,
     replication_factor: usize,
     /// Keyed by member name and address.
     connections: HashMap<(String, String), Clients>,
@@ -97,7 +99,14 @@ impl ViewBuilder {
         tls: Option<ClientTls>,
         replication_factor: usize,
     ) -> Self {
-        Self { config, limits, tls, replication_factor, connections: HashMap::new() }
+        let tokens = PeerTokens::default();
+        Self { config, limits, tls, tokens, replication_factor, connections: HashMap::new() }
+    }
+
+    /// Authenticates the calls of all clients with `tokens`.
+    #[must_use]
+    pub fn with_tokens(self, tokens: PeerTokens) -> Self {
+        Self { tokens, ..self }
     }
 
     /// Builds the view for `plan`. An ingester with an invalid address counts as absent.
@@ -141,7 +150,8 @@ impl ViewBuilder {
             .inspect_err(
                 |error| tracing::error!(address, %error, "member advertises an invalid gRPC address"),
             )
-            .ok()?;
+            .ok()?
+            .with_token(self.tokens.own());
         let clients = Clients {
             ingester: Arc::new(IngesterClient::new(connection.clone(), name)),
             querier: Arc::new(QuerierClient::new(connection.clone())),

@@ -8,6 +8,7 @@ mod cluster;
 mod context;
 mod lifecycle;
 mod otlp;
+mod peers;
 mod process;
 mod roles;
 mod routes;
@@ -25,6 +26,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use prometheus::Registry;
 use skald_api::auth::Auth;
+use skald_cluster::PeerTokens;
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::http::{ConnectionLimits, PublicPortLimits, Server, ServerMetrics};
@@ -124,6 +126,7 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
         .and_then(|overrides| overrides.verify())
         .context("runtime_config.file")?;
     Auth::load(&config.auth)?;
+    peers::check_protected(config)?;
     let server = &config.server;
     ServerTls::load(config::HTTP_TLS, &server.http_tls_config, &server.tls_policy())?;
     ServerTls::load(config::GRPC_TLS, &server.grpc_tls_config, &server.tls_policy())?;
@@ -324,12 +327,14 @@ impl Node {
         limits.watch(&self.tasks, config.runtime_config.period);
         self.process.set_limits(limits.clone());
         let auth = self.load_auth(&config)?;
+        peers::check_protected(&config)?;
         let client_tls = ClientTls::load(config::CLIENT_TLS, &config.ingester_client.grpc_client_config)?;
         if let Some(tls) = &client_tls {
             tls.watch(&self.tasks, config.server.tls_reload_period);
         }
 
-        let network = NetworkOptions { http_port: self.address.port(), client_tls };
+        let tokens = peers::load_tokens(&config)?;
+        let network = NetworkOptions { http_port: self.address.port(), client_tls, tokens: tokens.clone() };
         let tasks = self.tasks.clone();
         let memory =
             QueryMemory::with_slow_clients(&config.querier.query_memory(), self.slow_readers.clone());
@@ -364,7 +369,7 @@ impl Node {
         let grpc = self.grpc.take().map(|server| {
             let port = server.address().port();
             let services = roles.handles.services.clone();
-            let task = self.serve_grpc(&config.server, server, services, context.member_name());
+            let task = self.serve_grpc(&config.server, server, services, context.member_name(), tokens);
             if let Some(cluster) = cluster.clone() {
                 self.tasks.spawn("cluster-activate", move |token| cluster.activate(port, ingester, token));
             }
@@ -398,6 +403,7 @@ impl Node {
         server: Server,
         services: Services,
         name: &str,
+        tokens: PeerTokens,
     ) -> ServerTask {
         let limits = ConnectionLimits {
             // gRPC connections may use up to a quarter of the file descriptors.
@@ -405,7 +411,8 @@ impl Node {
             max_concurrent_streams: config.grpc_server_max_concurrent_streams,
             ..ConnectionLimits::default()
         };
-        serve(server, routes::grpc_router(config, services, name), limits, &self.metrics, self.drain_timeout)
+        let router = peers::require_token(routes::grpc_router(config, services, name), tokens);
+        serve(server, router, limits, &self.metrics, self.drain_timeout)
     }
 
     /// Shuts down gracefully, in the order of the data flow: leave the cluster, stop accepting requests,

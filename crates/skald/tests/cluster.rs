@@ -30,7 +30,9 @@ impl Cluster {
         let seed_port = std::iter::repeat_with(candidate)
             .find(|port| UdpSocket::bind(("127.0.0.1", *port)).is_ok())
             .unwrap();
-        Self { dir: tempfile::tempdir().unwrap(), seed_port }
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("gossip.key"), "the key of the test cluster").unwrap();
+        Self { dir, seed_port }
     }
 
     fn data(&self, name: &str) -> std::path::PathBuf {
@@ -51,6 +53,7 @@ impl Cluster {
             set("memberlist.node_name", name.into()),
             set("memberlist.bind_port", gossip_port.to_string()),
             set("memberlist.join_members", format!("127.0.0.1:{}", self.seed_port)),
+            set("memberlist.gossip_key_file", self.data("gossip.key").display().to_string()),
             set("memberlist.gossip_interval", "50ms".into()),
             set("memberlist.failure_timeout", "2s".into()),
             set("ingester.lifecycler.join_after", "100ms".into()),

@@ -1,7 +1,8 @@
-//! HMAC authentication of gossip packets.
+//! The cluster's shared keys, which authenticate gossip packets and gRPC calls.
 
 use std::path::Path;
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 
 use super::admission::RejectReason;
@@ -10,6 +11,8 @@ use super::admission::RejectReason;
 const SIGNATURE_BYTES: usize = 32;
 /// The minimum key length. An attacker can brute-force a short key offline from a captured packet.
 const MIN_KEY_BYTES: usize = 16;
+/// A token is the signature of this text. It is not a valid packet, so no captured packet reveals a token.
+const TOKEN_MESSAGE: &[u8] = b"skald grpc token";
 
 /// The cluster's shared keys. The first key signs and all keys verify, which allows a rolling key rotation.
 /// Without keys, packets are unsigned.
@@ -61,6 +64,34 @@ impl Keys {
             packet.split_last_chunk::<SIGNATURE_BYTES>().ok_or(RejectReason::NotSigned)?;
         let valid = self.0.iter().any(|key| hmac::verify(key, payload, signature).is_ok());
         if valid { Ok(payload.len()) } else { Err(RejectReason::NotSigned) }
+    }
+}
+
+/// The bearer tokens of gRPC calls between members, one per key. A token does not reveal its key.
+#[derive(Clone, Default)]
+pub struct PeerTokens(Vec<String>);
+
+impl PeerTokens {
+    /// Derives the tokens from a file with one key per line. An empty path yields no tokens.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or empty, or if a key is too short.
+    pub fn load(file: &Path) -> Result<Self, String> {
+        let token = |key: &hmac::Key| -> String {
+            hmac::sign(key, TOKEN_MESSAGE).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        };
+        Ok(Self(Keys::load(file)?.0.iter().map(token).collect()))
+    }
+
+    /// Returns the token that this process sends.
+    pub fn own(&self) -> Option<&str> {
+        self.0.first().map(String::as_str)
+    }
+
+    /// Returns `true` if a call with `token` is allowed. Without keys, every call is.
+    pub fn accepts(&self, token: Option<&[u8]>) -> bool {
+        let token = token.unwrap_or_default();
+        self.0.is_empty() || self.0.iter().any(|own| verify_slices_are_equal(own.as_bytes(), token).is_ok())
     }
 }
 

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skald_model::{Error, Push, Result, TenantId};
 use skald_runtime::grpc::MessageLimits;
-use tonic::transport::Channel;
 use tonic::{Request, Response};
 
 use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
 use super::proto::{PushRequest, PushResponse};
-use super::{Connection, EncodedBatch, Reply, convert, rejections, request_with_deadline};
+use super::{Channel, Connection, EncodedBatch, Reply, convert, rejections, request_with_deadline};
 use crate::{Distributor, Rejections};
 
 /// A gRPC client for a remote distributor.
@@ -25,7 +24,7 @@ pub struct DistributorClient {
 impl DistributorClient {
     /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
-        let client = Generated::new(connection.channel.clone())
+        let client = Generated::new(connection.channel())
             .max_decoding_message_size(connection.limits.receive)
             .max_encoding_message_size(connection.limits.send);
         Self { connection, client }

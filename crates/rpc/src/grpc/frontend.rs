@@ -5,14 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skald_model::{Error, Result};
 use skald_runtime::grpc::MessageLimits;
-use tonic::transport::Channel;
 use tonic::{Request, Response};
 
 use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::query_frontend_client::QueryFrontendClient as Generated;
 use super::proto::query_frontend_server::{self, QueryFrontendServer};
-use super::{Connection, Reply, convert, proto, request_with_deadline, summary, tail, volumes};
+use super::{Channel, Connection, Reply, convert, proto, request_with_deadline, summary, tail, volumes};
 use crate::QueryFrontend;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
@@ -31,7 +30,7 @@ pub struct QueryFrontendClient {
 impl QueryFrontendClient {
     /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
-        let client = Generated::new(connection.channel.clone())
+        let client = Generated::new(connection.channel())
             .max_decoding_message_size(connection.limits.receive)
             .max_encoding_message_size(connection.limits.send);
         Self { connection, client }

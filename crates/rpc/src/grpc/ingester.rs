@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId};
 use skald_runtime::grpc::MessageLimits;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
 use tonic::{Request, Response};
 
 use super::chunks::{self, ChunkStream};
@@ -16,7 +15,8 @@ use super::ingester_name::{AttachIngesterName, VerifyIngesterName};
 use super::proto::ingester_client::IngesterClient as Generated;
 use super::proto::ingester_server::{self, IngesterServer};
 use super::{
-    Connection, EncodedBatch, Reply, convert, proto, rejections, request_with_deadline, tail, tasks, volumes,
+    Channel, Connection, EncodedBatch, Reply, convert, proto, rejections, request_with_deadline, tail, tasks,
+    volumes,
 };
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use crate::tail::{TailStream, TailTask};
@@ -35,7 +35,8 @@ pub struct IngesterClient {
 impl IngesterClient {
     /// Creates a client for the ingester `name`. Calls fail if `connection` leads to a different ingester.
     pub fn new(connection: Connection, name: &str) -> Self {
-        let client = Generated::with_interceptor(connection.channel.clone(), AttachIngesterName::new(name))
+        let channel = InterceptedService::new(connection.channel(), AttachIngesterName::new(name));
+        let client = Generated::new(channel)
             .max_decoding_message_size(connection.limits.receive)
             .max_encoding_message_size(connection.limits.send);
         Self { connection, client }

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skald_model::{Error, GroupVolume, Result, TenantId};
 use skald_runtime::grpc::MessageLimits;
-use tonic::transport::Channel;
 use tonic::{Request, Response};
 
 use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::querier_client::QuerierClient as Generated;
 use super::proto::querier_server::{self, QuerierServer};
-use super::{Connection, Reply, convert, proto, request_with_deadline, tasks, volumes};
+use super::{Channel, Connection, Reply, convert, proto, request_with_deadline, tasks, volumes};
 use crate::Querier;
 use crate::querier::BlockRef;
 use crate::tasks::{
@@ -30,7 +29,7 @@ pub struct QuerierClient {
 impl QuerierClient {
     /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
-        let client = Generated::new(connection.channel.clone())
+        let client = Generated::new(connection.channel())
             .max_decoding_message_size(connection.limits.receive)
             .max_encoding_message_size(connection.limits.send);
         Self { connection, client }

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
 use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
-use skald_cluster::{LifecyclerConfig, Membership, Role, State, Topology, View};
+use skald_cluster::{LifecyclerConfig, Membership, PeerTokens, Role, State, Topology, View};
 use skald_ingester::{Ingester, Lineage};
 use skald_rpc::grpc::Services;
 use skald_runtime::grpc::MessageLimits;
@@ -49,6 +49,8 @@ pub(super) struct NetworkOptions {
     pub(super) http_port: u16,
     /// TLS for outgoing gRPC calls.
     pub(super) client_tls: Option<ClientTls>,
+    /// Authenticate outgoing gRPC calls.
+    pub(super) tokens: PeerTokens,
 }
 
 /// This process's membership in the cluster.
@@ -82,7 +84,7 @@ impl Cluster {
         registry: &Registry,
         tasks: &Tasks,
     ) -> Result<Arc<Self>> {
-        let NetworkOptions { http_port, client_tls: tls } = network;
+        let NetworkOptions { http_port, client_tls: tls, tokens } = network;
         let roles = Targets::parse(&config.target)?.roles();
         let lifecycler = config.ingester.lifecycler.clone();
         let configured = Some(config.memberlist.node_name.clone()).filter(|n| !n.is_empty());
@@ -123,7 +125,8 @@ impl Cluster {
             send: config.server.grpc_server_max_recv_msg_size,
         };
         let view_builder =
-            ViewBuilder::new(config.ingester_client.rpc.clone(), limits, tls, replication_factor);
+            ViewBuilder::new(config.ingester_client.rpc.clone(), limits, tls, replication_factor)
+                .with_tokens(tokens);
         let this = cluster.clone();
         tasks.spawn("cluster-view", move |token| this.run_view_updater(view_builder, token));
         let registry_watcher = cluster.registry_watcher.clone();

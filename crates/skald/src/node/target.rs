@@ -104,6 +104,11 @@ impl Targets {
         self.0.contains(&role)
     }
 
+    /// Returns `true` if this process runs a role that other processes can call over gRPC.
+    pub(super) fn has_services(&self) -> bool {
+        SERVING_ROLES.iter().any(|r| self.has(*r))
+    }
+
     /// Returns `true` if this process runs all roles required to serve pushes and queries.
     pub(super) fn is_all(&self) -> bool {
         SERVING_ROLES.iter().all(|r| self.has(*r))

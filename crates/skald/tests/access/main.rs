@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod lookback;
+mod peers;
 mod permissions;
 #[path = "../support/mod.rs"]
 mod support;

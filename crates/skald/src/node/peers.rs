@@ -1,0 +1,72 @@
+//! Authentication between the processes of a cluster.
+//!
+//! Accounts apply only to the HTTP API. The gRPC services trust their callers, and gossip decides whom this
+//! process calls, so access to either bypasses all permissions. The cluster's shared key protects both.
+
+use std::sync::Arc;
+
+use anyhow::{Result, anyhow, bail};
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use skald_cluster::PeerTokens;
+use skald_rpc::grpc::TOKEN_KEY;
+
+use super::target::Targets;
+use crate::config::Config;
+
+/// A gRPC response with the status `UNAUTHENTICATED`.
+const REJECTION: [(&str, &str); 3] = [
+    ("content-type", "application/grpc"),
+    ("grpc-status", "16"),
+    ("grpc-message", "the caller lacks the key in memberlist.gossip_key_file"),
+];
+
+/// Fails if authentication is enabled, but a process without credentials could use gossip or gRPC.
+///
+/// Loopback addresses are no exception: authentication also applies to the other users of the machine.
+pub(super) fn check_protected(config: &Config) -> Result<()> {
+    const OR_ALLOW: &str = "If only Skald's processes can reach it, set auth.cluster_open: true instead";
+    let has_key = !config.memberlist.gossip_key_file.as_os_str().is_empty();
+    if !config.auth.is_enabled() || config.auth.cluster_open || has_key {
+        return Ok(());
+    }
+    if config.is_clustered() {
+        bail!(
+            "authentication is enabled, but any process that reaches the gossip port can join the cluster and \
+             bypass it. Generate a key with `openssl rand -hex 32 > gossip.key` and set \
+             memberlist.gossip_key_file to this file on every member; the key also protects gRPC. {OR_ALLOW}"
+        );
+    }
+    let targets = Targets::parse(&config.target)?;
+    if !targets.is_all() && targets.has_services() && !config.server.grpc_tls_config.requires_client_cert() {
+        bail!(
+            "authentication is enabled, but target {} serves gRPC, and any process that reaches that port can \
+             bypass it. Run --target all, which does not open the port, or set memberlist.gossip_key_file to a \
+             file generated with `openssl rand -hex 32`, or require client certificates in \
+             server.grpc_tls_config. {OR_ALLOW}",
+            config.target
+        );
+    }
+    Ok(())
+}
+
+/// Derives the gRPC tokens from the cluster's keys.
+pub(super) fn load_tokens(config: &Config) -> Result<PeerTokens> {
+    PeerTokens::load(&config.memberlist.gossip_key_file)
+        .map_err(|reason| anyhow!("memberlist.gossip_key_file: {reason}"))
+}
+
+/// Makes `router` reject calls without one of `tokens`, if there are any, before it reads their bodies.
+pub(super) fn require_token(router: Router, tokens: PeerTokens) -> Router {
+    router.layer(from_fn_with_state(Arc::new(tokens), check_token))
+}
+
+async fn check_token(State(tokens): State<Arc<PeerTokens>>, request: Request, next: Next) -> Response {
+    if tokens.accepts(request.headers().get(TOKEN_KEY).map(http::HeaderValue::as_bytes)) {
+        next.run(request).await
+    } else {
+        REJECTION.into_response()
+    }
+}
