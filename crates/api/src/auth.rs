@@ -12,6 +12,7 @@ mod account;
 mod caller;
 mod credentials;
 pub mod oidc;
+mod reauthenticate;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use skald_runtime::{Clock, SystemClock, Tasks};
 pub use account::{Account, AccountKind, Grant, Permission};
 pub use caller::Access;
 pub(crate) use caller::Caller;
+pub(crate) use reauthenticate::Reauthenticator;
 pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
 pub use users::UsersFileError;
 
@@ -185,7 +187,12 @@ impl AuthGuard {
     /// step, so that it also describes a refused request.
     async fn admit(&self, caller: &mut Caller, parts: &mut Parts) -> Result<(), ApiError> {
         if let Some(auth) = self.required_auth() {
-            caller.account = Some(auth.authenticate(&parts.headers, caller.peer).await?);
+            let account = auth.authenticate(&parts.headers, caller.peer).await?;
+            if self.access == Access::Read {
+                let again = Reauthenticator::new(auth, &parts.headers, caller.peer, &account);
+                parts.extensions.insert(again);
+            }
+            caller.account = Some(account);
             parts.headers.remove(header::AUTHORIZATION);
             parts.headers.remove(ID_TOKEN_HEADER);
         }
@@ -199,8 +206,8 @@ impl AuthGuard {
     }
 
     /// Returns the authenticator, unless the route needs no credentials.
-    fn required_auth(&self) -> Option<&Auth> {
-        self.auth.as_deref().filter(|auth| match self.access {
+    fn required_auth(&self) -> Option<&Arc<Auth>> {
+        self.auth.as_ref().filter(|auth| match self.access {
             Access::Open => false,
             Access::Metrics => !auth.config.metrics_open,
             _ => true,

@@ -27,6 +27,7 @@ use self::format::{Format, to_rows};
 use self::pagination::{Cursor, Paginator};
 use crate::active_queries::ActiveQueryGuard;
 use crate::analysis::{AnalysisRequest, invalid};
+use crate::auth::Reauthenticator;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::limits::RequestLimits;
 use crate::query::{QueryState, request, sanitize_tags, tags_from_headers};
@@ -127,6 +128,7 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
         distinctive,
         format,
         active_query,
+        credentials: Reauthenticator::from_extensions(&parts.extensions),
         encoder,
         page,
         next_index: 0,
@@ -197,6 +199,8 @@ struct EntryStream {
     distinctive: Option<Distinctive>,
     format: Format,
     active_query: ActiveQueryGuard,
+    /// Checked before each page after the first.
+    credentials: Reauthenticator,
     /// Set if the format is Parquet.
     encoder: Option<Box<dyn ResultEncoder>>,
     page: Page,
@@ -243,6 +247,7 @@ impl EntryStream {
     async fn next_chunk(&mut self) -> std::result::Result<(Vec<u8>, bool), ApiError> {
         self.active_query.check_cancelled()?;
         if self.next_index == self.page.entries.len() {
+            self.credentials.check().await?;
             self.fetch_page().await?;
         }
         let is_last = self.page.entries.is_empty();

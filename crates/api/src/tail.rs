@@ -28,6 +28,7 @@ use skald_runtime::{CancellationToken, Clock, Tasks};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 use self::frame::FrameEncoder;
+use crate::auth::Reauthenticator;
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
@@ -82,11 +83,14 @@ async fn upgrade(state: TailState, request: Request, legacy: bool) -> HandlerRes
         tenant,
     };
     let encoder = FrameEncoder { flags: EncodingFlags::from_headers(&parts.headers), legacy };
+    let credentials = Reauthenticator::from_extensions(&parts.extensions);
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
     let upgrade = upgrade.map_err(|e| upgrade_error(&e))?;
     Ok(upgrade.max_message_size(MAX_MESSAGE_BYTES).on_upgrade(async move |socket| {
         let TailState { frontend, tasks, .. } = state;
-        tasks.spawn("tail", move |token| serve(Connection { socket, token }, frontend, query, encoder));
+        tasks.spawn("tail", move |token| {
+            serve(Connection { socket, token, credentials }, frontend, query, encoder)
+        });
     }))
 }
 
@@ -128,6 +132,8 @@ fn parse_delay(params: &Params) -> Result<Duration, ApiError> {
 struct Connection {
     socket: WebSocket,
     token: CancellationToken,
+    /// Checked before each ping.
+    credentials: Reauthenticator,
 }
 
 enum TailEvent {
@@ -172,7 +178,13 @@ impl Connection {
                 }
             };
             match self.while_connected(next).await? {
-                TailEvent::Ping => self.send(Message::Ping(Default::default())).await?,
+                TailEvent::Ping => {
+                    if let Err(error) = self.credentials.check().await {
+                        self.close(&error.message).await;
+                        return ControlFlow::Break(());
+                    }
+                    self.send(Message::Ping(Default::default())).await?;
+                }
                 TailEvent::Batch(Some(Ok(batch))) => {
                     for text in encoder.encode(batch) {
                         self.send(Message::Text(text)).await?;

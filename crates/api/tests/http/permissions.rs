@@ -1,121 +1,260 @@
-//! Tests every route with each permission, and without credentials.
+//! Tries every route and method with every kind of principal.
+//!
+//! The requests come from the route table, but the expected results do not: [`kind`] derives them from the path
+//! and method alone. A new route fails this test until it is classified there.
 
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::routing::MethodFilter;
-use http::{Method, Request, StatusCode};
-use skald_api::auth::{Access, Auth, AuthConfig, hash_token};
+use http::{Method, Request};
+use skald_api::auth::{Auth, AuthConfig, hash_token};
 use skald_api::router::{Api, build_api};
 use skald_api::{Config, routes::Route};
 
-use crate::services::{MockServices, deps, send};
+use crate::services::{MockServices, TestResponse, deps, send};
 
-const PERMISSIONS: [&str; 3] = ["read", "write", "admin"];
+/// What a route does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Public,
+    Page,
+    Push,
+    Read,
+    ChangeRules,
+    Delete,
+    ControlTenant,
+    Operate,
+}
 
-/// Builds the API with all roles enabled and one account per permission.
+use Kind::{ChangeRules, ControlTenant, Delete, Operate, Page, Public, Push, Read};
+
+const PUSH_PATHS: [&str; 14] = [
+    "/loki/api/v1/push",
+    "/api/prom/push",
+    "/otlp/v1/logs",
+    skald_api::push::otlp::GRPC_PATH,
+    "/insert/jsonline",
+    "/insert/lines",
+    "/elasticsearch/_bulk",
+    "/elasticsearch/{index}/_bulk",
+    "/_bulk",
+    "/{index}/_bulk",
+    "/elasticsearch",
+    "/elasticsearch/",
+    "/elasticsearch/_{*api}",
+    "/_{*api}",
+];
+
+/// Paths without their API prefix. These lists are separated by white space.
+const READ_PATHS: &str = "
+    query query_range labels label label/{name}/values series tail patterns format_query status/buildinfo
+    index/stats index/shards index/volume index/volume_range drilldown-limits /config/tenant/v1/limits
+    detected_labels detected_fields detected_field/{name}/values field-columns search entries compare cost
+    runs runs/diagnosis curves active-queries alerts";
+const OPERATOR_PATHS: &str = "
+    /services /config /runtime_config /log_level /flush /ring /memberlist /compactor/ring /compactor/status
+    /ingester/prepare_shutdown /ingester/shutdown active-queries/all /metrics";
+
+fn kind(method: &Method, path: &str) -> Kind {
+    let prefixes = ["/loki/api/v1/", "/api/v1/", "/api/prom/", "/prometheus/api/v1/"];
+    let name = prefixes.iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or(path);
+    let is_in = |list: &str| list.split_whitespace().any(|listed| listed == name);
+    let is_get = matches!(*method, Method::GET | Method::HEAD);
+    match name {
+        "/ready" => Public,
+        "/" | "/explore" | "/ui/{name}" => Page,
+        "rules" | "rules/{namespace}" | "rules/{namespace}/{group}" if is_get => Read,
+        "rules/{namespace}" | "rules/{namespace}/{group}" => ChangeRules,
+        "delete" | "cache/generation_numbers" => Delete,
+        "/flush/tenant" | "active-queries/{id}" => ControlTenant,
+        _ if PUSH_PATHS.contains(&path) => Push,
+        _ if is_in(READ_PATHS) && (is_get || *method == Method::POST) => Read,
+        _ if is_in(OPERATOR_PATHS) => Operate,
+        _ => panic!("decide who may use {method} {path}, and list it here"),
+    }
+}
+
+/// An account, and what it may do in each tenant besides loading pages.
+struct Principal {
+    name: &'static str,
+    grants: &'static str,
+    /// The values of `X-Scope-OrgID` are those of [`TENANTS`].
+    allowed: [&'static [Kind]; 4],
+}
+
+const TENANTS: [&str; 4] = ["a", "b", "a|b", "_audit"];
+const ADMIN: &[Kind] = &[Delete, ControlTenant];
+const OPERATOR: &[Kind] = &[Operate, ControlTenant];
+const TENANT_OWNER: &[Kind] = &[Push, Read, ChangeRules, Delete, ControlTenant];
+const EVERYTHING: &[Kind] = &[Push, Read, ChangeRules, Delete, ControlTenant, Operate];
+
+const fn in_a(name: &'static str, grants: &'static str, allowed: &'static [Kind]) -> Principal {
+    Principal { name, grants, allowed: [allowed, &[], &[], &[]] }
+}
+
+const PRINCIPALS: &[Principal] = &[
+    in_a("write", "tenants: [a], permissions: [write]", &[Push]),
+    in_a("import", "tenants: [a], permissions: [import]", &[]),
+    in_a("read", "tenants: [a], permissions: [read]", &[Read]),
+    in_a("rules", "tenants: [a], permissions: [rules]", &[]),
+    in_a("read-rules", "tenants: [a], permissions: [read, rules]", &[Read, ChangeRules]),
+    in_a("delete", "tenants: [a], permissions: [delete]", &[Delete]),
+    in_a("admin", "tenants: [a], permissions: [admin]", ADMIN),
+    in_a("owner", "tenants: [a], rights: [read, write, admin]", TENANT_OWNER),
+    in_a("restricted", "tenants: [a], permissions: [read], selectors: ['{app=\"x\"}']", &[Read]),
+    Principal { name: "operator", grants: "permissions: [operate]", allowed: [OPERATOR; 4] },
+    Principal {
+        name: "root",
+        grants: "tenants: ['*'], permissions: [read, write, admin]",
+        allowed: [EVERYTHING, EVERYTHING, EVERYTHING, OPERATOR],
+    },
+    Principal {
+        name: "restricted-root",
+        grants: "tenants: ['*'], permissions: [admin], selectors: ['{app=\"x\"}']",
+        allowed: [ADMIN, ADMIN, ADMIN, &[]],
+    },
+    Principal {
+        name: "admin-of-both",
+        grants: "tenants: [a, b], permissions: [admin]",
+        allowed: [ADMIN, ADMIN, ADMIN, &[]],
+    },
+    // Permissions of different grants must not combine across tenants.
+    Principal {
+        name: "split",
+        grants: "grants: [{tenants: [a, b], permissions: [write]}, {tenants: [a], permissions: [read]}, \
+                 {tenants: [b], permissions: [rules, delete]}]",
+        allowed: [&[Push, Read], &[Push, Delete], &[Push], &[]],
+    },
+    Principal {
+        name: "auditor",
+        grants: "tenants: [_audit], permissions: [read, write, admin]",
+        allowed: [&[], &[], &[], &[Read]],
+    },
+];
+
+/// Builds the API with all roles enabled, closed metrics, and the accounts in [`PRINCIPALS`].
 fn api_with_auth() -> Api {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users.yaml");
-    let account = |permission| {
-        let hash = hash_token(&token(permission)).unwrap();
-        format!("- {{name: {permission}, sha256: {hash}, tenants: [t], permissions: [{permission}]}}\n")
+    let entry = |Principal { name, grants, .. }: &Principal| {
+        format!("- {{name: {name}, sha256: '{}', {grants}}}\n", hash_token(&token(name)).unwrap())
     };
-    std::fs::write(&file, format!("tokens:\n{}", PERMISSIONS.map(account).concat())).unwrap();
-    let auth = Auth::load(&AuthConfig { file, ..AuthConfig::default() }).unwrap();
-    build_api(deps(&Arc::new(MockServices::default()), Config::default(), auth)).unwrap()
+    std::fs::write(&file, format!("tokens:\n{}", PRINCIPALS.iter().map(entry).collect::<String>())).unwrap();
+    let auth = Auth::load(&AuthConfig { file, metrics_open: false, ..AuthConfig::default() }).unwrap();
+    let config = Config { multi_tenant_queries_enabled: true, ..Config::default() };
+    build_api(deps(&Arc::new(MockServices::default()), config, auth)).unwrap()
 }
 
-/// Returns the token of the account that has `permission`. Repetition makes it long enough to be valid.
-fn token(permission: &str) -> String {
-    permission.repeat(16)
+fn token(name: &str) -> String {
+    format!("{name:.<32}")
 }
 
-/// Returns `true` if the request passes authentication and authorization, regardless of the handler's result.
-async fn is_authorized(api: &Api, method: &Method, path: &str, permission: Option<&str>) -> bool {
-    let mut request = Request::builder().method(method).uri(path.replace("{name}", "x"));
-    if let Some(permission) = permission {
-        request = request.header("authorization", format!("Bearer {}", token(permission)));
+/// Returns every method and path that `api` serves.
+fn operations(api: &Api) -> Vec<(Method, &'static str)> {
+    let methods = |route: &Route| {
+        let serves = |filter| route.methods.or(filter) == route.methods;
+        let all = [Method::GET, Method::POST, Method::PUT, Method::DELETE, Method::PATCH].into_iter();
+        let mut methods: Vec<_> =
+            all.filter(|m| serves(MethodFilter::try_from(m.clone()).unwrap())).collect();
+        methods.extend(serves(MethodFilter::GET).then_some(Method::HEAD));
+        assert!(!methods.is_empty(), "{route:?}");
+        methods.into_iter().map(|method| (method, route.path)).collect::<Vec<_>>()
+    };
+    api.routes.iter().flat_map(methods).collect()
+}
+
+async fn request(api: &Api, method: &Method, path: &str, headers: &[(&str, &str)]) -> TestResponse {
+    let mut request = Request::builder().method(method).uri(path.replace(['{', '}', '*'], ""));
+    for (name, value) in headers {
+        request = request.header(*name, *value);
     }
-    let response = send(&api.router, request.body(Body::empty()).unwrap()).await;
-    !matches!(response.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    send(&api.router, request.body(Body::empty()).unwrap()).await
 }
 
-fn methods(route: &Route) -> Vec<Method> {
-    let all = [Method::GET, Method::POST, Method::PUT, Method::DELETE, Method::PATCH];
-    let is_served =
-        |method: &Method| route.methods.or(MethodFilter::try_from(method.clone()).unwrap()) == route.methods;
-    all.into_iter().filter(is_served).collect()
+/// Returns 401 or 403 if the request was refused, and 200 for whatever its handler responded.
+fn decision(response: &TestResponse) -> u16 {
+    match (response.status.as_u16(), response.header("grpc-status")) {
+        (401, _) | (_, "16") => 401,
+        (403, _) | (_, "7") => 403,
+        _ => 200,
+    }
 }
 
 #[tokio::test]
-async fn every_route_enforces_its_permission() {
+async fn every_route_admits_exactly_the_principals_that_it_should() {
     let api = api_with_auth();
-    for route in &api.routes {
-        let allowed = match route.access {
-            Access::Open | Access::Metrics => vec![None, Some("read"), Some("write"), Some("admin")],
-            Access::Authenticated => vec![Some("read"), Some("write"), Some("admin")],
-            Access::Read => vec![Some("read")],
-            Access::Write => vec![Some("write")],
-            Access::Admin | Access::Delete => vec![Some("admin")],
-            Access::Rules | Access::Operate => vec![],
-        };
-        let methods = methods(route);
-        assert!(!methods.is_empty(), "{route:?}");
-        for method in methods {
-            for permission in [None, Some("read"), Some("write"), Some("admin")] {
-                let expected = allowed.contains(&permission);
-                let actual = is_authorized(&api, &method, route.path, permission).await;
-                assert_eq!(actual, expected, "{method} {} with {permission:?}", route.path);
+    for (method, path) in operations(&api) {
+        let kind = kind(&method, path);
+        for Principal { name, allowed, .. } in PRINCIPALS {
+            let bearer = format!("Bearer {}", token(name));
+            for (tenant, allowed) in TENANTS.into_iter().zip(allowed) {
+                let headers = [("authorization", bearer.as_str()), ("x-scope-orgid", tenant)];
+                let response = request(&api, &method, path, &headers).await;
+                let is_allowed = matches!(kind, Public | Page) || allowed.contains(&kind);
+                let expected = if is_allowed { 200 } else { 403 };
+                assert_eq!(
+                    decision(&response),
+                    expected,
+                    "{name} in {tenant}: {method} {path}: {response:?}"
+                );
             }
         }
     }
 }
 
-/// These routes are accessible to more clients than the rest, so additions must be listed here explicitly.
-#[test]
-fn permissive_routes_are_allowlisted_and_mutations_require_admin() {
+#[tokio::test]
+async fn every_route_but_the_public_ones_needs_valid_credentials() {
     let api = api_with_auth();
-    let paths = |access: &[Access]| -> Vec<&str> {
-        api.routes.iter().filter(|r| access.contains(&r.access)).map(|r| r.path).collect()
-    };
-    assert_eq!(
-        paths(&[Access::Open, Access::Metrics, Access::Authenticated]),
-        ["/ready", "/metrics", "/", "/explore", "/ui/{name}"]
-    );
-    let push_paths = [
-        "/loki/api/v1/push",
-        "/api/prom/push",
-        "/otlp/v1/logs",
-        skald_api::push::otlp::GRPC_PATH,
-        "/insert/jsonline",
-        "/insert/lines",
-        "/elasticsearch/_bulk",
-        "/elasticsearch/{index}/_bulk",
-        "/_bulk",
-        "/{index}/_bulk",
-        "/elasticsearch",
-        "/elasticsearch/",
-        "/elasticsearch/_{*api}",
-        "/_{*api}",
-    ];
-    assert_eq!(paths(&[Access::Write]), push_paths);
-    for route in api.routes.iter().filter(|route| route.access != Access::Write) {
-        let is_mutating = methods(route).iter().any(|m| !matches!(*m, Method::GET | Method::POST));
-        assert!(!is_mutating || route.access != Access::Read, "{route:?}");
+    let unknown = format!("Bearer {}", token("nobody"));
+    let hash_as_token = format!("Bearer {}", hash_token(&token("root")).unwrap());
+    for (method, path) in operations(&api) {
+        let expected = if kind(&method, path) == Public { 200 } else { 401 };
+        for credentials in [None, Some("Bearer "), Some("Basic !"), Some(&*unknown), Some(&*hash_as_token)] {
+            let mut headers = vec![("x-scope-orgid", "a")];
+            headers.extend(credentials.map(|value| ("authorization", value)));
+            let response = request(&api, &method, path, &headers).await;
+            assert_eq!(decision(&response), expected, "{credentials:?}: {method} {path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn tenant_defaults_to_the_only_one_with_the_permission() {
+    let api = api_with_auth();
+    let bearer = format!("Bearer {}", token("split"));
+    // A refused tenant gives 403, and a missing one 401.
+    for (path, tenants, expected) in [
+        ("/config/tenant/v1/limits", &[][..], 200),
+        ("/config/tenant/v1/limits", &["b", "a"], 403),
+        ("/config/tenant/v1/limits", &[""], 401),
+        ("/config/tenant/v1/limits", &["a/../b"], 400),
+        ("/loki/api/v1/delete", &[], 200),
+    ] {
+        let mut headers = vec![("authorization", bearer.as_str())];
+        headers.extend(tenants.iter().map(|tenant| ("x-scope-orgid", *tenant)));
+        let response = request(&api, &Method::GET, path, &headers).await;
+        assert_eq!(response.status, expected, "{path} {tenants:?}: {response:?}");
+    }
+}
+
+#[tokio::test]
+async fn imports_need_both_permissions() {
+    let api = api_with_auth();
+    for name in ["write", "import", "root"] {
+        let bearer = format!("Bearer {}", token(name));
+        let headers =
+            [("authorization", bearer.as_str()), ("x-scope-orgid", "a"), ("x-skald-import", "true")];
+        for (method, path) in operations(&api).into_iter().filter(|(_, path)| PUSH_PATHS.contains(path)) {
+            assert_eq!(decision(&request(&api, &method, path, &headers).await), 403, "{name}: {path}");
+        }
     }
 }
 
 #[tokio::test]
 async fn hides_routes_from_unauthenticated_clients() {
     let api = api_with_auth();
-    let status = async |method: Method, path: &str, permission: Option<&str>| {
-        let mut request = Request::builder().method(method).uri(path);
-        if let Some(permission) = permission {
-            request = request.header("authorization", format!("Bearer {}", token(permission)));
-        }
-        send(&api.router, request.body(Body::empty()).unwrap()).await.status.as_u16()
-    };
+    let bearer = format!("Bearer {}", token("read"));
     for (method, path, authenticated_status) in [
         (Method::GET, "/nowhere", 404),
         (Method::GET, "/loki/api/v1/labels/", 404),
@@ -123,7 +262,8 @@ async fn hides_routes_from_unauthenticated_clients() {
         (Method::DELETE, "/ready", 405),
         (Method::OPTIONS, "/loki/api/v1/labels", 405),
     ] {
-        assert_eq!(status(method.clone(), path, None).await, 401, "{method} {path}");
-        assert_eq!(status(method.clone(), path, Some("read")).await, authenticated_status, "{method} {path}");
+        assert_eq!(request(&api, &method, path, &[]).await.status, 401, "{method} {path}");
+        let response = request(&api, &method, path, &[("authorization", &bearer)]).await;
+        assert_eq!(response.status, authenticated_status, "{method} {path}");
     }
 }

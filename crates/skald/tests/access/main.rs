@@ -5,6 +5,7 @@
 mod lookback;
 mod peers;
 mod permissions;
+mod running;
 #[path = "../support/mod.rs"]
 mod support;
 
