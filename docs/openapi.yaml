@@ -445,7 +445,7 @@ paths:
     get: {operationId: listAllActiveQueries, summary: List the running queries of all tenants, tags: [Active queries], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/ActiveQueries"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/active-queries/{id}:
-    delete: {operationId: cancelQuery, summary: Cancel a running query, tags: [Active queries], x-access: admin,
+    delete: {operationId: cancelQuery, summary: Cancel a running query (404 if the caller may not), tags: [Active queries], x-access: admin,
       parameters: [{name: id, in: path, required: true, schema: {type: string}}],
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   # Deletion

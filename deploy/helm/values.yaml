@@ -63,7 +63,7 @@ loki:
 # false.
 tenant: fake
 
-# Built-in authentication (docs/operations.md). Set `users` and `tokens` in the format of the auth file, or name a
+# Built-in authentication (docs/access.md). Set `users` and `tokens` in the format of the auth file, or name a
 # Secret that contains that file under the key `users.yaml`.
 auth:
   users: []
