@@ -44,6 +44,7 @@ use credentials::{Credentials, PasswordVerifier};
 use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider};
 use users::UsersFile;
 
+use crate::audit;
 use crate::config::Config;
 use crate::error::ApiError;
 use crate::push::IMPORT_HEADER;
@@ -141,6 +142,13 @@ impl Auth {
         groups.into_iter().flat_map(|group| users.group(group)).cloned().collect()
     }
 
+    /// Returns the user name in credentials that were not accepted, if there is such a user. Any other name may
+    /// be a password that was typed into the wrong field.
+    fn claimed_user(&self, headers: &HeaderMap) -> Option<String> {
+        let Credentials::Basic { user, .. } = Credentials::from_headers(headers)? else { return None };
+        self.users.current().by_name(&user).map(|_| user)
+    }
+
     /// Returns the account that matches the credentials in `headers`. `peer` is the client's address.
     async fn authenticate(
         &self,
@@ -176,7 +184,12 @@ pub(crate) struct AuthGuard {
 pub(crate) async fn require_auth(State(guard): State<AuthGuard>, request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
     let mut caller = Caller { account: None, tenant: None, peer: parts.extensions.get().copied() };
-    match guard.admit(&mut caller, &mut parts).await {
+    let admitted = guard.admit(&mut caller, &mut parts).await;
+    audit::note_caller(&parts.extensions, &caller);
+    if let Some(user) = guard.required_auth().and_then(|auth| auth.claimed_user(&parts.headers)) {
+        audit::note(&parts.extensions, "claimed_user", &user);
+    }
+    match admitted {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
         Err(error) => refusal(error),
     }

@@ -136,11 +136,13 @@ pub(crate) async fn prepare_shutdown(State(state): State<LifecycleState>, method
 /// `GET` and `POST /ingester/shutdown`: returns 204 once the ingester is out of service. Ring tokens are
 /// derived from the member name, so `delete_ring_tokens` has no effect.
 pub(crate) async fn shutdown(State(state): State<LifecycleState>, request: Request) -> HandlerResult {
-    let (_, params) = Params::from_request(request).await?;
+    let (parts, params) = Params::from_request(request).await?;
     // `flush` and `terminate` default to `true`. The result for `delete_ring_tokens` is discarded.
     let [flush, _, terminate] = ["flush", "delete_ring_tokens", "terminate"]
         .map(|name| bool_param(&params, name, name != "delete_ring_tokens"));
-    state.lifecycle.shutdown(flush?, terminate?).await?;
+    let (flush, terminate) = (flush?, terminate?);
+    crate::audit::store_now(&parts.extensions).await;
+    state.lifecycle.shutdown(flush, terminate).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -58,10 +58,11 @@ impl DeleteState {
 /// `POST` and `PUT /loki/api/v1/delete`
 pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
-    let (_, params) = Params::from_request(request).await?;
+    let (parts, params) = Params::from_request(request).await?;
     let max_interval = i64::try_from(state.deletes.max_interval.as_nanos()).unwrap_or(i64::MAX);
     let request = parse_request(&params, tenant, state.clock.now(), max_interval)?;
     let id = state.deletes.requests.add(request).await?;
+    crate::audit::note(&parts.extensions, "delete_request_id", &id);
     let mut response = no_content();
     if let Ok(id) = HeaderValue::from_str(&id) {
         response.headers_mut().insert("x-delete-request-id", id);

@@ -7,6 +7,8 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use skald_model::{Error, Kind};
 
+use crate::audit::RefusalReason;
+
 /// The result of a handler.
 pub(crate) type HandlerResult = Result<Response, ApiError>;
 
@@ -60,11 +62,16 @@ impl From<Error> for ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut message = self.message;
+        let is_refusal = matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let reason = is_refusal.then(|| RefusalReason(message.clone()));
         if !message.ends_with('\n') {
             message.push('\n');
         }
         let mut response = Response::new(Body::from(message));
         *response.status_mut() = self.status;
+        if let Some(reason) = reason {
+            response.extensions_mut().insert(reason);
+        }
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

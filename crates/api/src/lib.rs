@@ -22,6 +22,7 @@
 
 mod active_queries;
 mod analysis;
+pub mod audit;
 pub mod auth;
 mod body;
 mod browser_guard;

@@ -12,6 +12,7 @@ use skald_runtime::http::UncompressedSize;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
+use crate::auth::Caller;
 use crate::config::Config;
 use crate::routes::Route;
 use crate::tenant::tenant_name;
@@ -61,15 +62,17 @@ impl RouteObserver {
     }
 }
 
-/// Middleware that records request metrics and opens a span with the route, tenant and trace ID.
+/// Middleware that records request metrics and opens a span with the route, tenant, account and trace ID.
 pub(crate) async fn observe(State(route): State<RouteObserver>, request: Request, next: Next) -> Response {
     let method = method_label(request.method());
     let inflight = InflightGuard::new(route.metrics.inflight.with_label_values(&[method, &*route.label]));
+    let account = request.extensions().get::<Caller>().and_then(|caller| caller.account.clone());
     let span = tracing::info_span!(
         "request",
         method,
         route = &*route.label,
         tenant = %tenant_name(request.headers(), &route.config),
+        account = account.as_ref().map(|account| account.name()),
         trace_id = %trace_id(&request),
         status = tracing::field::Empty,
     );

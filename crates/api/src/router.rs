@@ -1,5 +1,5 @@
 //! Builds the router from the [`routes`] of the roles (services, such as the distributor) in this process,
-//! and adds metrics and authorization middleware.
+//! and adds the metrics, authorization and audit middleware.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
 
+use crate::audit::{self, AuditLog, Auditor};
 use crate::auth::{self, Access, Auth, AuthGuard};
 use crate::body::budget::{BodyBudget, BodyBudgetConfig, FORMS, PUSHES};
 use crate::browser_guard::{self, BrowserGuard};
@@ -71,6 +72,8 @@ pub struct ApiDeps {
     pub rules: Option<Arc<dyn Rules>>,
     /// Built-in authentication. `None` disables it.
     pub auth: Option<Arc<Auth>>,
+    /// Stores audit events. `None` disables the audit log.
+    pub audit: Option<AuditLog>,
     /// Runs work that outlives its request: live tails and asynchronous flushes.
     pub tasks: Tasks,
 }
@@ -115,6 +118,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
         compaction,
         rules,
         auth,
+        audit,
         tasks,
     } = deps;
     let config = Arc::new(config);
@@ -122,6 +126,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     if let Some(provider) = auth.as_deref().and_then(Auth::oidc) {
         provider.register_metrics(&registry)?;
     }
+    let auditor = Auditor::new(audit, clock.clone());
     let (wait, max_lag) = (config.inflight_wait, config.max_body_lag);
     let push_config = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
     let budget = BodyBudget::new(PUSHES, push_config, &registry)?;
@@ -187,7 +192,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     if let Some(members) = members {
         builder.add_routes(routes::cluster_routes(), &ClusterState { members, clock });
     }
-    Ok(builder.finish())
+    Ok(builder.finish(auditor))
 }
 
 /// Collects routes and wraps each in its middleware.
@@ -209,6 +214,7 @@ impl Builder {
                 methods = methods.layer(from_fn(browser_guard::reject_browser_get));
             }
             methods = methods.layer(Extension(self.forms.clone()));
+            methods = methods.layer(from_fn_with_state(route, audit::admit));
             methods = methods.layer(from_fn_with_state(self.guard(route.access), auth::require_auth));
             self.router = std::mem::take(&mut self.router).route(route.path, methods);
             self.routes.push(route);
@@ -221,7 +227,7 @@ impl Builder {
 
     /// Adds fallbacks and global middleware. The fallbacks require authentication too, so that
     /// unauthenticated clients get 401 for any path and cannot enumerate routes.
-    fn finish(self) -> Api {
+    fn finish(self, auditor: Arc<Auditor>) -> Api {
         let guard = from_fn_with_state(self.guard(Access::Authenticated), auth::require_auth);
         let mut router = self
             .router
@@ -231,6 +237,7 @@ impl Builder {
             router = router.layer(cors);
         }
         router = router.layer(from_fn_with_state(BrowserGuard::new(&self.config), browser_guard::check));
+        router = router.layer(from_fn_with_state(auditor, audit::record));
         router = router.layer(from_fn(otlp::encode_errors));
         if self.config.compress_responses {
             let compression = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(

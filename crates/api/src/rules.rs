@@ -8,6 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use percent_encoding::percent_decode_str;
+use serde::Deserialize;
 use skald_model::{Error, Kind, TenantId};
 use skald_rpc::Rules;
 use skald_rpc::rules::{GroupFilter, RuleFilter, RuleKind};
@@ -90,7 +91,22 @@ pub(crate) async fn set(
     // Reserve memory for both the YAML source and the parsed group.
     reservation.grow_to(3 * text.len()).await?;
     state.rules.set_group(&tenant, &decode_segment(&namespace), &String::from_utf8_lossy(&text)).await?;
+    // Parse only what the ruler has accepted.
+    if let Ok(Some(name)) = reservation.run_cpu_bound(move || group_name(&text)).await {
+        crate::audit::note(&parts.extensions, "rule_group", &name);
+    }
     Ok(accepted())
+}
+
+/// Returns the name of the rule group in the first document of `yaml`.
+fn group_name(yaml: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Group {
+        name: String,
+    }
+    let yaml = String::from_utf8_lossy(yaml);
+    let document = serde_yaml_ng::Deserializer::from_str(&yaml).next()?;
+    Group::deserialize(document).ok().map(|group| group.name)
 }
 
 /// `DELETE /loki/api/v1/rules/{namespace}`
@@ -156,7 +172,7 @@ fn parse_filter(params: &Params) -> Result<RuleFilter, String> {
 }
 
 /// Percent-decodes a path segment a second time, because Loki clients encode a slash as `%252F`.
-fn decode_segment(segment: &str) -> String {
+pub(crate) fn decode_segment(segment: &str) -> String {
     percent_decode_str(segment).decode_utf8().map_or_else(|_| segment.to_owned(), Into::into)
 }
 

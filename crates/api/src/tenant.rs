@@ -8,9 +8,12 @@ use crate::config::Config;
 pub(crate) const TENANT_HEADER: &str = "x-scope-orgid";
 
 /// Returns the single tenant in the header, or `no_auth_tenant` if `auth_enabled` is off.
+///
+/// A header that names the audit tenant always applies, because the audit log would otherwise be unreadable.
 pub(crate) fn request_tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Error> {
     if !config.auth_enabled {
-        return TenantId::new(&config.no_auth_tenant);
+        let named = headers.get(TENANT_HEADER).and_then(|id| TenantId::new(id.to_str().ok()?).ok());
+        return named.filter(TenantId::is_audit).map_or_else(|| TenantId::new(&config.no_auth_tenant), Ok);
     }
     let id = headers.get(TENANT_HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
     let id = id.to_str().map_err(|_| Error::invalid("tenant ID contains unsupported characters"))?;
@@ -72,5 +75,6 @@ mod tests {
         check(true, Some("a|b"), Err("tenant ID 'a|b' contains unsupported character '|'"));
         check(false, Some("team-a"), Ok("fake"));
         check(false, Some("a/b"), Ok("fake"));
+        check(false, Some("_audit"), Ok("_audit"));
     }
 }

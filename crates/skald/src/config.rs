@@ -78,6 +78,7 @@ pub(crate) struct Config {
     pub(crate) no_auth_tenant: String,
     /// Users and their permissions.
     pub(crate) auth: skald_api::auth::AuthConfig,
+    pub(crate) audit: skald_api::audit::AuditConfig,
     pub(crate) server: Server,
     pub(crate) common: Common,
     pub(crate) memberlist: skald_cluster::MemberlistConfig,
@@ -109,6 +110,7 @@ impl Default for Config {
             auth_enabled: false,
             no_auth_tenant: "fake".into(),
             auth: skald_api::auth::AuthConfig::default(),
+            audit: skald_api::audit::AuditConfig::default(),
             server: Server::default(),
             common: Common::default(),
             memberlist: skald_cluster::MemberlistConfig::default(),
@@ -290,6 +292,7 @@ impl Config {
         if self.common.replication_factor == 0 {
             self.common.replication_factor = if self.is_clustered() { 3 } else { 1 };
         }
+        self.limits_config.audit_retention = self.audit.retention_period;
         let prefix = &self.common.path_prefix;
         for (dir, name) in [
             (&mut self.ingester.wal.dir, "wal"),
@@ -309,7 +312,10 @@ impl Config {
 
     fn validate(&self) -> Result<(), Error> {
         let fail = |message: String| Err(Error(message));
-        TenantId::new(&self.no_auth_tenant).map_err(|e| Error(format!("no_auth_tenant: {e}")))?;
+        if TenantId::new(&self.no_auth_tenant).map_err(|e| Error(format!("no_auth_tenant: {e}")))?.is_audit()
+        {
+            return fail("no_auth_tenant: tenant _audit is reserved for the audit log".into());
+        }
         LogLevel::new(&self.server.log_level).map_err(|e| Error(format!("server.log_level: {e}")))?;
         let prefix = &self.server.http_path_prefix;
         if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.ends_with('/')) {

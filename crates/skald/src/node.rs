@@ -3,6 +3,7 @@
 //! Roles call each other through traits. Within a process these are direct calls; across processes they use
 //! gRPC.
 
+mod audit;
 mod bootstrap;
 mod cluster;
 mod context;
@@ -43,6 +44,7 @@ use tower::ServiceExt as _;
 use crate::config::{self, Config, IgnoredSummary, LoadedConfig};
 use crate::last_start::LastStart;
 use crate::{build_info, fd_limit};
+use audit::Audit;
 use cluster::{Cluster, NetworkOptions};
 use context::NodeContext;
 use lifecycle::ShutdownHandler;
@@ -189,7 +191,7 @@ fn log_startup(loaded: &LoadedConfig) {
     let limits = &config.limits_config.limits;
     let has_retention =
         limits.retention_period > 0 || limits.retention_bytes > 0 || !limits.retention_stream.is_empty();
-    if has_retention && !config.compactor.removal.retention_enabled {
+    if (has_retention || config.audit.retention_period > 0) && !config.compactor.removal.retention_enabled {
         tracing::warn!("ignoring retention limits because compactor.retention_enabled is false");
     }
     if config.common.replication_factor > 1 && !config.is_clustered() {
@@ -227,6 +229,7 @@ struct RunningState {
     roles: Roles,
     grpc: Option<ServerTask>,
     shutdown_handler: Arc<ShutdownHandler>,
+    audit: Option<Audit>,
 }
 
 /// A running server and the task that owns its connections.
@@ -375,7 +378,7 @@ impl Node {
             }
             task
         });
-        self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler });
+        self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler, audit: context.audit });
         self.process.set_phase(Phase::Running);
         // This is the only writer, so `set` cannot fail.
         let _ = self.router.set(router);
@@ -420,7 +423,11 @@ impl Node {
     async fn stop(self) {
         let Self { process, tasks, http, running, shutdown_timeout, .. } = self;
         process.set_phase(Phase::Stopping);
-        if let Some(RunningState { shutdown_handler, .. }) = &running {
+        if let Some(RunningState { shutdown_handler, audit, .. }) = &running {
+            // The local ingester may reject pushes after the next step.
+            if let Some(audit) = audit {
+                audit.log.drain().await;
+            }
             shutdown_handler.on_exit().await;
         }
         exit_after(shutdown_timeout);
@@ -431,7 +438,10 @@ impl Node {
         }
         tracing::debug!("draining in-flight requests");
         let _ = http.handle.await;
-        if let Some(RunningState { grpc, roles, cluster, .. }) = running {
+        if let Some(RunningState { grpc, roles, cluster, audit, .. }) = running {
+            if let Some(audit) = audit {
+                audit.stop().await;
+            }
             if let Some(grpc) = grpc {
                 let _ = grpc.handle.await;
             }

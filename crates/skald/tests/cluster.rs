@@ -250,6 +250,27 @@ fn ingester_with_wiped_disk_does_not_count_as_replica() {
     assert_eq!(count_entries(&gateway), 10);
 }
 
+#[test]
+fn stores_audit_events_of_every_role_without_a_distributor() {
+    let cluster = Cluster::new();
+    let start = |target: &str, gossip_port| {
+        let settings = ["--set=audit.enabled=true", "--set=common.replication_factor=1"];
+        Server::spawn(cluster.command(target, target, gossip_port).args(settings))
+    };
+    let frontend = start("query-frontend", cluster.seed_port);
+    // The first events are queued until an ingester has joined.
+    let others = ["querier", "compactor", "ruler", "ingester"].map(|target| {
+        let server = start(target, 0);
+        server.wait_for_status("/config", 200);
+        server
+    });
+    frontend.wait_for_status("/config", 200);
+    let query = support::url_encode(r#"{action="inspect"} | json | path="/config""#);
+    let read = || frontend.tenant_request("_audit", &format!("/api/v1/entries?query={query}"), None);
+    let is_complete = || matches!(read(), (200, body, _) if body.lines().count() == others.len() + 1);
+    poll_until(is_complete, || format!("{:?}\n{}", read(), frontend.log()));
+}
+
 /// A standalone server becomes the first member of a cluster and copies its tables to the shared store. The
 /// second member must wait for the copy.
 #[test]

@@ -6,11 +6,8 @@ use serde::{Deserialize, Serialize};
 use skald_logql::ParseOptions;
 use skald_model::{Selector, TenantId, Timestamp};
 
-/// Stands for every tenant except [`AUDIT_TENANT`].
+/// Stands for every tenant except that of the audit log, which a grant must name and can only allow reading.
 pub(super) const WILDCARD: &str = "*";
-
-/// The tenant of the audit log. A grant must name it, and can only allow reading it.
-pub(super) const AUDIT_TENANT: &str = "_audit";
 
 /// What a [`Grant`] allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +131,11 @@ impl Account {
         tenants
     }
 
+    /// Returns `true` if a grant names `tenant`, whatever its permissions.
+    pub(crate) fn names_tenant(&self, tenant: &TenantId) -> bool {
+        self.grants.iter().any(|grant| grant.tenants.contains(tenant))
+    }
+
     /// Returns the tenant of a request that names none: the only one with `permission`.
     pub(super) fn sole_tenant(&self, permission: Permission) -> Option<TenantId> {
         let mut tenants = self.tenants(permission);
@@ -170,7 +172,7 @@ impl Grant {
     }
 
     fn allows(&self, tenant: &TenantId, permission: Permission) -> bool {
-        let covers_tenant = if tenant.as_str() == AUDIT_TENANT {
+        let covers_tenant = if tenant.is_audit() {
             permission == Permission::Read && self.tenants.contains(tenant)
         } else {
             self.all_tenants || self.tenants.contains(tenant)

@@ -54,7 +54,9 @@ impl Params {
             (pairs, memory) = (parsed?, Some(reservation));
         }
         let pairs = parse(parts.uri.query().unwrap_or("").as_bytes(), pairs)?;
-        Ok((parts, Self { pairs, _reservation: memory }))
+        let params = Self { pairs, _reservation: memory };
+        crate::audit::note_params(&parts.extensions, &params);
+        Ok((parts, params))
     }
 
     /// Parses only the query string.

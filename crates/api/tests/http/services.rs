@@ -331,6 +331,7 @@ pub fn deps(services: &Arc<MockServices>, config: Config, auth: Option<Arc<Auth>
         compaction: Some(services.clone()),
         rules: Some(services.clone()),
         auth,
+        audit: None,
         tasks: Tasks::new(),
     }
 }

@@ -132,6 +132,7 @@ async fn omits_routes_of_disabled_roles() {
         compaction: None,
         rules: None,
         auth: None,
+        audit: None,
         tasks: skald_runtime::Tasks::new(),
     })
     .unwrap();

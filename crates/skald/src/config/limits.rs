@@ -56,9 +56,26 @@ pub(crate) struct LimitsSection {
     /// The keys that the configuration sets, in the file format. The defaults of the other keys depend on them,
     /// and on a tenant's overrides.
     explicit: Map<String, Value>,
+    /// A copy of `audit.retention_period`.
+    pub(super) audit_retention: i64,
 }
 
 impl LimitsSection {
+    /// Returns the limits of the audit tenant, which ignore this section, so that no limit meant for teams can
+    /// reject, change or expire an event.
+    pub(super) fn for_audit(&self) -> Result<Self, serde_json::Error> {
+        Self::deserialize(serde_json::json!({
+            "reject_old_samples": false,
+            "max_line_size": "1MB",
+            "discover_service_name": [],
+            "discover_log_levels": false,
+            // A retry could otherwise reach another shard, where it is not deduplicated.
+            "shard_streams": {"enabled": false},
+            "deletion_mode": "disabled",
+            "retention_period": units::format_nanos(self.audit_retention),
+        }))
+    }
+
     /// Returns these limits with `overrides` applied. The overrides are in the file format.
     ///
     /// # Errors
@@ -92,7 +109,7 @@ impl<'de> Deserialize<'de> for LimitsSection {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let explicit = Map::<String, Value>::deserialize(deserializer)?;
         let limits = from_config_map(explicit.clone()).map_err(serde::de::Error::custom)?;
-        Ok(Self { limits: Arc::new(limits), explicit })
+        Ok(Self { limits: Arc::new(limits), explicit, audit_retention: 0 })
     }
 }
 

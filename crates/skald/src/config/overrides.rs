@@ -20,6 +20,7 @@ pub(crate) struct Overrides(Arc<FileWatcher<OverrideFiles>>);
 /// The override files and the default limits that they apply to.
 struct OverrideFiles {
     base: LimitsSection,
+    audit_base: LimitsSection,
     paths: Vec<PathBuf>,
     last_reload_successful: IntGauge,
     invalid_tenants: IntGauge,
@@ -63,8 +64,14 @@ impl Overrides {
             "skald_runtime_config_invalid_tenants",
             "Number of tenants whose overrides in runtime_config.file were invalid at startup and are ignored.",
         )?;
-        let files =
-            FileWatcher::load(OverrideFiles { base, paths, last_reload_successful, invalid_tenants })?;
+        let audit_base = base.for_audit().map_err(|e| Error(format!("audit.retention_period: {e}")))?;
+        let files = FileWatcher::load(OverrideFiles {
+            base,
+            audit_base,
+            paths,
+            last_reload_successful,
+            invalid_tenants,
+        })?;
         Ok(Arc::new(Self(Arc::new(files))))
     }
 
@@ -142,12 +149,12 @@ impl FileSource for OverrideFiles {
         })?;
         self.invalid_tenants.set(invalid.len() as i64);
         // Disable retention: the ignored overrides may specify longer periods than the defaults.
-        let base = (*self.base.limits).clone();
-        let no_retention =
-            Arc::new(Limits { retention_period: 0, retention_bytes: 0, retention_stream: vec![], ..base });
         for tenant in invalid.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
+            let base = (*self.base_for(&tenant).limits).clone();
+            let no_retention =
+                Limits { retention_period: 0, retention_bytes: 0, retention_stream: vec![], ..base };
             tenants.overrides.remove(&tenant);
-            tenants.limits.insert(tenant, no_retention.clone());
+            tenants.limits.insert(tenant, Arc::new(no_retention));
         }
         Ok(tenants)
     }
@@ -162,6 +169,11 @@ impl FileSource for OverrideFiles {
 }
 
 impl OverrideFiles {
+    /// Returns the limits that the overrides of `tenant` apply to.
+    fn base_for(&self, tenant: &TenantId) -> &LimitsSection {
+        if tenant.is_audit() { &self.audit_base } else { &self.base }
+    }
+
     /// Builds the limits of all tenants. Calls `on_invalid` for each tenant with invalid overrides, and
     /// aborts if it returns an error.
     fn build_overrides(
@@ -180,7 +192,7 @@ impl OverrideFiles {
         }
         let mut limits = HashMap::new();
         for (tenant, tenant_overrides) in &overrides {
-            match self.base.with_overrides(tenant_overrides) {
+            match self.base_for(tenant).with_overrides(tenant_overrides) {
                 Ok(merged) => drop(limits.insert(tenant.clone(), Arc::new(merged))),
                 Err(e) => on_invalid(tenant.as_str(), Error(format!("overrides of tenant {tenant}: {e}")))?,
             }
@@ -191,7 +203,7 @@ impl OverrideFiles {
 
 impl TenantLimits for Overrides {
     fn for_tenant(&self, tenant: &TenantId) -> Arc<Limits> {
-        self.0.current().limits.get(tenant).unwrap_or(&self.0.source().base.limits).clone()
+        self.0.current().limits.get(tenant).unwrap_or(&self.0.source().base_for(tenant).limits).clone()
     }
 }
 
@@ -300,6 +312,21 @@ mod tests {
         assert_eq!((a.max_line_size, a.shard_streams.enabled), (2048, false));
         assert_eq!(a.shard_streams.desired_rate, 1536 << 10);
         assert_eq!(b.policy_enforced_labels["p"], ["x"]);
+    }
+
+    #[test]
+    fn audit_tenant_has_its_own_limits_and_retention() {
+        let text = r#"{"loki_strict": true, "retention_period": "24h", "retention_bytes": "1MB"}"#;
+        let mut config = Config { limits_config: serde_json::from_str(text).unwrap(), ..Config::default() };
+        for period in [0, 400 * 86_400_000_000_000] {
+            config.audit.retention_period = period;
+            config.derive_defaults();
+            let all = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new());
+            let limits = all.unwrap().for_tenant(&TenantId::audit());
+            assert_eq!((limits.retention_period, limits.retention_bytes), (period, 0));
+            assert_eq!((limits.tenant_rate_limit(1), limits.stream_rate_limit()), (None, None));
+            assert_eq!((limits.local_stream_limit(|| 1.0), limits.reject_old_samples), (None, false));
+        }
     }
 
     #[test]

@@ -18,6 +18,7 @@ use skald_storage::reader::BlockReader;
 use skald_storage::store::{self, StoreConfig};
 use skald_storage::table::{self, Catalog};
 
+use super::audit::Audit;
 use super::cluster::{Cluster, NetworkOptions};
 use super::process::ProcessStatus;
 use super::roles::ingester;
@@ -55,6 +56,8 @@ pub(super) struct NodeContext {
     pub(super) cluster: Option<Arc<Cluster>>,
     /// Holds the current cluster view: the members, and clients for their services.
     pub(super) topology: Arc<Topology>,
+    /// `None` unless `audit.enabled` is set.
+    pub(super) audit: Option<Audit>,
 }
 
 impl NodeContext {
@@ -120,7 +123,9 @@ impl NodeContext {
             skald_removal::Service::new(delete_lists.clone(), clock.clone(), cancel_period, &registry)?;
         let max_jump = if removal.retention_enabled { removal.max_clock_jump } else { Duration::ZERO };
         let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
+        let start_audit = || Audit::start(config, &clock, &limits, &topology, &tasks, &registry);
         Ok(Self {
+            audit: config.audit.enabled.then(start_audit).transpose()?,
             deletes: Arc::new(deletes.with_archive(archive.clone())),
             clock_guard: Arc::new(clock_guard),
             archive,

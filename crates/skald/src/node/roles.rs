@@ -63,6 +63,7 @@ impl Roles {
             storage_config: _,
             chunk_store_config: _,
             auth: _,
+            audit: _,
             server: _,
             common,
             memberlist: _,

@@ -78,6 +78,7 @@ pub(super) fn http_router(
         compaction,
         rules,
         auth,
+        audit: context.audit.as_ref().map(|audit| audit.log.clone()),
         tasks: context.tasks.clone(),
     };
     let router = skald_api::router(deps).context("failed to register HTTP API metrics")?;

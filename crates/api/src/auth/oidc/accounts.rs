@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode};
 use skald_model::TenantId;
 
 use super::{Identity, Provider, TokenError};
-use crate::auth::account::{AUDIT_TENANT, WILDCARD};
+use crate::auth::account::WILDCARD;
 use crate::auth::{Account, AccountKind, Auth, Grant};
 use crate::error::ApiError;
 
@@ -28,7 +28,7 @@ impl Auth {
     /// Returns the account of a verified token. Its grants come from the current users file.
     pub fn oidc_account(&self, identity: &Identity) -> Account {
         let mut grants = self.group_grants(identity.groups.iter().map(String::as_str));
-        let is_ordinary = |id: &&String| *id != WILDCARD && *id != AUDIT_TENANT && TenantId::new(id).is_ok();
+        let is_ordinary = |id: &&String| *id != WILDCARD && TenantId::new(id).is_ok_and(|id| !id.is_audit());
         let tenants: Vec<_> = identity.tenants.iter().filter(is_ordinary).cloned().collect();
         if !tenants.is_empty() {
             grants.extend(Grant::new(&tenants, self.config.oidc.tenant_permissions.clone(), &[]));

@@ -1,0 +1,52 @@
+//! Wires up the audit log. Every process serves requests, so each has a distributor of its own for the events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use prometheus::Registry;
+use skald_api::audit::AuditLog;
+use skald_cluster::Topology;
+use skald_distributor::Distributor;
+use skald_model::TenantLimits;
+use skald_runtime::{Clock, Tasks};
+
+use crate::config::Config;
+
+/// How long shutdown waits for acknowledged events to reach their remaining replicas.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The audit log of this process.
+pub(super) struct Audit {
+    pub(super) log: AuditLog,
+    distributor: Arc<Distributor>,
+}
+
+impl Audit {
+    pub(super) fn start(
+        config: &Config,
+        clock: &Arc<dyn Clock>,
+        limits: &Arc<dyn TenantLimits>,
+        topology: &Arc<Topology>,
+        tasks: &Tasks,
+        registry: &Registry,
+    ) -> Result<Self> {
+        let config = skald_distributor::Config {
+            stream_cache_bytes: 1 << 20,
+            hedge_after: config.distributor.hedge_after,
+            write_through: config.distributor.write_through,
+            max_background_bytes: 4 << 20,
+        };
+        // The metrics are not exported, because their names would collide with those of the distributor role.
+        let distributor =
+            Distributor::new(&config, clock.clone(), limits.clone(), topology.clone(), &Registry::new())?;
+        let distributor = Arc::new(distributor);
+        Ok(Self { log: AuditLog::start(distributor.clone(), tasks, registry)?, distributor })
+    }
+
+    /// Stores the queued events. Called after requests have drained, and before the roles stop.
+    pub(super) async fn stop(self) {
+        self.log.drain().await;
+        let _ = tokio::time::timeout(REPLICATION_TIMEOUT, self.distributor.shutdown()).await;
+    }
+}

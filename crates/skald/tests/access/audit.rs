@@ -1,0 +1,118 @@
+//! The audit log: storage, access to it, and the process log.
+
+use serde_json::Value;
+
+use crate::support::{Server, assert_contains, expect_failure, now, poll_until};
+use crate::{url, users_path};
+
+const ACCOUNTS: [(&str, &str); 4] = [
+    ("ann", "tenants: [a], permissions: [read, admin]"),
+    ("root", "tenants: ['*'], permissions: [read, write, admin]"),
+    ("auditor", "tenants: [_audit], permissions: [read]"),
+    ("team-a", "tenants: [_audit], permissions: [read], selectors: ['{tenant=\"a\"}']"),
+];
+const ENABLED: &str = "--set=audit.enabled=true";
+const AUDIT: [(&str, &str); 1] = [("X-Scope-OrgID", "_audit")];
+const RULES: &str = "name: errors\nrules: [{record: r, expr: 'rate({app=\"x\"}[1m])'}]";
+
+fn delete_url() -> String {
+    url("/loki/api/v1/delete", &[("query", "{app=\"x\"}"), ("start", "1700000000")])
+}
+
+/// Returns the stored events that match `query`, as `account` sees them. Empty if the query fails.
+fn events(server: &Server, account: &str, query: &str) -> Vec<Value> {
+    let path = url("/api/v1/entries", &[("query", query), ("direction", "forward")]);
+    let (status, body) = server.send_as(account, "GET", &path, &AUDIT, None);
+    let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    body.lines().filter(|_| status == 200).map(|row| parse(parse(row)["line"].as_str().unwrap())).collect()
+}
+
+fn wait_for_event(server: &Server, query: &str) -> Value {
+    let is_stored = || !events(server, "auditor", query).is_empty();
+    poll_until(is_stored, || format!("an event for {query}\n{}", server.log()));
+    events(server, "auditor", query).remove(0)
+}
+
+#[test]
+fn stores_events_whatever_the_tenant_limits() {
+    let limits = ["ingestion_rate_mb=0", "max_line_size=10B", "max_global_streams_per_user=1"];
+    let limits = limits.map(|limit| format!("--set=limits_config.{limit}"));
+    let arguments: Vec<_> = limits.iter().map(String::as_str).chain([ENABLED]).collect();
+    let (_dir, server) = Server::with_accounts(&ACCOUNTS, &arguments);
+    assert_eq!(server.send_as("ann", "POST", &delete_url(), &[], None).0, 204);
+    assert_eq!(server.send_as("ann", "POST", "/loki/api/v1/rules/ns", &[], Some(RULES)).0, 202);
+    assert_eq!(server.send_as("ann", "GET", "/loki/api/v1/labels", &[("X-Scope-OrgID", "b")], None).0, 403);
+
+    let delete = wait_for_event(&server, r#"{tenant="a", action="delete"} | json | account="ann""#);
+    assert_eq!((&delete["query"], &delete["client"]), (&"{app=\"x\"}".into(), &"127.0.0.1".into()));
+    assert_contains(
+        &server.get_as("ann", "/loki/api/v1/delete").1,
+        &[delete["delete_request_id"].as_str().unwrap()],
+    );
+    let rules = wait_for_event(&server, r#"{action="set_rules"}"#);
+    assert_eq!((&rules["rule_namespace"], &rules["rule_group"]), (&"ns".into(), &"errors".into()));
+    assert_eq!(wait_for_event(&server, r#"{action="refused"}"#)["requested_tenant"], "b");
+}
+
+#[test]
+fn team_reads_only_its_own_trail() {
+    let (_dir, server) = Server::with_accounts(&ACCOUNTS, &[ENABLED]);
+    for tenant in ["a", "b"] {
+        assert_eq!(server.send_as("root", "POST", &delete_url(), &[("X-Scope-OrgID", tenant)], None).0, 204);
+    }
+    wait_for_event(&server, r#"{tenant="b"}"#);
+    let visible = events(&server, "team-a", r#"{action=~".+"}"#);
+    assert_eq!(visible.iter().map(|event| &event["tenant"]).collect::<Vec<_>>(), ["a"]);
+    let read = wait_for_event(&server, r#"{tenant="_audit"} | json | account="team-a""#);
+    assert_eq!(read["label_policy"], "_audit\t{tenant=\"a\"}");
+    assert_eq!(server.send_as("root", "GET", "/loki/api/v1/labels", &AUDIT, None).0, 403);
+}
+
+#[test]
+fn stores_the_last_events_before_a_shutdown_and_ignores_the_log_level() {
+    let (dir, mut server) = Server::with_accounts(&ACCOUNTS, &[ENABLED]);
+    assert_eq!(server.send_as("root", "POST", "/log_level?log_level=error", &[], None).0, 200);
+    assert_eq!(server.get_as("ann", "/loki/api/v1/labels").0, 200);
+    assert_contains(&server.wait_for_log("action=query"), &["account=ann"]);
+    assert!(server.terminate().0.success());
+
+    let file = format!("--set=auth.file={}", users_path(&dir).display());
+    let start = || Server::start(&dir.path().join("data"), &[&file, ENABLED]);
+    let server = start();
+    assert_eq!(server.send_as("root", "POST", "/ingester/shutdown?terminate=false", &[], None).0, 204);
+    server.kill();
+
+    let events = events(&start(), "auditor", r#"{action=~"query|operate"}"#);
+    let paths: Vec<_> = events.iter().map(|event| &event["path"]).collect();
+    assert_eq!(paths, ["/log_level", "/loki/api/v1/labels", "/ingester/shutdown"]);
+}
+
+#[test]
+fn names_accounts_in_the_process_log_when_disabled() {
+    let (_dir, mut server) = Server::with_accounts(&ACCOUNTS, &[]);
+    let start = now();
+    for _ in 0..100 {
+        assert_eq!(server.get_as("ann", "/config").0, 403);
+    }
+    let max_lines = 21 + ((now() - start) / 1_000_000_000) as usize;
+    assert_eq!(server.send_as("ann", "POST", &delete_url(), &[], None).0, 204);
+    assert_eq!(server.send_as("ann", "POST", "/loki/api/v1/rules/ns", &[], Some(RULES)).0, 202);
+    assert_eq!(server.send_as("root", "POST", "/flush", &[], None).0, 204);
+    for needle in ["delete request added", "action=set_rules", "action=refused"] {
+        assert_contains(&server.wait_for_log(needle), &["account=ann"]);
+    }
+    assert_contains(&server.wait_for_log("action=operate"), &["account=root"]);
+    assert!(server.log().matches("action=refused").count() <= max_lines);
+    assert_eq!(events(&server, "auditor", r#"{action=~".+"}"#), [Value::Null; 0]);
+}
+
+#[test]
+fn is_readable_but_not_writable_without_authentication() {
+    let (dir, server) = Server::start_temp(&[ENABLED]);
+    assert_eq!(server.tenant_request("_audit", "/insert/lines", Some("forged")).0, 403);
+    assert_eq!(wait_for_event(&server, r#"{action="refused"}"#)["path"], "/insert/lines");
+    let data = dir.path().to_str().unwrap();
+    for tenant in ["--set=no_auth_tenant=_audit", "--set=no_auth_tenant=_Audit"] {
+        assert_contains(&expect_failure(&["serve", "--data", data, tenant]), &["no_auth_tenant"]);
+    }
+}
