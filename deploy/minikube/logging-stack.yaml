@@ -2660,6 +2660,15 @@ spec:
       for: 10m
       labels:
         severity: critical
+    - alert: SkaldAuditEventsDropped
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldauditeventsdropped
+        summary: '{{ $labels.instance }}: audit events of the class {{ $labels.class
+          }} were not stored'
+      expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m]))
+        > 0
+      labels:
+        severity: critical
     - alert: SkaldCollectorDown
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown

@@ -215,3 +215,16 @@ tests:
       exp_annotations:
         summary: "d: the collector has dropped entries: rate_limited"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordropsentries
+- interval: 1m
+  input_series:
+  - series: 'skald_audit_events_dropped_total{instance="a", class="read"}'
+    values: "0x10 7x20"
+  alert_rule_test:
+  - {eval_time: 5m, alertname: SkaldAuditEventsDropped}
+  - eval_time: 20m
+    alertname: SkaldAuditEventsDropped
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: a, class: read}
+      exp_annotations:
+        summary: "a: audit events of the class read were not stored"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldauditeventsdropped

@@ -116,6 +116,12 @@ groups:
     annotations:
       summary: "{{ $labels.instance }}: flushes are failing; pushes will be rejected once the ingester's memory budget is exhausted"
       runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
+  - alert: SkaldAuditEventsDropped
+    expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m])) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }}: audit events of the class {{ $labels.class }} were not stored"
+      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldauditeventsdropped
   - alert: SkaldCollectorDown
     expr: up == 0 and on (namespace, job, instance) max_over_time(promtail_build_info{product="skald-collector"}[6h])
     for: 5m
