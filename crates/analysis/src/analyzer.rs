@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use skald_logql::PartialAggregate;
 use skald_model::{
-    Cancellation, Direction, Error, Labels, LogEntry, Result, SummarySpec, TenantId, TimeRange,
+    Cancellation, Direction, Error, LabelPolicy, Labels, LogEntry, Result, SummarySpec, TenantId, TimeRange,
 };
 use skald_patterns::Summary;
 use skald_rpc::QueryFrontend;
-use skald_rpc::frontend::{QueryData, RangeQuery, SummaryQuery, SummaryResponse};
+use skald_rpc::frontend::{MetadataRequest, QueryData, RangeQuery, SummaryQuery, SummaryResponse};
 use skald_rpc::memory::QueryReservation;
 use skald_runtime::pool::WorkPool;
 
@@ -21,6 +21,8 @@ pub struct Analyzer {
     pub pool: Arc<WorkPool>,
     /// The tenant or tenants to query.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// Client-supplied query tags, as in [`RangeQuery`].
     pub tags: String,
 }
@@ -60,7 +62,8 @@ impl Analyzer {
     /// Fails if the query is invalid or exceeds a limit, or if the data is unavailable.
     pub async fn summarize(&self, selection: &Selection, spec: SummarySpec) -> Result<Summaries> {
         let Selection { query, range } = selection.clone();
-        let query = SummaryQuery { tenant: self.tenant.clone(), query, range, spec, tags: self.tags.clone() };
+        let (tenant, policy, tags) = (self.tenant.clone(), self.policy.clone(), self.tags.clone());
+        let query = SummaryQuery { tenant, policy, query, range, spec, tags };
         let SummaryResponse { aggregate, warnings, memory } = self.frontend.summarize(query).await?;
         self.compute(move |_| {
             let aggregate =
@@ -95,6 +98,7 @@ impl Analyzer {
     pub(crate) fn log_query(&self, selection: &Selection, direction: Direction, limit: usize) -> RangeQuery {
         RangeQuery {
             tenant: self.tenant.clone(),
+            policy: self.policy.clone(),
             query: selection.query.clone(),
             start: selection.range.start,
             end: selection.range.end,
@@ -105,6 +109,11 @@ impl Analyzer {
             with_ties: true,
             tags: self.tags.clone(),
         }
+    }
+
+    /// Returns a request for the streams in `range` that match any of `selectors`, or for all if it is empty.
+    pub fn metadata_request(&self, range: TimeRange, selectors: Vec<String>) -> MetadataRequest {
+        MetadataRequest { tenant: self.tenant.clone(), policy: self.policy.clone(), range, selectors }
     }
 
     /// Runs CPU-bound `work` on the pool, which serves tenants fairly.

@@ -16,7 +16,7 @@ use skald_model::retention::Retention;
 use skald_model::{
     Cancellation, Error, GroupVolume, Labels, Limits, Result, Selector, SummarySpec, TimeRange, Timestamp,
 };
-use skald_rpc::frontend::{MetadataRequest, StoredVolumes};
+use skald_rpc::frontend::StoredVolumes;
 
 use self::breakdown::Breakdown;
 pub use self::savings::{Action, Saving};
@@ -154,8 +154,7 @@ async fn volumes(
     selector: &Selector,
     range: TimeRange,
 ) -> Result<StoredVolumes> {
-    let streams =
-        MetadataRequest { tenant: analyzer.tenant.clone(), range, selectors: vec![selector.to_string()] };
+    let streams = analyzer.metadata_request(range, vec![selector.to_string()]);
     analyzer.frontend.stored_volumes(streams, &request.by).await
 }
 
@@ -198,8 +197,7 @@ async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(
     let overlapping: Vec<_> = candidates.iter().filter_map(selectors::Candidate::overlap_query).collect();
     let mut others = Vec::new();
     if !overlapping.is_empty() {
-        let tenant = analyzer.tenant.clone();
-        others = analyzer.frontend.series(MetadataRequest { tenant, range, selectors: overlapping }).await?;
+        others = analyzer.frontend.series(analyzer.metadata_request(range, overlapping)).await?;
     }
     let cutoff = retention.map_or(Timestamp::MIN, |change| request.now.saturating_sub(change.period));
     let mut expired = Size::default();

@@ -197,6 +197,7 @@ mod tests {
     fn query(tenant: &str) -> InstantQuery {
         InstantQuery {
             tenant: TenantId::parse_multi(tenant).unwrap(),
+            policy: Default::default(),
             query: "x".into(),
             time: 0,
             limit: 1,

@@ -16,12 +16,12 @@ use serde::Serialize;
 use skald_analysis::{Analyzer, Selection};
 use skald_logql::{Expr, LogExpr, ParseOptions};
 use skald_model::regex::RegexBudget;
-use skald_model::{Error, QueryBounds, TenantId, TimeRange, Timestamp};
+use skald_model::{Error, QueryBounds, TimeRange, Timestamp};
 
 use crate::error::{ApiError, HandlerResult};
 use crate::query::limits::RequestLimits;
 use crate::query::params::Params;
-use crate::query::{QueryState, request, response, tags_from_headers};
+use crate::query::{QueryState, Scope, request, response, tags_from_headers};
 
 /// The parts that all analysis requests have.
 pub(crate) struct AnalysisRequest {
@@ -34,20 +34,20 @@ pub(crate) struct AnalysisRequest {
 
 impl AnalysisRequest {
     pub(crate) async fn parse(state: QueryState, request: Request) -> Result<Self, ApiError> {
-        let (tenant, parts, params) = state.parse_request(request).await?;
-        Self::new(state, tenant, &parts.headers, params)
+        let (scope, parts, params) = state.parse_request(request).await?;
+        Self::new(state, scope, &parts.headers, params)
     }
 
     pub(crate) fn new(
         state: QueryState,
-        tenant: TenantId,
+        scope: Scope,
         headers: &HeaderMap,
         params: Params,
     ) -> Result<Self, ApiError> {
         let (frontend, pool, tags) = (state.frontend.clone(), state.pool.clone(), tags_from_headers(headers));
         let limits = RequestLimits::from_headers(headers, &state.config)?;
         Ok(Self {
-            analyzer: Analyzer { frontend, pool, tenant, tags },
+            analyzer: Analyzer { frontend, pool, tenant: scope.tenant, policy: scope.policy, tags },
             params,
             now: state.clock.now(),
             state,

@@ -12,6 +12,7 @@ mod account;
 mod caller;
 mod credentials;
 pub mod oidc;
+mod policy;
 mod reauthenticate;
 mod secrets;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use skald_runtime::{Clock, SystemClock, Tasks};
 pub use account::{Account, AccountKind, Grant, Permission};
 pub use caller::Access;
 pub(crate) use caller::Caller;
+pub(crate) use policy::label_policy;
 pub(crate) use reauthenticate::Reauthenticator;
 pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
 pub use users::UsersFileError;
@@ -214,6 +216,8 @@ impl AuthGuard {
             let is_import = parts.headers.contains_key(IMPORT_HEADER);
             caller::authorize(account, self.access, caller.tenant.as_ref(), is_import)?;
         }
+        let policy = policy::for_request(caller, self.access, &parts.headers, self.config.lbac_enabled)?;
+        parts.extensions.insert(policy);
         parts.extensions.insert(caller.clone());
         Ok(())
     }

@@ -44,6 +44,8 @@ pub struct Config {
     pub imports_allowed: bool,
     /// Allows queries across several tenants, written as `a|b`.
     pub multi_tenant_queries_enabled: bool,
+    /// Allows a request to narrow the streams that it sees with the `X-Prom-Label-Policy` header.
+    pub lbac_enabled: bool,
     /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub per_request_limits_enabled: bool,
     /// Maximum memory of the regular expressions in the query of an analysis, in bytes.
@@ -74,6 +76,7 @@ impl Default for Config {
             max_body_lag: Duration::from_secs(30),
             imports_allowed: false,
             multi_tenant_queries_enabled: false,
+            lbac_enabled: false,
             per_request_limits_enabled: false,
             query_expression_bytes: QueryBounds::default().expression_bytes,
             compress_responses: true,

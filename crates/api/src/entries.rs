@@ -30,7 +30,7 @@ use crate::analysis::{AnalysisRequest, invalid};
 use crate::auth::Reauthenticator;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::limits::RequestLimits;
-use crate::query::{QueryState, request, sanitize_tags, tags_from_headers};
+use crate::query::{QueryState, Scope, request, sanitize_tags, tags_from_headers};
 
 /// Maximum value of the `limit` parameter.
 const MAX_LIMIT: usize = 10_000;
@@ -74,10 +74,10 @@ pub trait ResultEncoder: Send {
 
 /// `GET` and `POST /api/v1/entries`
 pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.parse_request(request).await?;
+    let (scope, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
     let format = Format::negotiate(&params, &parts.headers)?;
-    let mut query = request::range_query(&params, tenant, now)?;
+    let mut query = request::range_query(&params, scope, now)?;
     if query.interval > 0 {
         return Err(ApiError::bad_request("interval is not supported by this endpoint"));
     }
@@ -110,7 +110,8 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
         .iter()
         .any(|name| params.all(name).next().is_some());
     let distinctive = if has_baseline {
-        let mut request = AnalysisRequest::new(state.clone(), query.tenant, &parts.headers, params)?;
+        let scope = Scope { tenant: query.tenant, policy: query.policy };
+        let mut request = AnalysisRequest::new(state.clone(), scope, &parts.headers, params)?;
         (request.now, request.analyzer.tags) = (now, query.tags);
         Some(active_query.run(Box::pin(compare(&request, &limits))).await?)
     } else {

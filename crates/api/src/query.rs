@@ -18,7 +18,7 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::request::Parts;
 use http::{HeaderMap, header};
-use skald_model::{TenantId, TenantLimits};
+use skald_model::{LabelPolicy, TenantId, TenantLimits};
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{QueryData, QueryResponse};
 use skald_runtime::Clock;
@@ -28,6 +28,7 @@ use self::limits::RequestLimits;
 use self::params::Params;
 use self::streams::EncodingFlags;
 use crate::active_queries::ActiveQueries;
+use crate::auth::label_policy;
 use crate::config::Config;
 use crate::entries::{ResultEncoderFactory, format};
 use crate::error::{ApiError, HandlerResult};
@@ -48,12 +49,21 @@ pub(crate) struct QueryState {
     pub(crate) active: Arc<ActiveQueries>,
 }
 
+/// The data that a request may read.
+#[derive(Clone, Debug)]
+pub struct Scope {
+    /// The tenant or tenants.
+    pub tenant: TenantId,
+    /// Their visible streams.
+    pub policy: LabelPolicy,
+}
+
 impl QueryState {
-    /// Extracts the tenant and the parameters of a query request.
-    pub(crate) async fn parse_request(&self, req: Request) -> Result<(TenantId, Parts, Params), ApiError> {
+    /// Extracts the scope and the parameters of a query request.
+    pub(crate) async fn parse_request(&self, req: Request) -> Result<(Scope, Parts, Params), ApiError> {
         let tenant = query_tenant(req.headers(), &self.config)?;
         let (parts, params) = Params::from_request(req).await?;
-        Ok((tenant, parts, params))
+        Ok((Scope { tenant, policy: label_policy(&parts.extensions)? }, parts, params))
     }
 
     /// Encodes a query result as JSON, or as Parquet if the client accepts it.
@@ -77,9 +87,9 @@ impl QueryState {
 
 /// `/loki/api/v1/query_range`
 pub(crate) async fn query_range(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.parse_request(request).await?;
+    let (scope, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
-    let mut query = request::range_query(&params, tenant, now)?;
+    let mut query = request::range_query(&params, scope, now)?;
     query.tags = tags_from_headers(&parts.headers);
     let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
     limits.apply_to_range(&mut query, now)?;
@@ -90,9 +100,9 @@ pub(crate) async fn query_range(State(state): State<QueryState>, request: Reques
 
 /// `/loki/api/v1/query`
 pub(crate) async fn query(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.parse_request(request).await?;
+    let (scope, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
-    let mut query = request::instant_query(&params, tenant, now)?;
+    let mut query = request::instant_query(&params, scope, now)?;
     query.tags = tags_from_headers(&parts.headers);
     let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
     limits.check_query(&query.query)?;
@@ -103,8 +113,8 @@ pub(crate) async fn query(State(state): State<QueryState>, request: Request) -> 
 
 /// `/loki/api/v1/labels` and `/loki/api/v1/label`
 pub(crate) async fn labels(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = request::labels_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = request::labels_request(&params, scope, state.clock.now())?;
     Ok(string_list_response(&state.frontend.label_names(request).await?))
 }
 
@@ -114,15 +124,15 @@ pub(crate) async fn label_values(
     Path(name): Path<String>,
     request: Request,
 ) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = request::labels_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = request::labels_request(&params, scope, state.clock.now())?;
     Ok(string_list_response(&state.frontend.label_values(request, &name).await?))
 }
 
 /// `/loki/api/v1/series` and `/api/prom/series`
 pub(crate) async fn series(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = request::series_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = request::series_request(&params, scope, state.clock.now())?;
     let series = state.frontend.series(request).await?;
     let mut out = b"{\"status\":\"success\",\"data\":[".to_vec();
     for (i, stream) in series.iter().enumerate() {
@@ -137,9 +147,9 @@ pub(crate) async fn series(State(state): State<QueryState>, request: Request) ->
 
 /// `/api/prom/query`: supports only log queries. The `regexp` parameter is appended as a line filter.
 pub(crate) async fn legacy_query(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.parse_request(request).await?;
+    let (scope, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
-    let mut query = request::range_query(&params, tenant, now)?;
+    let mut query = request::range_query(&params, scope, now)?;
     let regexp = params.first("regexp");
     if !regexp.is_empty() {
         query.query = format!("{} |~ {}", query.query, time::go_quote(regexp));
@@ -151,8 +161,8 @@ pub(crate) async fn legacy_query(State(state): State<QueryState>, request: Reque
 
 /// `/api/prom/label`
 pub(crate) async fn legacy_labels(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = request::labels_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = request::labels_request(&params, scope, state.clock.now())?;
     Ok(legacy::values_response(&state.frontend.label_names(request).await?))
 }
 
@@ -162,8 +172,8 @@ pub(crate) async fn legacy_label_values(
     Path(name): Path<String>,
     request: Request,
 ) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = request::labels_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = request::labels_request(&params, scope, state.clock.now())?;
     Ok(legacy::values_response(&state.frontend.label_values(request, &name).await?))
 }
 

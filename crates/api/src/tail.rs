@@ -81,6 +81,7 @@ async fn upgrade(state: TailState, request: Request, legacy: bool) -> HandlerRes
         start: request::time_bounds(&params, state.clock.now())?.0,
         delay: parse_delay(&params)?,
         tenant,
+        policy: crate::auth::label_policy(&parts.extensions)?,
     };
     let encoder = FrameEncoder { flags: EncodingFlags::from_headers(&parts.headers), legacy };
     let credentials = Reauthenticator::from_extensions(&parts.extensions);

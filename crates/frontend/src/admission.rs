@@ -56,6 +56,8 @@ pub(crate) fn total_bytes(streams: &[StreamStats]) -> u64 {
 /// Checks the number of streams that a selector matches against `cardinality_limit`.
 pub(crate) fn check_cardinality(selector: &Selector, streams: usize, limits: &Limits) -> Result<()> {
     if limits.cardinality_limit > 0 && streams > limits.cardinality_limit {
+        // Quote the selector as the client wrote it, without the label policy.
+        let selector = Selector::new(selector.matchers.clone());
         return Err(Error::invalid(format!(
             "cardinality limit exceeded for {selector}; {streams} entries, more than limit of {} \
              (limits_config.cardinality_limit)",

@@ -154,6 +154,7 @@ mod tests {
         for tenant in [&with_table, &with_table, &without_table] {
             let query = InstantQuery {
                 tenant: tenant.clone(),
+                policy: Default::default(),
                 query: "sum by (app, status) (count_over_time({pod=`x`} | json | level=`error` [1m]))".into(),
                 time: 10,
                 limit: 1,

@@ -46,6 +46,7 @@ async fn analyze_entries<T: Send + 'static>(
     }
     let query = RangeQuery {
         tenant: query.tenant,
+        policy: query.policy,
         query: query.query,
         start: query.start,
         end: query.end,

@@ -15,19 +15,22 @@
 //!   replicas and blocks contain it.
 //! - **Read quorum.** A query fails if too many ingesters are unreachable. With `query_partial_data`, it
 //!   returns a partial result instead.
+//! - **Label policies.** A request sees only the streams that its [`LabelPolicy`] allows. The policy becomes
+//!   part of each of the request's selectors when they are parsed.
 //! - **Fairness.** When all queriers are busy, tasks wait in a [`FairQueue`] that serves tenants round-robin.
 //!
 //! # Example
 //!
 //! ```
 //! use skald_frontend::Frontend;
-//! use skald_model::{Result, TenantId, TimeRange};
+//! use skald_model::{LabelPolicy, Result, TenantId, TimeRange};
 //! use skald_rpc::QueryFrontend as _;
 //! use skald_rpc::frontend::MetadataRequest;
 //!
 //! async fn list_apps(frontend: &Frontend, tenant: TenantId, range: TimeRange) -> Result<Vec<String>> {
 //!     let selectors = vec![r#"{env="prod"}"#.to_owned()];
-//!     frontend.label_values(MetadataRequest { tenant, range, selectors }, "app").await
+//!     let policy = LabelPolicy::default();
+//!     frontend.label_values(MetadataRequest { tenant, policy, range, selectors }, "app").await
 //! }
 //! ```
 
@@ -58,7 +61,7 @@ use prometheus::Registry;
 use skald_cluster::{Topology, View};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
-use skald_model::{Error, Kind, Limits, QueryStats, Result, TenantId, TenantLimits};
+use skald_model::{Error, Kind, LabelPolicy, Limits, QueryStats, Result, TenantId, TenantLimits};
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
@@ -256,7 +259,8 @@ impl skald_rpc::QueryFrontend for Frontend {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();
         let limits = self.limits.for_query(&query.tenant);
-        let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
+        let ParsedQuery { expr, memory: _memory } =
+            self.parse(&query.tenant, &query.policy, &query.query, &limits).await?;
         self.admit(&query.tenant, &query.query, &expr, &limits)?;
         self.field_usage.record(&query.tenant, &expr);
         let text = canonical(&expr);
@@ -269,13 +273,14 @@ impl skald_rpc::QueryFrontend for Frontend {
                 with_timeout(&limits, metric_query::run_range(self, &query, metric, &text, &limits)).await
             }
         };
-        self.finish_query(result, started, &query.query, &query.tags, "range")
+        self.finish_query(result, started, &query.policy, &query.query, &query.tags, "range")
     }
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
         let started = Instant::now();
         let limits = self.limits.for_query(&query.tenant);
-        let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
+        let ParsedQuery { expr, memory: _memory } =
+            self.parse(&query.tenant, &query.policy, &query.query, &limits).await?;
         self.admit(&query.tenant, &query.query, &expr, &limits)?;
         self.field_usage.record(&query.tenant, &expr);
         let text = canonical(&expr);
@@ -286,7 +291,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         };
         let result =
             with_timeout(&limits, metric_query::run_instant(self, &query, &metric, &text, &limits)).await;
-        self.finish_query(result, started, &query.query, &query.tags, "instant")
+        self.finish_query(result, started, &query.policy, &query.query, &query.tags, "instant")
     }
 
     async fn label_names(&self, request: MetadataRequest) -> Result<Vec<String>> {
@@ -315,7 +320,8 @@ impl skald_rpc::QueryFrontend for Frontend {
         let limits = self.limits.for_query(&query.tenant);
         // Analyses add stages that use Skald's extensions.
         let limits = Limits { loki_strict: false, ..Limits::clone(&limits) };
-        let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
+        let ParsedQuery { expr, memory: _memory } =
+            self.parse(&query.tenant, &query.policy, &query.query, &limits).await?;
         self.admit(&query.tenant, &query.query, &expr, &limits)?;
         self.field_usage.record(&query.tenant, &expr);
         let Expr::Log(log) = &expr else {
@@ -372,6 +378,7 @@ impl Frontend {
         &self,
         result: Result<QueryResponse>,
         started: Instant,
+        policy: &LabelPolicy,
         query: &str,
         tags: &str,
         range_type: &'static str,
@@ -380,6 +387,12 @@ impl Frontend {
         let outcome = result.as_ref().map(|response| (kind(&response.data), &response.stats));
         let seconds = self.record_query(outcome, started, query, tags, range_type);
         let mut response = result?;
+        if !policy.is_unrestricted() {
+            // Streams share blocks, pages and indexes. What a query pruned or read would therefore reveal
+            // whether a hidden stream has a label value or a search term.
+            let QueryStats { entries_returned, queue_seconds, .. } = response.stats;
+            response.stats = QueryStats { entries_returned, queue_seconds, ..QueryStats::default() };
+        }
         response.stats.exec_seconds = seconds;
         Ok(response)
     }

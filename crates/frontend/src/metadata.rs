@@ -131,6 +131,9 @@ pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Res
 /// contain the requested streams.
 pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumnStats> {
     let (task, _reservation) = streams_task(frontend, request).await?;
+    if task.selectors.iter().any(|selector| !selector.policy.is_unrestricted()) {
+        return Ok(FieldColumnStats::default());
+    }
     let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
     let rules = frontend.query_rules(&task.tenant, &snapshot).await?;
     let blocks =
@@ -167,9 +170,10 @@ async fn streams_task(
             skald_logql::units::format_go_duration(limits.max_query_lookback)
         )));
     }
-    let MetadataRequest { tenant, range, selectors } = request;
+    let MetadataRequest { tenant, policy, range, selectors } = request;
     let options = ParseOptions { loki_strict: frontend.limits.for_tenant(&tenant).loki_strict };
-    let (selectors, reservation) = frontend.parse_selectors(&tenant, &selectors, options, true).await?;
+    let (selectors, reservation) =
+        frontend.parse_selectors(&tenant, &policy, &selectors, options, true).await?;
     Ok((StreamsTask { tenant, range, selectors: selectors.into(), removals: None }, reservation))
 }
 

@@ -91,7 +91,7 @@ pub(crate) async fn summarize(
     let (whole, warnings) = (plan(log.clone()), Warnings::default());
     let (partials, stats, mut reservation) = match range {
         Some(range) => {
-            let for_tenant = |tenant: &str| Ok(plan(log_for_tenant(log, tenant)));
+            let for_tenant = |tenant: &TenantId| Ok(plan(log_for_tenant(log, tenant)));
             let steps = Steps::instant(range.end - 1);
             aggregate(frontend, &query.tenant, whole, &for_tenant, steps, limits, &warnings).await?
         }
@@ -150,7 +150,7 @@ async fn run(
         return finish(Vec::new(), QueryStats::default(), frontend.memory.new_tenant_reservation(tenant))
             .await;
     }
-    let for_tenant = |tenant: &str| {
+    let for_tenant = |tenant: &TenantId| {
         let expr = metric_for_tenant(expr, tenant);
         let query = Arc::new(MetricQuery::compile(&expr)?);
         Ok(TenantQuery { query, text: canonical(&Expr::Metric(expr)).into(), summary: None })
@@ -174,7 +174,7 @@ async fn aggregate(
     frontend: &Frontend,
     tenant: &TenantId,
     whole: TenantQuery,
-    for_tenant: &(dyn Fn(&str) -> Result<TenantQuery> + Sync),
+    for_tenant: &(dyn Fn(&TenantId) -> Result<TenantQuery> + Sync),
     steps: Steps,
     limits: &Limits,
     warnings: &Warnings,
@@ -186,8 +186,7 @@ async fn aggregate(
     let mut reservation = frontend.memory.new_tenant_reservation(tenant);
     for tenant in tenant.tenants() {
         let (partials, tenant_stats, tenant_reservation) =
-            aggregate_tenant(frontend, &tenant, for_tenant(tenant.as_str())?, steps, limits, warnings)
-                .await?;
+            aggregate_tenant(frontend, &tenant, for_tenant(&tenant)?, steps, limits, warnings).await?;
         stats.merge(&tenant_stats);
         if merged.is_empty() {
             merged = partials;
@@ -337,7 +336,7 @@ impl Attempt<'_> {
         Ok(self.replicas.query_all(send).await?.into_iter().map(|(_, result)| result).collect())
     }
 
-    /// Returns the distinct selectors of the query's range aggregations.
+    /// Returns selectors for the streams that any of the query's range aggregations reads.
     fn selectors(&self) -> Vec<Selector> {
         let mut all: Vec<Selector> = Vec::new();
         for leaf in self.query.leaves() {
@@ -345,7 +344,9 @@ impl Attempt<'_> {
                 all.push(leaf.selector.clone());
             }
         }
-        all
+        // They all have the same policy, which a task should carry only once.
+        let policy = all.first().map(|selector| selector.policy.clone()).unwrap_or_default();
+        policy.apply(&self.task.tenant, all)
     }
 
     /// Lists the matching streams of each ingester.

@@ -9,8 +9,8 @@ use skald_logql::ast::{Expr, LogExpr};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{TENANT_LABEL, log_for_tenant};
 use skald_model::{
-    Direction, EntryLabels, Labels, LabelsBuilder, Limits, LogEntry, LogMerger, QueryStats, Result, Selector,
-    TenantId, page_length,
+    Direction, EntryLabels, LabelPolicy, Labels, LabelsBuilder, Limits, LogEntry, LogMerger, QueryStats,
+    Result, Selector, TenantId, page_length,
 };
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, QueryResponse, RangeQuery};
 use skald_rpc::tasks::StreamStats;
@@ -90,7 +90,7 @@ async fn merge_logs(
     limits: &Limits,
 ) -> Result<QueryResponse> {
     let queries = query.tenant.tenants().map(|tenant| async move {
-        let expr = log_for_tenant(expr, tenant.as_str());
+        let expr = log_for_tenant(expr, &tenant);
         let canonical_query = canonical(&Expr::Log(expr.clone()));
         let query = RangeQuery { tenant, ..query.clone() };
         log_query::run(frontend, &query, &expr, &canonical_query, limits).await
@@ -217,19 +217,29 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: &MetadataRequest) 
 pub(crate) fn selector_for(selector: &Selector, tenant: &TenantId) -> Option<Selector> {
     let (tenant_matchers, rest): (Vec<_>, Vec<_>) =
         selector.matchers.iter().cloned().partition(|m| &*m.name == TENANT_LABEL);
-    tenant_matchers.iter().all(|m| m.matches(tenant.as_str())).then_some(Selector { matchers: rest })
+    let selector = Selector { matchers: rest, policy: selector.policy.for_tenant(tenant) };
+    tenant_matchers.iter().all(|m| m.matches(tenant.as_str())).then_some(selector)
 }
 
 /// Splits `request` into one request per tenant that at least one selector matches.
 async fn split_by_tenant(frontend: &Frontend, request: &MetadataRequest) -> Result<Vec<MetadataRequest>> {
-    let (parsed, _reservation) =
-        frontend.parse_selectors(&request.tenant, &request.selectors, ParseOptions::default(), true).await?;
+    // The policy is applied when each of the resulting requests is parsed.
+    let (parsed, _reservation) = frontend
+        .parse_selectors(
+            &request.tenant,
+            &LabelPolicy::default(),
+            &request.selectors,
+            ParseOptions::default(),
+            true,
+        )
+        .await?;
     let mut requests = Vec::new();
     for tenant in request.tenant.tenants() {
         let tenant_selectors = parsed.iter().filter_map(|selector| selector_for(selector, &tenant));
         let selectors: Vec<String> = tenant_selectors.map(|selector| selector.to_string()).collect();
         if request.selectors.is_empty() || !selectors.is_empty() {
-            requests.push(MetadataRequest { tenant, range: request.range, selectors });
+            let policy = request.policy.clone();
+            requests.push(MetadataRequest { tenant, policy, range: request.range, selectors });
         }
     }
     Ok(requests)

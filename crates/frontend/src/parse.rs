@@ -1,12 +1,14 @@
 //! Query and selector parsing. Most queries parse inline, in microseconds. Queries with large regular
 //! expressions are parsed on the work pool and reserve memory for the compiled expressions.
+//!
+//! All selectors in the frontend come from this module, which gives them the request's label policy.
 
 use skald_logql::ast::Expr;
 use skald_logql::{
     ParseError, ParseOptions, emulate_loki_bugs, parse_selector_with_budget, parse_with_budget,
 };
 use skald_model::regex::RegexBudget;
-use skald_model::{Limits, Result, Selector, TenantId};
+use skald_model::{LabelPolicy, Limits, Result, Selector, TenantId};
 use skald_rpc::memory::QueryReservation;
 use skald_runtime::pool::Cancellation;
 
@@ -21,21 +23,30 @@ pub(crate) struct ParsedQuery {
 impl Frontend {
     /// Parses a query with the tenant's parser options. With `loki_strict`, also rewrites it to reproduce
     /// Loki's bugs.
-    pub(crate) async fn parse(&self, tenant: &TenantId, query: &str, limits: &Limits) -> Result<ParsedQuery> {
+    pub(crate) async fn parse(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        query: &str,
+        limits: &Limits,
+    ) -> Result<ParsedQuery> {
         let options = ParseOptions { loki_strict: limits.loki_strict };
         let text = query.to_owned();
         let parse = move |budget: &mut RegexBudget| {
             let expr = parse_with_budget(&text, options, budget)?;
             if options.loki_strict { emulate_loki_bugs(expr, budget) } else { Ok(expr) }
         };
-        let (expr, memory) = self.parse_within_budget(tenant, parse).await?;
+        let (mut expr, memory) = self.parse_within_budget(tenant, parse).await?;
+        skald_logql::restrict(&mut expr, &policy.for_tenant(tenant));
         Ok(ParsedQuery { expr, memory })
     }
 
-    /// Parses the selectors of a request. Their regular expressions share the budget of one query.
+    /// Parses the selectors of a request. Their regular expressions share the budget of one query. The
+    /// result is that of [`LabelPolicy::apply`].
     pub(crate) async fn parse_selectors(
         &self,
         tenant: &TenantId,
+        policy: &LabelPolicy,
         selectors: &[String],
         options: ParseOptions,
         allow_empty: bool,
@@ -47,7 +58,8 @@ impl Frontend {
                 .map(|selector| parse_selector_with_budget(selector, options, allow_empty, budget))
                 .collect()
         };
-        self.parse_within_budget(tenant, parse).await
+        let (selectors, memory) = self.parse_within_budget(tenant, parse).await?;
+        Ok((policy.apply(tenant, selectors), memory))
     }
 
     /// Runs `parse` inline with a small regex budget. If it exceeds that, runs it again on the work pool with

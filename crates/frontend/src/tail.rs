@@ -55,7 +55,7 @@ const CATCH_UP_LIMIT: usize = 1000;
 /// Starts a tail: validates the query, subscribes to all ingesters, and queries the existing entries.
 pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailStream> {
     let limits = frontend.limits.for_tenant(&query.tenant);
-    let expr = frontend.parse(&query.tenant, &query.query, &limits).await?.expr;
+    let expr = frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.expr;
     if !matches!(expr, Expr::Log(_)) {
         return Err(Error::invalid("only log selector is supported"));
     }
@@ -216,6 +216,7 @@ impl TailContext {
         }
         RangeQuery {
             tenant: self.query.tenant.clone(),
+            policy: self.query.policy.clone(),
             query: self.query.query.clone(),
             start,
             end,

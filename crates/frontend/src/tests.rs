@@ -204,6 +204,7 @@ pub(crate) fn frontend_without_blocks(config: &Config, topology: Arc<Topology>) 
 fn query(range: TimeRange, limit: usize, direction: Direction) -> RangeQuery {
     RangeQuery {
         tenant: tenant(),
+        policy: Default::default(),
         query: r#"{app="a"}"#.into(),
         start: range.start,
         end: range.end,
@@ -293,7 +294,8 @@ async fn interval_spans_multiple_pages() {
 async fn metadata_merges_table_and_ingesters() {
     let ingester = FakeIngester { rows: vec![(5, 1)], ..FakeIngester::default() };
     let (frontend, _) = setup(&[vec![(1, 1)], vec![(9, 1)]], ingester, Limits::default()).await;
-    let request = |range| MetadataRequest { tenant: tenant(), range, selectors: vec![] };
+    let request =
+        |range| MetadataRequest { tenant: tenant(), policy: Default::default(), range, selectors: vec![] };
     for _ in 0..2 {
         let all = request(TimeRange::new(0, 100));
         assert_eq!(frontend.label_names(all.clone()).await.unwrap(), ["app"]);
@@ -349,7 +351,12 @@ proptest! {
 
 fn metadata_request(start: i64, end: i64) -> MetadataRequest {
     let selectors = vec![r#"{app="a"}"#.into()];
-    MetadataRequest { tenant: tenant(), range: TimeRange::new(start, end), selectors }
+    MetadataRequest {
+        tenant: tenant(),
+        policy: Default::default(),
+        range: TimeRange::new(start, end),
+        selectors,
+    }
 }
 
 #[tokio::test]
@@ -373,6 +380,7 @@ async fn index_stats_sum_sources_and_cache_table_result() {
 fn volume_query(step: i64) -> VolumeQuery {
     VolumeQuery {
         tenant: tenant(),
+        policy: Default::default(),
         query: r#"{app="a"}"#.into(),
         start: 0,
         end: 60_000_000,
@@ -429,6 +437,7 @@ async fn index_stats_deduplicate_replicas() {
     let (frontend, _) = fakes::cluster(&ingesters, &[], 3).await;
     let request = MetadataRequest {
         tenant: tenant(),
+        policy: Default::default(),
         range: TimeRange::new(0, 100),
         selectors: vec![r#"{app="0"}"#.into()],
     };

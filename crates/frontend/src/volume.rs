@@ -10,8 +10,8 @@ use std::sync::Arc;
 use skald_logql::ParseOptions;
 use skald_logql::tenants::TENANT_LABEL;
 use skald_model::{
-    Error, GroupVolume, Limits, MatchOp, Matcher, QueryStats, Result, Selector, StreamId, TenantId,
-    TimeRange, VolumeCollector, VolumeGroups, VolumeSpec,
+    Error, GroupVolume, LabelPolicy, Limits, MatchOp, Matcher, QueryStats, Result, Selector, StreamId,
+    TenantId, TimeRange, VolumeCollector, VolumeGroups, VolumeSpec,
 };
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
@@ -41,7 +41,8 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
     let [text] = &request.selectors[..] else {
         return Err(Error::invalid("index stats require exactly one selector"));
     };
-    let (selector, _reservation) = parse_selector(frontend, &request.tenant, text, &limits, false).await?;
+    let (selector, _reservation) =
+        parse_selector(frontend, &request.tenant, &request.policy, text, &limits, false).await?;
     let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
         return Ok(IndexStats::default());
@@ -62,7 +63,7 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
         return Err(Error::invalid("volume queries are disabled (limits_config.volume_enabled)"));
     }
     let (mut selector, _reservation) =
-        parse_selector(frontend, &query.tenant, &query.query, &limits, true).await?;
+        parse_selector(frontend, &query.tenant, &query.policy, &query.query, &limits, true).await?;
     let tenants = split_tenants(&query.tenant, &mut selector);
     let groups = grouping(&query, &selector);
     // Exclude streams that are missing any target label.
@@ -97,7 +98,8 @@ pub(crate) async fn stored_volumes(
     let [text] = &request.selectors[..] else {
         return Err(Error::invalid("stored volumes require exactly one selector"));
     };
-    let (mut selector, _reservation) = parse_selector(frontend, &request.tenant, text, &limits, true).await?;
+    let (mut selector, _reservation) =
+        parse_selector(frontend, &request.tenant, &request.policy, text, &limits, true).await?;
     let tenants = split_tenants(&request.tenant, &mut selector);
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
         return Ok(StoredVolumes::default());
@@ -111,13 +113,14 @@ pub(crate) async fn stored_volumes(
 async fn parse_selector(
     frontend: &Frontend,
     tenant: &TenantId,
+    policy: &LabelPolicy,
     text: &str,
     limits: &Limits,
     allow_empty: bool,
 ) -> Result<(Selector, QueryReservation)> {
     let options = ParseOptions { loki_strict: limits.loki_strict };
     let (mut selectors, memory) =
-        frontend.parse_selectors(tenant, &[text.to_owned()], options, allow_empty).await?;
+        frontend.parse_selectors(tenant, policy, &[text.to_owned()], options, allow_empty).await?;
     Ok((selectors.pop().unwrap_or_default(), memory))
 }
 
@@ -215,7 +218,8 @@ async fn tenant_volumes(
     range: TimeRange,
     spec: VolumeSpec,
 ) -> Result<(Vec<GroupVolume>, Vec<String>)> {
-    let (tenant, selectors) = (tenant.clone(), [selector.clone()].into());
+    let selector = Selector { policy: selector.policy.for_tenant(tenant), ..selector.clone() };
+    let (tenant, selectors) = (tenant.clone(), [selector].into());
     let task = VolumesTask { streams: StreamsTask { tenant, range, selectors, removals: None }, spec };
     let warnings = Warnings::default();
     let query = frontend.with_snapshot(&task.streams.tenant, &warnings, |replicas, snapshot, rules| {
@@ -253,8 +257,10 @@ async fn volumes_at(
     let key = TableKey::new(&streams.tenant, range, &streams.selectors, Some(spec), &remaining);
     let RemainingBlocks { blocks, removals, .. } = remaining;
     let mut deletes = removals.iter().flat_map(|removals| &removals.deletes);
+    // The request may concern only hidden streams.
+    let is_unrestricted = streams.selectors.iter().all(|selector| selector.policy.is_unrestricted());
     // A stream selector alone ends with its closing brace.
-    if spec.stored && deletes.any(|delete| !delete.query.trim_end().ends_with('}')) {
+    if spec.stored && is_unrestricted && deletes.any(|delete| !delete.query.trim_end().ends_with('}')) {
         warnings.add(PENDING_DELETE_WARNING.to_owned());
     }
     let table = match frontend.table_cache.get(&key) {

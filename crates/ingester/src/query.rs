@@ -25,7 +25,7 @@ pub(crate) use streams::streams;
 pub(crate) use volumes::volumes;
 
 use skald_logql::metric::MetricQuery;
-use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
+use skald_logql::{Expr, LogQuery, parse_canonical};
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, LabelsRef, QueryBounds, QueryStats, Result, Step};
 use skald_rpc::tasks::SummaryTask;
@@ -67,7 +67,7 @@ fn record_step(stats: &mut QueryStats, started: Instant) {
 /// Parses and compiles a log query. Also returns the size of its compiled regexes in bytes.
 pub(crate) fn parse_log(query: &str, bounds: QueryBounds) -> Result<(LogQuery, usize)> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
-    match parse_with_budget(query, ParseOptions::default(), &mut regex_budget)? {
+    match parse_canonical(query, &mut regex_budget)? {
         Expr::Log(log) => Ok((LogQuery::compile(&log), regex_budget.used())),
         Expr::Metric(_) => Err(Error::invalid(format!("expected a log query, got the metric query {query}"))),
     }
@@ -81,7 +81,7 @@ pub(crate) fn parse_metric(
     bounds: QueryBounds,
 ) -> Result<(MetricQuery, usize)> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
-    let compiled = match (parse_with_budget(query, ParseOptions::default(), &mut regex_budget)?, summary) {
+    let compiled = match (parse_canonical(query, &mut regex_budget)?, summary) {
         (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
         (Expr::Log(log), Some(summary)) => MetricQuery::summary(&log, &summary.spec, summary.interval),
         _ => {

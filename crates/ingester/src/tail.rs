@@ -375,11 +375,15 @@ impl TailEvaluator {
     ///
     /// The report holds a total count, and the labels of a few dropped entries as samples. It has no lines,
     /// so line filters cannot be applied. The count is therefore an estimate: it stays unchanged if any
-    /// sample matches, and becomes 0 otherwise.
+    /// sample matches, and becomes 0 otherwise. With a label policy, only the samples are counted, because
+    /// the total includes hidden streams.
     fn filter_dropped(&self, dropped: DroppedEntries) -> DroppedEntries {
         let listed: Vec<DroppedEntry> =
             dropped.samples.into_iter().filter(|d| self.query.selector.matches(d.labels.as_ref())).collect();
-        let entries = if listed.is_empty() { 0 } else { dropped.count };
-        DroppedEntries { count: entries, samples: listed }
+        let uses_total = !listed.is_empty() && self.query.selector.policy.is_unrestricted();
+        DroppedEntries {
+            count: if uses_total { dropped.count } else { listed.len() as u64 },
+            samples: listed,
+        }
     }
 }

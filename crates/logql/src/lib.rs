@@ -53,7 +53,7 @@ pub use pipeline::{
 pub use plan::{LogQuery, PushdownFilters};
 pub use skald_gotext::units;
 pub use syntax::{
-    ParseOptions, canonical, format_one_line, format_query, parse, parse_selector,
-    parse_selector_with_budget, parse_with, parse_with_budget,
+    ParseOptions, canonical, format_one_line, format_query, parse, parse_canonical, parse_selector,
+    parse_selector_with_budget, parse_with, parse_with_budget, restrict,
 };
 pub use used_fields::used_fields;

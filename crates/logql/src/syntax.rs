@@ -10,7 +10,7 @@ pub use print::{canonical, format_one_line, format_query};
 pub use skald_gotext::strings::quote;
 
 use skald_model::regex::RegexBudget;
-use skald_model::{QueryBounds, Selector};
+use skald_model::{LabelPolicy, QueryBounds, Selector};
 
 use crate::ast::{Expr, LogExpr, MetricExpr};
 use crate::error::ParseError;
@@ -79,6 +79,25 @@ pub fn parse_with_budget(
         try_for_each_selector(&expr, &mut |s| check_selector(s))?;
     }
     Ok(expr)
+}
+
+/// Parses the output of [`canonical`], including its label policy. Accepts the full language.
+///
+/// # Errors
+/// Fails like [`parse_with_budget`], or if the policy is malformed.
+pub fn parse_canonical(text: &str, regex_budget: &mut RegexBudget) -> skald_model::Result<Expr> {
+    let (policy, query) = LabelPolicy::split_prefix(text, regex_budget)?;
+    let mut expr = parse_with_budget(query, ParseOptions::default(), regex_budget)?;
+    restrict(&mut expr, &policy);
+    Ok(expr)
+}
+
+/// Sets the label policy of every selector of a query.
+pub fn restrict(expr: &mut Expr, policy: &LabelPolicy) {
+    match expr {
+        Expr::Log(log) => log.selector.policy = policy.clone(),
+        Expr::Metric(metric) => for_each_log_mut(metric, &mut |log| log.selector.policy = policy.clone()),
+    }
 }
 
 /// Parses a bare stream selector, as accepted by the label and series endpoints.
@@ -203,6 +222,20 @@ pub fn try_for_each_range<'a, E>(
         }
         MetricExpr::LabelReplace(r) => try_for_each_range(&r.inner, f),
         MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
+    }
+}
+
+/// Calls `f` on the log query of every range aggregation.
+pub(crate) fn for_each_log_mut(expr: &mut MetricExpr, f: &mut impl FnMut(&mut LogExpr)) {
+    match expr {
+        MetricExpr::Range(range) => f(&mut range.log),
+        MetricExpr::Vector(v) => for_each_log_mut(&mut v.inner, f),
+        MetricExpr::Binary(b) => {
+            for_each_log_mut(&mut b.left, f);
+            for_each_log_mut(&mut b.right, f);
+        }
+        MetricExpr::LabelReplace(r) => for_each_log_mut(&mut r.inner, f),
+        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => {}
     }
 }
 

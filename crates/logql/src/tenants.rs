@@ -1,9 +1,10 @@
 //! Query rewriting for multi-tenant queries. The query runs once per tenant, with the tenant ID in the
 //! `__tenant_id__` label.
 
-use skald_model::{MatchOp, Matcher};
+use skald_model::{MatchOp, Matcher, TenantId};
 
 use crate::ast::{LabelFormat, LabelFormatValue, LogExpr, MetricExpr, Stage};
+use crate::syntax::for_each_log_mut;
 
 /// The label that identifies the tenant of an entry or series.
 pub const TENANT_LABEL: &str = "__tenant_id__";
@@ -11,10 +12,13 @@ pub const TENANT_LABEL: &str = "__tenant_id__";
 /// Rewrites a multi-tenant log query for one tenant.
 ///
 /// Matchers on `__tenant_id__` are evaluated against `tenant` and removed, and a `label_format` stage adds
-/// the label to every entry. If a matcher rejects the tenant, the rewritten selector matches no stream.
+/// the label to every entry. If a matcher rejects the tenant, the rewritten selector matches no stream. The
+/// label policy keeps only the tenant's clauses.
 #[must_use]
-pub fn log_for_tenant(log: &LogExpr, tenant: &str) -> LogExpr {
+pub fn log_for_tenant(log: &LogExpr, tenant: &TenantId) -> LogExpr {
     let mut out = log.clone();
+    out.selector.policy = log.selector.policy.for_tenant(tenant);
+    let tenant = tenant.as_str();
     let is_tenant_matcher = |m: &Matcher| &*m.name == TENANT_LABEL;
     let tenant_matches =
         out.selector.matchers.iter().filter(|m| is_tenant_matcher(m)).all(|m| m.matches(tenant));
@@ -30,23 +34,10 @@ pub fn log_for_tenant(log: &LogExpr, tenant: &str) -> LogExpr {
 
 /// Like [`log_for_tenant`], for a metric query.
 #[must_use]
-pub fn metric_for_tenant(metric: &MetricExpr, tenant: &str) -> MetricExpr {
+pub fn metric_for_tenant(metric: &MetricExpr, tenant: &TenantId) -> MetricExpr {
     let mut out = metric.clone();
-    rewrite(&mut out, tenant);
+    for_each_log_mut(&mut out, &mut |log| *log = log_for_tenant(log, tenant));
     out
-}
-
-fn rewrite(expr: &mut MetricExpr, tenant: &str) {
-    match expr {
-        MetricExpr::Range(range) => range.log = log_for_tenant(&range.log, tenant),
-        MetricExpr::Vector(v) => rewrite(&mut v.inner, tenant),
-        MetricExpr::Binary(b) => {
-            rewrite(&mut b.left, tenant);
-            rewrite(&mut b.right, tenant);
-        }
-        MetricExpr::LabelReplace(r) => rewrite(&mut r.inner, tenant),
-        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => {}
-    }
 }
 
 #[cfg(test)]
@@ -57,8 +48,8 @@ mod tests {
     #[track_caller]
     fn assert_rewrites(query: &str, expected: &str) {
         let rewritten = canonical(&match parse(query).unwrap() {
-            Expr::Log(log) => Expr::Log(log_for_tenant(&log, "a")),
-            Expr::Metric(metric) => Expr::Metric(metric_for_tenant(&metric, "a")),
+            Expr::Log(log) => Expr::Log(log_for_tenant(&log, &TenantId::new("a").unwrap())),
+            Expr::Metric(metric) => Expr::Metric(metric_for_tenant(&metric, &TenantId::new("a").unwrap())),
         });
         assert_eq!(rewritten, expected);
         assert_eq!(canonical(&parse(&rewritten).unwrap()), expected, "rewritten query must round-trip");

@@ -5,10 +5,16 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::label_text::parse_printed_selector;
+use crate::label_text::parse_printed_matchers;
 use crate::labels::LabelsRef;
-use crate::matcher::Selector;
+use crate::matcher::{Matcher, Selector};
+use crate::regex::RegexBudget;
 use crate::tenant::TenantId;
+
+/// The delimiters of [`LabelPolicy::prefix`]. No query, selector or tenant ID starts with `@`, and the text
+/// form of a policy has no empty line.
+const PREFIX_START: &str = "@policy ";
+const PREFIX_END: &str = "\n\n";
 
 /// The streams of each tenant that a request may see. The default is unrestricted, and clones are cheap.
 ///
@@ -33,12 +39,12 @@ impl LabelPolicy {
     }
 
     /// Narrows the policy to the streams of `tenant` that match at least one of `selectors`. An empty list
-    /// therefore hides the whole tenant, and the selector `{}` hides nothing.
+    /// therefore hides the whole tenant, and the selector `{}` hides nothing. Only their matchers count.
     pub fn restrict(&mut self, tenant: &TenantId, selectors: Vec<Selector>) {
         if selectors.iter().any(|selector| selector.matchers.is_empty()) {
             return;
         }
-        let any_of: Arc<[Selector]> = selectors.into();
+        let any_of: Arc<[Selector]> = selectors.into_iter().map(|s| Selector::new(s.matchers)).collect();
         let mut clauses = self.clauses().to_vec();
         for tenant in tenant.tenants() {
             let clause = Clause { tenant, any_of: Arc::clone(&any_of) };
@@ -59,6 +65,61 @@ impl LabelPolicy {
     pub fn for_tenant(&self, tenant: &TenantId) -> Self {
         let clauses: Vec<Clause> = self.clauses_of(tenant).cloned().collect();
         Self((!clauses.is_empty()).then(|| clauses.into()))
+    }
+
+    /// Returns selectors for the streams of `tenant` that the policy allows and that match any of `selectors`.
+    /// An empty list stands for all streams. The result holds the policy at most once, so that its size is
+    /// not multiplied by the number of selectors.
+    pub fn apply(&self, tenant: &TenantId, mut selectors: Vec<Selector>) -> Vec<Selector> {
+        let mut policy = self.for_tenant(tenant);
+        if policy.is_unrestricted() {
+            return selectors;
+        }
+        if selectors.len() > 1 {
+            policy.restrict(tenant, std::mem::take(&mut selectors));
+        }
+        vec![Selector { policy, ..selectors.pop().unwrap_or_default() }]
+    }
+
+    /// Returns the selectors of each clause, regardless of its tenant.
+    pub fn unions(&self) -> impl Iterator<Item = &[Selector]> {
+        self.clauses().iter().map(|clause| &*clause.any_of)
+    }
+
+    /// Evaluates all clauses, regardless of their tenants. See [`Selector::evaluate`].
+    pub fn evaluate(&self, test: impl Fn(&Matcher) -> bool) -> bool {
+        self.unions().all(|any_of| any_of.iter().any(|selector| selector.matchers.iter().all(&test)))
+    }
+
+    /// Returns the text that carries the policy in front of a query, a selector or a tenant ID. It is empty
+    /// for an unrestricted policy.
+    ///
+    /// Unlike a separate field, a prefix cannot be left out of a cache key, and a receiver that does not know
+    /// about policies fails to parse it instead of ignoring it.
+    pub fn prefix(&self) -> String {
+        if self.is_unrestricted() { String::new() } else { format!("{PREFIX_START}{self}{PREFIX_END}") }
+    }
+
+    /// Splits `text` into the policy in its [prefix](Self::prefix) and the rest.
+    ///
+    /// # Errors
+    /// Fails if the prefix is malformed, or if its regexes exceed `budget`.
+    pub fn split_prefix<'a>(text: &'a str, budget: &mut RegexBudget) -> Result<(Self, &'a str)> {
+        let Some(text) = text.strip_prefix(PREFIX_START) else { return Ok((Self::default(), text)) };
+        let (policy, rest) = text.split_once(PREFIX_END).ok_or_else(|| invalid("it has no end"))?;
+        Ok((Self::parse(policy, budget)?, rest))
+    }
+
+    fn parse(text: &str, budget: &mut RegexBudget) -> Result<Self> {
+        let mut policy = Self::default();
+        for line in text.lines() {
+            let mut fields = line.split('\t');
+            let tenant = TenantId::new(fields.next().unwrap_or("")).map_err(invalid)?;
+            let selectors: Result<Vec<Selector>> =
+                fields.map(|field| parse_printed_matchers(field, budget).map_err(invalid)).collect();
+            policy.restrict(&tenant, selectors?);
+        }
+        Ok(policy)
     }
 
     fn clauses(&self) -> &[Clause] {
@@ -83,25 +144,21 @@ impl fmt::Display for LabelPolicy {
 impl FromStr for LabelPolicy {
     type Err = Error;
 
-    /// Parses the output of `Display`. Not meant for text from clients, since regexes have no shared budget.
+    /// Parses the output of `Display`.
     fn from_str(text: &str) -> Result<Self> {
-        let invalid = |reason: String| Error::invalid(format!("invalid label policy: {reason}"));
-        let mut policy = Self::default();
-        for line in text.lines() {
-            let mut fields = line.split('\t');
-            let tenant = TenantId::new(fields.next().unwrap_or("")).map_err(|e| invalid(e.to_string()))?;
-            let selectors: Result<Vec<Selector>> =
-                fields.map(|field| parse_printed_selector(field).map_err(invalid)).collect();
-            policy.restrict(&tenant, selectors?);
-        }
-        Ok(policy)
+        Self::parse(text, &mut RegexBudget::standalone())
     }
+}
+
+fn invalid(reason: impl fmt::Display) -> Error {
+    Error::invalid(format!("invalid label policy: {reason}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Labels;
+    use crate::label_text::{parse_printed_selector, parse_selector};
 
     fn allows(policy: &LabelPolicy, tenant: &str, pairs: &[(&str, &str)]) -> bool {
         let labels = Labels::from_pairs(pairs.iter().copied());
@@ -124,6 +181,24 @@ mod tests {
     #[test]
     fn empty_selector_hides_nothing() {
         assert!("a\t{ns=\"x\"}\t{}".parse::<LabelPolicy>().unwrap().is_unrestricted());
+    }
+
+    #[test]
+    fn applied_selectors_match_visible_streams_and_round_trip() {
+        let (policy, tenant) =
+            ("a\t{ns=\"x\"}\nb".parse::<LabelPolicy>().unwrap(), TenantId::new("a").unwrap());
+        let (api, web) = (r#"{app="api"}"#, r#"{app="web"}"#);
+        for texts in [&[][..], &[api], &[api, web], &[api, "{}"]] {
+            let requested: Vec<_> = texts.iter().map(|text| parse_printed_selector(text).unwrap()).collect();
+            let [applied] = &policy.apply(&tenant, requested.clone())[..] else { panic!("{texts:?}") };
+            assert_eq!(&parse_printed_selector(&applied.to_string()).unwrap(), applied);
+            assert!(parse_selector(&applied.to_string()).is_err());
+            for (app, ns) in [("api", "x"), ("web", "x"), ("db", "x"), ("api", "y"), ("api", "")] {
+                let labels = Labels::from_pairs([("app", app), ("ns", ns)]);
+                let is_requested = texts.is_empty() || requested.iter().any(|s| s.matches(labels.as_ref()));
+                assert_eq!(applied.matches(labels.as_ref()), is_requested && ns == "x", "{texts:?} {labels}");
+            }
+        }
     }
 
     #[test]

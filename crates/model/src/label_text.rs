@@ -7,8 +7,10 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
+use crate::label_policy::LabelPolicy;
 use crate::labels::{Labels, LabelsBuilder, write_go_quoted};
 use crate::matcher::{MatchOp, Matcher, Selector};
+use crate::regex::RegexBudget;
 
 /// An error from parsing a label set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,22 +66,35 @@ pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, L
 /// # Errors
 /// Fails on invalid syntax, with the position and the expected token, or on an invalid regular expression.
 pub fn parse_selector(text: &str) -> Result<Selector, String> {
-    parse_selector_with(text, Parser::token)
+    parse_selector_with(text, Parser::token, Matcher::new)
 }
 
 /// Parses a selector that another process formatted with `Display`. Accepts every name that LogQL accepts,
-/// including names that are not valid for stream labels.
+/// including names that are not valid for stream labels, and a label policy.
 ///
 /// # Errors
 /// Fails like [`parse_selector`].
 pub fn parse_printed_selector(text: &str) -> Result<Selector, String> {
-    parse_selector_with(text, Parser::any_name)
+    let (policy, text) =
+        LabelPolicy::split_prefix(text, &mut RegexBudget::standalone()).map_err(|e| e.message)?;
+    Ok(Selector { policy, ..parse_selector_with(text, Parser::any_name, Matcher::new)? })
+}
+
+/// Parses a printed selector without a label policy, and charges its regexes to `budget`.
+pub(crate) fn parse_printed_matchers(text: &str, budget: &mut RegexBudget) -> Result<Selector, String> {
+    parse_selector_with(text, Parser::any_name, |name, op, value| {
+        Matcher::with_budget(name, op, value, budget)
+    })
 }
 
 /// Lexes a label name or the closing brace.
 type ReadName<'a> = fn(&mut Parser<'a>) -> Result<(usize, Token), SyntaxError>;
 
-fn parse_selector_with<'a>(text: &'a str, read_name: ReadName<'a>) -> Result<Selector, String> {
+fn parse_selector_with<'a>(
+    text: &'a str,
+    read_name: ReadName<'a>,
+    mut compile: impl FnMut(&str, MatchOp, &str) -> Result<Matcher, String>,
+) -> Result<Selector, String> {
     let mut parser = Parser { text, pos: 0 };
     let mut matchers = Vec::new();
     let add = |name, operator, value| {
@@ -89,9 +104,9 @@ fn parse_selector_with<'a>(text: &'a str, read_name: ReadName<'a>) -> Result<Sel
     parser.selector(read_name, add).map_err(|error| error.format_with_position(text))?;
     let matcher = |(name, operator, value): (String, &str, String)| {
         let op = MatchOp::parse(operator).expect("parser yields only valid operators");
-        Matcher::new(&name, op, &value)
+        compile(&name, op, &value)
     };
-    Ok(Selector { matchers: matchers.into_iter().map(matcher).collect::<Result<_, _>>()? })
+    Ok(Selector::new(matchers.into_iter().map(matcher).collect::<Result<_, _>>()?))
 }
 
 /// Returns `true` if `name` is a valid Prometheus label name: `[a-zA-Z_][a-zA-Z0-9_]*`.
@@ -483,7 +498,7 @@ mod tests {
     proptest! {
         #[test]
         fn printed_selector_round_trips(matchers in prop::collection::vec(arb_matcher(), 0..4)) {
-            let selector = Selector { matchers };
+            let selector = Selector::new(matchers);
             prop_assert_eq!(parse_printed_selector(&selector.to_string()).unwrap(), selector);
         }
     }

@@ -17,7 +17,7 @@
 //! let labels = Labels::from_pairs([("env", "prod"), ("app", "api")]);
 //! assert_eq!(labels.to_string(), r#"{app="api", env="prod"}"#);
 //!
-//! let selector = Selector { matchers: vec![Matcher::new("app", MatchOp::Match, "api|web")?] };
+//! let selector = Selector::new(vec![Matcher::new("app", MatchOp::Match, "api|web")?]);
 //! assert!(selector.matches(labels.as_ref()));
 //! # Ok::<(), String>(())
 //! ```

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::label_policy::LabelPolicy;
 use crate::labels::{LabelsRef, write_go_quoted};
 use crate::regex::{Mode, Regex, RegexBudget};
 
@@ -113,22 +114,48 @@ impl fmt::Display for Matcher {
     }
 }
 
-/// A conjunction of label matchers. The empty selector matches every stream.
+/// A conjunction of label matchers, within a label policy. The default matches every stream.
+///
+/// Every read selects its streams with a selector, so this is where a policy is enforced. Code that evaluates
+/// a selector must use [`Self::matches`] or [`Self::evaluate`], or handle both fields. The policy is part of
+/// the hash and of the printed form, and so of cache keys and remote calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selector {
     /// The matchers, in source order.
     pub matchers: Vec<Matcher>,
+    /// The streams that the caller may see. All of its clauses apply, whatever their tenant.
+    pub policy: LabelPolicy,
 }
 
 impl Selector {
-    /// Returns `true` if `labels` satisfies all matchers.
+    /// Creates an unrestricted selector.
+    pub fn new(matchers: Vec<Matcher>) -> Self {
+        Self { matchers, policy: LabelPolicy::default() }
+    }
+
+    /// Returns `true` if `labels` satisfies all matchers and the policy.
     pub fn matches(&self, labels: LabelsRef<'_>) -> bool {
-        self.matchers.iter().all(|m| m.matches(labels.get(&m.name).unwrap_or("")))
+        self.evaluate(|m| m.matches(labels.get(&m.name).unwrap_or("")))
+    }
+
+    /// Evaluates the matchers and the policy, with `test` as the value of each matcher.
+    ///
+    /// Matchers are combined only by AND and OR. So if `test` errs only towards `true` ("may match"), or only
+    /// towards `false` ("must match"), the result does too.
+    pub fn evaluate(&self, test: impl Fn(&Matcher) -> bool) -> bool {
+        self.matchers.iter().all(&test) && self.policy.evaluate(test)
+    }
+
+    /// Returns `true` if a matcher or the policy reads the label `name`.
+    pub fn reads(&self, name: &str) -> bool {
+        let selectors = self.policy.unions().flatten().chain([self]);
+        selectors.flat_map(|selector| &selector.matchers).any(|matcher| *matcher.name == *name)
     }
 }
 
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.policy.prefix())?;
         f.write_str("{")?;
         for (i, m) in self.matchers.iter().enumerate() {
             if i > 0 {
@@ -165,7 +192,7 @@ mod tests {
 
     #[test]
     fn treats_missing_label_as_empty() {
-        let s = Selector { matchers: vec![Matcher::new("b", MatchOp::Equal, "").unwrap()] };
+        let s = Selector::new(vec![Matcher::new("b", MatchOp::Equal, "").unwrap()]);
         assert!(s.matches(Labels::from_pairs([("a", "1")]).as_ref()));
         assert!(!s.matches(Labels::from_pairs([("b", "1")]).as_ref()));
     }

@@ -26,7 +26,6 @@ use cache::{BlockInput, CacheUse};
 use crate::Querier;
 use crate::executor::BlockTask;
 use crate::planner::check_rollup_labels;
-use crate::query_cache::PARSE_OPTIONS;
 use crate::results::{BlockAggregate, CacheKey, CachedResult, hash128};
 use crate::select::RowFilter;
 
@@ -101,7 +100,7 @@ async fn compute(
 /// Compiles a metric query. Also returns the size of its regular expressions in bytes.
 fn compile(text: &str, summary: Option<SummaryTask>, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
-    let query = match (skald_logql::parse_with_budget(text, PARSE_OPTIONS, &mut regex_budget)?, summary) {
+    let query = match (skald_logql::parse_canonical(text, &mut regex_budget)?, summary) {
         (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
         (Expr::Log(log), Some(summary)) => MetricQuery::summary(&log, &summary.spec, summary.interval),
         _ => {

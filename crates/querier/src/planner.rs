@@ -108,9 +108,7 @@ impl Optimizations {
 
 /// Checks that a rollup distinguishes all labels that the aggregation reads.
 pub(crate) fn check_rollup_labels(leaf: &RangeLeaf, rollup: &Rollup) -> Decision {
-    let is_read = |name: &&String| {
-        leaf.labels().includes(name) || leaf.selector.matchers.iter().any(|m| *m.name == ***name)
-    };
+    let is_read = |name: &&String| leaf.labels().includes(name) || leaf.selector.reads(name);
     rollup
         .excluded_names()
         .iter()

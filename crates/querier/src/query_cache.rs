@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
+use skald_logql::{Expr, LogQuery, parse_canonical};
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, QueryBounds, Result, TenantId};
 use skald_rpc::memory::{QueryMemory, QueryReservation};
@@ -12,8 +12,6 @@ use skald_runtime::pool::WorkPool;
 
 use crate::select::RowFilter;
 
-/// Queriers accept the full language, because the frontend has already applied the tenant's limits.
-pub(crate) const PARSE_OPTIONS: ParseOptions = ParseOptions { loki_strict: false };
 /// Cache capacity. Regular expressions account for most of it.
 const MAX_BYTES: u64 = 16 << 20;
 /// Fixed size charged per query, in addition to its text and regular expressions.
@@ -68,7 +66,7 @@ impl LogQueryCache {
 /// Compiles a log query. Also returns its estimated size in bytes.
 fn compile(text: &str, bounds: QueryBounds) -> Result<(LogQuery, Arc<RowFilter>, usize)> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
-    let log = match parse_with_budget(text, PARSE_OPTIONS, &mut regex_budget)? {
+    let log = match parse_canonical(text, &mut regex_budget)? {
         Expr::Log(log) => log,
         Expr::Metric(_) => {
             return Err(Error::invalid("invalid log task: expected a log query, got a metric query"));

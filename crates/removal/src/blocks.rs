@@ -110,7 +110,7 @@ fn matches_all_streams(selector: &Selector, summary: &BlockSummary) -> bool {
         Some(None) => matches!(m.op, MatchOp::Match) && matches!(&*m.value, ".*"),
         None => m.matches_empty(),
     };
-    selector.matchers.iter().all(always_matches)
+    selector.evaluate(always_matches)
 }
 
 #[cfg(test)]

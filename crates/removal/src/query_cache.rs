@@ -161,7 +161,7 @@ impl CompiledQuery {
         let never =
             Matcher::new("", MatchOp::Equal, "quarantined").expect("equality matchers are always valid");
         let query = LogQuery {
-            selector: Selector { matchers: vec![never] },
+            selector: Selector::new(vec![never]),
             predicate: Default::default(),
             required_values: Vec::new(),
             column_filters: Default::default(),

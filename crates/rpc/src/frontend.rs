@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_model::{
-    Direction, GroupVolume, Labels, LogEntry, QueryStats, Result, SummarySpec, TenantId, TimeRange, Timestamp,
+    Direction, GroupVolume, LabelPolicy, Labels, LogEntry, QueryStats, Result, SummarySpec, TenantId,
+    TimeRange, Timestamp,
 };
 
 use crate::memory::QueryReservation;
@@ -20,6 +21,8 @@ pub const PARTIAL_RESULT_WARNING: &str = "the result may be incomplete";
 pub struct RangeQuery {
     /// The tenant or tenants to query.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// The LogQL query.
     pub query: String,
     /// Start of the range, in nanoseconds, inclusive.
@@ -50,6 +53,8 @@ pub struct RangeQuery {
 pub struct InstantQuery {
     /// The tenant or tenants to query.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// The LogQL query. Log queries are rejected, as in Loki.
     pub query: String,
     /// The evaluation time, in nanoseconds.
@@ -111,7 +116,7 @@ impl QueryData {
 pub struct QueryResponse {
     /// The result data.
     pub data: QueryData,
-    /// Execution statistics.
+    /// Execution statistics. Those that depend on the blocks are omitted under a label policy.
     pub stats: QueryStats,
     /// Warnings for the client, for example that the result is incomplete.
     pub warnings: Vec<String>,
@@ -132,6 +137,8 @@ impl QueryResponse {
 pub struct SummaryQuery {
     /// The tenant or tenants to query.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// The LogQL log query.
     pub query: String,
     /// The time range.
@@ -158,6 +165,8 @@ pub struct SummaryResponse {
 pub struct MetadataRequest {
     /// The tenant or tenants to query.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// Only streams with entries in this range are returned.
     pub range: TimeRange,
     /// Unparsed stream selectors, combined with OR. An empty list matches all streams.
@@ -183,6 +192,8 @@ pub struct IndexStats {
 pub struct VolumeQuery {
     /// The tenant or tenants to query.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// The unparsed stream selector.
     pub query: String,
     /// Start of the range, in nanoseconds, inclusive.
@@ -222,6 +233,8 @@ pub struct DetectedLabel {
 pub struct DetectedFieldsQuery {
     /// The tenant or tenants to query.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// The log query that selects the entries to sample.
     pub query: String,
     /// Start of the range, in nanoseconds, inclusive.
@@ -292,7 +305,8 @@ pub trait QueryFrontend: Send + Sync + 'static {
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>>;
 
     /// Reports which `json` and `logfmt` fields have their own Parquet column in the blocks that may contain
-    /// the requested streams. Samples the blocks if there are many.
+    /// the requested streams. Samples the blocks if there are many. Reports none under a label policy,
+    /// because the columns of a block come from the lines of all its streams.
     async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumnStats>;
 
     /// Returns the values of one detected field, sorted.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::Stream;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
-use skald_model::{Error, Labels, LogEntry, Result, TenantId, Timestamp};
+use skald_model::{Error, LabelPolicy, Labels, LogEntry, Result, TenantId, Timestamp};
 
 /// A request to an ingester for the entries that it appends from now on.
 #[derive(Clone, Debug)]
@@ -28,6 +28,8 @@ pub struct TailTask {
 pub struct TailQuery {
     /// The tenant to tail.
     pub tenant: TenantId,
+    /// The streams that the caller may see.
+    pub policy: LabelPolicy,
     /// The LogQL log query.
     pub query: String,
     /// The tail first returns existing entries from this timestamp on.

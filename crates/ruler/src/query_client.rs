@@ -89,6 +89,7 @@ impl QueryClient for FrontendQueryClient {
     ) -> Result<Vec<Sample>> {
         let request = InstantQuery {
             tenant: tenant.clone(),
+            policy: Default::default(),
             query: query.to_owned(),
             time,
             limit: 1,
@@ -111,6 +112,7 @@ impl QueryClient for FrontendQueryClient {
     ) -> Result<Vec<String>> {
         let request = RangeQuery {
             tenant: tenant.clone(),
+            policy: Default::default(),
             query: query.to_owned(),
             start: range.start,
             end: range.end,

@@ -101,6 +101,7 @@ impl Cluster {
         let now = self.now();
         let query = RangeQuery {
             tenant: self.0.tenant.clone(),
+            policy: Default::default(),
             query: "{app=~\".+\"}".to_owned(),
             start: now - LOOKBACK,
             end: now + 60 * SECOND,
@@ -137,6 +138,7 @@ impl Cluster {
         let time = self.now() + 60 * SECOND;
         let query = InstantQuery {
             tenant: self.0.tenant.clone(),
+            policy: Default::default(),
             query: "sum by (app) (count_over_time({app=~\".+\"}[1h]))".to_owned(),
             time,
             limit: NO_LIMIT,
@@ -164,6 +166,7 @@ impl Cluster {
     pub async fn apps(&self) -> Result<Vec<String>> {
         let request = MetadataRequest {
             tenant: self.0.tenant.clone(),
+            policy: Default::default(),
             // A fixed range lets the request hit the frontend's cache.
             range: TimeRange::new(self.0.config.start - LOOKBACK, self.0.config.start + 24 * LOOKBACK),
             selectors: Vec::new(),

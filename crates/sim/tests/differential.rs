@@ -290,6 +290,7 @@ impl<'a> Fixture<'a> {
         let description = format!("{}\n  {:?} {spec:?}", task.query, task.range);
         let query = SummaryQuery {
             tenant: tenant(),
+            policy: Default::default(),
             query: task.query.to_string(),
             range: task.range,
             spec,
@@ -316,8 +317,8 @@ impl<'a> Fixture<'a> {
         let (frontend, start) = (self.cluster.frontend(), steps.start());
         let request = range_query(query, start, steps.end(), steps.step());
         let response = if steps.is_instant() {
-            let RangeQuery { tenant, query, limit, direction, tags, .. } = request;
-            frontend.query(InstantQuery { tenant, query, time: start, limit, direction, tags }).await
+            let RangeQuery { tenant, policy, query, limit, direction, tags, .. } = request;
+            frontend.query(InstantQuery { tenant, policy, query, time: start, limit, direction, tags }).await
         } else {
             frontend.query_range(request).await
         };
@@ -403,6 +404,7 @@ fn build_push(entries: &[Entry]) -> Push {
 fn range_query(query: &str, start: i64, end: i64, step: i64) -> RangeQuery {
     RangeQuery {
         tenant: tenant(),
+        policy: Default::default(),
         query: query.to_owned(),
         start,
         end,

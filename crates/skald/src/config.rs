@@ -41,8 +41,8 @@ pub(crate) use memory::cgroup_limit;
 pub(crate) use overrides::{LimitsView, Overrides};
 pub(crate) use sections::{
     ChunkStoreSection, Common, CompactorSection, DistributorSection, FrontendSection, IngesterClientSection,
-    OtlpPort, PatternSection, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig, Server,
-    Storage, StorageSection,
+    LbacSection, OtlpPort, PatternSection, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig,
+    Server, Storage, StorageSection,
 };
 
 use crate::node::target_roles;
@@ -79,6 +79,7 @@ pub(crate) struct Config {
     /// Users and their permissions.
     pub(crate) auth: skald_api::auth::AuthConfig,
     pub(crate) audit: skald_api::audit::AuditConfig,
+    pub(crate) lbac: LbacSection,
     pub(crate) server: Server,
     pub(crate) common: Common,
     pub(crate) memberlist: skald_cluster::MemberlistConfig,
@@ -111,6 +112,7 @@ impl Default for Config {
             no_auth_tenant: "fake".into(),
             auth: skald_api::auth::AuthConfig::default(),
             audit: skald_api::audit::AuditConfig::default(),
+            lbac: LbacSection::default(),
             server: Server::default(),
             common: Common::default(),
             memberlist: skald_cluster::MemberlistConfig::default(),

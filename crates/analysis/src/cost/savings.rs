@@ -176,7 +176,7 @@ impl Condition {
     /// Returns the `match` stage that applies `action` to the entries of `selector` that meet the condition.
     fn stage(&self, action: Action, selector: &Selector) -> String {
         let matchers = selector.matchers.iter().chain(&self.label).cloned().collect();
-        let (mut query, line) = (Selector { matchers }.to_string(), self.line.as_ref().map(Regex::pattern));
+        let (mut query, line) = (Selector::new(matchers).to_string(), self.line.as_ref().map(Regex::pattern));
         let filters = line.filter(|_| action == Action::Sampling).map(|text| ("|~", text)).into_iter();
         for (operator, text) in filters.chain(self.except.iter().map(|regex| ("!~", regex.pattern()))) {
             let _ = write!(query, " {operator} {}", quote(text));

@@ -23,12 +23,12 @@ pub(super) struct Candidate {
 /// Returns the streams of `selector` whose label `name` has `value`, which `selector` must allow.
 pub(super) fn narrow(selector: &Selector, name: &str, value: &str) -> Result<Selector> {
     let others = selector.matchers.iter().filter(|matcher| *matcher.name != *name).cloned();
-    Ok(Selector { matchers: others.chain([matcher(name, MatchOp::Equal, value)?]).collect() })
+    Ok(Selector::new(others.chain([matcher(name, MatchOp::Equal, value)?]).collect()))
 }
 
 /// Removes the matchers on internal labels, such as `__tenant_id__`, which configurations do not see.
 pub(super) fn without_internal_labels(selector: &Selector) -> Selector {
-    Selector { matchers: selector.matchers.iter().filter(|m| !m.name.starts_with("__")).cloned().collect() }
+    Selector::new(selector.matchers.iter().filter(|m| !m.name.starts_with("__")).cloned().collect())
 }
 
 /// Returns candidates that together match `streams`, the streams of `selector`, as the collector sees them.
@@ -58,7 +58,7 @@ pub(super) fn for_collector(
             }
         }
         let source = source.filter(|source| *source != SERVICE_NAME).map(str::to_owned);
-        Ok(Candidate { selector: Selector { matchers }, source })
+        Ok(Candidate { selector: Selector::new(matchers), source })
     };
     let sources: BTreeSet<_> = streams.iter().map(|stream| source(stream, limits)).collect();
     sources.into_iter().map(to_candidate).collect()

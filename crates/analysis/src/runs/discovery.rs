@@ -7,7 +7,6 @@ use skald_logql::syntax::quote;
 use skald_model::time::SECOND;
 use skald_model::{Labels, Result, SummarySpec, TimeRange};
 use skald_patterns::{Extent, Summary};
-use skald_rpc::frontend::MetadataRequest;
 
 use super::events::Level;
 use crate::patterns::LEVEL;
@@ -90,8 +89,7 @@ pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&
         }
     }
     let named = selection.with_stages(&stages);
-    let request =
-        MetadataRequest { tenant: analyzer.tenant.clone(), range: selection.range, selectors: Vec::new() };
+    let request = analyzer.metadata_request(selection.range, Vec::new());
     let (stored, parsed, labels) = futures::try_join!(
         analyzer.summarize(selection, spec(Vec::new())),
         analyzer.summarize(&named, spec(fields)),

@@ -4,7 +4,6 @@ use axum::extract::{Request, State};
 use skald_analysis::search;
 use skald_model::TimeRange;
 use skald_model::time::DAY;
-use skald_rpc::frontend::MetadataRequest;
 
 use super::{AnalysisRequest, invalid, respond};
 use crate::error::HandlerResult;
@@ -18,9 +17,8 @@ pub(crate) async fn search(State(state): State<QueryState>, request: Request) ->
     let AnalysisRequest { analyzer, params, now, state, .. } = AnalysisRequest::parse(state, request).await?;
     let (limits, mut label_names) = (state.tenant_limits.for_query(&analyzer.tenant), Vec::new());
     if limits.loki_strict && limits.discover_service_name.is_empty() {
-        let (tenant, range) = (analyzer.tenant.clone(), TimeRange::new(now - LABELS_LOOKBACK, now));
-        label_names =
-            analyzer.frontend.label_names(MetadataRequest { tenant, range, selectors: Vec::new() }).await?;
+        let range = TimeRange::new(now - LABELS_LOOKBACK, now);
+        label_names = analyzer.frontend.label_names(analyzer.metadata_request(range, Vec::new())).await?;
     }
     let (text, selector) = (params.first("text").to_owned(), search::widest_selector(&limits, &label_names));
     let translation = analyzer.compute(move |_| Ok(search::translate(&text, &selector))).await?;

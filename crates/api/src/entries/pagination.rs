@@ -195,6 +195,7 @@ mod tests {
     fn query(direction: Direction, limit: usize) -> RangeQuery {
         RangeQuery {
             tenant: TenantId::new("t").unwrap(),
+            policy: Default::default(),
             query: "{}".into(),
             start: 0,
             end: 100,

@@ -3,12 +3,12 @@
 
 use axum::extract::{Path, Request, State};
 use serde_json::{Map, Value, json};
-use skald_model::{TenantId, Timestamp};
+use skald_model::Timestamp;
 use skald_rpc::frontend::DetectedFieldsQuery;
 use skald_rpc::tasks::FieldColumnStats;
 
 use super::params::Params;
-use super::{QueryState, request, response};
+use super::{QueryState, Scope, request, response};
 use crate::error::{ApiError, HandlerResult};
 
 /// Default number of entries to sample.
@@ -18,9 +18,9 @@ const DEFAULT_LIMIT: usize = 1000;
 
 /// `/loki/api/v1/detected_labels`
 pub(crate) async fn labels(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
+    let (scope, _, params) = state.parse_request(request).await?;
     let labels =
-        state.frontend.detected_labels(request::labels_request(&params, tenant, state.clock.now())?).await?;
+        state.frontend.detected_labels(request::labels_request(&params, scope, state.clock.now())?).await?;
     let labels: Vec<Value> =
         labels.iter().map(|l| json!({ "label": l.name, "cardinality": l.cardinality })).collect();
     Ok(respond("detectedLabels", labels, None))
@@ -28,8 +28,8 @@ pub(crate) async fn labels(State(state): State<QueryState>, request: Request) ->
 
 /// `/loki/api/v1/detected_fields`
 pub(crate) async fn fields(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let query = parse_query(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let query = parse_query(&params, scope, state.clock.now())?;
     let limit = query.limit;
     let fields = state.frontend.detected_fields(query).await?;
     let field = |f: &skald_rpc::frontend::DetectedField| {
@@ -47,8 +47,8 @@ pub(crate) async fn fields(State(state): State<QueryState>, request: Request) ->
 /// `/api/v1/field-columns`: lists the `json` and `logfmt` fields that are stored in their own Parquet column,
 /// each with the fraction of entries in files that have that column.
 pub(crate) async fn field_columns(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = request::labels_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = request::labels_request(&params, scope, state.clock.now())?;
     let FieldColumnStats { entries, fields } = state.frontend.field_columns(request).await?;
     let to_fraction = |(name, count): (String, u64)| (name, json!(count as f64 / entries.max(1) as f64));
     let fractions: Map<String, Value> = fields.into_iter().map(to_fraction).collect();
@@ -61,8 +61,8 @@ pub(crate) async fn field_values(
     Path(name): Path<String>,
     request: Request,
 ) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let query = parse_query(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let query = parse_query(&params, scope, state.clock.now())?;
     let limit = query.limit;
     let values = state.frontend.detected_field_values(query, &name).await?;
     Ok(respond("values", values.into_iter().map(Value::from).collect(), Some(limit)))
@@ -78,7 +78,7 @@ fn respond(name: &str, items: Vec<Value>, limit: Option<usize>) -> axum::respons
     response::json_response(Value::Object(body).to_string().into_bytes())
 }
 
-fn parse_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<DetectedFieldsQuery, ApiError> {
+fn parse_query(params: &Params, scope: Scope, now: Timestamp) -> Result<DetectedFieldsQuery, ApiError> {
     let (start, end) = request::time_bounds(params, now)?;
     if end < start {
         return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
@@ -89,5 +89,14 @@ fn parse_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<Dete
         text => text,
     };
     let limit = request::parse_limit(limit, DEFAULT_LIMIT)?;
-    Ok(DetectedFieldsQuery { tenant, query: params.first("query").to_owned(), start, end, line_limit, limit })
+    let Scope { tenant, policy } = scope;
+    Ok(DetectedFieldsQuery {
+        tenant,
+        policy,
+        query: params.first("query").to_owned(),
+        start,
+        end,
+        line_limit,
+        limit,
+    })
 }

@@ -156,6 +156,7 @@ mod tests {
         let end = 100 * 3600 * SECOND;
         let mut query = RangeQuery {
             tenant: TenantId::new("t").unwrap(),
+            policy: Default::default(),
             query: r#"{app="x"}"#.into(),
             start: end - hours * 3600 * SECOND,
             end,

@@ -2,11 +2,11 @@
 //! only the first error.
 
 use skald_model::time::SECOND;
-use skald_model::{Direction, TenantId, TimeRange, Timestamp};
+use skald_model::{Direction, TimeRange, Timestamp};
 use skald_rpc::frontend::{InstantQuery, MetadataRequest, RangeQuery};
 
 use super::params::Params;
-use super::time;
+use super::{Scope, time};
 use crate::error::ApiError;
 
 type Result<T> = std::result::Result<T, ApiError>;
@@ -21,7 +21,7 @@ const MAX_POINTS: i64 = 11_000;
 ///
 /// # Errors
 /// 400 with Loki's message if a parameter is invalid. The same applies to all functions in this module.
-pub fn range_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<RangeQuery> {
+pub fn range_query(params: &Params, scope: Scope, now: Timestamp) -> Result<RangeQuery> {
     let query = params.first("query").to_owned();
     let (start, end) = time_bounds(params, now)?;
     if end < start {
@@ -38,28 +38,43 @@ pub fn range_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<
         return Err(ApiError::bad_request("interval must be >= 0"));
     }
     let tags = String::new();
-    Ok(RangeQuery { tenant, query, start, end, step, interval, limit, direction, with_ties: false, tags })
+    let Scope { tenant, policy } = scope;
+    Ok(RangeQuery {
+        tenant,
+        policy,
+        query,
+        start,
+        end,
+        step,
+        interval,
+        limit,
+        direction,
+        with_ties: false,
+        tags,
+    })
 }
 
 /// Parses the parameters of `query`.
-pub fn instant_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<InstantQuery> {
+pub fn instant_query(params: &Params, scope: Scope, now: Timestamp) -> Result<InstantQuery> {
     let query = params.first("query").to_owned();
     let limit = limit(params)?;
     let time = time::parse_timestamp(params.first("time"), now).map_err(ApiError::bad_request)?;
     let direction = direction(params)?;
-    Ok(InstantQuery { tenant, query, time, limit, direction, tags: String::new() })
+    let Scope { tenant, policy } = scope;
+    Ok(InstantQuery { tenant, policy, query, time, limit, direction, tags: String::new() })
 }
 
 /// Parses the parameters of `labels` and `label/{name}/values`.
-pub fn labels_request(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
+pub fn labels_request(params: &Params, scope: Scope, now: Timestamp) -> Result<MetadataRequest> {
     let (start, end) = time_bounds(params, now)?;
     let selectors = Some(params.first("query")).filter(|q| !q.is_empty()).map(str::to_owned);
     let range = TimeRange::new(start, end);
-    Ok(MetadataRequest { tenant, range, selectors: selectors.into_iter().collect() })
+    let Scope { tenant, policy } = scope;
+    Ok(MetadataRequest { tenant, policy, range, selectors: selectors.into_iter().collect() })
 }
 
 /// Parses the parameters of `series`.
-pub fn series_request(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
+pub fn series_request(params: &Params, scope: Scope, now: Timestamp) -> Result<MetadataRequest> {
     let (start, end) = time_bounds(params, now)?;
     let mut selectors: Vec<_> = params.all("match").chain(params.all("match[]")).map(str::to_owned).collect();
     selectors.sort();
@@ -70,7 +85,8 @@ pub fn series_request(params: &Params, tenant: TenantId, now: Timestamp) -> Resu
     {
         selectors.clear();
     }
-    Ok(MetadataRequest { tenant, range: TimeRange::new(start, end), selectors })
+    let Scope { tenant, policy } = scope;
+    Ok(MetadataRequest { tenant, policy, range: TimeRange::new(start, end), selectors })
 }
 
 /// Returns `(start, end)` from the `start`, `end` and `since` parameters.

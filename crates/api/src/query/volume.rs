@@ -2,20 +2,20 @@
 
 use axum::extract::{Request, State};
 use serde_json::json;
-use skald_model::{TenantId, TimeRange, Timestamp};
+use skald_model::{TimeRange, Timestamp};
 use skald_rpc::frontend::{IndexStats, MetadataRequest, VolumeQuery};
 
 use super::params::Params;
 use super::streams::EncodingFlags;
-use super::{QueryState, request, response, time};
+use super::{QueryState, Scope, request, response, time};
 use crate::error::{ApiError, HandlerResult};
 
 type Result<T> = std::result::Result<T, ApiError>;
 
 /// `/loki/api/v1/index/stats`
 pub(crate) async fn stats(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = stats_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = stats_request(&params, scope, state.clock.now())?;
     let stats = state.frontend.index_stats(request).await?;
     Ok(response::json_response(stats_json(&stats).to_string().into_bytes()))
 }
@@ -23,8 +23,8 @@ pub(crate) async fn stats(State(state): State<QueryState>, request: Request) -> 
 /// `/loki/api/v1/index/shards`: always returns one shard. Skald already parallelizes a query over its Parquet
 /// files, so client-side sharding would not help.
 pub(crate) async fn shards(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.parse_request(request).await?;
-    let request = stats_request(&params, tenant, state.clock.now())?;
+    let (scope, _, params) = state.parse_request(request).await?;
+    let request = stats_request(&params, scope, state.clock.now())?;
     let stats = state.frontend.index_stats(request).await?;
     let shard = json!({ "bounds": { "min": 0, "max": u64::MAX }, "stats": stats_json(&stats) });
     Ok(response::json_response(json!({ "shards": [shard], "statistics": {} }).to_string().into_bytes()))
@@ -32,19 +32,19 @@ pub(crate) async fn shards(State(state): State<QueryState>, request: Request) ->
 
 /// `/loki/api/v1/index/volume`
 pub(crate) async fn volume(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.parse_request(request).await?;
-    let query = volume_query(&params, tenant, state.clock.now(), 0)?;
+    let (scope, parts, params) = state.parse_request(request).await?;
+    let query = volume_query(&params, scope, state.clock.now(), 0)?;
     let flags = EncodingFlags::from_headers(&parts.headers);
     Ok(response::respond(state.frontend.volume(query).await?, &flags, false))
 }
 
 /// `/loki/api/v1/index/volume_range`
 pub(crate) async fn volume_range(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.parse_request(request).await?;
+    let (scope, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
     let (start, end) = checked_bounds(&params, now)?;
     let step = request::step(&params, start, end)?;
-    let query = volume_query(&params, tenant, now, step)?;
+    let query = volume_query(&params, scope, now, step)?;
     let flags = EncodingFlags::from_headers(&parts.headers);
     Ok(response::respond(state.frontend.volume(query).await?, &flags, false))
 }
@@ -54,10 +54,11 @@ fn stats_json(stats: &IndexStats) -> serde_json::Value {
     json!({ "streams": streams, "chunks": chunks, "bytes": bytes, "entries": entries })
 }
 
-fn stats_request(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
+fn stats_request(params: &Params, scope: Scope, now: Timestamp) -> Result<MetadataRequest> {
     let (start, end) = checked_bounds(params, now)?;
     let selectors = vec![params.first("query").to_owned()];
-    Ok(MetadataRequest { tenant, range: TimeRange::new(start, end), selectors })
+    let Scope { tenant, policy } = scope;
+    Ok(MetadataRequest { tenant, policy, range: TimeRange::new(start, end), selectors })
 }
 
 fn checked_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
@@ -70,7 +71,7 @@ fn checked_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timesta
 
 /// Parses the parameters of a volume query. `step` is in nanoseconds, and 0 requests one total for the whole
 /// range. A missing `limit` becomes 0, which selects the tenant's limit.
-fn volume_query(params: &Params, tenant: TenantId, now: Timestamp, step: i64) -> Result<VolumeQuery> {
+fn volume_query(params: &Params, scope: Scope, now: Timestamp, step: i64) -> Result<VolumeQuery> {
     let (start, end) = checked_bounds(params, now)?;
     let limit = match params.first("limit") {
         "" => 0,
@@ -84,8 +85,10 @@ fn volume_query(params: &Params, tenant: TenantId, now: Timestamp, step: i64) ->
         "labels" => true,
         _ => return Err(ApiError::bad_request("invalid aggregation option")),
     };
+    let Scope { tenant, policy } = scope;
     Ok(VolumeQuery {
         tenant,
+        policy,
         query: params.first("query").to_owned(),
         start,
         end,

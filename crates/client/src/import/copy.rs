@@ -163,7 +163,7 @@ impl Copier {
                     let volume = estimates.get(*stream)?;
                     Some(max.max(volume.bytes.checked_div(volume.lines)?))
                 });
-                selectors.push((Selector { matchers }, entry_bytes));
+                selectors.push((Selector::new(matchers), entry_bytes));
             }
         }
         Ok(selectors)
@@ -267,7 +267,7 @@ impl Copier {
             Some(selector) => vec![(selector.clone(), streams.iter().collect())],
             None => partition(streams)
                 .into_iter()
-                .map(|(matchers, streams)| (Selector { matchers }, streams))
+                .map(|(matchers, streams)| (Selector::new(matchers), streams))
                 .collect(),
         }
     }

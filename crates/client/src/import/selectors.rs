@@ -122,7 +122,7 @@ pub(super) fn covering_selectors(streams: &[Arc<LabelMap>]) -> Vec<Selector> {
             remaining_bytes = rest;
             Some(matcher(name, MatchOp::Match, &regex))
         });
-        Selector { matchers: matchers.collect() }
+        Selector::new(matchers.collect())
     };
     partition(streams).into_iter().map(cover).collect()
 }
@@ -143,7 +143,7 @@ mod tests {
             let labels =
                 skald_model::Labels::from_pairs(stream.iter().map(|(n, v)| (n.as_str(), v.as_str())));
             let matches =
-                |(matchers, _): &&Group<'_>| Selector { matchers: matchers.clone() }.matches(labels.as_ref());
+                |(matchers, _): &&Group<'_>| Selector::new(matchers.clone()).matches(labels.as_ref());
             let matching: Vec<_> = groups.iter().filter(matches).collect();
             assert!(matching.len() == 1 && matching[0].1.contains(&stream), "{labels}");
         }
@@ -160,7 +160,7 @@ mod tests {
         assert_disjoint(&partition(&streams), &streams);
         let groups = partition(&streams[..2]);
         assert_eq!(groups.len(), 1);
-        assert_eq!(Selector { matchers: groups[0].0.clone() }.to_string(), r#"{app=~".+"}"#);
+        assert_eq!(Selector::new(groups[0].0.clone()).to_string(), r#"{app=~".+"}"#);
         assert!(partition(&[]).is_empty());
     }
 

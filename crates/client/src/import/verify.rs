@@ -82,7 +82,7 @@ fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
         // Every stream has a weight of 1, so the weight limit caps the number of streams in a query.
         let groups = split_by_weight(streams, matchers, &|_| 1, MAX_STREAMS_PER_QUERY);
         queries.extend(groups.into_iter().map(|(matchers, streams)| CountQuery {
-            selector: Selector { matchers },
+            selector: Selector::new(matchers),
             label_names: names.iter().map(|name| (*name).to_owned()).collect(),
             expected: streams.into_iter().map(|stream| (stream.clone(), copied[stream])).collect(),
         }));

@@ -14,6 +14,7 @@ use crate::fakes::{FakeEntry, FakeIngester, cluster, tenant};
 fn query(range: TimeRange, limit: usize, direction: Direction, interval: i64) -> RangeQuery {
     RangeQuery {
         tenant: tenant(),
+        policy: Default::default(),
         query: r#"{app=~".+"}"#.into(),
         start: range.start,
         end: range.end,

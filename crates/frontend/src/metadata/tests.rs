@@ -14,7 +14,12 @@ use crate::fakes::{FakeEntry, FakeIngester, FakeQuerier, cluster, tenant};
 
 fn request(start: i64, end: i64, selector: &str) -> MetadataRequest {
     let selectors = if selector.is_empty() { vec![] } else { vec![selector.to_owned()] };
-    MetadataRequest { tenant: tenant(), range: TimeRange::new(start, end), selectors }
+    MetadataRequest {
+        tenant: tenant(),
+        policy: Default::default(),
+        range: TimeRange::new(start, end),
+        selectors,
+    }
 }
 
 /// Returns one entry per timestamp, in the stream whose `app` label is the number `stream`.
@@ -96,7 +101,8 @@ async fn samples_blocks_for_field_columns() {
     let blocks: Vec<_> = (0..100).map(|timestamp| entries(1, timestamp..timestamp + 1)).collect();
     let (frontend, _) = cluster(&[FakeIngester::new([])], &blocks, 1).await;
     let columns = async |range| {
-        let request = MetadataRequest { tenant: tenant(), range, selectors: vec![] };
+        let request =
+            MetadataRequest { tenant: tenant(), policy: Default::default(), range, selectors: vec![] };
         let FieldColumnStats { entries, fields } = frontend.field_columns(request).await.unwrap();
         (entries, fields.into_iter().collect::<Vec<_>>())
     };

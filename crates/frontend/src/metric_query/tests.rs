@@ -45,6 +45,7 @@ async fn counts_by_line(frontend: &Frontend) -> Result<BTreeMap<String, u64>> {
 fn base_query() -> InstantQuery {
     InstantQuery {
         tenant: tenant(),
+        policy: Default::default(),
         query: String::new(),
         time: 0,
         limit: 100,

@@ -63,6 +63,7 @@ impl Fixture {
     async fn query_logs(&self, start: i64, end: i64) {
         let query = RangeQuery {
             tenant: tenant(),
+            policy: Default::default(),
             query: r#"{app=~".+"}"#.into(),
             start,
             end,
@@ -79,6 +80,7 @@ impl Fixture {
     async fn query_count(&self) {
         let query = InstantQuery {
             tenant: tenant(),
+            policy: Default::default(),
             query: r#"count_over_time({app=~".+"}[1s])"#.into(),
             time: 500,
             limit: 100,
@@ -90,7 +92,8 @@ impl Fixture {
 
     async fn query_series(&self) {
         let range = TimeRange::new(0, 150);
-        let request = MetadataRequest { tenant: tenant(), range, selectors: Vec::new() };
+        let request =
+            MetadataRequest { tenant: tenant(), policy: Default::default(), range, selectors: Vec::new() };
         self.frontend.series(request).await.unwrap();
     }
 

@@ -130,7 +130,14 @@ const HOUR: Duration = Duration::from_secs(3600);
 const NOW: i64 = 1_768_608_000 * SECOND;
 
 fn query(limit: usize, delay: Duration) -> TailQuery {
-    TailQuery { tenant: tenant(), query: r#"{app="a"}"#.into(), start: NOW - SECOND, limit, delay }
+    TailQuery {
+        tenant: tenant(),
+        policy: Default::default(),
+        query: r#"{app="a"}"#.into(),
+        start: NOW - SECOND,
+        limit,
+        delay,
+    }
 }
 
 /// Reads at least `count` entries and returns their timestamps relative to `base`.

@@ -188,9 +188,9 @@ impl<'a> AstBuilder<'a> {
             | SemanticAction::Empty => Node::Empty,
             SemanticAction::Selector => {
                 let as_matcher = |n| if let Node::Matcher(m) = n { Some(m) } else { None };
-                Node::Selector(Selector {
-                    matchers: children.next_list().into_iter().filter_map(as_matcher).collect(),
-                })
+                Node::Selector(Selector::new(
+                    children.next_list().into_iter().filter_map(as_matcher).collect(),
+                ))
             }
             SemanticAction::Matcher => self.matcher(children),
             SemanticAction::LineFilter | SemanticAction::LineOr | SemanticAction::LineOperand => {

@@ -30,12 +30,18 @@ pub fn format_one_line(expr: &Expr) -> String {
 
 /// Returns the canonical form of a query, which is used as a cache key. Queries with equal ASTs have the same
 /// canonical form. Unlike [`format_query`], it does not round values, so parsing it yields the same AST.
+///
+/// The label policy of a [restricted](super::restrict) query becomes a prefix, which only
+/// [`parse_canonical`](super::parse_canonical) accepts.
 pub fn canonical(expr: &Expr) -> String {
     let printer = Printer { lossless: true, is_one_line: false };
-    match expr {
+    // All selectors of a query have the same policy, so stop at the first.
+    let prefix = super::try_for_each_selector(expr, &mut |selector| Err(selector.policy.prefix()));
+    let query = match expr {
         Expr::Log(log) => printer.log(log),
         Expr::Metric(metric) => printer.metric(metric),
-    }
+    };
+    prefix.err().unwrap_or_default() + &query
 }
 
 impl fmt::Display for Stage {

@@ -338,7 +338,7 @@ proptest! {
         let deletes = rules.iter().enumerate().map(|(i, r)| delete(i as u64 + 1, r.accepted, r.range, &r.query()));
         let mut removals = rules_with(deletes.collect());
         removals.default_cutoff = cutoffs.0;
-        let selector_b = Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, "b").unwrap()] };
+        let selector_b = Selector::new(vec![Matcher::new("app", MatchOp::Equal, "b").unwrap()]);
         removals.cutoffs = [(selector_b, cutoffs.1)].into();
         // Also check the rules after a round trip through their wire form.
         let round_tripped = removals.to_spec().map_or_else(RemovalRules::default, |s| RemovalRules::compile(&s).unwrap());

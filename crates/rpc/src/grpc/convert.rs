@@ -2,18 +2,26 @@
 
 use bytes::{Buf as _, BufMut as _};
 use skald_model::explain::Rejection;
+use skald_model::regex::RegexBudget;
 use skald_model::{
-    CacheStats, Digest, Direction, EntryHash, Error, Explain, Labels, QueryStats, Result, Step, StepStats,
-    StreamId, TenantId, TimeRange,
+    CacheStats, Digest, Direction, EntryHash, Error, Explain, LabelPolicy, Labels, QueryStats, Result, Step,
+    StepStats, StreamId, TenantId, TimeRange,
 };
 
 use super::proto;
 use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Series};
 use crate::tasks::{EntryKey, StreamStats};
 
-/// Parses the tenant ID of a query, which may list several tenants separated by `|`.
-pub(super) fn parse_tenants(id: &str) -> Result<TenantId> {
-    TenantId::parse_multi(id).map_err(|e| e.context("malformed request"))
+/// Encodes the `tenant` field of a request to a query frontend. It also carries the label policy, so that a
+/// member that does not know about policies rejects a restricted request.
+pub(super) fn scope_to_proto(tenant: &TenantId, policy: &LabelPolicy) -> String {
+    policy.prefix() + tenant.as_str()
+}
+
+/// The inverse of [`scope_to_proto`]. The tenant ID may list several tenants separated by `|`.
+pub(super) fn scope_from_proto(scope: &str) -> Result<(TenantId, LabelPolicy)> {
+    let (policy, id) = LabelPolicy::split_prefix(scope, &mut RegexBudget::standalone())?;
+    Ok((TenantId::parse_multi(id).map_err(|e| e.context("malformed request"))?, policy))
 }
 
 pub(super) fn parse_tenant(id: &str) -> Result<TenantId> {
@@ -100,19 +108,25 @@ fn decode_digest(bytes: &[u8]) -> Result<Digest> {
 }
 
 pub(super) fn metadata_to_proto(request: MetadataRequest) -> proto::MetadataRequest {
-    let MetadataRequest { tenant, range, selectors } = request;
-    proto::MetadataRequest { tenant: tenant.as_str().to_owned(), range: range_to_proto(range), selectors }
+    let MetadataRequest { tenant, policy, range, selectors } = request;
+    proto::MetadataRequest {
+        tenant: scope_to_proto(&tenant, &policy),
+        range: range_to_proto(range),
+        selectors,
+    }
 }
 
 pub(super) fn metadata_from_proto(request: proto::MetadataRequest) -> Result<MetadataRequest> {
     let proto::MetadataRequest { tenant: id, range, selectors } = request;
-    Ok(MetadataRequest { tenant: parse_tenants(&id)?, range: range_from_proto(range)?, selectors })
+    let (tenant, policy) = scope_from_proto(&id)?;
+    Ok(MetadataRequest { tenant, policy, range: range_from_proto(range)?, selectors })
 }
 
 pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryRequest {
-    let RangeQuery { tenant, query, start, end, step, interval, limit, direction, with_ties, tags } = query;
+    let RangeQuery { tenant, policy, query, start, end, step, interval, limit, direction, with_ties, tags } =
+        query;
     proto::RangeQueryRequest {
-        tenant: tenant.as_str().to_owned(),
+        tenant: scope_to_proto(&tenant, &policy),
         query,
         start,
         end,
@@ -126,8 +140,10 @@ pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryReques
 }
 
 pub(super) fn range_query_from_proto(query: proto::RangeQueryRequest) -> Result<RangeQuery> {
+    let (tenant, policy) = scope_from_proto(&query.tenant)?;
     Ok(RangeQuery {
-        tenant: parse_tenants(&query.tenant)?,
+        tenant,
+        policy,
         direction: direction_from_proto(query.direction()),
         query: query.query,
         start: query.start,
@@ -141,9 +157,9 @@ pub(super) fn range_query_from_proto(query: proto::RangeQueryRequest) -> Result<
 }
 
 pub(super) fn instant_query_to_proto(query: InstantQuery) -> proto::InstantQueryRequest {
-    let InstantQuery { tenant, query, time, limit, direction, tags } = query;
+    let InstantQuery { tenant, policy, query, time, limit, direction, tags } = query;
     proto::InstantQueryRequest {
-        tenant: tenant.as_str().to_owned(),
+        tenant: scope_to_proto(&tenant, &policy),
         query,
         time,
         limit: limit as u64,
@@ -153,8 +169,10 @@ pub(super) fn instant_query_to_proto(query: InstantQuery) -> proto::InstantQuery
 }
 
 pub(super) fn instant_query_from_proto(query: proto::InstantQueryRequest) -> Result<InstantQuery> {
+    let (tenant, policy) = scope_from_proto(&query.tenant)?;
     Ok(InstantQuery {
-        tenant: parse_tenants(&query.tenant)?,
+        tenant,
+        policy,
         direction: direction_from_proto(query.direction()),
         query: query.query,
         time: query.time,

@@ -19,15 +19,15 @@ pub(super) fn spec_from_proto(spec: proto::SummarySpec) -> SummarySpec {
 }
 
 pub(super) fn query_to_proto(query: SummaryQuery) -> proto::SummaryRequest {
-    let SummaryQuery { tenant, query, range, spec, tags } = query;
+    let SummaryQuery { tenant, policy, query, range, spec, tags } = query;
     let (range, spec) = (convert::range_to_proto(range), Some(spec_to_proto(spec)));
-    proto::SummaryRequest { tenant: tenant.as_str().to_owned(), query, range, spec, tags }
+    proto::SummaryRequest { tenant: convert::scope_to_proto(&tenant, &policy), query, range, spec, tags }
 }
 
 pub(super) fn query_from_proto(request: proto::SummaryRequest) -> Result<SummaryQuery> {
     let proto::SummaryRequest { tenant, query, range, spec, tags } = request;
-    let (tenant, range) = (convert::parse_tenants(&tenant)?, convert::range_from_proto(range)?);
-    Ok(SummaryQuery { tenant, query, range, spec: spec_from_proto(spec.unwrap_or_default()), tags })
+    let ((tenant, policy), range) = (convert::scope_from_proto(&tenant)?, convert::range_from_proto(range)?);
+    Ok(SummaryQuery { tenant, policy, query, range, spec: spec_from_proto(spec.unwrap_or_default()), tags })
 }
 
 pub(super) fn chunk_summary(response: SummaryResponse) -> impl Iterator<Item = proto::SummaryChunk> + Send {

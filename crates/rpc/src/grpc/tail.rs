@@ -88,13 +88,14 @@ pub(super) fn task_from_proto(task: proto::TailTask) -> Result<TailTask> {
 }
 
 pub(super) fn query_to_proto(query: TailQuery) -> proto::TailRequest {
-    let TailQuery { tenant, query, start, limit, delay } = query;
+    let TailQuery { tenant, policy, query, start, limit, delay } = query;
     let delay_nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
-    proto::TailRequest { tenant: tenant.as_str().to_owned(), query, start, limit: limit as u64, delay_nanos }
+    let tenant = convert::scope_to_proto(&tenant, &policy);
+    proto::TailRequest { tenant, query, start, limit: limit as u64, delay_nanos }
 }
 
 pub(super) fn query_from_proto(request: proto::TailRequest) -> Result<TailQuery> {
     let proto::TailRequest { tenant, query, start, limit, delay_nanos } = request;
-    let (tenant, limit) = (convert::parse_tenant(&tenant)?, limit as usize);
-    Ok(TailQuery { tenant, query, start, limit, delay: Duration::from_nanos(delay_nanos) })
+    let ((tenant, policy), limit) = (convert::scope_from_proto(&tenant)?, limit as usize);
+    Ok(TailQuery { tenant, policy, query, start, limit, delay: Duration::from_nanos(delay_nanos) })
 }

@@ -325,9 +325,14 @@ fn volume_spec(groups: VolumeGroups) -> VolumeSpec {
     VolumeSpec { step: 60, groups, round_to_kib: true, stored: true }
 }
 
+fn policy() -> skald_model::LabelPolicy {
+    "a\t{ns=\"x\\n\"}\t{ns!=\"\"}\nb".parse().unwrap()
+}
+
 fn volume_query() -> VolumeQuery {
     VolumeQuery {
         tenant: tenants(),
+        policy: policy(),
         query: "{app=\"a\"}".into(),
         start: -1,
         end: 7,
@@ -340,7 +345,15 @@ fn volume_query() -> VolumeQuery {
 
 fn fields_query() -> DetectedFieldsQuery {
     let query = "{app=\"a\"} | json".into();
-    DetectedFieldsQuery { tenant: tenants(), query, start: -1, end: 7, line_limit: 100, limit: 1000 }
+    DetectedFieldsQuery {
+        tenant: tenants(),
+        policy: policy(),
+        query,
+        start: -1,
+        end: 7,
+        line_limit: 100,
+        limit: 1000,
+    }
 }
 
 fn series(points: usize) -> Vec<Series> {
@@ -444,7 +457,12 @@ fn streams_task() -> StreamsTask {
     StreamsTask {
         tenant: tenant(),
         range: TimeRange::ALL,
-        selectors: [Selector { matchers }, Selector::default()].into(),
+        selectors: [
+            Selector::new(matchers),
+            Selector::default(),
+            Selector { policy: policy(), matchers: vec![] },
+        ]
+        .into(),
         removals: Some(removals()),
     }
 }
@@ -456,12 +474,13 @@ fn entry_keys_task() -> EntryKeysTask {
 
 fn metadata() -> MetadataRequest {
     let selectors = vec!["{a=\"1\"}".into(), String::new()];
-    MetadataRequest { tenant: tenant(), range: TimeRange::ALL, selectors }
+    MetadataRequest { tenant: tenant(), policy: policy(), range: TimeRange::ALL, selectors }
 }
 
 fn range_query(query: &str) -> RangeQuery {
     RangeQuery {
         tenant: tenant(),
+        policy: policy(),
         query: query.into(),
         start: 1,
         end: 2,
@@ -476,7 +495,15 @@ fn range_query(query: &str) -> RangeQuery {
 
 fn instant_query(query: &str) -> InstantQuery {
     let direction = Direction::Forward;
-    InstantQuery { tenant: tenant(), query: query.into(), time: 9, limit: 5, direction, tags: "a=b".into() }
+    InstantQuery {
+        tenant: tenant(),
+        policy: policy(),
+        query: query.into(),
+        time: 9,
+        limit: 5,
+        direction,
+        tags: "a=b".into(),
+    }
 }
 
 /// Serves `fake` until the returned guard is dropped, and returns a connection to it.
@@ -625,6 +652,7 @@ async fn frontend_client_matches_local_service() {
     assert_same_response!(fake, client, QueryFrontend, |s| s.series(metadata()));
     let query = SummaryQuery {
         tenant: tenants(),
+        policy: policy(),
         query: "{a=\"b\"}".into(),
         range: TimeRange::new(-3, 4),
         spec: summary_spec(),
@@ -632,7 +660,14 @@ async fn frontend_client_matches_local_service() {
     };
     assert_same_response!(fake, client, QueryFrontend, |s| s.summarize(query.clone()));
     let delay = Duration::from_millis(1500);
-    let query = TailQuery { tenant: tenant(), query: "{app=\"a\"}".into(), start: -5, limit: 10, delay };
+    let query = TailQuery {
+        tenant: tenant(),
+        policy: policy(),
+        query: "{app=\"a\"}".into(),
+        start: -5,
+        limit: 10,
+        delay,
+    };
     assert_same_response!(fake, client, QueryFrontend, |s| collect_tail(s.tail(query.clone())));
     assert_same_response!(fake, client, QueryFrontend, |s| s.index_stats(metadata()));
     assert_same_response!(fake, client, QueryFrontend, |s| s.volume(volume_query()));

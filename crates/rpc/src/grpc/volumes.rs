@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeGroups, VolumeSpec};
 
-use super::convert::{self, decode_labels, parse_tenants};
+use super::convert::{self, decode_labels, scope_from_proto, scope_to_proto};
 use super::{proto, tasks};
 use crate::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, VolumeQuery};
 use crate::querier::BlockRef;
@@ -127,15 +127,15 @@ pub(super) fn index_stats_from_proto(stats: &proto::IndexStatsResponse) -> Index
 }
 
 pub(super) fn volume_query_to_proto(query: VolumeQuery) -> proto::VolumeRequest {
-    let VolumeQuery { tenant, query, start, end, step, limit, target_labels, by_name } = query;
-    let (tenant, limit) = (tenant.as_str().to_owned(), limit as u64);
+    let VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name } = query;
+    let (tenant, limit) = (scope_to_proto(&tenant, &policy), limit as u64);
     proto::VolumeRequest { tenant, query, start, end, step, limit, target_labels, by_name }
 }
 
 pub(super) fn volume_query_from_proto(query: proto::VolumeRequest) -> Result<VolumeQuery> {
     let proto::VolumeRequest { tenant: id, query, start, end, step, limit, target_labels, by_name } = query;
-    let (tenant, limit) = (parse_tenants(&id)?, limit as usize);
-    Ok(VolumeQuery { tenant, query, start, end, step, limit, target_labels, by_name })
+    let ((tenant, policy), limit) = (scope_from_proto(&id)?, limit as usize);
+    Ok(VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name })
 }
 
 pub(super) fn label_to_proto(label: DetectedLabel) -> proto::DetectedLabel {
@@ -147,9 +147,9 @@ pub(super) fn label_from_proto(label: proto::DetectedLabel) -> DetectedLabel {
 }
 
 pub(super) fn fields_query_to_proto(query: DetectedFieldsQuery, name: &str) -> proto::DetectedFieldsRequest {
-    let DetectedFieldsQuery { tenant, query, start, end, line_limit, limit } = query;
+    let DetectedFieldsQuery { tenant, policy, query, start, end, line_limit, limit } = query;
     proto::DetectedFieldsRequest {
-        tenant: tenant.as_str().to_owned(),
+        tenant: scope_to_proto(&tenant, &policy),
         query,
         start,
         end,
@@ -163,8 +163,9 @@ pub(super) fn fields_query_from_proto(
     query: proto::DetectedFieldsRequest,
 ) -> Result<(DetectedFieldsQuery, String)> {
     let proto::DetectedFieldsRequest { tenant: id, query, start, end, line_limit, limit, name } = query;
-    let (tenant, line_limit, limit) = (parse_tenants(&id)?, line_limit as usize, limit as usize);
-    Ok((DetectedFieldsQuery { tenant, query, start, end, line_limit, limit }, name))
+    let (tenant, policy) = scope_from_proto(&id)?;
+    let (line_limit, limit) = (line_limit as usize, limit as usize);
+    Ok((DetectedFieldsQuery { tenant, policy, query, start, end, line_limit, limit }, name))
 }
 
 pub(super) fn field_to_proto(field: DetectedField) -> proto::DetectedField {

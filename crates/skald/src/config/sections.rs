@@ -497,6 +497,14 @@ impl QuerierSection {
     }
 }
 
+/// The `lbac` section: label-based access control.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LbacSection {
+    /// Enforces the `X-Prom-Label-Policy` header. The selectors of accounts apply regardless.
+    pub(crate) enabled: bool,
+}
+
 /// The `pattern_ingester` section. Patterns are mined at query time, so Skald has no such component.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

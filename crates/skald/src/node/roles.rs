@@ -60,6 +60,7 @@ impl Roles {
             // Used by the process, the HTTP API or `NodeContext`.
             target: _,
             auth_enabled: _,
+            lbac: _,
             storage_config: _,
             chunk_store_config: _,
             auth: _,

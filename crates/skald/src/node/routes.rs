@@ -54,6 +54,7 @@ pub(super) fn http_router(
             // when tenants are identified by a header alone, because any client could then evade its limits.
             imports_allowed: auth.is_some() || !config.auth_enabled || config.auth.imports_open,
             multi_tenant_queries_enabled: config.querier.multi_tenant_queries_enabled,
+            lbac_enabled: config.lbac.enabled,
             per_request_limits_enabled: config.querier.per_request_limits_enabled,
             query_expression_bytes: config.querier.query_expression_bytes as usize,
             compress_responses: config.frontend.compress_responses,

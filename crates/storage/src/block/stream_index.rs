@@ -26,7 +26,9 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use skald_model::{DictionaryColumn, Digest, Labels, MatchOp, Selector, StreamId, TimeRange, Timestamp};
+use skald_model::{
+    DictionaryColumn, Digest, Labels, MatchOp, Matcher, Selector, StreamId, TimeRange, Timestamp,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use build::{BuiltStream, MetadataSizes, StreamIndexBuilder};
@@ -121,12 +123,15 @@ impl StreamIndex {
     /// # Errors
     /// Fails if an index page is corrupt.
     pub fn select(&self, selector: &Selector, range: TimeRange) -> Result<Vec<u32>> {
-        let exact = selector.matchers.iter().filter(|m| m.op == MatchOp::Equal && !m.value.is_empty());
+        let is_exact = |m: &Matcher| m.op == MatchOp::Equal && !m.value.is_empty();
+        let exact = selector.matchers.iter().filter(|m| is_exact(m));
         let required: Vec<u64> = exact.map(|m| pair_hash(&m.name, &m.value)).collect();
         let mut out = Vec::new();
         for (i, entry) in self.directory.iter().enumerate() {
+            let may_contain = |hash| bloom_may_contain(&self.section[entry.filter.clone()], hash);
             let may_match = range.overlaps(entry.min_ts, entry.max_ts)
-                && required.iter().all(|h| bloom_may_contain(&self.section[entry.filter.clone()], *h));
+                && required.iter().all(|hash| may_contain(*hash))
+                && selector.policy.evaluate(|m| !is_exact(m) || may_contain(pair_hash(&m.name, &m.value)));
             if may_match {
                 self.page(i)?.select(selector, range, (i * STREAMS_PER_PAGE) as u32, &mut out);
             }

@@ -89,7 +89,7 @@ impl BlockSummary {
     pub fn may_contain(&self, selector: &Selector, range: TimeRange) -> bool {
         self.rows > 0
             && range.overlaps(self.min_ts, self.max_ts)
-            && selector.matchers.iter().all(|m| match self.label_values.get(&*m.name) {
+            && selector.evaluate(|m| match self.label_values.get(&*m.name) {
                 Some(Some(values)) if m.op == MatchOp::Equal => values.contains(&*m.value),
                 Some(Some(values)) => values.iter().any(|v| m.matches(v)),
                 Some(None) => true,
@@ -99,7 +99,7 @@ impl BlockSummary {
 
     /// Returns `true` if `selector` is guaranteed to match every stream of the block.
     pub fn matches_all(&self, selector: &Selector) -> bool {
-        selector.matchers.iter().all(|m| match self.label_values.get(&*m.name) {
+        selector.evaluate(|m| match self.label_values.get(&*m.name) {
             Some(Some(values)) => values.iter().all(|v| m.matches(v)),
             Some(None) => false,
             None => m.matches_empty(),
@@ -178,7 +178,7 @@ mod tests {
         let names = prop::sample::select(vec!["pod", "app", "zone"]);
         let matcher = (names, prop::sample::select(op.to_vec()), prop::sample::select(value.to_vec()))
             .prop_map(|(name, op, value)| Matcher::new(name, op, value).unwrap());
-        prop::collection::vec(matcher, 0..3).prop_map(|matchers| Selector { matchers })
+        prop::collection::vec(matcher, 0..3).prop_map(Selector::new)
     }
 
     proptest! {
@@ -214,7 +214,7 @@ mod tests {
             BlockSummary { rows: 1, max_ts: 10, label_values: values.finish(), ..Default::default() };
         let may_contain = |name: &str, op, value: &str| {
             let matchers = vec![Matcher::new(name, op, value).unwrap()];
-            summary.may_contain(&Selector { matchers }, TimeRange::ALL)
+            summary.may_contain(&Selector::new(matchers), TimeRange::ALL)
         };
         assert!(may_contain("app", MatchOp::Equal, "web"));
         assert!(!may_contain("app", MatchOp::Equal, "db"));

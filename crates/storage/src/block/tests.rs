@@ -209,9 +209,8 @@ fn arb_range() -> impl Strategy<Value = TimeRange> {
 }
 
 fn arb_selector() -> impl Strategy<Value = Selector> {
-    let by_app = "[a-c]".prop_map(|v| Selector {
-        matchers: vec![Matcher::new("app", MatchOp::Match, &format!("{v}.?")).unwrap()],
-    });
+    let by_app = "[a-c]"
+        .prop_map(|v| Selector::new(vec![Matcher::new("app", MatchOp::Match, &format!("{v}.?")).unwrap()]));
     prop_oneof![Just(Selector::default()), by_app]
 }
 

@@ -122,10 +122,14 @@ impl StreamPage {
     /// Appends the ordinals of the streams that match `selector` and overlap `range`. `base` is the ordinal
     /// of the page's first stream.
     pub(super) fn select(&self, selector: &Selector, range: TimeRange, base: u32, out: &mut Vec<u32>) {
-        let mut set: StreamSet = [u64::MAX; STREAMS_PER_PAGE / 64];
-        for matcher in &selector.matchers {
-            let matched = self.matching_streams(matcher);
-            set.iter_mut().zip(matched).for_each(|(s, p)| *s &= p);
+        let mut set = self.streams_matching_all(&selector.matchers);
+        for any_of in selector.policy.unions() {
+            let mut allowed: StreamSet = [0; STREAMS_PER_PAGE / 64];
+            for selector in any_of {
+                let matched = self.streams_matching_all(&selector.matchers);
+                allowed.iter_mut().zip(matched).for_each(|(s, p)| *s |= p);
+            }
+            set.iter_mut().zip(allowed).for_each(|(s, p)| *s &= p);
         }
         for (word, bits) in set.iter().enumerate() {
             let mut bits = *bits;
@@ -138,6 +142,14 @@ impl StreamPage {
                 }
             }
         }
+    }
+
+    fn streams_matching_all(&self, matchers: &[Matcher]) -> StreamSet {
+        let mut set: StreamSet = [u64::MAX; STREAMS_PER_PAGE / 64];
+        for matcher in matchers {
+            set.iter_mut().zip(self.matching_streams(matcher)).for_each(|(s, p)| *s &= p);
+        }
+        set
     }
 
     /// Returns the streams that match `matcher`. Each distinct value is tested only once.

@@ -56,7 +56,7 @@ proptest! {
         labels.sort();
         let streams: Vec<_> = labels.into_iter().map(|(l, min, len)| (l, min, min + len)).collect();
         let index = build(&streams);
-        let selector = Selector { matchers };
+        let selector = Selector::new(matchers);
         let range = TimeRange::new(start, start + len);
         let expected: Vec<u32> = streams.iter().enumerate()
             .filter(|(_, (l, min, max))| selector.matches(l.as_ref()) && range.overlaps(*min, *max))
@@ -79,7 +79,7 @@ fn prunes_pages_without_decoding() {
         })
         .collect();
     let index = build(&streams);
-    let selector = Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, "a1").unwrap()] };
+    let selector = Selector::new(vec![Matcher::new("app", MatchOp::Equal, "a1").unwrap()]);
     let found = index.select(&selector, TimeRange::ALL).unwrap();
     assert_eq!(found, (1024..2048).collect::<Vec<u32>>());
     assert!(index.pages[0].get().is_none() && index.pages[2].get().is_none());

@@ -102,7 +102,7 @@ async fn prunes_blocks_by_time_and_labels() {
     // The only block has the values `a` and `b` for the label `app`. `found` counts the blocks in the time
     // range that may match either of two selectors, the first of which never matches.
     let found = |start, end, app| {
-        let selector = |app| Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, app).unwrap()] };
+        let selector = |app| Selector::new(vec![Matcher::new("app", MatchOp::Equal, app).unwrap()]);
         snapshot.select(TimeRange { start, end }, &[selector("unheard-of"), selector(app)]).count()
     };
     let summary = block("x").summary;
