@@ -720,6 +720,7 @@ components:
         The tenant ID: at most 150 bytes of `0-9A-Za-z!-_.*'()`. Required if `auth_enabled` or `auth.file` is set, unless the
         account has exactly one tenant. Otherwise it is ignored and all data belongs to `no_auth_tenant`. With
         `querier.multi_tenant_queries_enabled`, queries and metadata requests accept several IDs, as in `a|b`; tails do not.
+        With `lbac.enabled`, the header `X-Prom-Label-Policy` (`tenant:URL-encoded selector`) limits a request to some streams.
       schema: {type: string}
     Query: {name: query, in: query, description: Required. A LogQL query., schema: {type: string}}
     Selector: {name: query, in: query, description: Required. A stream selector., schema: {type: string}}
