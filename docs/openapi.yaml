@@ -527,6 +527,36 @@ paths:
   /metrics:
     get: {operationId: getMetrics, summary: Get metrics in the Prometheus text format, tags: [Status], x-access: metrics,
       responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/whoami:
+    get:
+      operationId: getAccount
+      summary: Describe the caller's account
+      tags: [Status]
+      x-access: authenticated
+      responses:
+        "200":
+          description: The account. Its kind is `anonymous` if authentication is off.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [name, kind, session, operate, tenants]
+                properties:
+                  name: {type: string}
+                  kind: {enum: [user, token, oidc, anonymous]}
+                  session: {type: boolean, description: Whether a session cookie authenticated the request.}
+                  operate: {type: boolean, description: Whether the account may operate the cluster.}
+                  tenants:
+                    type: array
+                    items:
+                      type: object
+                      required: [id, permissions, selectors]
+                      properties:
+                        id: {type: string, description: "A tenant ID, or `*` for all unlisted tenants except `_audit`."}
+                        permissions: {type: array, items: {enum: [write, import, read, rules, delete, admin]}}
+                        selectors: {type: object, description: The selectors of each permission that does not cover all streams.,
+                          additionalProperties: {type: array, items: {type: string}}}
+        default: {$ref: "#/components/responses/Error"}
   /services:
     get: {operationId: listServices, summary: List the services of the process and their states, tags: [Status], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
@@ -636,6 +666,19 @@ paths:
     get: {operationId: getUiAsset, summary: Get a static asset of the web UI, tags: [Web UI], x-access: authenticated,
       responses: {"200": {description: The file., content: {text/javascript: {}, text/css: {}, image/svg+xml: {}}},
         "304": {description: The ETag matches.}, default: {$ref: "#/components/responses/Error"}}}
+  # Sign-in. Served only if auth.oidc.client_id is set.
+  /auth/login:
+    get: {operationId: signIn, summary: Start single sign-on in a browser, tags: [Web UI], x-access: open, security: [],
+      parameters: [{name: next, in: query, description: "The path and query to return to, without the path prefix.", schema: {type: string}}],
+      responses: {"303": {description: Redirects to the provider.}, default: {description: A page that explains the failure.}}}
+  /auth/callback:
+    get: {operationId: finishSignIn, summary: Receive the provider's response and set the session cookie, tags: [Web UI],
+      x-access: open, security: [],
+      parameters: [{name: code, in: query, schema: {type: string}}, {name: state, in: query, required: true, schema: {type: string}}],
+      responses: {"303": {description: Redirects to `next`.}, default: {description: A page that explains the failure.}}}
+  /auth/logout:
+    post: {operationId: signOut, summary: Remove the session cookie, tags: [Web UI], x-access: open, security: [],
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
   # Legacy routes. Use their /loki/api/v1 equivalents.
   /api/prom/push:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Import"}]

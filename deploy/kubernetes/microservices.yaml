@@ -505,10 +505,16 @@ data:
             default upgrade;
             "" "";
         }
+        # Sign-in derives its redirect URL from the scheme that the browser uses, which an ingress may have reported.
+        map $http_x_forwarded_proto $forwarded_proto {
+            default $http_x_forwarded_proto;
+            "" $scheme;
+        }
         proxy_http_version 1.1;
         proxy_set_header Host $http_host;
         proxy_set_header Upgrade $http_upgrade;
         proxy_set_header Connection $connection_upgrade;
+        proxy_set_header X-Forwarded-Proto $forwarded_proto;
         proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
     
         # A Service balances connections, not requests, so keep upstream connections short-lived.
@@ -541,7 +547,12 @@ data:
         server {
             listen 8080;
     
-            location / { proxy_pass http://query-frontend; }
+            # The responses of sign-in have large headers: an ID token in cookies, or a link to return to.
+            location / {
+                proxy_buffer_size 32k;
+                proxy_buffers 4 32k;
+                proxy_pass http://query-frontend;
+            }
     
             location /loki/api/v1/push { proxy_pass http://distributor; }
             location /api/prom/push { proxy_pass http://distributor; }
@@ -2748,7 +2759,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: 976c2e4ecac57b72a671afabe51e07d040ceb2f27a5c58bb10ab791985b5ea05
+        checksum/config: 9fe543294f5bc82462135bee9e7beb60558ae25f0e40f9f1b8cafce4dc83497e
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false

@@ -15,9 +15,11 @@ pub mod oidc;
 mod policy;
 mod reauthenticate;
 mod secrets;
+pub(crate) mod signin;
 #[cfg(test)]
 mod tests;
 mod users;
+pub(crate) mod whoami;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -44,6 +46,7 @@ pub use users::UsersFileError;
 
 use credentials::{Credentials, PasswordVerifier};
 use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider};
+use signin::SignIn;
 use users::UsersFile;
 
 use crate::audit;
@@ -193,7 +196,10 @@ pub(crate) async fn require_auth(State(guard): State<AuthGuard>, request: Reques
     }
     match admitted {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
-        Err(error) => refusal(error),
+        Err(error) => match guard.sign_in() {
+            Some(sign_in) => sign_in.adapt_refusal(&parts, refusal(error)),
+            None => refusal(error),
+        },
     }
 }
 
@@ -202,6 +208,9 @@ impl AuthGuard {
     /// step, so that it also describes a refused request.
     async fn admit(&self, caller: &mut Caller, parts: &mut Parts) -> Result<(), ApiError> {
         if let Some(auth) = self.required_auth() {
+            if let Some(sign_in) = self.sign_in() {
+                sign_in.adopt_session(parts);
+            }
             let account = auth.authenticate(&parts.headers, caller.peer).await?;
             if self.access == Access::Read {
                 let again = Reauthenticator::new(auth, &parts.headers, caller.peer, &account);
@@ -220,6 +229,10 @@ impl AuthGuard {
         parts.extensions.insert(policy);
         parts.extensions.insert(caller.clone());
         Ok(())
+    }
+
+    fn sign_in(&self) -> Option<SignIn> {
+        SignIn::new(self.auth.as_deref(), &self.config)
     }
 
     /// Returns the authenticator, unless the route needs no credentials.

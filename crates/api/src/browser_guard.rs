@@ -27,7 +27,7 @@ use crate::error::ApiError;
 /// passing a CORS preflight.
 const X_FORWARDED_HOST: &str = "x-forwarded-host";
 /// Fetch metadata header. Browsers send it, and scripts cannot change it.
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+pub(crate) const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const ANY_ORIGIN: &str = "*";
 
 /// Middleware state for validating the `Host` and `Origin` headers.
@@ -89,17 +89,27 @@ pub(crate) async fn check(State(guard): State<BrowserGuard>, request: Request, n
 
 /// Middleware for routes whose `GET` has side effects. Rejects browser requests other than `POST` with 403.
 pub(crate) async fn reject_browser_get(request: Request, next: Next) -> Response {
-    let headers = request.headers();
-    let is_browser = [header::ORIGIN, header::REFERER, header::COOKIE, SEC_FETCH_SITE]
-        .iter()
-        .any(|name| headers.contains_key(name))
-        || header_str(headers, &header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"));
-    if is_browser && request.method() != Method::POST {
+    if is_browser(request.headers()) && request.method() != Method::POST {
         let path = request.uri().path();
         return forbidden(format!("GET {path} has side effects and is not allowed from browsers; use POST"))
             .into_response();
     }
     next.run(request).await
+}
+
+/// Returns `true` if the request has a header that is typical of browsers.
+pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
+    [header::ORIGIN, header::REFERER, header::COOKIE, SEC_FETCH_SITE]
+        .iter()
+        .any(|name| headers.contains_key(name))
+        || header_str(headers, &header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
+}
+
+pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
+    headers
+        .get_all(header::ACCEPT)
+        .iter()
+        .any(|value| value.to_str().is_ok_and(|text| text.contains("text/html")))
 }
 
 /// Returns the CORS layer for the allowed origins, or `None` if none are configured.

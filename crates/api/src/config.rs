@@ -58,6 +58,8 @@ pub struct Config {
     pub ui_enabled: bool,
     /// The path prefix under which the caller nests the router. Empty for none.
     pub path_prefix: String,
+    /// Whether the caller serves the router over TLS.
+    pub is_tls: bool,
 }
 
 impl Default for Config {
@@ -83,6 +85,7 @@ impl Default for Config {
             patterns_enabled: true,
             ui_enabled: true,
             path_prefix: String::new(),
+            is_tls: false,
         }
     }
 }

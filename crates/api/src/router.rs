@@ -18,6 +18,7 @@ use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
 
 use crate::audit::{self, AuditLog, Auditor};
+use crate::auth::signin::SignIn;
 use crate::auth::{self, Access, Auth, AuthGuard};
 use crate::body::budget::{BodyBudget, BodyBudgetConfig, FORMS, PUSHES};
 use crate::browser_guard::{self, BrowserGuard};
@@ -142,6 +143,9 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
         builder.add_routes(routes::ui_routes(), &ui);
     } else {
         builder.add_routes(routes::root_routes(), &());
+    }
+    if let Some(sign_in) = SignIn::new(builder.auth.as_deref(), &config) {
+        builder.add_routes(routes::sign_in_routes(), &sign_in);
     }
     if let Some(distributor) = distributor {
         let push = PushState {

@@ -8,6 +8,8 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use crate::auth::Access::{self, Admin, Authenticated, Delete, Metrics, Open, Operate, Read, Rules, Write};
+use crate::auth::signin::{self, SignIn};
+use crate::auth::whoami::whoami;
 use crate::cluster::{self, ClusterState, LifecycleState};
 use crate::compactor::{self, CompactionState};
 use crate::deletes::{self, DeleteState};
@@ -29,6 +31,7 @@ pub(crate) fn process_routes() -> Vec<RouteEntry<StatusState>> {
     vec![
         route(Open, GET, "/ready", status::ready),
         route(Metrics, GET, "/metrics", status::metrics),
+        route(Authenticated, GET, "/api/v1/whoami", whoami),
         route(Operate, GET, "/services", status::services),
         route(Operate, GET, "/config", status::config),
         route(Read, GET, "/config/tenant/v1/limits", status::tenant_limits),
@@ -163,6 +166,14 @@ pub(crate) fn ui_routes() -> Vec<RouteEntry<UiState>> {
     ]
 }
 
+pub(crate) fn sign_in_routes() -> Vec<RouteEntry<SignIn>> {
+    vec![
+        route(Open, GET, "/auth/login", signin::login),
+        route(Open, GET, "/auth/callback", signin::callback),
+        route(Open, POST, "/auth/logout", signin::logout),
+    ]
+}
+
 /// Replaces [`ui_routes`] on a process without the web UI.
 pub(crate) fn root_routes() -> Vec<RouteEntry<()>> {
     vec![route(Authenticated, GET.or(POST), "/", elasticsearch::root)]
@@ -262,6 +273,7 @@ mod tests {
             (routes(&ruler_routes()), Some("ruler")),
             (routes(&cluster_routes()), Some("query-frontend")),
             (routes(&ui_routes()), Some("query-frontend")),
+            (routes(&sign_in_routes()), Some("query-frontend")),
             (routes(&root_routes()), Some("query-frontend")),
         ];
         // Count the `*_routes` functions in this file. The search string itself is one extra match.

@@ -19,6 +19,7 @@ use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, ParseOptions, canonical, parse_with_budget};
 use skald_model::regex::RegexBudget;
 
+use crate::browser_guard::accepts_html;
 use crate::error::{ApiError, HandlerResult};
 use crate::push::documents::elasticsearch;
 use crate::query::params::Params;
@@ -43,7 +44,10 @@ impl UiState {
             prefix => {
                 let html = String::from_utf8_lossy(&index.decompress()).into_owned();
                 let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-                encoder.write_all(html.replace("=\"ui/", &format!("=\"{prefix}/ui/")).as_bytes())?;
+                let html = ["ui", "api"].iter().fold(html, |html, directory| {
+                    html.replace(&format!("=\"{directory}/"), &format!("=\"{prefix}/{directory}/"))
+                });
+                encoder.write_all(html.as_bytes())?;
                 encoder.finish()?.into()
             }
         };
@@ -84,9 +88,7 @@ pub(crate) async fn root(
     method: Method,
     headers: HeaderMap,
 ) -> HandlerResult {
-    let accepts_html = |value: &HeaderValue| value.to_str().is_ok_and(|text| text.contains("text/html"));
-    let is_browser = headers.get_all(header::ACCEPT).iter().any(accepts_html);
-    if is_browser && matches!(method, Method::GET | Method::HEAD) {
+    if accepts_html(&headers) && matches!(method, Method::GET | Method::HEAD) {
         index.respond(&headers)
     } else {
         Ok(elasticsearch::root(method, headers).await)

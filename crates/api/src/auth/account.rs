@@ -105,14 +105,12 @@ impl Account {
     ///
     /// A stream is covered if it matches any selector. Without the permission, the list is empty.
     pub fn selectors(&self, tenant: &TenantId, permission: Permission) -> Option<Vec<Selector>> {
-        let mut selectors = Vec::new();
-        for grant in self.grants.iter().filter(|grant| grant.allows(tenant, permission)) {
-            if grant.selectors.is_empty() {
-                return None;
-            }
-            selectors.extend_from_slice(&grant.selectors);
-        }
-        Some(selectors)
+        selector_union(self.grants.iter().filter(|grant| grant.allows(tenant, permission)))
+    }
+
+    /// Like [`Self::selectors`], for the tenants that the account's grants do not name.
+    pub(super) fn wildcard_selectors(&self, permission: Permission) -> Option<Vec<Selector>> {
+        selector_union(self.grants_with(permission).filter(|grant| grant.all_tenants))
     }
 
     /// Returns `true` if the account has `permission` in tenants that its grants do not name.
@@ -190,6 +188,17 @@ impl Grant {
         self.permissions.contains(&permission)
             || (implied_by_admin && self.permissions.contains(&Permission::Admin))
     }
+}
+
+fn selector_union<'a>(grants: impl Iterator<Item = &'a Grant>) -> Option<Vec<Selector>> {
+    let mut selectors = Vec::new();
+    for grant in grants {
+        if grant.selectors.is_empty() {
+            return None;
+        }
+        selectors.extend_from_slice(&grant.selectors);
+    }
+    Some(selectors)
 }
 
 fn parse_selector(text: &str) -> Result<Selector, String> {

@@ -61,6 +61,7 @@ pub(super) fn http_router(
             patterns_enabled: config.pattern_ingester.enabled,
             ui_enabled: config.server.ui_enabled,
             path_prefix: config.server.http_path_prefix.clone(),
+            is_tls: config.server.http_tls_config.is_enabled(),
         },
         clock: context.clock.clone(),
         registry: context.registry.clone(),

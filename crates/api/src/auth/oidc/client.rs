@@ -29,8 +29,6 @@ pub struct Discovery {
     pub authorization_endpoint: Option<Url>,
     /// Exchanges an authorization code for tokens.
     pub token_endpoint: Option<Url>,
-    /// Where a browser signs out.
-    pub end_session_endpoint: Option<Url>,
 }
 
 #[derive(Deserialize)]
@@ -39,7 +37,6 @@ struct DiscoveryDocument {
     jwks_uri: String,
     authorization_endpoint: Option<String>,
     token_endpoint: Option<String>,
-    end_session_endpoint: Option<String>,
 }
 
 impl Discovery {
@@ -61,7 +58,6 @@ impl Discovery {
             jwks_uri: parse("jwks_uri", &document.jwks_uri)?,
             authorization_endpoint: optional("authorization_endpoint", document.authorization_endpoint)?,
             token_endpoint: optional("token_endpoint", document.token_endpoint)?,
-            end_session_endpoint: optional("end_session_endpoint", document.end_session_endpoint)?,
         })
     }
 }

@@ -8,6 +8,7 @@ use skald_model::Secret;
 use url::{Host, Url};
 
 use crate::auth::Permission;
+use crate::auth::signin::parse_redirect_url;
 
 /// Configuration of the OpenID Connect provider whose tokens are accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,8 @@ pub struct OidcConfig {
     pub client_secret_file: PathBuf,
     /// The scopes that sign-in requests.
     pub scopes: Vec<String>,
+    /// The public URL of `/auth/callback`. If it is empty, it is derived from each request.
+    pub redirect_url: String,
     /// A PEM file with the CA certificates to trust for the provider. Defaults to the system roots.
     pub ca_file: PathBuf,
     /// Allows a provider without TLS on an address other than loopback.
@@ -51,6 +54,7 @@ impl Default for OidcConfig {
             client_secret: Secret::default(),
             client_secret_file: PathBuf::new(),
             scopes: ["openid", "profile", "email"].map(String::from).into(),
+            redirect_url: String::new(),
             ca_file: PathBuf::new(),
             insecure_allow_http: false,
             keys_refresh_period: Duration::from_secs(300),
@@ -98,6 +102,10 @@ impl OidcConfig {
         require(
             self.client_secret.is_empty() || self.client_secret_file.as_os_str().is_empty(),
             "client_secret and auth.oidc.client_secret_file are mutually exclusive",
+        )?;
+        require(
+            self.redirect_url.is_empty() || parse_redirect_url(&self.redirect_url).is_some(),
+            "redirect_url must be an HTTP or HTTPS URL without credentials that ends with /auth/callback",
         )?;
         require(self.scopes.iter().any(|scope| scope == "openid"), "scopes must contain openid")?;
         require(
