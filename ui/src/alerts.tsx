@@ -2,7 +2,7 @@
 
 import { effect, signal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
-import { type Labels, apiUrl, tenant } from './api'
+import { type Labels, apiUrl, fetchAsAccount, tenant } from './api'
 import { extractLogQuery, filterBy } from './logql'
 import { LogText } from './logtext'
 import { logSources } from './sources'
@@ -57,8 +57,7 @@ async function loadRules() {
   const requestedTenant = tenant.value
   try {
     // `request` would report the whole server as unreachable if a gateway cannot reach the ruler.
-    const headers: Labels = tenant.value ? { 'X-Scope-OrgID': tenant.value } : {}
-    const response = await fetch(apiUrl('prometheus/api/v1/rules', {}), { headers })
+    const response = await fetchAsAccount(apiUrl('prometheus/api/v1/rules', {}))
     if (!response.ok) throw new Error((await response.text()).trim() || `status ${response.status}`)
     const groups: Group[] = (await response.json()).data.groups ?? []
     if (tenant.value !== requestedTenant) return

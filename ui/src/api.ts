@@ -1,6 +1,7 @@
 /** HTTP client for the Loki API and for Skald's extensions under `api/v1`. The UI has no private endpoints. */
 
 import { signal } from '@preact/signals'
+import { type Account, type Permission, initialTenant, tenantAccess } from './account'
 
 /** Root of the API, including any path prefix that a proxy adds. */
 const BASE_URL = new URL('../', import.meta.url)
@@ -10,6 +11,70 @@ export const tenant = signal(localStorage.getItem('tenant') ?? '')
 export const needsTenant = signal(false)
 /** True while the server is unreachable or responds with 502 or 503. */
 export const offline = signal(false)
+
+/** Undefined if the server does not authenticate, or could not be reached. */
+export const account = signal<Account | undefined>(undefined)
+export const isSignedOut = signal(false)
+
+const fetchAccount = () => fetch(new URL('api/v1/whoami', BASE_URL))
+
+/** Resolves when the account and its tenant are known. `index.html` preloads the response. */
+export const accountLoaded = fetchAccount()
+  .then(async (response) => {
+    if (response.status === 401) return location.assign(signInUrl())
+    const body = await response.json()
+    if (body.kind === 'anonymous') return
+    const initial = initialTenant(body, tenant.value)
+    account.value = body
+    tenant.value = initial ?? ''
+    needsTenant.value = initial === undefined
+  })
+  .catch(() => {})
+
+/** Returns false if the server would refuse an action in the current tenant. */
+export function may(permission: Permission | 'operate'): boolean {
+  if (!account.value) return true
+  if (permission === 'operate') return account.value.operate
+  return tenantAccess(account.value, tenant.value)?.permissions.includes(permission) ?? false
+}
+
+/** Reloads the page in another tenant, which discards everything that was loaded from the current one. */
+export function switchTenant(id: string) {
+  localStorage.setItem('tenant', id)
+  location.reload()
+}
+
+/** Returns the URL that signs in and then restores the current view. */
+export const signInUrl = () => apiUrl('auth/login', { next: `/${location.search}` })
+
+export async function signOut() {
+  await request('auth/logout', {}, { method: 'POST' })
+  isSignedOut.value = true
+}
+
+const SIGN_IN_TIMEOUT_MS = 30_000
+let renewal: Promise<unknown> | undefined
+/** Signs in again if the session has ended. Any other 401 would recur after that, and so cause a loop. */
+async function renewSession() {
+  const hasEnded = (await fetchAccount().catch(() => undefined))?.status === 401
+  if (!hasEnded || isSignedOut.value) return void (renewal = undefined)
+  location.assign(signInUrl())
+  // The view stays free of errors until the browser has left. The user may also cancel the navigation.
+  await new Promise((resolve) => setTimeout(resolve, SIGN_IN_TIMEOUT_MS))
+  renewal = undefined
+}
+
+/** Like `fetch`, but names the tenant, and signs in again if the session has ended. */
+export async function fetchAsAccount(url: URL, options: RequestInit = {}): Promise<Response> {
+  await accountLoaded
+  const headers = new Headers(options.headers)
+  if (tenant.value) headers.set('X-Scope-OrgID', tenant.value)
+  const response = await fetch(url, { ...options, headers })
+  if (response.status !== 401 || !account.value?.session) return response
+  await (renewal ??= renewSession())
+  // Another tab may have signed in meanwhile.
+  return fetch(url, { ...options, headers })
+}
 
 export type Labels = Record<string, string>
 
@@ -66,14 +131,13 @@ export async function request(path: string, params: QueryParams, options: Reques
     Accept: 'application/json',
     'X-Loki-Response-Encoding-Flags': 'categorize-labels',
   }
-  if (tenant.value) headers['X-Scope-OrgID'] = tenant.value
   const abort = options.signal
   const url = apiUrl(path, params)
   const form = url.href.length > MAX_URL_LENGTH && { method: 'POST', body: new URLSearchParams(url.search) }
   if (form) url.search = ''
   let response
   try {
-    response = await fetch(url, { headers, ...form, ...options })
+    response = await fetchAsAccount(url, { headers, ...form, ...options })
   } catch (error) {
     if (!abort?.aborted) offline.value = true
     throw error
@@ -158,9 +222,9 @@ export interface ActiveQuery {
 
 /** Lists the active queries of all tenants, or of the current tenant if the account lacks that permission. */
 export async function activeQueries(abort?: AbortSignal): Promise<ActiveQuery[]> {
-  const body = await getJson('api/v1/active-queries/all', {}, abort).catch(() =>
-    getJson('api/v1/active-queries', {}, abort),
-  )
+  const ofTenant = () => getJson('api/v1/active-queries', {}, abort)
+  // A proxy may also refuse the list of all tenants.
+  const body = await (may('operate') ? getJson('api/v1/active-queries/all', {}, abort).catch(ofTenant) : ofTenant())
   return body.queries
 }
 

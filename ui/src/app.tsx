@@ -3,8 +3,19 @@
 import { computed, effect, useSignal } from '@preact/signals'
 import { type ComponentType, render } from 'preact'
 import { useEffect, useLayoutEffect, useRef } from 'preact/hooks'
+import { readableTenants } from './account'
 import { Alerts, AlertsBadge } from './alerts'
-import { labelNames, labelValues, needsTenant, offline, tenant } from './api'
+import {
+  account,
+  accountLoaded,
+  isSignedOut,
+  labelNames,
+  labelValues,
+  may,
+  needsTenant,
+  offline,
+  tenant,
+} from './api'
 import { Compare } from './compare'
 import { Cost } from './cost'
 import { Feed } from './feed'
@@ -20,6 +31,7 @@ import { Rows, isTyping } from './rows'
 import { Runs } from './runs'
 import { SearchField } from './search'
 import { HistoryMenu, TranslatedQuery } from './searchbar'
+import { AccountMenu, NoAccess, PolicyNotice, SignedOut } from './session'
 import { Status } from './status'
 import {
   type Tab,
@@ -90,9 +102,16 @@ function startSearch() {
   return { feed, started: feed.start(at ? parseTime(at, now()) : undefined) }
 }
 
+await accountLoaded
+const hasNoAccess = account.value && !readableTenants(account.value).length
 if (translated) await translated
 /** Started before the first render, so that the query runs concurrently with it. */
-let initialSearch = view.value.tab === 'lines' && !isMetric.value ? startSearch() : undefined
+let initialSearch = view.value.tab === 'lines' && !isMetric.value && !hasNoAccess ? startSearch() : undefined
+
+function Root() {
+  if (isSignedOut.value) return <SignedOut />
+  return hasNoAccess ? <NoAccess account={account.value!} /> : <App />
+}
 
 function App() {
   const feed = useSignal<Feed | undefined>(
@@ -125,7 +144,7 @@ function App() {
       if (offline.value && feed.value) return
       error.value = queryError
       if (queryError && feed.value) return
-      isEmptyStore.value = !streamLabels.size && !entries.length && !queryError
+      isEmptyStore.value = !streamLabels.size && !entries.length && !queryError && may('write')
       if (feed.value !== next) feed.value?.close()
       feed.value = next
       if (!streamLabels.size) {
@@ -232,10 +251,14 @@ function App() {
           <Icon name={isFollowing ? 'pause' : 'play'} />
           <span>Live</span>
         </button>
-        {tenant.value && (
-          <button class="menu-button" title="Switch tenant" onClick={() => (needsTenant.value = true)}>
-            {tenant.value}
-          </button>
+        {account.value ? (
+          <AccountMenu account={account.value} />
+        ) : (
+          tenant.value && (
+            <button class="menu-button" title="Switch tenant" onClick={() => (needsTenant.value = true)}>
+              {tenant.value}
+            </button>
+          )
         )}
       </header>
       {offline.value && (
@@ -243,6 +266,7 @@ function App() {
           Cannot reach the server. Retrying…
         </p>
       )}
+      <PolicyNotice />
       <TranslatedQuery onEdit={() => searchField.focus()} />
       <FilterChips />
       {isEmptyStore.value ? (
@@ -433,4 +457,4 @@ await Promise.race([
   initialSearch?.started,
   new Promise((resolve) => setTimeout(resolve, INITIAL_RENDER_TIMEOUT_MS)),
 ])
-render(<App />, document.body)
+render(<Root />, document.body)

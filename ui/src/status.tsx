@@ -70,22 +70,17 @@ async function describeRetention(abort: AbortSignal): Promise<string> {
 }
 
 async function loadStatus(from: string, to: string, abort: AbortSignal): Promise<StatusData> {
-  // Any request may fail: the account may lack the permission, or this process may not run the required role.
-  const withFallback = <T,>(response: Promise<T>, fallback: T) => response.catch(() => fallback)
+  // A permitted request can also fail: a proxy may refuse it, or this process may not run the required role.
+  const load = async <T,>(permission: 'delete' | 'operate', send: () => Promise<T>, fallback: T) =>
+    api.may(permission) ? send().catch(() => fallback) : fallback
   const get = <T,>(path: string) => api.get<T>(path, abort)
   const { start, end } = resolveRange({ from, to })
   const [ingested, tables, retention, members, deleteRequests] = await Promise.all([
-    withFallback(api.indexStats(matchAllSelector.value, start, end, abort), { streams: 0, bytes: 0 }),
-    withFallback(
-      get<{ tables: TableStatus[] }>('compactor/status').then((response) => response.tables),
-      [],
-    ),
-    withFallback(describeRetention(abort), ''),
-    withFallback(
-      get<{ members: Member[] }>('memberlist').then((response) => response.members),
-      [],
-    ),
-    withFallback(get<DeleteRequest[]>('loki/api/v1/delete'), []),
+    api.indexStats(matchAllSelector.value, start, end, abort).catch(() => ({ streams: 0, bytes: 0 })),
+    load('operate', async () => (await get<{ tables: TableStatus[] }>('compactor/status')).tables, []),
+    load('operate', () => describeRetention(abort), ''),
+    load('operate', async () => (await get<{ members: Member[] }>('memberlist')).members, []),
+    load('delete', () => get<DeleteRequest[]>('loki/api/v1/delete'), []),
   ])
   return { ingested, tables, retention, members, deleteRequests }
 }
@@ -189,7 +184,7 @@ export function Table({ headers, children }: { headers: string[]; children: Comp
   )
 }
 
-/** Lists the active queries, each with a cancel button. */
+/** Lists the active queries, each with a cancel button if the account may cancel it. */
 function ActiveQueries() {
   const queries = useSignal<api.ActiveQuery[]>([])
   useEffect(() => {
@@ -215,9 +210,10 @@ function ActiveQueries() {
     }
   }
   if (!queries.value.length) return <Section title="Active queries" description="No queries are running." />
+  const mayCancel = api.may('admin') || api.may('operate')
   return (
     <Section title="Active queries">
-      <Table headers={['Query', 'Tenant', '#Duration', '#Lines', '#Action']}>
+      <Table headers={['Query', 'Tenant', '#Duration', '#Lines', ...(mayCancel ? ['#Action'] : [])]}>
         {queries.value.map((query) => (
           <tr key={query.id}>
             <td>
@@ -226,11 +222,13 @@ function ActiveQueries() {
             <td>{query.tenant}</td>
             <td class="number">{formatDuration(query.seconds)}</td>
             <td class="number">{query.entries ? formatCount(query.entries) : ''}</td>
-            <td class="number">
-              <button class="link" onClick={() => void cancel(query)}>
-                Cancel
-              </button>
-            </td>
+            {mayCancel && (
+              <td class="number">
+                <button class="link" onClick={() => void cancel(query)}>
+                  Cancel
+                </button>
+              </td>
+            )}
           </tr>
         ))}
       </Table>
