@@ -1,5 +1,7 @@
 //! Label policies: the streams that a request may see.
 
+mod containment;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;

@@ -105,6 +105,14 @@ impl Matcher {
     pub fn matches_empty(&self) -> bool {
         self.matches("")
     }
+
+    /// Estimates the memory of the matcher in bytes, including its compiled regex.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.name.len()
+            + self.value.len()
+            + self.regex.as_ref().map_or(0, Regex::memory_bytes)
+    }
 }
 
 impl fmt::Display for Matcher {

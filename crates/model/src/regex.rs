@@ -45,6 +45,12 @@ impl Regex {
         RegexBudget::standalone().compile(pattern, mode)
     }
 
+    /// Estimates the memory of the compiled expression in bytes, without its search caches.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        // The engine does not count its fixed-size parts.
+        (8 << 10) + self.pattern.len() + self.translated.len() + self.engine.memory_usage()
+    }
+
     /// Returns the original pattern.
     pub fn pattern(&self) -> &str {
         &self.pattern
