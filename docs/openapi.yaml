@@ -1111,7 +1111,7 @@ components:
             properties: {cluster_name: {type: string}, tagline: {type: string}, version: {$ref: "#/components/schemas/Labels"}}
     DeleteAccepted:
       description: The request is stored. Queries no longer return the matching entries.
-      headers: {X-Delete-Request-ID: {description: The ID of the new request., schema: {type: string}}}
+      headers: {X-Delete-Request-ID: {description: "The ID of the new request. Under a label policy, there can be several, separated by commas.", schema: {type: string}}}
     RuleGroups:
       description: Rule groups by namespace. The status is 404 if there are none.
       content:

@@ -1,5 +1,7 @@
 //! Loki-compatible log deletion API: `/loki/api/v1/delete` and `/loki/api/v1/cache/generation_numbers`.
 
+mod policy;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,15 +9,16 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use skald_logql::units::{format_go_duration, parse_go_duration};
-use skald_logql::{Expr, ParseOptions, parse_with_budget};
+use skald_logql::{Expr, LogExpr, ParseOptions, parse_with_budget};
 use skald_model::limits::DeletionMode;
 use skald_model::regex::RegexBudget;
 use skald_model::time::SECOND;
-use skald_model::{TenantId, TenantLimits, Timestamp, rfc3339};
+use skald_model::{Error, Kind, TenantId, TenantLimits, Timestamp, rfc3339};
 use skald_rpc::DeleteRequests;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
 use skald_runtime::Clock;
 
+use crate::auth::label_policy;
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
 use crate::push::no_content;
@@ -61,7 +64,11 @@ pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> H
     let (parts, params) = Params::from_request(request).await?;
     let max_interval = i64::try_from(state.deletes.max_interval.as_nanos()).unwrap_or(i64::MAX);
     let request = parse_request(&params, tenant, state.clock.now(), max_interval)?;
-    let id = state.deletes.requests.add(request).await?;
+    let mut ids = Vec::new();
+    for query in policy::confine(&label_policy(&parts.extensions)?, &request.tenant, &request.query)? {
+        ids.push(state.deletes.requests.add(NewDeleteRequest { query, ..request.clone() }).await?);
+    }
+    let id = ids.join(",");
     crate::audit::note(&parts.extensions, "delete_request_id", &id);
     let mut response = no_content();
     if let Ok(id) = HeaderValue::from_str(&id) {
@@ -73,7 +80,10 @@ pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> H
 /// `GET /loki/api/v1/delete`
 pub(crate) async fn list(State(state): State<DeleteState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
-    Ok(list_response(&state.deletes.requests.list(&tenant).await?))
+    let policy = label_policy(request.extensions())?;
+    let mut requests = state.deletes.requests.list(&tenant).await?;
+    requests.retain(|request| policy::is_confined(&policy, &tenant, &request.query));
+    Ok(list_response(&requests))
 }
 
 /// `DELETE /loki/api/v1/delete`
@@ -81,7 +91,14 @@ pub(crate) async fn cancel(State(state): State<DeleteState>, request: Request) -
     let tenant = state.tenant(request.headers())?;
     let params = Params::from_uri(request.uri())?;
     let force = params.first("force") == "true";
-    state.deletes.requests.cancel(&tenant, params.first("request_id"), force).await?;
+    let (id, policy) = (params.first("request_id"), label_policy(request.extensions())?);
+    if !policy.is_unrestricted() {
+        let requests = state.deletes.requests.list(&tenant).await?;
+        if !requests.iter().any(|r| r.id == id && policy::is_confined(&policy, &tenant, &r.query)) {
+            return Err(Error::new(Kind::NotFound, "could not find delete request with given id").into());
+        }
+    }
+    state.deletes.requests.cancel(&tenant, id, force).await?;
     Ok(no_content())
 }
 
@@ -105,7 +122,7 @@ fn parse_request(
     if query.is_empty() {
         return Err(bad("query not set"));
     }
-    let has_filter = has_filter(query)?;
+    let has_filter = !parse_query(query)?.stages.is_empty();
     let start = match params.first("start") {
         "" => return Err(bad("start time not set")),
         text => parse_time(text)
@@ -130,11 +147,11 @@ fn parse_request(
     Ok(NewDeleteRequest { tenant, query: query.to_owned(), start, end })
 }
 
-/// Returns `true` if the query has pipeline stages after its selector.
-fn has_filter(query: &str) -> Result<bool, ApiError> {
+/// Parses the log query of a delete request.
+fn parse_query(query: &str) -> Result<LogExpr, ApiError> {
     let invalid = |e: &str| ApiError::bad_request(format!("invalid query expression: {e}"));
     match parse_with_budget(query, ParseOptions { loki_strict: false }, &mut RegexBudget::for_inline()) {
-        Ok(Expr::Log(log)) => Ok(!log.stages.is_empty()),
+        Ok(Expr::Log(log)) => Ok(log),
         Ok(Expr::Metric(_)) => Err(invalid("only log selector is supported")),
         Err(e) => Err(invalid(&e.to_string())),
     }
