@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
+use http::StatusCode;
 use http::request::Parts;
-use http::{HeaderMap, StatusCode};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
-use skald_model::{Error, Kind, TenantId};
+use skald_model::{Error, Kind, LabelPolicy, TenantId};
 use skald_rpc::Rules;
 use skald_rpc::rules::{GroupFilter, RuleFilter, RuleKind};
 
+use crate::auth::label_policy;
 use crate::body::BodyLimit;
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult, http_status};
@@ -33,8 +34,9 @@ pub(crate) struct RuleState {
 }
 
 impl RuleState {
-    fn tenant(&self, headers: &HeaderMap) -> Result<TenantId, Error> {
-        request_tenant(headers, &self.config)
+    /// Returns the tenant and the label policy of a request.
+    fn scope(&self, request: &Parts) -> Result<(TenantId, LabelPolicy), ApiError> {
+        Ok((request_tenant(&request.headers, &self.config)?, label_policy(&request.extensions)?))
     }
 }
 
@@ -53,7 +55,7 @@ pub(crate) async fn list_namespace(
 }
 
 async fn list_groups(state: &RuleState, request: Parts, namespace: Option<String>) -> HandlerResult {
-    let tenant = state.tenant(&request.headers)?;
+    let (tenant, policy) = state.scope(&request)?;
     let params = Params::from_uri(&request.uri)?;
     let labels = params.first("labels").split(',').map(str::trim).filter(|pair| !pair.is_empty());
     let labels = labels.map(|pair| {
@@ -63,17 +65,19 @@ async fn list_groups(state: &RuleState, request: Parts, namespace: Option<String
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     });
     let labels = labels.collect::<Result<Vec<_>, ApiError>>()?;
-    Ok(yaml_response(state.rules.groups(&tenant, &GroupFilter { namespace, labels }).await?))
+    Ok(yaml_response(state.rules.groups(&tenant, &policy, &GroupFilter { namespace, labels }).await?))
 }
 
 /// `GET /loki/api/v1/rules/{namespace}/{group}`
 pub(crate) async fn get(
     State(state): State<RuleState>,
     Path((namespace, group)): Path<(String, String)>,
-    headers: HeaderMap,
+    request: Parts,
 ) -> HandlerResult {
-    let tenant = state.tenant(&headers)?;
-    Ok(yaml_response(state.rules.group(&tenant, &decode_segment(&namespace), &decode_segment(&group)).await?))
+    let (tenant, policy) = state.scope(&request)?;
+    Ok(yaml_response(
+        state.rules.group(&tenant, &policy, &decode_segment(&namespace), &decode_segment(&group)).await?,
+    ))
 }
 
 /// `POST /loki/api/v1/rules/{namespace}`
@@ -82,15 +86,18 @@ pub(crate) async fn set(
     Path(namespace): Path<String>,
     request: Request,
 ) -> HandlerResult {
-    let tenant = state.tenant(request.headers())?;
     let (parts, body) = request.into_parts();
+    let (tenant, policy) = state.scope(&parts)?;
     let budget = parts.extensions.get::<FormBudget>();
     let budget = budget.ok_or_else(|| Error::internal("missing form budget request extension"))?;
     let mut reservation = budget.0.empty_reservation();
     let text = reservation.read_body(&parts.headers, body, RULE_GROUP_LIMIT).await?;
     // Reserve memory for both the YAML source and the parsed group.
     reservation.grow_to(3 * text.len()).await?;
-    state.rules.set_group(&tenant, &decode_segment(&namespace), &String::from_utf8_lossy(&text)).await?;
+    state
+        .rules
+        .set_group(&tenant, &policy, &decode_segment(&namespace), &String::from_utf8_lossy(&text))
+        .await?;
     // Parse only what the ruler has accepted.
     if let Ok(Some(name)) = reservation.run_cpu_bound(move || group_name(&text)).await {
         crate::audit::note(&parts.extensions, "rule_group", &name);
@@ -113,38 +120,38 @@ fn group_name(yaml: &[u8]) -> Option<String> {
 pub(crate) async fn delete_namespace(
     State(state): State<RuleState>,
     Path(namespace): Path<String>,
-    headers: HeaderMap,
+    request: Parts,
 ) -> HandlerResult {
-    let tenant = state.tenant(&headers)?;
-    delete_response(state.rules.delete(&tenant, &decode_segment(&namespace), None).await)
+    let (tenant, policy) = state.scope(&request)?;
+    delete_response(state.rules.delete(&tenant, &policy, &decode_segment(&namespace), None).await)
 }
 
 /// `DELETE /loki/api/v1/rules/{namespace}/{group}`
 pub(crate) async fn delete(
     State(state): State<RuleState>,
     Path((namespace, group)): Path<(String, String)>,
-    headers: HeaderMap,
+    request: Parts,
 ) -> HandlerResult {
-    let tenant = state.tenant(&headers)?;
+    let (tenant, policy) = state.scope(&request)?;
     let group = decode_segment(&group);
-    delete_response(state.rules.delete(&tenant, &decode_segment(&namespace), Some(&group)).await)
+    delete_response(state.rules.delete(&tenant, &policy, &decode_segment(&namespace), Some(&group)).await)
 }
 
 /// `GET /prometheus/api/v1/rules`
-pub(crate) async fn group_states(State(state): State<RuleState>, request: Request) -> HandlerResult {
-    let tenant = state.tenant(request.headers())?;
-    let filter = match parse_filter(&Params::from_uri(request.uri())?) {
+pub(crate) async fn group_states(State(state): State<RuleState>, request: Parts) -> HandlerResult {
+    let (tenant, policy) = state.scope(&request)?;
+    let filter = match parse_filter(&Params::from_uri(&request.uri)?) {
         Ok(filter) => filter,
         Err(error) => return Ok(prometheus_response(StatusCode::BAD_REQUEST, "null", "bad_data", &error)),
     };
-    let groups = state.rules.group_states(&tenant, &filter).await?;
+    let groups = state.rules.group_states(&tenant, &policy, &filter).await?;
     Ok(prometheus_response(StatusCode::OK, &format!("{{\"groups\":{groups}}}"), "", ""))
 }
 
 /// `GET /prometheus/api/v1/alerts`
-pub(crate) async fn alerts(State(state): State<RuleState>, headers: HeaderMap) -> HandlerResult {
-    let tenant = state.tenant(&headers)?;
-    let alerts = state.rules.alerts(&tenant).await?;
+pub(crate) async fn alerts(State(state): State<RuleState>, request: Parts) -> HandlerResult {
+    let (tenant, policy) = state.scope(&request)?;
+    let alerts = state.rules.alerts(&tenant, &policy).await?;
     Ok(prometheus_response(StatusCode::OK, &format!("{{\"alerts\":{alerts}}}"), "", ""))
 }
 

@@ -3,7 +3,7 @@
 //! Rules and their state are passed as YAML and JSON documents, because only external clients consume them.
 
 use async_trait::async_trait;
-use skald_model::{Result, TenantId};
+use skald_model::{LabelPolicy, Result, TenantId};
 
 /// The type of a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,41 +41,68 @@ pub struct GroupFilter {
 }
 
 /// Stores and evaluates the rules of all tenants, and reports their state.
+///
+/// `policy` is the caller's label policy. A group is evaluated under the policy of the caller that stored it, and
+/// exists only for callers whose policy [contains](LabelPolicy::contains) that one.
 #[async_trait]
 pub trait Rules: Send + Sync + 'static {
     /// Returns the stored groups by namespace, as YAML.
     ///
     /// # Errors
     /// `NotFound` if there are none.
-    async fn groups(&self, tenant: &TenantId, filter: &GroupFilter) -> Result<String>;
+    async fn groups(&self, tenant: &TenantId, policy: &LabelPolicy, filter: &GroupFilter) -> Result<String>;
 
     /// Returns one group as YAML.
     ///
     /// # Errors
     /// `NotFound` if it does not exist.
-    async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<String>;
+    async fn group(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        name: &str,
+    ) -> Result<String>;
 
     /// Creates a group, or replaces the group of the same name.
     ///
     /// # Errors
     /// `InvalidArgument` if `yaml` is not a valid group, or if the tenant would exceed its limits.
-    async fn set_group(&self, tenant: &TenantId, namespace: &str, yaml: &str) -> Result<()>;
+    /// `Blocked(403)` if the group of that name is outside `policy`.
+    async fn set_group(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        yaml: &str,
+    ) -> Result<()>;
 
     /// Deletes a group, or the entire namespace if `group` is `None`.
     ///
     /// # Errors
     /// `NotFound` if it does not exist.
-    async fn delete(&self, tenant: &TenantId, namespace: &str, group: Option<&str>) -> Result<()>;
+    async fn delete(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        group: Option<&str>,
+    ) -> Result<()>;
 
     /// Returns the groups under evaluation, with the state of their rules, as a JSON array.
     ///
     /// # Errors
     /// Fails if the state of any group cannot be read.
-    async fn group_states(&self, tenant: &TenantId, filter: &RuleFilter) -> Result<String>;
+    async fn group_states(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        filter: &RuleFilter,
+    ) -> Result<String>;
 
     /// Returns the pending and firing alerts as a JSON array.
     ///
     /// # Errors
     /// Fails if the state of any group cannot be read.
-    async fn alerts(&self, tenant: &TenantId) -> Result<String>;
+    async fn alerts(&self, tenant: &TenantId, policy: &LabelPolicy) -> Result<String>;
 }

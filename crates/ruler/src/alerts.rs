@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::time::SECOND;
 use skald_model::{Labels, Timestamp};
 
+use crate::memory::alert_bytes;
 use crate::rules::Pairs;
 
 /// How long a resolved alert is retained and resent, in nanoseconds.
@@ -57,6 +58,9 @@ pub(crate) struct Alert {
     /// The last evaluation that returned the series. The annotations were expanded at that time.
     #[serde(default, rename = "found_at")]
     pub(crate) last_seen_at: Timestamp,
+    /// When the tenant's newest delete request was created, as known before the annotations were expanded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) known_delete: Option<Timestamp>,
     /// The evaluation at which the alert started firing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fired_at: Option<Timestamp>,
@@ -131,14 +135,26 @@ impl Alerts {
         Ok(())
     }
 
-    /// Removes text that may quote log lines which were deleted at `deleted_at`.
+    /// Records the newest delete request that was committed before the evaluation at `time` began.
+    pub(crate) fn set_known_delete(&mut self, created_at: Option<Timestamp>, time: Timestamp) {
+        for alert in self.0.values_mut().filter(|alert| alert.last_seen_at == time) {
+            alert.known_delete = created_at;
+        }
+    }
+
+    /// Removes text that may quote log lines which a delete request, created at `created_at`, has deleted.
     ///
-    /// This affects the alerts that were last seen at or before that time. Resolved ones are dropped. In the
-    /// others, each annotation is replaced by a placeholder, unless it equals its unexpanded template in
+    /// This affects the alerts that were last seen before the request took effect. Resolved ones are dropped. In
+    /// the others, each annotation is replaced by a placeholder, unless it equals its unexpanded template in
     /// `templates` and therefore contains only fixed text.
-    pub(crate) fn redact(&mut self, templates: &Pairs, deleted_at: Timestamp) {
-        self.0.retain(|_, alert| alert.is_active() || alert.last_seen_at > deleted_at);
-        let stale = self.0.values_mut().filter(|alert| alert.last_seen_at <= deleted_at);
+    pub(crate) fn redact(&mut self, templates: &Pairs, created_at: Timestamp) {
+        // A request takes effect when it is committed, which can take long. The extra second allows for query
+        // frontends that see the commit later than the ruler.
+        let is_stale = |alert: &Alert| {
+            alert.known_delete < Some(created_at) || alert.last_seen_at <= created_at.saturating_add(SECOND)
+        };
+        self.0.retain(|_, alert| alert.is_active() || !is_stale(alert));
+        let stale = self.0.values_mut().filter(|alert| is_stale(alert));
         for (name, annotation) in stale.flat_map(|alert| &mut alert.annotations) {
             if templates.get(name) != Some(annotation) {
                 *annotation = "<redacted after a delete request>".to_owned();
@@ -160,6 +176,11 @@ impl Alerts {
             alert.active_at = alert.active_at.min(since);
             alert.fire_if_held(hold_duration, time);
         }
+    }
+
+    /// Returns the charge for all alerts.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.0.iter().map(|(labels, alert)| alert_bytes(labels, &alert.annotations)).sum()
     }
 
     /// Returns the pending and firing alerts.
@@ -200,6 +221,7 @@ impl Alert {
             value,
             active_at: time,
             last_seen_at: time,
+            known_delete: None,
             fired_at: None,
             resolved_at: None,
             keep_firing_since: None,

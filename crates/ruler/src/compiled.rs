@@ -3,7 +3,7 @@
 use skald_gotext::strings::quote;
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, canonical, format_one_line};
-use skald_model::{Labels, TimeRange, Timestamp};
+use skald_model::{LabelPolicy, Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::alerts::AlertOptions;
@@ -28,7 +28,8 @@ pub(crate) struct CompiledRule {
     /// Label and annotation templates. Empty for recording rules.
     pub(crate) labels: Vec<NamedTemplate>,
     pub(crate) annotations: Vec<NamedTemplate>,
-    /// Identifies the rule in persisted state. A hash of the rule's name, query and labels.
+    /// Identifies the rule in persisted state. A hash of the rule's name, query and labels, and its label policy, so
+    /// that a rule never inherits alerts that were evaluated under another policy.
     pub(crate) key: String,
 }
 
@@ -38,13 +39,13 @@ impl CompiledRule {
     /// # Errors
     /// Fails if a rule is invalid, which [`crate::rules::validate_group`] also detects.
     pub(crate) fn compile_group(group: &RuleGroup, alert_lines: usize) -> Result<Vec<Self>, String> {
-        group.rules.iter().map(|rule| Self::new(rule, &group.labels, alert_lines)).collect()
+        group.rules.iter().map(|rule| Self::new(rule, group, alert_lines)).collect()
     }
 
-    fn new(rule: &Rule, group_labels: &Pairs, alert_lines: usize) -> Result<Self, String> {
+    fn new(rule: &Rule, group: &RuleGroup, alert_lines: usize) -> Result<Self, String> {
         let expr = parse_expression(&rule.expr).map_err(|e| e.to_string())?;
         let mut rule = rule.clone();
-        for (name, value) in group_labels {
+        for (name, value) in &group.labels {
             rule.labels.entry(name.clone()).or_insert_with(|| value.clone());
         }
         let mut annotations = rule.annotations.clone();
@@ -64,7 +65,7 @@ impl CompiledRule {
             line_source: LineSource::from_expr(&expr),
             labels: parse_templates(&rule.labels)?,
             annotations: parse_templates(&annotations)?,
-            key: state_key(&rule),
+            key: state_key(&rule, &group.policy),
             rule,
         })
     }
@@ -77,14 +78,15 @@ impl CompiledRule {
     }
 }
 
-fn state_key(rule: &Rule) -> String {
+fn state_key(rule: &Rule, policy: &LabelPolicy) -> String {
     let mut hash = Xxh3::new();
     let labels = rule.labels.iter().flat_map(|(name, value)| [name, value]);
     for part in [&rule.record, &rule.alert, &rule.expr].into_iter().chain(labels) {
         hash.update(part.as_bytes());
         hash.update(b"\0");
     }
-    format!("{:016x}", hash.digest())
+    // The policy is appended as text, because a client could craft a collision of the hash.
+    format!("{:016x}{policy}", hash.digest())
 }
 
 /// Selects the entries that feed the first range aggregation of a query.
@@ -127,7 +129,7 @@ mod tests {
         let labels = [("own".to_owned(), "1".to_owned())].into();
         let rule = Rule { alert: "A".into(), expr: expr.into(), labels, ..Rule::default() };
         let labels = group_labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        CompiledRule::new(&rule, &labels, 3).unwrap()
+        CompiledRule::new(&rule, &RuleGroup { labels, ..RuleGroup::default() }, 3).unwrap()
     }
 
     #[test]

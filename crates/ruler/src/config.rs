@@ -26,6 +26,9 @@ pub struct Config {
     /// Maximum number of concurrent rule queries. Higher values evaluate groups faster but compete with other
     /// queries.
     pub max_concurrent: usize,
+    /// Memory for the rule groups, alerts, recorded series and outgoing queues of all tenants, in bytes.
+    #[serde(with = "skald_runtime::units::bytes")]
+    pub memory_budget: u64,
     /// How far back missed evaluations are backfilled, for example after a restart. Older ones are skipped.
     #[serde(with = "skald_runtime::units::duration")]
     pub for_outage_tolerance: Duration,
@@ -67,6 +70,7 @@ impl Default for Config {
             evaluation_interval: Duration::from_secs(60),
             poll_interval: Duration::from_secs(60),
             max_concurrent: 8,
+            memory_budget: 256 << 20,
             for_outage_tolerance: Duration::from_secs(3600),
             for_grace_period: Duration::from_secs(600),
             resend_delay: Duration::from_secs(60),
@@ -94,8 +98,8 @@ impl Config {
         if self.evaluation_interval.is_zero() || self.poll_interval.is_zero() {
             return Err("ruler.evaluation_interval and ruler.poll_interval must be greater than 0".into());
         }
-        if self.max_concurrent == 0 {
-            return Err("ruler.max_concurrent must be greater than 0".into());
+        if self.max_concurrent == 0 || self.memory_budget == 0 {
+            return Err("ruler.max_concurrent and ruler.memory_budget must be greater than 0".into());
         }
         let AlertmanagerConfig { alert_relabel_configs, alertmanager_url, .. } = &self.alertmanager;
         Relabeling::compile(alert_relabel_configs).map_err(|e| invalid("alert_relabel_configs", &e))?;

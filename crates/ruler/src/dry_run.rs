@@ -4,15 +4,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skald_model::{TenantId, Timestamp};
+use skald_model::{LabelPolicy, TenantId, Timestamp};
+use skald_runtime::pool::WorkPool;
 
 use crate::alerts::AlertState;
 use crate::evaluator::Evaluator;
 use crate::group::{Group, GroupDefaults, GroupId};
+use crate::memory::Budget;
 use crate::query_client::{QueryClient, Sample};
 use crate::rules::{Pairs, RuleGroup};
 use crate::serde_helpers::labels_to_pairs;
-use crate::state::GroupState;
 use crate::template::ExternalConfig;
 
 /// Rule groups and their state. The caller advances time by calling [`DryRun::evaluate`].
@@ -76,15 +77,22 @@ impl DryRun {
         options: DryRunOptions,
     ) -> Result<Self, String> {
         let defaults = GroupDefaults { interval: options.interval, query_offset: 0, alert_lines: 0 };
+        let memory = Budget::new(u64::MAX).tenant(tenant);
         let compile = |definition: &RuleGroup| {
             let id =
                 GroupId { tenant: tenant.clone(), namespace: String::new(), name: definition.name.clone() };
-            Group::new(id, Arc::new(definition.clone()), defaults, GroupState::default())
+            Group::new(id, Arc::new(definition.clone()), defaults, None, memory.clone())
         };
         let external = ExternalConfig { labels: options.external_labels, url: options.external_url };
         Ok(Self {
             groups: groups.iter().map(compile).collect::<Result<_, _>>()?,
-            evaluator: Evaluator { query_client, tenant: tenant.clone(), external: Arc::new(external) },
+            evaluator: Evaluator {
+                query_client,
+                tenant: tenant.clone(),
+                policy: LabelPolicy::default(),
+                external: Arc::new(external),
+                pool: Arc::new(WorkPool::new(1)),
+            },
         })
     }
 
@@ -104,7 +112,8 @@ impl DryRun {
         let mut outcomes = vec![];
         for group in self.groups.iter().filter(|group| (time - start) % group.interval == 0) {
             for (index, rule) in group.rules.iter().enumerate() {
-                let output = self.evaluator.evaluate(rule, time - group.query_offset).await;
+                let memory = group.memory.state.reservation();
+                let output = self.evaluator.evaluate(rule, time - group.query_offset, memory).await;
                 let mut state = group.state.lock();
                 let state = &mut state.rules[index];
                 let result = output
@@ -153,12 +162,26 @@ mod tests {
 
     #[async_trait]
     impl QueryClient for MockQueryClient {
-        async fn samples(&self, _: &TenantId, _: &str, time: Timestamp, _: &str) -> Result<Vec<Sample>> {
+        async fn samples(
+            &self,
+            _: &TenantId,
+            _: &LabelPolicy,
+            _: &str,
+            time: Timestamp,
+            _: &str,
+        ) -> Result<Vec<Sample>> {
             let sample = Sample { labels: Labels::from_pairs([("app", "x")]), value: 2.0 };
             Ok(if (3..=6).contains(&(time / SECOND)) { vec![sample] } else { vec![] })
         }
 
-        async fn lines(&self, _: &TenantId, query: &str, _: TimeRange, limit: usize) -> Result<Vec<String>> {
+        async fn lines(
+            &self,
+            _: &TenantId,
+            _: &LabelPolicy,
+            query: &str,
+            _: TimeRange,
+            limit: usize,
+        ) -> Result<Vec<String>> {
             Ok((0..limit).map(|n| format!("{n}: {query}")).collect())
         }
     }

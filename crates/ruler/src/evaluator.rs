@@ -1,18 +1,20 @@
 //! Rule evaluator: runs a rule's query at one timestamp and expands its label and annotation templates.
 
+mod expander;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use skald_model::{Error, Kind, Labels, LabelsBuilder, Result, TenantId, Timestamp};
+use skald_model::{Error, Kind, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, Timestamp};
+use skald_runtime::pool::{Cancellation, WorkPool};
 
 use crate::alerts::AlertCandidate;
 use crate::compiled::CompiledRule;
+use crate::memory::{Reservation, series_bytes};
 use crate::query_client::{NOT_VECTOR_ERROR, QueryClient, Sample};
 use crate::rules::{Pairs, Rule};
-use crate::template::{
-    Expansion, ExternalConfig, NamedTemplate, QueryResult, QueryResults, TemplateData, TemplateLabels,
-    TemplateQuery, TemplateSample,
-};
+use crate::template::{ExternalConfig, QueryResult, TemplateLabels, TemplateQuery, TemplateSample};
+use expander::Expander;
 
 /// Maximum number of distinct queries that a rule's templates may issue per evaluation.
 const MAX_QUERIES_PER_RULE: usize = 100;
@@ -32,27 +34,54 @@ pub(crate) enum RuleOutput {
     Series(Vec<Sample>),
 }
 
-/// Evaluates the rules of one tenant.
+/// Evaluates the rules of one tenant under one label policy.
 #[derive(Clone)]
 pub(crate) struct Evaluator {
     pub(crate) query_client: Arc<dyn QueryClient>,
     pub(crate) tenant: TenantId,
+    pub(crate) policy: LabelPolicy,
     pub(crate) external: Arc<ExternalConfig>,
+    /// Runs template expansion.
+    pub(crate) pool: Arc<WorkPool>,
+}
+
+/// Counts the bytes that an evaluation allocates, and grows the rule's reservation to cover them.
+struct Meter {
+    reservation: Reservation,
+    bytes: usize,
+}
+
+impl Meter {
+    fn add(&mut self, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
+        self.reservation.grow_to(self.bytes)
+    }
 }
 
 impl Evaluator {
-    /// Evaluates `rule` at `time`.
+    /// Evaluates `rule` at `time`, and grows `memory` to cover the output while it is built.
     ///
     /// # Errors
-    /// Returns the query's error. [`is_retryable`] tells transient failures from errors in the rule.
-    pub(crate) async fn evaluate(&self, rule: &Arc<CompiledRule>, time: Timestamp) -> Result<RuleOutput> {
-        let samples = self.query(rule, time).await?;
+    /// Returns the error of the query or of `memory`. [`is_retryable`] tells transient failures from errors in
+    /// the rule.
+    pub(crate) async fn evaluate(
+        &self,
+        rule: &Arc<CompiledRule>,
+        time: Timestamp,
+        memory: Reservation,
+    ) -> Result<RuleOutput> {
+        let mut samples = self.query(rule, time).await?;
+        memory.grow_to(samples.iter().map(|sample| series_bytes(&sample.labels)).sum())?;
+        let mut meter = Meter { reservation: memory, bytes: 0 };
         if rule.rule.is_alerting() {
-            return self.expand_alerts(rule, samples, time).await.map(RuleOutput::Alerts);
+            let expander = Expander::new(rule.clone(), self.external.clone(), time, samples, meter);
+            return self.expand_alerts(rule, expander, time).await.map(RuleOutput::Alerts);
         }
-        let labels = |series: &Labels| recorded_labels(&rule.rule, &Pairs::new(), series);
-        let record = |sample: Sample| Sample { labels: labels(&sample.labels), ..sample };
-        Ok(RuleOutput::Series(samples.into_iter().map(record).collect()))
+        for sample in &mut samples {
+            sample.labels = recorded_labels(&rule.rule, &Pairs::new(), &sample.labels);
+            meter.add(series_bytes(&sample.labels))?;
+        }
+        Ok(RuleOutput::Series(samples))
     }
 
     /// Runs the rule's query as an instant query at `time`.
@@ -64,46 +93,38 @@ impl Evaluator {
         let name: String =
             rule.rule.name().chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
         let tags = format!("source=ruler,rule_name={name},rule_type={kind}");
-        let result = self.query_client.samples(&self.tenant, &rule.rule.expr, time, &tags).await;
+        let result =
+            self.query_client.samples(&self.tenant, &self.policy, &rule.rule.expr, time, &tags).await;
         let is_verbatim = |e: &Error| is_retryable(e) || e.message == NOT_VECTOR_ERROR;
         result.map_err(|e| if is_verbatim(&e) { e } else { e.context("rule evaluation failed") })
     }
 
-    /// Converts samples to alert candidates. Expands the templates on a blocking thread, runs the queries
-    /// that they request, and repeats until no query result is missing.
+    /// Runs `expander` to completion on the work pool, and in between the queries that its templates request.
     async fn expand_alerts(
         &self,
-        rule: &Arc<CompiledRule>,
-        samples: Vec<Sample>,
+        rule: &CompiledRule,
+        mut expander: Expander,
         time: Timestamp,
     ) -> Result<Vec<AlertCandidate>> {
-        let mut drafts: Vec<_> = samples.into_iter().map(AlertDraft::new).collect();
         let mut cache = HashMap::new();
-        loop {
-            let (task_rule, external) = (rule.clone(), self.external.clone());
-            let expand = move || {
-                let results: Vec<_> =
-                    drafts.iter().map(|draft| draft.expand(&task_rule, &external, time)).collect();
-                (drafts, results)
-            };
-            let (returned, results) = skald_runtime::blocking(expand)
-                .await
-                .map_err(|e| Error::internal(format!("failed to expand rule templates: {e}")))?;
-            drafts = returned;
-            if results.iter().all(std::result::Result::is_ok) {
-                return Ok(results.into_iter().flatten().collect());
-            }
-            for (draft, expansion) in drafts.iter_mut().zip(results) {
-                for query in expansion.err().into_iter().flatten() {
-                    let series = &draft.sample.labels;
-                    let result = self.run_template_query(rule, series, &query, time, &mut cache).await;
-                    draft.query_results.insert(query, result);
-                }
+        while expander.current_series().is_some() {
+            let advance = move |cancellation: &Cancellation| Ok((expander.advance(cancellation)?, expander));
+            let ((queries, returned), _) = self.pool.run_for(&self.tenant, advance).await?;
+            expander = returned;
+            let Some(series) = expander.current_series().cloned() else { break };
+            for query in queries {
+                let meter = &mut expander.meter;
+                let result = self.run_template_query(rule, &series, &query, time, &mut cache, meter).await?;
+                expander.query_results.insert(query, result);
             }
         }
+        Ok(expander.alerts)
     }
 
     /// Runs a query requested by a template. `cache` deduplicates queries across the alerts of one rule.
+    ///
+    /// # Errors
+    /// Fails if the result exceeds the memory budget. A failed query is a result.
     async fn run_template_query(
         &self,
         rule: &CompiledRule,
@@ -111,37 +132,48 @@ impl Evaluator {
         template_query: &TemplateQuery,
         time: Timestamp,
         cache: &mut HashMap<CacheKey, QueryResult>,
-    ) -> QueryResult {
+        meter: &mut Meter,
+    ) -> Result<QueryResult> {
         let (query, lines) = match (template_query, &rule.line_source) {
             (TemplateQuery::Metric(query), _) => (query.clone(), None),
             (TemplateQuery::Lines(count), Some(source)) => {
                 (source.query(series), Some((source.range(time), (*count).min(MAX_LINES))))
             }
-            (TemplateQuery::Lines(_), None) => return QueryResult::Lines(vec![]),
+            (TemplateQuery::Lines(_), None) => return Ok(QueryResult::Lines(Arc::default())),
         };
         let key = (query.clone(), lines.map(|(_, count)| count));
         if let Some(result) = cache.get(&key) {
-            return result.clone();
+            return Ok(result.clone());
         }
+        // The text is a key of both the cache and the expansion's results.
+        meter.add(2 * query.len())?;
         if cache.len() >= MAX_QUERIES_PER_RULE {
             let message = format!("rule templates exceed the limit of {MAX_QUERIES_PER_RULE} queries");
-            return QueryResult::Failed(message);
+            return Ok(QueryResult::Failed(message.into()));
         }
+        let Self { query_client, tenant, policy, .. } = self;
         let result = match lines {
             None => {
-                let samples = self.query_client.samples(&self.tenant, &query, time, "source=ruler").await;
+                let samples = query_client.samples(tenant, policy, &query, time, "source=ruler").await;
                 let convert = |s: Sample| TemplateSample { labels: TemplateLabels(s.labels), value: s.value };
                 samples.map(|samples| QueryResult::Samples(samples.into_iter().map(convert).collect()))
             }
-            Some((_, 0)) => Ok(QueryResult::Lines(vec![])),
+            Some((_, 0)) => Ok(QueryResult::Lines(Arc::default())),
             Some((range, count)) => {
-                let lines = self.query_client.lines(&self.tenant, &query, range, count).await;
+                let lines = query_client.lines(tenant, policy, &query, range, count).await;
                 lines.map(|lines| QueryResult::Lines(lines.into_iter().map(truncate_line).collect()))
             }
         };
-        let result = result.unwrap_or_else(|error| QueryResult::Failed(error.message));
+        let result = result.unwrap_or_else(|error| QueryResult::Failed(error.message.into()));
+        meter.add(match &result {
+            QueryResult::Samples(samples) => {
+                samples.iter().map(|sample| series_bytes(&sample.labels.0)).sum()
+            }
+            QueryResult::Lines(lines) => lines.iter().map(String::capacity).sum(),
+            QueryResult::Failed(error) => error.len(),
+        })?;
         cache.insert(key, result.clone());
-        result
+        Ok(result)
     }
 }
 
@@ -154,53 +186,9 @@ fn truncate_line(mut line: String) -> String {
     if line.len() > MAX_LINE_BYTES {
         line.truncate(line.floor_char_boundary(MAX_LINE_BYTES));
         line.push('…');
+        line.shrink_to_fit();
     }
     line
-}
-
-/// A sample whose templates are being expanded, with the query results fetched so far.
-struct AlertDraft {
-    sample: Sample,
-    query_results: QueryResults,
-}
-
-impl AlertDraft {
-    fn new(sample: Sample) -> Self {
-        Self { sample, query_results: QueryResults::new() }
-    }
-
-    /// Expands all templates. Returns `Err` with the queries whose results are still missing.
-    fn expand(
-        &self,
-        rule: &CompiledRule,
-        external: &ExternalConfig,
-        time: Timestamp,
-    ) -> std::result::Result<AlertCandidate, Vec<TemplateQuery>> {
-        let (series, value) = (&self.sample.labels, self.sample.value);
-        let data = TemplateData { labels: TemplateLabels(series.clone()), value, external, now: time };
-        let mut missing = vec![];
-        let mut expand = |templates: &[NamedTemplate]| {
-            let mut expanded = Pairs::new();
-            for template in templates {
-                match data.expand(template, &self.query_results) {
-                    Expansion::Text(text) => drop(expanded.insert(template.name.clone(), text)),
-                    Expansion::NeedsQueries(queries) => missing.extend(queries),
-                }
-            }
-            expanded
-        };
-        let (labels, annotations) = (expand(&rule.labels), expand(&rule.annotations));
-        if !missing.is_empty() {
-            return Err(missing);
-        }
-        let mut builder = LabelsBuilder::from_labels(series);
-        builder.set("__name__", "");
-        for (name, value) in &labels {
-            builder.set(name, value);
-        }
-        builder.set("alertname", &rule.rule.alert);
-        Ok(AlertCandidate { series: series.clone(), labels: builder.build(), annotations, value })
-    }
 }
 
 /// Returns the labels under which a recording rule writes `series`. Rule labels override `group_labels`,

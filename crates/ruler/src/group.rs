@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use skald_model::TenantId;
 
 use crate::compiled::CompiledRule;
+use crate::memory::{Reservation, TenantMemory};
 use crate::rules::RuleGroup;
 use crate::schedule::{Schedule, nanos};
 use crate::state::GroupState;
@@ -50,19 +51,27 @@ pub(crate) struct Group {
     pub(crate) interval: i64,
     pub(crate) query_offset: i64,
     pub(crate) state: Mutex<GroupState>,
+    pub(crate) memory: Arc<TenantMemory>,
+    /// The charge for the definition and the compiled rules.
+    reservation: Reservation,
 }
 
 impl Group {
-    /// Compiles `definition` and resumes from `state`.
+    /// Compiles `definition` and takes over the state and memory of the `previous` version of the group.
     ///
     /// # Errors
-    /// Fails if a rule is invalid.
+    /// Fails if a rule is invalid, or if the group exceeds the memory budget.
     pub(crate) fn new(
         id: GroupId,
         definition: Arc<RuleGroup>,
         defaults: GroupDefaults,
-        state: GroupState,
+        previous: Option<&Self>,
+        memory: Arc<TenantMemory>,
     ) -> Result<Self, String> {
+        let reservation =
+            previous.map_or_else(|| memory.definitions.reservation(), |old| old.reservation.clone());
+        reservation.resize(definition.memory_bytes(&id.namespace)).map_err(|error| error.message)?;
+        let state = previous.map_or_else(GroupState::default, |old| old.state.lock().clone());
         let interval = definition.interval.map_or(defaults.interval, nanos);
         let query_offset = definition.query_offset.map_or(defaults.query_offset, nanos);
         let rules = CompiledRule::compile_group(&definition, defaults.alert_lines)?;
@@ -76,7 +85,18 @@ impl Group {
             rules,
             interval,
             query_offset,
+            memory,
+            reservation,
         })
+    }
+
+    /// Resumes from persisted `state`, as far as it fits in the memory budget.
+    pub(crate) fn restore(&self, state: GroupState) {
+        let mut current = self.state.lock();
+        *current = state.align_with(&self.rules);
+        for rule in &mut current.rules {
+            rule.charge(&self.memory.state);
+        }
     }
 
     /// Returns the maximum number of alerts or series per rule; 0 means unlimited.

@@ -12,6 +12,9 @@
 //! - Evaluations missed during an outage are backfilled, up to [`Config::for_outage_tolerance`].
 //! - A failing rule does not affect other rules, and a slow Alertmanager or remote write endpoint does not
 //!   delay other endpoints.
+//! - Rules, alerts and queues are charged to [`Config::memory_budget`], of which one tenant cannot take all.
+//!   Queries and template expansion are scheduled fairly between tenants.
+//! - A group reads only the streams that its [label policy](rules::RuleGroup::policy) allows.
 //!
 //! # Non-goals
 //! The ruler does not read blocks or query ingesters directly; it uses the query frontends like any other
@@ -43,6 +46,7 @@ mod dry_run;
 mod evaluator;
 mod group;
 mod lint;
+mod memory;
 mod metrics;
 mod notifier;
 mod overrides;

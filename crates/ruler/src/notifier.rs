@@ -17,6 +17,7 @@ use skald_model::{Labels, TenantId, TenantLimits, TimeRange, Timestamp};
 use skald_runtime::{CancellationToken, Clock, Tasks};
 
 use crate::config::{AlertmanagerConfig, Config};
+use crate::memory::{Budget, pairs_bytes};
 use crate::metrics::NotificationMetrics;
 use crate::rules::Pairs;
 use crate::serde_helpers::labels_to_pairs;
@@ -33,7 +34,7 @@ pub(crate) struct Notification {
     pub(crate) ends_at: Timestamp,
     pub(crate) is_resolved: bool,
     /// The rule's query, for the generator URL.
-    pub(crate) query: String,
+    pub(crate) query: Arc<str>,
     /// The time range of the lines that made the alert fire, if the query reads any.
     pub(crate) trigger_range: Option<TimeRange>,
 }
@@ -53,6 +54,14 @@ struct PostableAlert {
     expires_at: Timestamp,
 }
 
+impl PostableAlert {
+    /// Returns the charge for the alert in a queue and in a request body. `key` is its key in the queue.
+    fn memory_bytes(&self, key: &Labels) -> usize {
+        let text = pairs_bytes(&self.annotations) + pairs_bytes(&self.labels) + self.generator_url.len();
+        1536 + key.packed().len() + 2 * text
+    }
+}
+
 /// Dispatches alerts to each tenant's Alertmanagers.
 pub(crate) struct Notifier {
     config: AlertmanagerConfig,
@@ -62,6 +71,7 @@ pub(crate) struct Notifier {
     limits: Arc<dyn TenantLimits>,
     tasks: Tasks,
     metrics: NotificationMetrics,
+    memory: Budget,
     tenants: Mutex<HashMap<TenantId, Arc<TenantNotifier>>>,
 }
 
@@ -84,6 +94,7 @@ impl Notifier {
         limits: Arc<dyn TenantLimits>,
         tasks: Tasks,
         metrics: NotificationMetrics,
+        memory: Budget,
     ) -> Arc<Self> {
         Arc::new(Self {
             config: config.alertmanager.clone(),
@@ -93,6 +104,7 @@ impl Notifier {
             limits,
             tasks,
             metrics,
+            memory,
             tenants: Mutex::default(),
         })
     }
@@ -104,10 +116,13 @@ impl Notifier {
             return;
         }
         let to_postable = |notification| self.to_postable(&notifier.relabeling, notification);
-        let alerts: Vec<_> = notifications.into_iter().filter_map(to_postable).collect();
-        for alertmanager in &notifier.alertmanagers {
-            alertmanager.enqueue(alerts.iter().cloned());
+        // Each alert is charged before the next one is built.
+        for (labels, alert) in notifications.into_iter().filter_map(to_postable) {
+            for alertmanager in &notifier.alertmanagers {
+                alertmanager.enqueue(labels.clone(), alert.clone());
+            }
         }
+        notifier.alertmanagers.iter().for_each(|alertmanager| alertmanager.flush());
     }
 
     /// Applies external labels and relabeling. Returns the queue key and the alert, unless it is dropped.
@@ -163,7 +178,15 @@ impl Notifier {
         let mut alertmanagers = vec![];
         let mut names = HashSet::new();
         for url in config.alertmanager_url.split_list() {
-            match Alertmanager::new(&url, &mut names, tenant, &config, self.clock.clone(), &self.metrics) {
+            match Alertmanager::new(
+                &url,
+                &mut names,
+                tenant,
+                &config,
+                self.clock.clone(),
+                &self.metrics,
+                &self.memory,
+            ) {
                 Ok(alertmanager) => alertmanagers.push(Arc::new(alertmanager)),
                 Err(error) => tracing::error!(%tenant, error, "failed to create Alertmanager client"),
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_cluster::Topology;
-use skald_model::{Direction, Error, Kind, Labels, Result, TenantId, TimeRange, Timestamp};
+use skald_model::{Direction, Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{InstantQuery, QueryData, QueryResponse, RangeQuery, Series};
 
@@ -17,7 +17,7 @@ pub struct Sample {
     pub value: f64,
 }
 
-/// Runs LogQL queries for rules and their templates.
+/// Runs LogQL queries for rules and their templates, on the streams that `policy` allows.
 #[async_trait]
 pub trait QueryClient: Send + Sync + 'static {
     /// Runs an instant metric query at `time`. `tags` identify the caller, in the `key=value,…` format of
@@ -29,6 +29,7 @@ pub trait QueryClient: Send + Sync + 'static {
     async fn samples(
         &self,
         tenant: &TenantId,
+        policy: &LabelPolicy,
         query: &str,
         time: Timestamp,
         tags: &str,
@@ -41,6 +42,7 @@ pub trait QueryClient: Send + Sync + 'static {
     async fn lines(
         &self,
         tenant: &TenantId,
+        policy: &LabelPolicy,
         query: &str,
         range: TimeRange,
         limit: usize,
@@ -83,13 +85,14 @@ impl QueryClient for FrontendQueryClient {
     async fn samples(
         &self,
         tenant: &TenantId,
+        policy: &LabelPolicy,
         query: &str,
         time: Timestamp,
         tags: &str,
     ) -> Result<Vec<Sample>> {
         let request = InstantQuery {
             tenant: tenant.clone(),
-            policy: Default::default(),
+            policy: policy.clone(),
             query: query.to_owned(),
             time,
             limit: 1,
@@ -106,13 +109,14 @@ impl QueryClient for FrontendQueryClient {
     async fn lines(
         &self,
         tenant: &TenantId,
+        policy: &LabelPolicy,
         query: &str,
         range: TimeRange,
         limit: usize,
     ) -> Result<Vec<String>> {
         let request = RangeQuery {
             tenant: tenant.clone(),
-            policy: Default::default(),
+            policy: policy.clone(),
             query: query.to_owned(),
             start: range.start,
             end: range.end,

@@ -19,14 +19,18 @@ use skald_model::{Labels, TenantId, TenantLimits, Timestamp};
 use skald_runtime::{CancellationToken, LogThrottle, Tasks};
 
 use crate::config::{RemoteWriteConfig, WalConfig, WriteClientConfig};
+use crate::memory::Budget;
 use crate::metrics::WriteMetrics;
 use crate::query_client::Sample;
 use client::WriteClient;
 use proto::{TimeSeries, WriteRequest};
-use wal::{Position, Wal};
+use wal::Wal;
 
 /// How often obsolete WAL segments are deleted.
 const TRUNCATE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The size at which samples are split into WAL records, because a client decodes whole records.
+const RECORD_BYTES: usize = 128 << 10;
 
 /// Appends samples to each tenant's WAL and manages the tenant's remote write clients.
 pub(crate) struct RemoteWriter {
@@ -35,6 +39,7 @@ pub(crate) struct RemoteWriter {
     limits: Arc<dyn TenantLimits>,
     tasks: Tasks,
     metrics: WriteMetrics,
+    memory: Budget,
     tenants: Mutex<HashMap<TenantId, Arc<TenantWriter>>>,
     error_throttle: LogThrottle,
 }
@@ -57,6 +62,7 @@ impl RemoteWriter {
         limits: Arc<dyn TenantLimits>,
         tasks: Tasks,
         metrics: WriteMetrics,
+        memory: Budget,
     ) -> Arc<Self> {
         Arc::new(Self {
             wal_config: wal_config.clone(),
@@ -64,6 +70,7 @@ impl RemoteWriter {
             limits,
             tasks,
             metrics,
+            memory,
             tenants: Mutex::default(),
             error_throttle: LogThrottle::default(),
         })
@@ -83,15 +90,23 @@ impl RemoteWriter {
     }
 
     /// Appends samples with timestamp `time` and syncs them to disk. On I/O errors, logs and drops them.
-    pub(crate) async fn append(self: &Arc<Self>, tenant: &TenantId, samples: &[Sample], time: Timestamp) {
+    pub(crate) async fn append(self: &Arc<Self>, tenant: &TenantId, samples: Vec<Sample>, time: Timestamp) {
         let time_ms = time.div_euclid(1_000_000);
-        let series = samples.iter().map(|s| TimeSeries::new(&s.labels, &[(time_ms, s.value)])).collect();
         let writer = self.clone();
         let tenant_id = tenant.clone();
         let count = samples.len() as u64;
         let append = move || {
             let Some(tenant) = writer.tenant_writer(&tenant_id) else { return Ok(false) };
-            tenant.wal.append(&WriteRequest { series }.encode_to_vec()).map(|()| true)
+            let mut record = vec![];
+            for (index, sample) in samples.iter().enumerate() {
+                // Concatenated messages decode as one.
+                let series = vec![TimeSeries::new(&sample.labels, &[(time_ms, sample.value)])];
+                record.extend(WriteRequest { series }.encode_to_vec());
+                if record.len() >= RECORD_BYTES || index + 1 == samples.len() {
+                    tenant.wal.append(&std::mem::take(&mut record))?;
+                }
+            }
+            Ok::<_, std::io::Error>(true)
         };
         match skald_runtime::blocking(append).await {
             Ok(Ok(true)) => self.metrics.appended.with_label_values(&[tenant.as_str()]).inc_by(count),
@@ -162,12 +177,13 @@ impl RemoteWriter {
         }
         for client in &clients {
             let (client, wal, stop) = (client.clone(), wal.clone(), stop.clone());
+            let memory = self.memory.account("outgoing samples");
             self.tasks.spawn(format!("ruler-write {tenant}"), move |shutdown| async move {
                 tokio::select! {
                     biased;
                     () = shutdown.cancelled() => {}
                     () = stop.cancelled() => {}
-                    () = client.run(wal) => {}
+                    () = client.run(wal, memory) => {}
                 }
             });
         }
@@ -195,30 +211,19 @@ impl RemoteWriter {
         for (tenant, writer) in tenants {
             let min_position =
                 writer.clients.iter().map(|client| client.position()).min().unwrap_or_default();
-            match writer.wal.truncate(min_position, now, self.wal_config.max_age, self.wal_config.max_size) {
-                Ok((size, dropped)) => {
-                    self.metrics.disk_size.with_label_values(&[tenant.as_str()]).set(size as i64);
-                    self.record_dropped(&tenant, &writer.clients, min_position, &dropped);
-                }
+            let mut samples = 0;
+            let count =
+                |record: Vec<u8>| samples += WriteRequest::decode(&record[..]).map_or(0, |r| r.series.len());
+            let WalConfig { max_age, max_size, .. } = self.wal_config;
+            match writer.wal.truncate(min_position, now, max_age, max_size, count) {
+                Ok(size) => self.metrics.disk_size.with_label_values(&[tenant.as_str()]).set(size as i64),
                 Err(error) => tracing::warn!(%tenant, %error, "failed to truncate ruler WAL"),
             }
-        }
-    }
-
-    /// Counts samples that truncation deleted before the slowest clients sent them.
-    fn record_dropped(
-        &self,
-        tenant: &TenantId,
-        clients: &[Arc<WriteClient>],
-        min_position: Position,
-        dropped: &[Vec<u8>],
-    ) {
-        let requests = dropped.iter().filter_map(|record| WriteRequest::decode(&record[..]).ok());
-        let samples: usize = requests.map(|request| request.series.len()).sum();
-        if samples > 0 {
-            tracing::error!(%tenant, samples, "ruler WAL exceeded max_age or max_size, dropped unsent samples");
-            let slowest = clients.iter().filter(|client| client.position() <= min_position);
-            slowest.for_each(|client| client.record_dropped(samples));
+            if samples > 0 {
+                tracing::error!(%tenant, samples, "ruler WAL exceeded max_age or max_size, dropped unsent samples");
+                let slowest = writer.clients.iter().filter(|client| client.position() <= min_position);
+                slowest.for_each(|client| client.record_dropped(samples));
+            }
         }
     }
 }

@@ -1,7 +1,6 @@
 //! JSON responses of the Prometheus-compatible rules and alerts API.
 
 use serde::Serialize;
-use serde_json::Value;
 use skald_model::label_text::parse_selector;
 use skald_model::{Labels, Timestamp};
 use skald_rpc::rules::{RuleFilter, RuleKind};
@@ -19,7 +18,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct GroupResponse<'g> {
+pub(crate) struct GroupResponse<'g> {
     name: &'g str,
     file: &'g str,
     rules: Vec<RuleResponse<'g>>,
@@ -45,7 +44,7 @@ enum RuleResponse<'g> {
         labels: &'g Pairs,
         annotations: &'g Pairs,
         #[serde(skip_serializing_if = "Option::is_none")]
-        alerts: Option<Vec<Value>>,
+        alerts: Option<Vec<AlertResponse<'g>>>,
         #[serde(flatten)]
         evaluation: Evaluation,
     },
@@ -56,6 +55,18 @@ enum RuleResponse<'g> {
         #[serde(flatten)]
         evaluation: Evaluation,
     },
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AlertResponse<'g> {
+    labels: Pairs,
+    annotations: &'g Pairs,
+    state: &'static str,
+    active_at: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep_firing_since: Option<String>,
+    value: String,
 }
 
 /// The last evaluation of a rule.
@@ -75,7 +86,11 @@ fn is_zero(number: &f64) -> bool {
 }
 
 /// Renders a group with the rules that match `filter`; `None` if no rule matches.
-pub(crate) fn group_response(group: &Group, state: &GroupState, filter: &RuleFilter) -> Option<Value> {
+pub(crate) fn group_response<'g>(
+    group: &'g Group,
+    state: &'g GroupState,
+    filter: &RuleFilter,
+) -> Option<GroupResponse<'g>> {
     let is_allowed = |allowed: &[String], name: &str| allowed.is_empty() || allowed.iter().any(|a| a == name);
     if !is_allowed(&filter.groups, &group.id.name) || !is_allowed(&filter.namespaces, &group.id.namespace) {
         return None;
@@ -98,10 +113,10 @@ pub(crate) fn group_response(group: &Group, state: &GroupState, filter: &RuleFil
         evaluation_time: state.duration_seconds,
         rules,
     };
-    (!response.rules.is_empty()).then(|| serde_json::to_value(response).unwrap_or_default())
+    (!response.rules.is_empty()).then_some(response)
 }
 
-fn rule_response<'g>(rule: &'g CompiledRule, state: &RuleState, exclude_alerts: bool) -> RuleResponse<'g> {
+fn rule_response<'g>(rule: &'g CompiledRule, state: &'g RuleState, exclude_alerts: bool) -> RuleResponse<'g> {
     let seconds = |duration: Option<std::time::Duration>| duration.unwrap_or_default().as_secs_f64();
     let is_alerting = rule.rule.is_alerting();
     let name = rule.rule.name();
@@ -135,22 +150,19 @@ fn rule_response<'g>(rule: &'g CompiledRule, state: &RuleState, exclude_alerts: 
 }
 
 /// Renders the pending and firing alerts.
-pub(crate) fn alert_responses(alerts: &Alerts) -> Vec<Value> {
+pub(crate) fn alert_responses(alerts: &Alerts) -> Vec<AlertResponse<'_>> {
     alerts.active().map(|(labels, alert)| alert_response(labels, alert)).collect()
 }
 
-fn alert_response(labels: &Labels, alert: &Alert) -> Value {
-    let mut response = serde_json::json!({
-        "labels": labels_to_pairs(labels),
-        "annotations": alert.annotations,
-        "state": alert.state.as_str(),
-        "activeAt": format_time(alert.active_at),
-        "value": format_scientific(alert.value),
-    });
-    if let Some(since) = alert.keep_firing_since {
-        response["keepFiringSince"] = format_time(since).into();
+fn alert_response<'g>(labels: &Labels, alert: &'g Alert) -> AlertResponse<'g> {
+    AlertResponse {
+        labels: labels_to_pairs(labels),
+        annotations: &alert.annotations,
+        state: alert.state.as_str(),
+        active_at: format_time(alert.active_at),
+        keep_firing_since: alert.keep_firing_since.map(format_time),
+        value: format_scientific(alert.value),
     }
-    response
 }
 
 /// Returns `true` if `selectors` is empty or any selector matches `labels`.

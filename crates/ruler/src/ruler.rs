@@ -4,19 +4,23 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use object_store::ObjectStore;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::Ownership;
-use skald_model::{Result, TenantId, TenantLimits};
+use skald_model::{Kind, Result, TenantId, TenantLimits};
 use skald_rpc::deletes::DeleteRequests;
+use skald_runtime::pool::WorkPool;
 use skald_runtime::{CancellationToken, Clock, FairQueue, Tasks};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::evaluator::Evaluator;
 use crate::group::{Group, GroupContext, GroupDefaults, GroupId, GroupsByName};
+use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::notifier::Notifier;
 use crate::query_client::{QueryClient, Sample};
@@ -31,6 +35,7 @@ use crate::template::ExternalConfig;
 /// How often to check for group state that is due to be persisted.
 const SAVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_SYNCS: usize = 8;
 /// How long shutdown waits for cancelled evaluations to exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -63,6 +68,8 @@ pub struct Ruler {
     pub(crate) rules: Arc<dyn RuleStore>,
     pub(crate) state_store: Arc<StateStore>,
     pub(crate) tenants: Mutex<BTreeMap<TenantId, GroupsByName<LoadedGroup>>>,
+    pub(crate) memory: Budget,
+    pool: Arc<WorkPool>,
     kubernetes: Option<Arc<KubernetesRuleWatcher>>,
     ownership: Ownership,
     query_client: Arc<dyn QueryClient>,
@@ -71,10 +78,9 @@ pub struct Ruler {
     metrics: Metrics,
     /// Tracked separately from other tasks, so that they stop before the final state is persisted.
     evaluations: Tasks,
-    /// Tenants whose rules changed through the API or Kubernetes and need an immediate sync.
+    /// Tenants that are due for a sync.
     changed_tenants: Mutex<BTreeSet<TenantId>>,
     wake: Notify,
-    deletes: Option<Arc<dyn DeleteRequests>>,
 }
 
 /// A loaded rule group, which this ruler may or may not own.
@@ -107,20 +113,36 @@ impl Ruler {
         let (labels, url) = (config.external_labels.clone(), config.external_url.expose().to_owned());
         let external = Arc::new(ExternalConfig { labels, url });
         let state_store = Arc::new(StateStore::new(deps.state_storage, clock.clone(), deps.name));
+        let memory = Budget::new(config.memory_budget);
         let writes = metrics.writes.clone();
-        let writer =
-            RemoteWriter::new(&config.wal, &config.remote_write, limits.clone(), tasks.clone(), writes);
+        let writer = RemoteWriter::new(
+            &config.wal,
+            &config.remote_write,
+            limits.clone(),
+            tasks.clone(),
+            writes,
+            memory.clone(),
+        );
         let counters = metrics.notifications.clone();
-        let notifier =
-            Notifier::new(config, external.clone(), clock.clone(), limits.clone(), tasks.clone(), counters);
+        let notifier = Notifier::new(
+            config,
+            external.clone(),
+            clock.clone(),
+            limits.clone(),
+            tasks.clone(),
+            counters,
+            memory.clone(),
+        );
         let context = GroupContext {
             clock,
-            // The queue needs no bound, because each group has at most one query outstanding.
-            queue: FairQueue::new(usize::MAX, None),
+            // The queue needs no bound, because each group has at most one query outstanding. Overcommit
+            // keeps one tenant's slow queries from holding back the rules of the others.
+            queue: FairQueue::new(usize::MAX, None).with_overcommit(),
             max_concurrent: config.max_concurrent,
             writer,
             notifier,
             state_store: state_store.clone(),
+            deletes,
             outage_tolerance: nanos(config.for_outage_tolerance),
             resend_delay: nanos(config.resend_delay),
             grace_period: nanos(config.for_grace_period),
@@ -131,6 +153,8 @@ impl Ruler {
             rules,
             state_store,
             tenants: Mutex::default(),
+            memory,
+            pool: Arc::new(WorkPool::new(0)),
             kubernetes,
             ownership,
             query_client,
@@ -140,7 +164,6 @@ impl Ruler {
             evaluations: Tasks::new(),
             changed_tenants: Mutex::default(),
             wake: Notify::new(),
-            deletes,
         }))
     }
 
@@ -192,54 +215,65 @@ impl Ruler {
         self.wake.notify_one();
     }
 
+    /// Syncs tenants concurrently, so that one whose rules are slow to compile does not delay the others.
     async fn run_sync_loop(self: &Arc<Self>) {
         let mut members = self.ownership.subscribe();
+        let permits = Semaphore::new(MAX_CONCURRENT_SYNCS);
+        let (mut syncs, mut syncing) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut next_poll = Instant::now();
         loop {
-            let delay = match self.sync_all().await {
-                Ok(()) => self.config.poll_interval,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to sync rules, keeping loaded groups");
-                    self.config.poll_interval.min(SYNC_RETRY_DELAY)
+            // A tenant that changes during its sync stays in the set until that sync has finished.
+            self.changed_tenants.lock().retain(|tenant| {
+                let is_idle = syncing.insert(tenant.clone());
+                if is_idle {
+                    syncs.push(self.sync_and_report(tenant.clone(), &permits));
                 }
+                !is_idle
+            });
+            let result = tokio::select! {
+                biased;
+                Some((tenant, result)) = syncs.next() => {
+                    syncing.remove(&tenant);
+                    result
+                }
+                () = tokio::time::sleep_until(next_poll) => {
+                    let result = self.schedule_all().await;
+                    next_poll = Instant::now() + self.config.poll_interval;
+                    result
+                }
+                Ok(()) = members.changed() => self.schedule_all().await,
+                () = self.wake.notified() => Ok(()),
             };
-            let next_poll = Instant::now() + delay;
-            loop {
-                tokio::select! {
-                    biased;
-                    () = self.wake.notified() => {}
-                    () = tokio::time::sleep_until(next_poll) => break,
-                    Ok(()) = members.changed() => break,
-                }
-                let changed = std::mem::take(&mut *self.changed_tenants.lock());
-                if let Err(error) = self.sync_tenants(changed).await {
-                    tracing::warn!(%error, "failed to sync changed rules, retrying at next poll");
-                }
+            if let Err(error) = result {
+                tracing::warn!(%error, "failed to sync rules, keeping loaded groups");
+                next_poll = next_poll.min(Instant::now() + SYNC_RETRY_DELAY);
             }
         }
     }
 
-    /// Syncs every tenant that has stored rules or loaded groups.
-    async fn sync_all(self: &Arc<Self>) -> Result<()> {
-        let mut tenants: BTreeSet<_> = self.rules.tenants().await?.into_iter().collect();
+    /// Schedules a sync of every tenant that has stored rules or loaded groups.
+    async fn schedule_all(&self) -> Result<()> {
+        let mut tenants = self.rules.tenants().await?;
         tenants.extend(self.tenants.lock().keys().cloned());
-        self.sync_tenants(tenants).await
+        self.changed_tenants.lock().extend(tenants);
+        Ok(())
     }
 
-    /// Syncs each tenant, continuing after failures. Returns the first error.
-    async fn sync_tenants(self: &Arc<Self>, tenants: BTreeSet<TenantId>) -> Result<()> {
-        let mut first_error = Ok(());
-        for tenant in tenants {
-            let result = self.sync_tenant(&tenant).await;
-            let is_success = result.as_ref().is_ok_and(|errors| errors.is_empty());
-            let gauge = self.metrics.last_reload_successful.with_label_values(&[tenant.as_str()]);
-            gauge.set(i64::from(is_success));
-            for error in result.iter().flatten() {
-                tracing::warn!(%tenant, error, "failed to load rules, keeping previous version");
-            }
-            // A store failure may affect only this tenant, so continue with the others.
-            first_error = first_error.and(result.map(drop));
+    /// Syncs one tenant once one of `permits` is free, and reports the groups that failed to load.
+    async fn sync_and_report(
+        self: &Arc<Self>,
+        tenant: TenantId,
+        permits: &Semaphore,
+    ) -> (TenantId, Result<()>) {
+        let _permit = permits.acquire().await;
+        let result = self.sync_tenant(&tenant).await;
+        let is_success = result.as_ref().is_ok_and(|errors| errors.is_empty());
+        let gauge = self.metrics.last_reload_successful.with_label_values(&[tenant.as_str()]);
+        gauge.set(i64::from(is_success));
+        for error in result.iter().flatten() {
+            tracing::warn!(%tenant, error, "failed to load rules, keeping previous version");
         }
-        first_error
+        (tenant, result.map(drop))
     }
 
     /// Syncs one tenant. Returns the errors of namespaces and groups that failed to load.
@@ -268,12 +302,21 @@ impl Ruler {
             })
         };
         // Another ruler may have owned these groups until now, so resume from the persisted state.
-        let states = if starts_new_group { self.state_store.load(tenant).await? } else { HashMap::new() };
+        let memory = self.memory.account("saved alerts").reservation();
+        let states =
+            if starts_new_group { self.state_store.load(tenant, &memory).await } else { Ok(HashMap::new()) };
+        let states = match states {
+            Err(error) if error.kind == Kind::LimitExceeded => {
+                tracing::error!(%tenant, %error, "failed to load ruler state, resetting its alerts");
+                HashMap::new()
+            }
+            states => states?,
+        };
         let stale_series = self.reconcile(tenant, groups, states, owns);
         if !stale_series.is_empty() {
             let now = self.context.clock.now();
             let stale_series = stale_series.into_iter().map(|labels| Sample { labels, value: STALE_NAN });
-            self.context.writer.append(tenant, &stale_series.collect::<Vec<_>>(), now).await;
+            self.context.writer.append(tenant, stale_series.collect(), now).await;
         }
         Ok(errors)
     }
@@ -301,7 +344,7 @@ impl Ruler {
             let current = tenants.get(tenant).into_iter().flatten();
             current.map(|(name, loaded)| (name.clone(), loaded.group.clone())).collect()
         };
-        let tenant = tenant.clone();
+        let (tenant, memory) = (tenant.clone(), self.memory.tenant(tenant));
         let compile = move || {
             let mut groups = GroupsByName::new();
             let mut errors = vec![];
@@ -311,10 +354,9 @@ impl Ruler {
                     groups.insert(name, unchanged.clone());
                     continue;
                 }
-                let state = old.map_or_else(GroupState::default, |old| old.state.lock().clone());
                 let (namespace, group) = name.clone();
                 let id = GroupId { tenant: tenant.clone(), namespace, name: group };
-                match Group::new(id, definition, defaults, state) {
+                match Group::new(id, definition, defaults, old.map(Arc::as_ref), memory.clone()) {
                     Ok(group) => drop(groups.insert(name, Arc::new(group))),
                     Err(error) => errors.push(format!("group {} in namespace {}: {error}", name.1, name.0)),
                 }
@@ -361,7 +403,7 @@ impl Ruler {
                 && !was_running
                 && let Some(state) = states.remove(&name)
             {
-                *group.state.lock() = state.align_with(&group.rules);
+                group.restore(state);
             }
             let stop = is_owned.then(|| self.start_group(group.clone()));
             next.insert(name, LoadedGroup { group, stop });
@@ -397,7 +439,9 @@ impl Ruler {
         let evaluator = Evaluator {
             query_client: self.query_client.clone(),
             tenant: group.id.tenant.clone(),
+            policy: group.definition.policy.clone(),
             external: self.external.clone(),
+            pool: self.pool.clone(),
         };
         let (label, tenant) = (self.metric_label(&group.id), group.id.tenant.as_str());
         let interval_seconds = group.interval as f64 / 1e9;
@@ -437,14 +481,11 @@ impl Ruler {
         let has_alerts =
             |state: &GroupState| state.rules.iter().any(|r| r.alerts.state_summary().next().is_some());
         let has_alerts = groups.iter().any(|(_, state)| has_alerts(state));
-        let Some(deletes) = self.deletes.as_ref().filter(|_| has_alerts) else { return groups };
+        let Some(deletes) = self.context.deletes.as_ref().filter(|_| has_alerts) else { return groups };
         if let Some(created_at) = deletes.latest_created_at(tenant).await.unwrap_or(Some(i64::MAX)) {
-            // A delete request takes effect when it is committed, shortly after its creation timestamp. The
-            // extra second covers alerts that were evaluated in between.
-            let deleted_at = created_at.saturating_add(skald_model::time::SECOND);
             for (group, state) in &mut groups {
                 for (rule, state) in group.rules.iter().zip(&mut state.rules) {
-                    state.alerts.redact(&rule.rule.annotations, deleted_at);
+                    state.alerts.redact(&rule.rule.annotations, created_at);
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! Rule group definitions as they appear in rule files and API requests, with parsing and validation.
 
 mod manifest;
+mod size;
 mod validate;
 mod yaml;
 
@@ -8,11 +9,13 @@ pub use manifest::{RuleDocument, parse_documents, parse_object};
 pub(crate) use validate::parse_expression;
 pub use validate::{validate_group, validate_groups};
 pub use yaml::{group_to_yaml, groups_to_yaml, parse_file, parse_group};
+pub(crate) use yaml::{parse_memory_bytes, parse_unvalidated_group};
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skald_model::LabelPolicy;
 
 /// Labels or annotations of a rule.
 pub type Pairs = BTreeMap<String, String>;
@@ -22,7 +25,7 @@ pub type Pairs = BTreeMap<String, String>;
 #[serde(default)]
 pub struct RuleGroup {
     /// The group's name, unique within its namespace.
-    #[serde(deserialize_with = "yaml::nullable")]
+    #[serde(deserialize_with = "yaml::nullable_text")]
     pub name: String,
     /// The evaluation interval. Defaults to `ruler.evaluation_interval`.
     #[serde(with = "yaml::duration", skip_serializing_if = "Option::is_none")]
@@ -40,6 +43,10 @@ pub struct RuleGroup {
     /// The rules, in evaluation order.
     #[serde(deserialize_with = "yaml::nullable")]
     pub rules: Vec<Rule>,
+    /// The streams that the rules may read: the policy of the caller that stored the group. It is not part of
+    /// the YAML, so a client can neither set nor remove it.
+    #[serde(skip)]
+    pub policy: LabelPolicy,
 }
 
 /// An alerting rule (`alert` is set) or a recording rule (`record` is set).
@@ -47,13 +54,13 @@ pub struct RuleGroup {
 #[serde(default)]
 pub struct Rule {
     /// The metric name that a recording rule writes.
-    #[serde(deserialize_with = "yaml::nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "yaml::nullable_text", skip_serializing_if = "String::is_empty")]
     pub record: String,
     /// The name of an alerting rule, used as the `alertname` label.
-    #[serde(deserialize_with = "yaml::nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "yaml::nullable_text", skip_serializing_if = "String::is_empty")]
     pub alert: String,
     /// The LogQL query.
-    #[serde(deserialize_with = "yaml::nullable")]
+    #[serde(deserialize_with = "yaml::nullable_text")]
     pub expr: String,
     /// How long an alert stays pending before it fires.
     #[serde(rename = "for", with = "yaml::duration", skip_serializing_if = "is_none_or_zero")]

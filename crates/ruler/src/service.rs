@@ -4,33 +4,48 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use serde_json::Value;
-use skald_model::{Error, Kind, Result, TenantId};
+use serde::Serialize;
+use skald_model::{Error, Kind, LabelPolicy, Result, TenantId};
 use skald_rpc::Rules;
 use skald_rpc::rules::{GroupFilter, RuleFilter};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::group::Group;
+use crate::memory::{Reservation, TenantMemory};
 use crate::response::{alert_responses, group_response};
 use crate::ruler::Ruler;
-use crate::rules::{RuleGroup, group_to_yaml, groups_to_yaml, parse_group};
+use crate::rules::{
+    RuleGroup, group_to_yaml, groups_to_yaml, parse_memory_bytes, parse_unvalidated_group, validate_groups,
+};
 use crate::state::GroupState;
+use crate::store::{group_not_found, namespace_not_found};
+
+/// The one request of a tenant that the ruler is serving. A change therefore cannot come between the checks of
+/// another request and its write.
+struct Request {
+    memory: Arc<TenantMemory>,
+    /// Covers what the request parses or loads.
+    reservation: Reservation,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Request {
+    /// Runs `work` on a blocking thread. The request lasts until `work` ends, even if the client disconnects.
+    async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let request = self.clone();
+        let result = skald_runtime::blocking(move || work(&request)).await;
+        result.map_err(|e| Error::internal(format!("failed to process rules: {e}")))?
+    }
+}
 
 #[async_trait]
 impl Rules for Ruler {
-    async fn groups(&self, tenant: &TenantId, filter: &GroupFilter) -> Result<String> {
-        let mut by_namespace = BTreeMap::new();
-        for (namespace, groups) in self.rules.groups(tenant).await? {
-            if filter.namespace.as_ref().is_some_and(|expected| *expected != namespace) {
-                continue;
-            }
-            let groups = groups.map_err(|error| {
-                let message =
-                    format!("failed to list rule group for user {tenant} and namespace {namespace}: {error}");
-                Error::invalid(message)
-            })?;
-            let groups = groups.into_iter().map(Arc::unwrap_or_clone);
-            by_namespace.insert(namespace, groups.collect::<Vec<_>>());
-        }
+    async fn groups(&self, tenant: &TenantId, policy: &LabelPolicy, filter: &GroupFilter) -> Result<String> {
+        let request = self.begin_request(tenant).await?;
+        let mut by_namespace = self.visible_groups(tenant, policy, filter.namespace.as_deref()).await?;
         if by_namespace.values().all(Vec::is_empty) {
             return Err(Error::new(Kind::NotFound, "no rule groups found"));
         }
@@ -38,54 +53,180 @@ impl Rules for Ruler {
             by_namespace.values_mut().for_each(|groups| retain_by_labels(groups, &filter.labels));
         }
         by_namespace.retain(|_, groups| !groups.is_empty());
-        Ok(groups_to_yaml(&by_namespace))
+        request.run(move |_| Ok(groups_to_yaml(&by_namespace))).await
     }
 
-    async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<String> {
-        Ok(group_to_yaml(&*self.rules.group(tenant, namespace, name).await?))
+    async fn group(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        name: &str,
+    ) -> Result<String> {
+        let request = self.begin_request(tenant).await?;
+        let group = self.rules.group(tenant, namespace, name).await?;
+        if !policy.contains(tenant, &group.policy) {
+            return Err(group_not_found());
+        }
+        request.run(move |_| Ok(group_to_yaml(&group))).await
     }
 
-    async fn set_group(&self, tenant: &TenantId, namespace: &str, yaml: &str) -> Result<()> {
+    async fn set_group(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        yaml: &str,
+    ) -> Result<()> {
         validate_namespace(namespace)?;
-        let yaml = yaml.to_owned();
-        let parsed = skald_runtime::blocking(move || parse_group(&yaml)).await;
-        let group = parsed.map_err(|e| Error::internal(format!("failed to parse rule group: {e}")))??;
-        self.check_limits(tenant, namespace, &group).await?;
+        let request = self.begin_request(tenant).await?;
+        let (yaml, owned_namespace, group_policy) =
+            (yaml.to_owned(), namespace.to_owned(), policy.for_tenant(tenant));
+        let parse = move |request: &Request| {
+            request.reservation.resize(parse_memory_bytes(&yaml))?;
+            let group = RuleGroup { policy: group_policy, ..parse_unvalidated_group(&yaml)? };
+            // Validation compiles the rules.
+            request.reservation.resize(group.memory_bytes(&owned_namespace))?;
+            validate_groups(std::slice::from_ref(&group)).map_err(Error::invalid)?;
+            request.reservation.resize(0).map(|()| group)
+        };
+        let group = request.run(parse).await?;
+        if self.is_hidden(tenant, policy, namespace, &group.name).await? {
+            let message =
+                format!("rule group {:?} exists outside your label policy; use another name", group.name);
+            return Err(Error::new(Kind::Blocked(403), message));
+        }
+        self.check_limits(tenant, namespace, &group, &request.memory).await?;
         self.rules.set(tenant, namespace, &group).await?;
         self.notify_rules_changed(tenant);
         Ok(())
     }
 
-    async fn delete(&self, tenant: &TenantId, namespace: &str, group: Option<&str>) -> Result<()> {
-        self.rules.delete(tenant, namespace, group).await?;
+    async fn delete(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        group: Option<&str>,
+    ) -> Result<()> {
+        let _request = self.begin_request(tenant).await?;
+        if let Some(name) = group
+            && self.is_hidden(tenant, policy, namespace, name).await?
+        {
+            return Err(group_not_found());
+        }
+        if group.is_some() || !is_restricted(tenant, policy) {
+            self.rules.delete(tenant, namespace, group).await?;
+        } else {
+            let visible = self.visible_groups(tenant, policy, Some(namespace)).await?.remove(namespace);
+            for group in visible.filter(|groups| !groups.is_empty()).ok_or_else(namespace_not_found)? {
+                self.rules.delete(tenant, namespace, Some(&group.name)).await?;
+            }
+        }
         self.notify_rules_changed(tenant);
         Ok(())
     }
 
-    async fn group_states(&self, tenant: &TenantId, filter: &RuleFilter) -> Result<String> {
-        let groups = self.groups_with_state(tenant).await?;
-        let responses = groups.iter().filter_map(|(group, state)| group_response(group, state, filter));
-        Ok(Value::Array(responses.collect()).to_string())
+    async fn group_states(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        filter: &RuleFilter,
+    ) -> Result<String> {
+        let request = self.begin_request(tenant).await?;
+        let (groups, filter) = (self.groups_with_state(tenant, policy, &request).await?, filter.clone());
+        let render = move |_: &Request| {
+            to_json_array(groups.iter().filter_map(|(group, state)| group_response(group, state, &filter)))
+        };
+        request.run(render).await
     }
 
-    async fn alerts(&self, tenant: &TenantId) -> Result<String> {
-        let groups = self.groups_with_state(tenant).await?;
-        let rules = groups.iter().flat_map(|(_, state)| &state.rules);
-        Ok(Value::Array(rules.flat_map(|rule| alert_responses(&rule.alerts)).collect()).to_string())
+    async fn alerts(&self, tenant: &TenantId, policy: &LabelPolicy) -> Result<String> {
+        let request = self.begin_request(tenant).await?;
+        let groups = self.groups_with_state(tenant, policy, &request).await?;
+        let render = move |_: &Request| {
+            let rules = groups.iter().flat_map(|(_, state)| &state.rules);
+            to_json_array(rules.flat_map(|rule| alert_responses(&rule.alerts)))
+        };
+        request.run(render).await
     }
 }
 
 impl Ruler {
-    /// Returns the tenant's groups with their redacted state: live for groups that this ruler owns, and as
-    /// last persisted for the rest.
-    async fn groups_with_state(&self, tenant: &TenantId) -> Result<Vec<(Arc<Group>, GroupState)>> {
-        let groups: Vec<_> = {
+    /// Waits until the tenant's earlier requests have finished.
+    async fn begin_request(&self, tenant: &TenantId) -> Result<Arc<Request>> {
+        let memory = self.memory.tenant(tenant);
+        let permit =
+            memory.requests.clone().acquire_owned().await.map_err(|e| Error::internal(e.to_string()))?;
+        let reservation = self.memory.account("rule API requests").reservation();
+        Ok(Arc::new(Request { memory, reservation, _permit: permit }))
+    }
+
+    /// Returns the stored groups within `policy`, of one namespace or of all.
+    async fn visible_groups(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        only: Option<&str>,
+    ) -> Result<BTreeMap<String, Vec<RuleGroup>>> {
+        let mut by_namespace = BTreeMap::new();
+        for (namespace, groups) in self.rules.groups(tenant).await? {
+            // The error of an invalid namespace can quote its rules.
+            if only.is_some_and(|only| only != namespace)
+                || (groups.is_err() && is_restricted(tenant, policy))
+            {
+                continue;
+            }
+            let groups = groups.map_err(|error| {
+                let message =
+                    format!("failed to list rule group for user {tenant} and namespace {namespace}: {error}");
+                Error::invalid(message)
+            })?;
+            let groups = groups.into_iter().filter(|group| policy.contains(tenant, &group.policy));
+            by_namespace.insert(namespace, groups.map(Arc::unwrap_or_clone).collect());
+        }
+        Ok(by_namespace)
+    }
+
+    /// Returns `true` if the group exists and is not within `policy`.
+    async fn is_hidden(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        name: &str,
+    ) -> Result<bool> {
+        // An unrestricted caller can replace or delete a group that is too corrupt to read.
+        if !is_restricted(tenant, policy) {
+            return Ok(false);
+        }
+        match self.rules.group(tenant, namespace, name).await {
+            Ok(group) => Ok(!policy.contains(tenant, &group.policy)),
+            Err(error) if error.kind == Kind::NotFound => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the loaded groups within `policy` with their redacted state: live for groups that this ruler
+    /// owns, and as last persisted for the rest.
+    async fn groups_with_state(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        request: &Request,
+    ) -> Result<Vec<(Arc<Group>, GroupState)>> {
+        let mut groups: Vec<_> = {
             let tenants = self.tenants.lock();
             let loaded = tenants.get(tenant).into_iter().flatten();
             loaded.map(|(_, entry)| (entry.group.clone(), entry.stop.is_some())).collect()
         };
+        groups.retain(|(group, _)| policy.contains(tenant, &group.definition.policy));
         let has_unowned = groups.iter().any(|(_, is_owned)| !is_owned);
-        let mut stored = if has_unowned { self.state_store.load(tenant).await? } else { HashMap::new() };
+        let mut stored = if has_unowned {
+            self.state_store.load(tenant, &request.reservation).await?
+        } else {
+            HashMap::new()
+        };
         let state = |(group, is_owned): (Arc<Group>, bool)| {
             let name = (group.id.namespace.clone(), group.id.name.clone());
             let state = if is_owned {
@@ -99,7 +240,14 @@ impl Ruler {
         Ok(self.redact_alerts(tenant, groups).await)
     }
 
-    async fn check_limits(&self, tenant: &TenantId, namespace: &str, group: &RuleGroup) -> Result<()> {
+    /// Checks that the tenant stays within its limits and its share of memory if it stores `group`.
+    async fn check_limits(
+        &self,
+        tenant: &TenantId,
+        namespace: &str,
+        group: &RuleGroup,
+        memory: &TenantMemory,
+    ) -> Result<()> {
         let limits = self.limits.for_tenant(tenant);
         let check = |name: &str, limit: usize, actual: usize| {
             if limit == 0 || actual <= limit {
@@ -108,14 +256,30 @@ impl Ruler {
             Err(Error::invalid(format!("per-user {name} limit (limit: {limit} actual: {actual}) exceeded")))
         };
         check("rules per rule group", limits.ruler_max_rules_per_rule_group, group.rules.len())?;
-        if limits.ruler_max_rule_groups_per_tenant == 0 {
-            return Ok(());
+        let (mut others, mut other_bytes, mut replaced_bytes) = (0, 0, 0);
+        for (stored_namespace, groups) in self.rules.groups(tenant).await? {
+            for stored in groups.iter().flatten() {
+                let bytes = stored.memory_bytes(&stored_namespace);
+                if stored_namespace == namespace && stored.name == group.name {
+                    replaced_bytes = bytes;
+                } else {
+                    others += 1;
+                    other_bytes += bytes;
+                }
+            }
         }
-        let existing = self.rules.groups(tenant).await?;
-        let others = existing.iter().flat_map(|(ns, gs)| gs.iter().flatten().map(move |g| (ns, &g.name)));
-        let others = others.filter(|name| *name != (&namespace.to_owned(), &group.name)).count();
-        check("rule groups", limits.ruler_max_rule_groups_per_tenant, others + 1)
+        check("rule groups", limits.ruler_max_rule_groups_per_tenant, others + 1)?;
+        let bytes = group.memory_bytes(namespace);
+        if bytes > replaced_bytes { memory.definitions.check_total(other_bytes + bytes) } else { Ok(()) }
     }
+}
+
+fn is_restricted(tenant: &TenantId, policy: &LabelPolicy) -> bool {
+    !policy.for_tenant(tenant).is_unrestricted()
+}
+
+fn to_json_array(items: impl Iterator<Item = impl Serialize>) -> Result<String> {
+    serde_json::to_string(&items.collect::<Vec<_>>()).map_err(|e| Error::internal(e.to_string()))
 }
 
 /// Rejects empty namespaces and those that would allow path traversal.

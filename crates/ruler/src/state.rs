@@ -9,10 +9,14 @@ use skald_model::{Labels, Timestamp};
 use crate::alerts::Alerts;
 use crate::compiled::CompiledRule;
 use crate::evaluator::RuleOutput;
+use crate::memory::{ALERT_COPIES, Account, Reservation, series_bytes, text_bytes};
 use crate::query_client::Sample;
 
 /// Prometheus' stale marker: a special NaN that ends a series.
 pub(crate) const STALE_NAN: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
+
+/// An error of this length is covered by the charge for the rule itself.
+const PREPAID_ERROR_BYTES: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -44,6 +48,9 @@ pub(crate) struct RuleState {
     /// are not persisted, so this is `None` in loaded state until the next evaluation reconstructs it.
     #[serde(skip)]
     pub(crate) series: Option<BTreeSet<Labels>>,
+    /// Covers this state and the rule's running evaluation. It follows the state when the group is edited.
+    #[serde(skip)]
+    pub(crate) memory: Option<Reservation>,
 }
 
 impl GroupState {
@@ -72,6 +79,30 @@ impl GroupState {
 }
 
 impl RuleState {
+    /// Returns the rule's reservation in `account`.
+    pub(crate) fn reservation(&mut self, account: &Account) -> Reservation {
+        self.memory.get_or_insert_with(|| account.reservation()).clone()
+    }
+
+    /// Resizes the rule's reservation to its state. If that fails, drops the alerts and series, sets the rule's
+    /// error, and returns `false`.
+    pub(crate) fn charge(&mut self, account: &Account) -> bool {
+        let reservation = self.reservation(account);
+        let Err(error) = reservation.resize(self.memory_bytes()) else { return true };
+        (self.alerts, self.series, self.error) = (Alerts::default(), Some(BTreeSet::new()), error.message);
+        // Shrinking cannot fail.
+        let _ = reservation.resize(0);
+        false
+    }
+
+    /// Returns the charge for the state.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        // The charge for an alert includes its series.
+        let series: usize = self.series.iter().flatten().map(series_bytes).sum();
+        let error = ALERT_COPIES * text_bytes(&self.error).saturating_sub(PREPAID_ERROR_BYTES);
+        self.alerts.memory_bytes().max(series) + error
+    }
+
     /// Applies the output of the evaluation at `time`, and returns the samples to write.
     ///
     /// # Errors
@@ -168,6 +199,17 @@ mod tests {
         assert_eq!(next.rules[0], state.rules[1]);
         assert!(state.stale_series(Some(&next)).is_empty());
         assert_eq!(state.stale_series(None), [series("b").labels]);
+    }
+
+    #[test]
+    fn drops_rule_state_when_policy_changes() {
+        let unrestricted = rules(&["a"]);
+        let mut state = GroupState::default().align_with(&unrestricted);
+        state.rules[0].error = "quotes another team's line".into();
+        let policy = "t\t{team=\"a\"}".parse().unwrap();
+        let group = RuleGroup { rules: vec![unrestricted[0].rule.clone()], policy, ..RuleGroup::default() };
+        let restricted = std::sync::Arc::new(CompiledRule::compile_group(&group, 0).unwrap().remove(0));
+        assert_eq!(state.align_with(&[restricted]).rules[0].error, "");
     }
 
     #[test]

@@ -19,7 +19,8 @@ use skald_runtime::Clock;
 use skald_storage::store::{delete_if_exists, put_object, read_if_exists};
 use tokio::time::Instant;
 
-use crate::state::GroupState;
+use crate::memory::Reservation;
+use crate::state::{GroupState, RuleState};
 
 const STATE_PREFIX: &str = "_skald/ruler";
 
@@ -94,8 +95,15 @@ impl StateStore {
     }
 
     /// Returns the newest state of each of the tenant's groups across all rulers, keyed by
-    /// `(namespace, name)`.
-    pub(crate) async fn load(&self, tenant: &TenantId) -> Result<HashMap<(String, String), GroupState>> {
+    /// `(namespace, name)`. The result is charged to `memory`.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` if the store fails, and `LimitExceeded` if `memory` cannot grow.
+    pub(crate) async fn load(
+        &self,
+        tenant: &TenantId,
+        memory: &Reservation,
+    ) -> Result<HashMap<(String, String), GroupState>> {
         let prefix = tenant_prefix(tenant);
         let read_error = |e: object_store::Error| {
             Error::unavailable(format!("failed to read ruler state from {prefix}: {e}"))
@@ -103,6 +111,11 @@ impl StateStore {
         let objects: Vec<_> = self.store.list(Some(&prefix)).try_collect().await.map_err(read_error)?;
         let mut newest = HashMap::<(String, String), GroupState>::new();
         for object in objects.iter().filter(|object| !self.is_expired(object)) {
+            // The charge for a rule's state includes copies that loaded state does not have.
+            let loaded: usize =
+                newest.values().flat_map(|state| &state.rules).map(RuleState::memory_bytes).sum();
+            let bytes = loaded / 4 + 3 * object.size as usize;
+            memory.grow_to(bytes).map_err(|error| Error::limit(error.message, CHANGE_SAVE_DELAY))?;
             let Some(json) = read_if_exists(&self.store, &object.location).await.map_err(read_error)? else {
                 continue;
             };
@@ -152,6 +165,11 @@ mod tests {
     use skald_runtime::clock::ManualClock;
 
     use super::*;
+    use crate::memory::Budget;
+
+    fn memory() -> Reservation {
+        Budget::new(1 << 20).account("saved alerts").reservation()
+    }
 
     fn stored(group: &str, last_evaluation: i64) -> StoredGroup {
         let state = GroupState { last_evaluation: Some(last_evaluation), ..GroupState::default() };
@@ -166,11 +184,11 @@ mod tests {
             ["a", "b"].map(|name| StateStore::new(store.clone(), Arc::new(SystemClock), name.into()));
         a.save(&tenant, &[stored("x", 5), stored("y", 5)]).await.unwrap();
         b.save(&tenant, &[stored("x", 7), stored("y", 3)]).await.unwrap();
-        let states = a.load(&tenant).await.unwrap();
+        let states = a.load(&tenant, &memory()).await.unwrap();
         let last_evaluation = |name: &str| states[&("ns".to_owned(), name.to_owned())].last_evaluation;
         assert_eq!((last_evaluation("x"), last_evaluation("y")), (Some(7), Some(5)));
         b.save(&tenant, &[]).await.unwrap();
-        let states = a.load(&tenant).await.unwrap();
+        let states = a.load(&tenant, &memory()).await.unwrap();
         assert_eq!(states[&("ns".to_owned(), "x".to_owned())].last_evaluation, Some(5));
     }
 
@@ -181,9 +199,9 @@ mod tests {
         let clock = ManualClock::new(SystemClock.now());
         let state_store = StateStore::new(store.clone(), Arc::new(clock.clone()), "a".into());
         state_store.save(&tenant, &[stored("x", 5)]).await.unwrap();
-        assert_eq!(state_store.load(&tenant).await.unwrap().len(), 1);
+        assert_eq!(state_store.load(&tenant, &memory()).await.unwrap().len(), 1);
         clock.set(clock.now() + STATE_TTL + 3600 * skald_model::time::SECOND);
-        assert!(state_store.load(&tenant).await.unwrap().is_empty());
+        assert!(state_store.load(&tenant, &memory()).await.unwrap().is_empty());
         Arc::new(state_store).delete_expired().await;
         assert!(store.list(None).try_collect::<Vec<_>>().await.unwrap().is_empty());
     }

@@ -7,6 +7,7 @@ mod functions;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use skald_gotext::{Arguments, Budget, Call, FunctionResult, Host, Meter, Record, Template, Value};
 use skald_model::{Labels, Timestamp};
@@ -80,12 +81,12 @@ pub(crate) enum TemplateQuery {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum QueryResult {
-    Samples(Vec<TemplateSample>),
-    Lines(Vec<String>),
-    Failed(String),
+    Samples(Arc<[TemplateSample]>),
+    Lines(Arc<[String]>),
+    Failed(Arc<str>),
 }
 
-/// The query results fetched so far for one alert.
+/// The query results fetched so far for one expansion.
 pub(crate) type QueryResults = HashMap<TemplateQuery, QueryResult>;
 
 /// The data that an alert's templates are executed against.
@@ -240,7 +241,7 @@ impl Host for AlertHost<'_> {
                 Value::list(samples.iter().map(|sample| Value::Record(sample)))
             }
             Some(QueryResult::Lines(lines)) => Ok(Value::text(lines.join("\n"))),
-            Some(QueryResult::Failed(error)) => Err(error.clone()),
+            Some(QueryResult::Failed(error)) => Err(error.to_string()),
             None => {
                 // The error aborts this expansion. It is shown only if the template may issue no more
                 // queries.
@@ -309,9 +310,9 @@ mod tests {
         let up = TemplateQuery::Metric("up".into());
         assert_eq!(expand(text, &results), Expansion::NeedsQueries(vec![up.clone()]));
         let labels = TemplateLabels(Labels::from_pairs([("app", "y")]));
-        results.insert(up.clone(), QueryResult::Samples(vec![TemplateSample { labels, value: 3.0 }]));
+        results.insert(up.clone(), QueryResult::Samples([TemplateSample { labels, value: 3.0 }].into()));
         assert_eq!(expand(text, &results), Expansion::NeedsQueries(vec![TemplateQuery::Lines(2)]));
-        results.insert(TemplateQuery::Lines(2), QueryResult::Lines(vec!["a".into(), "b".into()]));
+        results.insert(TemplateQuery::Lines(2), QueryResult::Lines(["a".to_owned(), "b".to_owned()].into()));
         assert_eq!(expand(text, &results), Expansion::Text("3 y a\nb".into()));
         results.insert(up, QueryResult::Failed("down".into()));
         let Expansion::Text(output) = expand(text, &results) else { panic!() };

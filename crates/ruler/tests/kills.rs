@@ -28,7 +28,7 @@ use prometheus::Registry;
 use prost::Message as _;
 use serde_json::Value;
 use skald_cluster::{Ownership, Role, Topology, View};
-use skald_model::{Error, Labels, Limits, Result, TenantId, TimeRange, Timestamp};
+use skald_model::{Error, LabelPolicy, Labels, Limits, Result, TenantId, TimeRange, Timestamp};
 use skald_ruler::rules::{RuleGroup, parse_group};
 use skald_ruler::store::{BucketRuleStore, RuleStore as _};
 use skald_ruler::{Config, Dependencies, QueryClient, QueueConfig, Ruler, Sample, WriteClientConfig};
@@ -250,7 +250,14 @@ struct MockQueryClient(Arc<Simulation>);
 
 #[async_trait]
 impl QueryClient for MockQueryClient {
-    async fn samples(&self, _: &TenantId, query: &str, time: Timestamp, _: &str) -> Result<Vec<Sample>> {
+    async fn samples(
+        &self,
+        _: &TenantId,
+        _: &LabelPolicy,
+        query: &str,
+        time: Timestamp,
+        _: &str,
+    ) -> Result<Vec<Sample>> {
         if self.0.should_fail(1, 5) {
             return Err(Error::unavailable("no query frontend available"));
         }
@@ -262,7 +269,14 @@ impl QueryClient for MockQueryClient {
         Ok(sample.into_iter().collect())
     }
 
-    async fn lines(&self, _: &TenantId, _: &str, _: TimeRange, _: usize) -> Result<Vec<String>> {
+    async fn lines(
+        &self,
+        _: &TenantId,
+        _: &LabelPolicy,
+        _: &str,
+        _: TimeRange,
+        _: usize,
+    ) -> Result<Vec<String>> {
         Ok(vec![])
     }
 }

@@ -13,7 +13,7 @@ use axum::body::Bytes;
 use object_store::memory::InMemory;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role};
-use skald_model::{Labels, Limits, Result, TenantId, TimeRange, Timestamp};
+use skald_model::{LabelPolicy, Labels, Limits, Result, TenantId, TimeRange, Timestamp};
 use skald_ruler::rules::parse_group;
 use skald_ruler::store::{BucketRuleStore, RuleStore as _};
 use skald_ruler::{Config, Dependencies, QueryClient, QueueConfig, Ruler, Sample, WriteClientConfig};
@@ -32,13 +32,27 @@ struct MockQueryClient {
 
 #[async_trait]
 impl QueryClient for MockQueryClient {
-    async fn samples(&self, _: &TenantId, _: &str, time: Timestamp, _: &str) -> Result<Vec<Sample>> {
+    async fn samples(
+        &self,
+        _: &TenantId,
+        _: &LabelPolicy,
+        _: &str,
+        time: Timestamp,
+        _: &str,
+    ) -> Result<Vec<Sample>> {
         self.last_query_time.fetch_max(time, Ordering::SeqCst);
         let has_result = time <= self.ends_at.load(Ordering::SeqCst);
         Ok(has_result.then(|| Sample { labels: Labels::empty(), value: 1.0 }).into_iter().collect())
     }
 
-    async fn lines(&self, _: &TenantId, _: &str, _: TimeRange, _: usize) -> Result<Vec<String>> {
+    async fn lines(
+        &self,
+        _: &TenantId,
+        _: &LabelPolicy,
+        _: &str,
+        _: TimeRange,
+        _: usize,
+    ) -> Result<Vec<String>> {
         Ok(vec![])
     }
 }

@@ -14,7 +14,9 @@ use skald_api::auth::Auth;
 use skald_api::cluster::{Lifecycle, MemberStatus, Members};
 use skald_api::status::ConfigView;
 use skald_api::{ApiDeps, Config, DeleteApi, Node, router};
-use skald_model::{Error, GroupVolume, Kind, Limits, Push, QueryStats, Result, StreamId, TenantId};
+use skald_model::{
+    Error, GroupVolume, Kind, LabelPolicy, Limits, Push, QueryStats, Result, StreamId, TenantId,
+};
 use skald_rpc::Rules;
 use skald_rpc::compaction::TableStatus;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
@@ -367,22 +369,22 @@ pub async fn get(router: &Router, uri: &str) -> TestResponse {
 /// Behaves like a tenant that has no rules and rejects new ones.
 #[async_trait]
 impl Rules for MockServices {
-    async fn groups(&self, _: &TenantId, _: &GroupFilter) -> Result<String> {
+    async fn groups(&self, _: &TenantId, _: &LabelPolicy, _: &GroupFilter) -> Result<String> {
         Err(Error::new(Kind::NotFound, "no rule groups found"))
     }
-    async fn group(&self, _: &TenantId, _: &str, _: &str) -> Result<String> {
+    async fn group(&self, _: &TenantId, _: &LabelPolicy, _: &str, _: &str) -> Result<String> {
         Err(Error::new(Kind::NotFound, "group does not exist"))
     }
-    async fn set_group(&self, _: &TenantId, _: &str, text: &str) -> Result<()> {
+    async fn set_group(&self, _: &TenantId, _: &LabelPolicy, _: &str, text: &str) -> Result<()> {
         Err(Error::invalid(format!("rejected: {text}")))
     }
-    async fn delete(&self, _: &TenantId, _: &str, _: Option<&str>) -> Result<()> {
+    async fn delete(&self, _: &TenantId, _: &LabelPolicy, _: &str, _: Option<&str>) -> Result<()> {
         Err(Error::new(Kind::NotFound, "group does not exist"))
     }
-    async fn group_states(&self, _: &TenantId, _: &RuleFilter) -> Result<String> {
+    async fn group_states(&self, _: &TenantId, _: &LabelPolicy, _: &RuleFilter) -> Result<String> {
         Ok("[]".into())
     }
-    async fn alerts(&self, _: &TenantId) -> Result<String> {
+    async fn alerts(&self, _: &TenantId, _: &LabelPolicy) -> Result<String> {
         Ok("[]".into())
     }
 }

@@ -75,6 +75,22 @@ fn backdates_pending_alerts() {
     assert_eq!(seen, [(AlertState::Firing, 10), (AlertState::Pending, 15)]);
 }
 
+#[test]
+fn redacts_alerts_evaluated_before_slow_delete_commit() {
+    let (created_at, time) = (10 * SECOND, 40 * SECOND);
+    let annotation_after = |known_delete| {
+        let annotations = Pairs::from([("line".to_owned(), "secret".to_owned())]);
+        let mut alerts = Alerts::default();
+        alerts.update(vec![AlertCandidate { annotations, ..candidate("a") }], &OPTIONS, time).unwrap();
+        alerts.set_known_delete(known_delete, time);
+        alerts.redact(&Pairs::new(), created_at);
+        alerts.0[&labels("a")].annotations["line"].clone()
+    };
+    assert!(annotation_after(None).contains("redacted"));
+    assert!(annotation_after(Some(created_at - 1)).contains("redacted"));
+    assert_eq!(annotation_after(Some(created_at)), "secret");
+}
+
 proptest! {
     /// Restoring persisted state yields the same alerts as an uninterrupted run.
     #[test]

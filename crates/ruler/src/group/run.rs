@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skald_model::{Kind, Labels, TenantId, Timestamp};
+use skald_rpc::deletes::DeleteRequests;
+use skald_runtime::pool::{Cancellation, MAX_INLINE_BYTES};
 use skald_runtime::{Backoff, Clock, FairQueue};
 use tokio::time::Instant;
 
@@ -39,6 +41,15 @@ struct RuleEvaluation {
     samples: usize,
 }
 
+/// What the rules of one group evaluation have in common.
+#[derive(Clone, Copy)]
+struct Iteration {
+    /// The scheduled timestamp.
+    time: Timestamp,
+    /// When the tenant's newest delete request was created, as known before the first query.
+    known_delete: Option<Timestamp>,
+}
+
 /// Services and settings shared by all rule groups. Durations are in nanoseconds.
 #[derive(Clone)]
 pub(crate) struct GroupContext {
@@ -49,6 +60,7 @@ pub(crate) struct GroupContext {
     pub(crate) writer: Arc<RemoteWriter>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) state_store: Arc<StateStore>,
+    pub(crate) deletes: Option<Arc<dyn DeleteRequests>>,
     /// How far back missed evaluations are backfilled.
     pub(crate) outage_tolerance: i64,
     pub(crate) resend_delay: i64,
@@ -103,8 +115,15 @@ impl Group {
         let mut state_changed = false;
         let mut hit_outage = false;
         let mut samples = 0;
+        let has_annotations = self.rules.iter().any(|rule| !rule.annotations.is_empty());
+        let known_delete = match context.deletes.as_ref().filter(|_| has_annotations) {
+            // After an error, the annotations count as older than every request.
+            Some(deletes) => deletes.latest_created_at(&self.id.tenant).await.ok().flatten(),
+            None => None,
+        };
+        let iteration = Iteration { time, known_delete };
         for (index, rule) in self.rules.iter().enumerate() {
-            let outcome = self.evaluate_rule(index, rule, evaluator, context, metrics, time).await;
+            let outcome = self.evaluate_rule(index, rule, evaluator, context, metrics, iteration).await;
             state_changed |= outcome.state_changed;
             hit_outage |= outcome.hit_outage;
             samples += outcome.samples;
@@ -137,8 +156,9 @@ impl Group {
         evaluator: &Evaluator,
         context: &GroupContext,
         metrics: &GroupMetrics,
-        time: Timestamp,
+        iteration: Iteration,
     ) -> RuleEvaluation {
+        let Iteration { time, known_delete } = iteration;
         let start = Instant::now();
         let query_time = time - self.query_offset;
         let restore_hit_outage = self.restore_series(index, rule, evaluator, context, time).await;
@@ -150,7 +170,7 @@ impl Group {
         let backdated = match &output {
             Ok(RuleOutput::Alerts(alerts)) if should_look_back && !alerts.is_empty() => {
                 let series = alerts.iter().map(|alert| (alert.series.clone(), alert.labels.clone()));
-                self.look_back(rule, evaluator, series.collect(), query_time).await
+                self.look_back(rule, evaluator, context, series.collect(), query_time).await
             }
             _ => vec![],
         };
@@ -172,29 +192,30 @@ impl Group {
                 let shift = time - query_time;
                 state.alerts.backdate(&labels, active_at + shift, rule.alert_options(0).hold_duration, time);
             }
-            state_changed |= summarize(state) != before;
+            state.alerts.set_known_delete(known_delete, time);
             state.evaluated_at = Some(context.clock.now());
             state.duration_seconds = start.elapsed().as_secs_f64();
-            match result {
-                Ok(samples) => {
-                    state.error.clear();
+            let error = result.as_ref().err().cloned().unwrap_or_default();
+            let previous_error = std::mem::replace(&mut state.error, error);
+            match (result, state.charge(&self.memory.state)) {
+                (Ok(samples), true) => {
                     samples_to_write = samples;
                     notifications = state.alerts.take_due(time, context.resend_delay);
                 }
-                Err(error) => {
-                    if state.error != error {
+                _ => {
+                    if state.error != previous_error {
                         let (tenant, group, rule) = (&self.id.tenant, &self.id.name, rule.rule.name());
-                        tracing::warn!(%tenant, group, rule, error, "failed to evaluate rule");
+                        tracing::warn!(%tenant, group, rule, error = state.error, "failed to evaluate rule");
                     }
-                    state.error = error;
                     metrics.failures.inc();
                 }
             }
+            state_changed |= summarize(state) != before;
         }
         metrics.evaluations.inc();
         let count = samples_to_write.len();
         if !samples_to_write.is_empty() {
-            context.writer.append(&self.id.tenant, &samples_to_write, query_time).await;
+            context.writer.append(&self.id.tenant, samples_to_write, query_time).await;
         }
         if !notifications.is_empty() {
             // Alertmanager resolves an alert at `ends_at` unless the ruler resends it before then. As in
@@ -203,19 +224,30 @@ impl Group {
             let now = context.clock.now();
             let sent_at = if now - time >= self.interval { now } else { time };
             let ends_at = sent_at + 4 * self.interval.max(context.resend_delay);
+            let query = Arc::<str>::from(rule.display_query.as_str());
             let notifications = notifications.into_iter().map(|(labels, alert)| Notification {
                 labels,
                 annotations: alert.annotations,
                 starts_at: alert.fired_at.unwrap_or(alert.active_at),
                 ends_at: alert.resolved_at.unwrap_or(ends_at),
                 is_resolved: alert.resolved_at.is_some(),
-                query: rule.display_query.clone(),
+                query: query.clone(),
                 trigger_range: rule.line_source.as_ref().map(|source| {
                     let range = |evaluated_at: Timestamp| source.range(evaluated_at - (time - query_time));
                     range(alert.active_at).hull(&range(alert.fired_at.unwrap_or(alert.active_at)))
                 }),
             });
-            context.notifier.send(&self.id.tenant, notifications.collect());
+            let notifications: Vec<_> = notifications.collect();
+            // Each notification is relabeled, and gets a link that contains the query.
+            let is_short = notifications.len() * (4096 + query.len()) <= MAX_INLINE_BYTES;
+            let (notifier, tenant) = (context.notifier.clone(), self.id.tenant.clone());
+            let send = move |_: &Cancellation| {
+                notifier.send(&tenant, notifications);
+                Ok(())
+            };
+            if let Err(error) = evaluator.pool.run_inline_if(is_short, &self.id.tenant, send).await {
+                tracing::warn!(tenant = %self.id.tenant, %error, "failed to enqueue alerts");
+            }
         }
         RuleEvaluation { state_changed, hit_outage: restore_hit_outage || hit_outage, samples: count }
     }
@@ -268,8 +300,9 @@ impl Group {
         let mut failures = 0;
         let mut hit_outage = false;
         loop {
+            let memory = self.state.lock().rules[index].reservation(&self.memory.state);
             let result = match context.queue.acquire(&self.id.tenant, context.max_concurrent).await {
-                Ok((_permit, _)) => evaluator.evaluate(rule, time).await,
+                Ok((_permit, _)) => evaluator.evaluate(rule, time, memory).await,
                 Err(error) => Err(error),
             };
             let error = match result {
@@ -296,6 +329,7 @@ impl Group {
         &self,
         rule: &CompiledRule,
         evaluator: &Evaluator,
+        context: &GroupContext,
         mut alerts: Vec<(Labels, Labels)>,
         time: Timestamp,
     ) -> Vec<(Labels, Timestamp)> {
@@ -305,6 +339,9 @@ impl Group {
         let mut lookback = 0;
         while lookback < hold_duration && !alerts.is_empty() {
             lookback = (lookback + step).min(hold_duration);
+            let Ok(_permit) = context.queue.acquire(&self.id.tenant, context.max_concurrent).await else {
+                break;
+            };
             let Ok(samples) = evaluator.query(rule, time - lookback).await else { break };
             let series: std::collections::BTreeSet<_> = samples.into_iter().map(|s| s.labels).collect();
             alerts.retain(|(alert_series, _)| series.contains(alert_series));

@@ -20,12 +20,15 @@ use url::Url;
 
 use super::PostableAlert;
 use crate::config::AlertmanagerConfig;
+use crate::memory::{Account, Budget, Reservation};
 use crate::metrics::NotificationMetrics;
 
 const MAX_BATCH_SIZE: usize = 256;
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
 /// Appended to the path of the configured URL.
 const ALERTS_PATH: &str = "/api/v2/alerts";
+
+type Queue = BTreeMap<Labels, (PostableAlert, Reservation)>;
 
 /// Delivers one tenant's alerts to one Alertmanager URL.
 pub(super) struct Alertmanager {
@@ -41,7 +44,8 @@ pub(super) struct Alertmanager {
     capacity: usize,
     clock: Arc<dyn Clock>,
     /// The latest undelivered state of each alert, keyed by its labels before relabeling.
-    queue: Mutex<BTreeMap<Labels, PostableAlert>>,
+    queue: Mutex<Queue>,
+    memory: Account,
     wake: Notify,
     sent: IntCounter,
     errors: IntCounter,
@@ -63,6 +67,7 @@ impl Alertmanager {
         config: &AlertmanagerConfig,
         clock: Arc<dyn Clock>,
         metrics: &NotificationMetrics,
+        memory: &Budget,
     ) -> Result<Self, String> {
         let mut url = parse_url("alertmanager_url", address)?;
         let timeout = config.notification_timeout;
@@ -116,6 +121,7 @@ impl Alertmanager {
             capacity: config.notification_queue_capacity.max(1),
             clock,
             queue: Mutex::default(),
+            memory: memory.account("queued notifications"),
             wake: Notify::new(),
             sent: metrics.sent.with_label_values(&labels),
             errors: metrics.errors.with_label_values(&labels),
@@ -128,15 +134,35 @@ impl Alertmanager {
         })
     }
 
-    /// Enqueues alerts, replacing their earlier states. On overflow, evicts those that expire first.
-    pub(super) fn enqueue(&self, alerts: impl Iterator<Item = (Labels, PostableAlert)>) {
+    /// Enqueues an alert, replacing its earlier state. Drops it if the queue exceeds the memory budget; the rule
+    /// sends it again after `resend_delay`.
+    pub(super) fn enqueue(&self, labels: Labels, alert: PostableAlert) {
+        let bytes = alert.memory_bytes(&labels);
         let mut queue = self.queue.lock();
-        queue.extend(alerts);
-        while queue.len() > self.capacity {
-            let oldest = queue.iter().min_by_key(|(_, alert)| alert.expires_at);
-            let Some(oldest) = oldest.map(|(labels, _)| labels.clone()) else { break };
-            queue.remove(&oldest);
-            self.dropped.inc();
+        queue.remove(&labels);
+        match self.memory.reserve(bytes) {
+            Ok(reservation) => drop(queue.insert(labels, (alert, reservation))),
+            Err(error) => {
+                self.dropped.inc();
+                if let Some(repeats) = self.error_throttle.record() {
+                    tracing::warn!(tenant = %self.tenant, %error, repeats, "dropping alerts");
+                }
+            }
+        }
+    }
+
+    /// Starts sending the enqueued alerts. If there are too many, evicts those that expire first.
+    pub(super) fn flush(&self) {
+        let mut queue = self.queue.lock();
+        let excess = queue.len().saturating_sub(self.capacity);
+        if excess > 0 {
+            let mut by_expiry: Vec<_> =
+                queue.iter().map(|(labels, (alert, _))| (alert.expires_at, labels.clone())).collect();
+            by_expiry.sort_by_key(|(expires_at, _)| *expires_at);
+            for (_, labels) in &by_expiry[..excess] {
+                queue.remove(labels);
+            }
+            self.dropped.inc_by(excess as u64);
         }
         self.queue_length.set(queue.len() as i64);
         drop(queue);
@@ -154,7 +180,7 @@ impl Alertmanager {
                 continue;
             }
             let count = batch.len() as u64;
-            let alerts: Vec<_> = batch.values().collect();
+            let alerts: Vec<_> = batch.values().map(|(alert, _)| alert).collect();
             let body = Bytes::from(serde_json::to_vec(&alerts).expect("alerts serialize to JSON"));
             match self.post_to_all(&mut dns_cache, body).await {
                 Ok(()) => {
@@ -175,11 +201,11 @@ impl Alertmanager {
         }
     }
 
-    fn take_batch(&self) -> BTreeMap<Labels, PostableAlert> {
+    fn take_batch(&self) -> Queue {
         let now = self.clock.now();
         let mut queue = self.queue.lock();
         let before = queue.len();
-        queue.retain(|_, alert| alert.expires_at > now);
+        queue.retain(|_, (alert, _)| alert.expires_at > now);
         self.dropped.inc_by((before - queue.len()) as u64);
         let next = queue.keys().nth(MAX_BATCH_SIZE).cloned();
         let rest = next.map(|first| queue.split_off(&first)).unwrap_or_default();
@@ -189,7 +215,7 @@ impl Alertmanager {
     }
 
     /// Requeues a failed batch without overwriting newer states of its alerts.
-    fn requeue(&self, batch: BTreeMap<Labels, PostableAlert>) {
+    fn requeue(&self, batch: Queue) {
         let mut queue = self.queue.lock();
         for (labels, alert) in batch {
             queue.entry(labels).or_insert(alert);
@@ -281,6 +307,33 @@ fn srv_target_url(url: &Url, record: &SrvRecord) -> Option<Url> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn queue_is_bounded_by_memory_and_leaves_some_to_others() {
+        let (tenant, memory) = (TenantId::new("t").unwrap(), Budget::new(1 << 20));
+        let metrics = crate::metrics::Metrics::new(&prometheus::Registry::new()).unwrap().notifications;
+        let queued = |alerts: usize| {
+            let (config, clock) = (AlertmanagerConfig::default(), Arc::new(skald_runtime::SystemClock));
+            let (address, names) = (SecretUrl::new("http://127.0.0.1:1"), &mut HashSet::new());
+            let alertmanager =
+                Alertmanager::new(&address, names, &tenant, &config, clock, &metrics, &memory).unwrap();
+            for index in 0..alerts {
+                let alert = PostableAlert {
+                    annotations: [("a".to_owned(), "x".repeat(50_000))].into(),
+                    ends_at: String::new(),
+                    starts_at: String::new(),
+                    generator_url: String::new(),
+                    labels: BTreeMap::new(),
+                    expires_at: i64::MAX,
+                };
+                alertmanager.enqueue(Labels::from_pairs([("n", index.to_string().as_str())]), alert);
+            }
+            alertmanager
+        };
+        let (unreachable, other) = (queued(100), queued(1));
+        assert_eq!((unreachable.queue.lock().len(), other.queue.lock().len()), (5, 1));
+        assert_eq!(unreachable.dropped.get(), 95);
+    }
 
     #[test]
     fn srv_target_preserves_url_path() {

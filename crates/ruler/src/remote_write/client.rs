@@ -20,10 +20,13 @@ use url::Url;
 use super::proto::{Label, TimeSeries, WriteRequest};
 use super::wal::{Position, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
+use crate::memory::Account;
 use crate::metrics::WriteMetrics;
 
 /// Maximum bytes of WAL records that are read and decoded at once.
-const MAX_READ_BYTES: usize = 4 << 20;
+const MAX_READ_BYTES: usize = 256 << 10;
+/// The memory for decoding and sending records, as a multiple of their size.
+const DECODED_SIZE_FACTOR: usize = 12;
 
 /// Sends one tenant's samples to one remote write endpoint.
 pub(crate) struct WriteClient {
@@ -121,7 +124,8 @@ impl WriteClient {
     }
 
     /// Tails the WAL until the future is dropped. Cancellation is safe: in-flight samples are sent again.
-    pub(crate) async fn run(&self, wal: Arc<Wal>) {
+    /// While `memory` is exhausted, samples stay in the WAL.
+    pub(crate) async fn run(&self, wal: Arc<Wal>, memory: Account) {
         let mut end = wal.subscribe();
         if self.position() > *end.borrow() {
             // The WAL directory was wiped, so the saved position is invalid.
@@ -139,7 +143,12 @@ impl WriteClient {
             let reader = wal.clone();
             let read = skald_runtime::blocking(move || reader.read(from, MAX_READ_BYTES)).await;
             let result = read.map_err(|e| e.to_string()).and_then(|read| read.map_err(|e| e.to_string()));
-            let (records, next) = match result {
+            let result = result.and_then(|(records, next)| {
+                let reservation =
+                    memory.reserve(DECODED_SIZE_FACTOR * records.len()).map_err(|e| e.message)?;
+                Ok((records, next, reservation))
+            });
+            let (records, next, _reservation) = match result {
                 Ok(read) => read,
                 Err(error) => {
                     tracing::error!(client = self.name, error, "failed to read ruler WAL");
@@ -355,8 +364,8 @@ mod tests {
             wal.append(&request.encode_to_vec()).unwrap();
         };
         append(&[("a", 2)]);
-        let reader = wal.clone();
-        let task = tokio::spawn(async move { client.run(reader).await });
+        let (reader, memory) = (wal.clone(), crate::memory::Budget::new(1 << 20).account("samples"));
+        let task = tokio::spawn(async move { client.run(reader, memory).await });
         assert_eq!(accepted.recv().await.unwrap(), ("a".to_owned(), 2));
         // Use a single record, so that all samples are sent in one request.
         append(&[("a", 1), ("a", 2), ("b", 2), ("a", 3)]);

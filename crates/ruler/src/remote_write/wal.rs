@@ -104,20 +104,20 @@ impl Wal {
 
     /// Deletes the segments before `min_position`, the position up to which every reader has sent its
     /// records. Then evicts the oldest segments while they are older than `max_age` or the WAL is larger than
-    /// `max_size`. Never deletes the active segment. Returns the remaining size in bytes and the unsent
-    /// records that were dropped.
+    /// `max_size`. Never deletes the active segment. Passes each unsent record that is dropped to
+    /// `on_dropped`, and returns the remaining size in bytes.
     pub(crate) fn truncate(
         &self,
         min_position: Position,
         now: SystemTime,
         max_age: Duration,
         max_size: u64,
-    ) -> io::Result<(u64, Vec<Vec<u8>>)> {
+        mut on_dropped: impl FnMut(Vec<u8>),
+    ) -> io::Result<u64> {
         let current = self.end.borrow().segment;
         let segments = list_segments(&self.directory)?;
         let size = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
         let mut total: u64 = segments.iter().map(|(_, path)| size(path)).sum();
-        let mut dropped = vec![];
         for (id, path) in segments.iter().filter(|(id, _)| *id < current) {
             let age = fs::metadata(path)?.modified().ok().and_then(|time| now.duration_since(time).ok());
             let is_needed = *id >= min_position.segment;
@@ -130,13 +130,13 @@ impl Wal {
                     file.seek(SeekFrom::Start(min_position.offset))?;
                 }
                 while let Some(record) = read_record(&mut file)? {
-                    dropped.push(record);
+                    on_dropped(record);
                 }
             }
             total -= size(path);
             fs::remove_file(path)?;
         }
-        Ok((total, dropped))
+        Ok(total)
     }
 }
 
@@ -235,13 +235,17 @@ mod tests {
         }
         let wal = Wal::open(directory.path()).unwrap();
         let now = SystemTime::now();
+        let truncate = |position, now, max_size| {
+            let mut dropped = vec![];
+            (wal.truncate(position, now, HOUR, max_size, |record| dropped.push(record)).unwrap(), dropped)
+        };
         // The readers have passed segment 1, so deleting it leaves 24 bytes and drops no unsent record.
-        assert_eq!(wal.truncate(ends[1], now, HOUR, 1000).unwrap(), (24, vec![]));
+        assert_eq!(truncate(ends[1], now, 1000), (24, vec![]));
         // A size limit of 20 bytes evicts segment 2, although its record is unsent.
-        let (size, dropped) = wal.truncate(Position { segment: 2, offset: 0 }, now, HOUR, 20).unwrap();
+        let (size, dropped) = truncate(Position { segment: 2, offset: 0 }, now, 20);
         assert_eq!((size, dropped), (13, vec![b"two".to_vec()]));
         // Two hours later, segment 3 exceeds the maximum age of one hour.
-        let (_, dropped) = wal.truncate(ends[1], now + 2 * HOUR, HOUR, 1000).unwrap();
+        let (_, dropped) = truncate(ends[1], now + 2 * HOUR, 1000);
         assert_eq!(dropped, [b"three"]);
     }
 }

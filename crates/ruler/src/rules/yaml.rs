@@ -1,8 +1,9 @@
 //! YAML format of rules: a single group in an API request, or a `groups` list in a rule file.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_yaml_ng::Value;
 use skald_model::Error;
@@ -16,6 +17,27 @@ struct RuleFile {
     groups: Vec<RuleGroup>,
 }
 
+/// How much text the aliases of a group in an API request may add to it.
+const MAX_ALIAS_BYTES: usize = 4 << 20;
+
+thread_local! {
+    /// The bytes of [`Text`] that the current parse may still produce. Derived deserializers cannot pass state.
+    static TEXT_ALLOWANCE: Cell<usize> = const { Cell::new(usize::MAX) };
+}
+
+/// A string that is charged to [`TEXT_ALLOWANCE`], because each alias of a string allocates it again.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Text(String);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let remaining = TEXT_ALLOWANCE.get().saturating_sub(text.len() + 64);
+        TEXT_ALLOWANCE.set(remaining);
+        if remaining == 0 { Err(D::Error::custom("too much text")) } else { Ok(Self(text)) }
+    }
+}
+
 /// The allowed keys of a file, a group and a rule. Rule tools add the file-level `namespace`.
 const FILE_KEYS: &[&str] = &["groups", "namespace"];
 const GROUP_KEYS: &[&str] = &["name", "interval", "query_offset", "limit", "labels", "rules"];
@@ -27,12 +49,28 @@ const RULE_KEYS: &[&str] = &["record", "alert", "expr", "for", "keep_firing_for"
 /// # Errors
 /// Returns `InvalidArgument` if `text` is not a rule group or contains an invalid rule.
 pub fn parse_group(text: &str) -> skald_model::Result<RuleGroup> {
-    let group: RuleGroup = first_document(text).map_err(|error| {
-        tracing::debug!(%error, "failed to parse rule group");
-        Error::invalid("unable to decoded rule group")
-    })?;
+    let group = parse_unvalidated_group(text)?;
     validate_groups(std::slice::from_ref(&group)).map_err(Error::invalid)?;
     Ok(group)
+}
+
+/// Like [`parse_group`], but does not compile the group's queries and templates to validate them.
+pub(crate) fn parse_unvalidated_group(text: &str) -> skald_model::Result<RuleGroup> {
+    TEXT_ALLOWANCE.set(parse_memory_bytes(text) / 2 + MAX_ALIAS_BYTES);
+    let group = first_document(text);
+    if TEXT_ALLOWANCE.replace(usize::MAX) == 0 {
+        let message = format!("the YAML aliases of a rule group expand to more than {MAX_ALIAS_BYTES} bytes");
+        return Err(Error::invalid(message));
+    }
+    group.map_err(|error| {
+        tracing::debug!(%error, "failed to parse rule group");
+        Error::invalid("unable to decoded rule group")
+    })
+}
+
+/// Estimates the memory for parsing `text`. The parser buffers an event per node, and nodes need separators.
+pub(crate) fn parse_memory_bytes(text: &str) -> usize {
+    4 * text.len() + 512 * text.bytes().filter(|byte| b",:-?[{".contains(byte)).count()
 }
 
 /// Parses and validates a rule file.
@@ -95,17 +133,22 @@ fn to_yaml(value: &impl Serialize) -> String {
     serde_yaml_ng::to_string(value).expect("rule groups serialize to YAML")
 }
 
-/// Deserializes null as the default value. A string accepts any scalar, including numbers and booleans.
+/// Deserializes null as the default value.
 pub(super) fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     de: D,
 ) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(de)?.unwrap_or_default())
 }
 
+/// Deserializes any scalar as a string, including numbers and booleans. Null becomes the empty string.
+pub(super) fn nullable_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    nullable(deserializer).map(|Text(text)| text)
+}
+
 /// Deserializes a string map. A null map or value becomes empty.
 pub(super) fn nullable_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Pairs, D::Error> {
-    let pairs = Option::<BTreeMap<String, Option<String>>>::deserialize(deserializer)?.unwrap_or_default();
-    Ok(pairs.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect())
+    let pairs = Option::<BTreeMap<Text, Option<Text>>>::deserialize(deserializer)?.unwrap_or_default();
+    Ok(pairs.into_iter().map(|(name, value)| (name.0, value.unwrap_or_default().0)).collect())
 }
 
 /// Serde adapter for Prometheus durations such as `1h30m`. Zero deserializes to `None`.
@@ -166,6 +209,19 @@ mod tests {
             let message = parse_group(text).unwrap_err().message;
             assert_eq!(message, "group 0: Groupname must not be empty", "{text}");
         }
+    }
+
+    #[test]
+    fn bounds_expansion_of_aliases() {
+        let group = |aliases: usize| {
+            let rules = "- *r\n".repeat(aliases);
+            format!(
+                "name: g\nrules:\n- &r {{alert: A, expr: '1', labels: {{a: {}}}}}\n{rules}",
+                "x".repeat(100_000)
+            )
+        };
+        assert!(parse_group(&group(100)).unwrap_err().message.contains("aliases"));
+        assert_eq!(parse_group(&group(10)).unwrap().rules.len(), 11);
     }
 
     #[test]

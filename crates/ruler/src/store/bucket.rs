@@ -1,7 +1,7 @@
 //! Rule store on object storage, with Loki's layout: `rules/<tenant>/<namespace>/<group>`. The namespace and
 //! group name are encoded as URL-safe base64.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -75,8 +75,9 @@ impl RuleStore for BucketRuleStore {
 
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
         let objects = self.list(tenant_prefix(tenant)).await?;
-        let is_listed = |path: &Path| objects.iter().any(|object| object.location == *path);
-        self.cache.lock().retain(|path, _| !path.prefix_matches(&tenant_prefix(tenant)) || is_listed(path));
+        let listed: HashSet<_> = objects.iter().map(|object| object.location.clone()).collect();
+        let prefix = tenant_prefix(tenant);
+        self.cache.lock().retain(|path, _| listed.contains(path) || !path.prefix_matches(&prefix));
         let named: Vec<_> =
             objects.into_iter().filter_map(|o| Some((parse_group_path(&o.location)?, o))).collect();
         let loads = named.into_iter().map(|(names, object)| async move {

@@ -28,6 +28,9 @@ struct RuleGroupDesc {
     query_offset: Option<ProtoDuration>,
     #[prost(message, repeated, tag = "101")]
     labels: Vec<LabelPair>,
+    /// The text form of the label policy; empty if the group is unrestricted.
+    #[prost(string, tag = "102")]
+    policy: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -67,7 +70,7 @@ struct ProtoDuration {
 
 /// Encodes a rule group, prefixed with its checksum.
 pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8> {
-    let RuleGroup { name, interval, query_offset, limit, labels, rules } = group;
+    let RuleGroup { name, interval, query_offset, limit, labels, rules, policy } = group;
     let encode_rule = |rule: &Rule| RuleDesc {
         expr: rule.expr.clone(),
         record: rule.record.clone(),
@@ -86,6 +89,7 @@ pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8
         limit: *limit,
         query_offset: query_offset.map(encode_duration),
         labels: encode_pairs(labels),
+        policy: policy.to_string(),
     };
     let message = message.encode_to_vec();
     [&CHECKSUM_TAG[..], &crc32fast::hash(&message).to_le_bytes(), &message].concat()
@@ -94,7 +98,7 @@ pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8
 /// Decodes a rule group written by Skald or Loki.
 ///
 /// # Errors
-/// Fails on a checksum mismatch, malformed protobuf, or a missing group name.
+/// Fails on a checksum mismatch, malformed protobuf, a missing group name, or an invalid policy.
 pub fn decode(bytes: &[u8]) -> Result<RuleGroup, String> {
     if let Some((crc, rest)) = bytes.strip_prefix(&CHECKSUM_TAG).and_then(<[u8]>::split_first_chunk)
         && *crc != crc32fast::hash(rest).to_le_bytes()
@@ -121,6 +125,7 @@ pub fn decode(bytes: &[u8]) -> Result<RuleGroup, String> {
         limit: message.limit,
         labels: decode_pairs(message.labels),
         rules: message.rules.into_iter().map(decode_rule).collect(),
+        policy: message.policy.parse().map_err(|error: skald_model::Error| error.message)?,
     })
 }
 
@@ -167,6 +172,7 @@ mod tests {
             limit: 3,
             labels: pairs("team"),
             rules: vec![rule, Rule::default()],
+            policy: "t\t{team=\"a\"}\t{app=~\"x.*\"}".parse().unwrap(),
         };
         let stored = encode("t", "ns", &group);
         assert_eq!(decode(&stored).unwrap(), group);

@@ -20,7 +20,7 @@ const MAX_FACTOR: f64 = 8.0;
 const QUERY_ROLES: &[Role] = &[Role::Querier, Role::QueryFrontend, Role::Ingester];
 
 /// The keys of the budgets, each with the roles that use it.
-const BUDGETS: [(&str, &[Role]); 16] = [
+const BUDGETS: [(&str, &[Role]); 17] = [
     ("server.max_inflight_form_bytes", &Role::ALL),
     ("server.max_inflight_header_bytes", &Role::ALL),
     ("server.max_response_bytes", &Role::ALL),
@@ -37,6 +37,7 @@ const BUDGETS: [(&str, &[Role]); 16] = [
     ("chunk_store_config.chunk_cache_config.embedded_cache.max_size_mb", &[Role::Querier]),
     ("frontend.metadata_cache_bytes", &[Role::QueryFrontend]),
     (COMPACTOR_BUDGET, &[Role::Compactor]),
+    ("ruler.memory_budget", &[Role::Ruler]),
 ];
 const COMPACTOR_BUDGET: &str = "compactor.memory_budget";
 

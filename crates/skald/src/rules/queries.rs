@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use skald_client::{Client, Session};
 use skald_model::time::SECOND;
-use skald_model::{Error, Kind, Labels, Result, TenantId, TimeRange, Timestamp};
+use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};
 use skald_push::Error as HttpError;
 use skald_ruler::{QueryClient, Sample};
 
@@ -100,7 +100,14 @@ impl HttpQueries {
 
 #[async_trait]
 impl QueryClient for HttpQueries {
-    async fn samples(&self, tenant: &TenantId, query: &str, time: Timestamp, _: &str) -> Result<Vec<Sample>> {
+    async fn samples(
+        &self,
+        tenant: &TenantId,
+        _: &LabelPolicy,
+        query: &str,
+        time: Timestamp,
+        _: &str,
+    ) -> Result<Vec<Sample>> {
         let params = [("query", query.to_owned()), ("time", time.to_string())];
         let QueryData { result_type, result } = self.fetch(tenant, "/loki/api/v1/query", &params).await?;
         if result_type == "scalar" {
@@ -119,6 +126,7 @@ impl QueryClient for HttpQueries {
     async fn lines(
         &self,
         tenant: &TenantId,
+        _: &LabelPolicy,
         query: &str,
         range: TimeRange,
         limit: usize,

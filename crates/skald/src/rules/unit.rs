@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use http::{HeaderMap, HeaderValue};
 use skald_client::{Connection, Session};
 use skald_model::label_text::parse_label_set;
-use skald_model::{TenantId, Timestamp};
+use skald_model::{LabelPolicy, TenantId, Timestamp};
 use skald_push::{Batch, Entry};
 use skald_ruler::rules::RuleGroup;
 use skald_ruler::{ActiveAlert, DryRun, DryRunOptions, QueryClient as _};
@@ -166,10 +166,12 @@ fn check_alerts(check: &AlertTest, alerts: &[ActiveAlert]) -> Option<String> {
 async fn check_query(check: &QueryTest, tenant: &TenantId, queries: &HttpQueries) -> Option<String> {
     let failure = |message: String| Some(format!("{} at {}: {message}", check.expr, check.eval_time));
     // The last argument holds query tags, which a test does not need.
-    let samples = match queries.samples(tenant, &check.expr, START_TIME + check.eval_time.0, "").await {
-        Ok(samples) => samples,
-        Err(error) => return failure(error.message),
-    };
+    let policy = LabelPolicy::default();
+    let samples =
+        match queries.samples(tenant, &policy, &check.expr, START_TIME + check.eval_time.0, "").await {
+            Ok(samples) => samples,
+            Err(error) => return failure(error.message),
+        };
     let mut found: Vec<_> = samples.iter().map(|s| (s.labels.clone(), s.value)).collect();
     let mut expected = vec![];
     for sample in &check.exp_samples {

@@ -3,9 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod audit;
+mod deletes;
 mod lookback;
 mod peers;
 mod permissions;
+mod rules;
 mod running;
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,0 +1,109 @@
+//! Turns the samples of an alerting rule into alerts, one template at a time.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skald_model::{Cancellation, Labels, LabelsBuilder, Result, Timestamp};
+use tokio::time::Instant;
+
+use super::Meter;
+use crate::alerts::AlertCandidate;
+use crate::compiled::CompiledRule;
+use crate::memory::{ALERT_COPIES, alert_bytes, pair_bytes};
+use crate::query_client::Sample;
+use crate::template::{Expansion, ExternalConfig, QueryResults, TemplateData, TemplateLabels, TemplateQuery};
+
+/// How long an expansion occupies a thread before it yields to other tenants.
+const TIME_SLICE: Duration = Duration::from_millis(10);
+
+/// A resumable expansion of a rule's templates for all of its samples.
+pub(super) struct Expander {
+    rule: Arc<CompiledRule>,
+    external: Arc<ExternalConfig>,
+    time: Timestamp,
+    /// The remaining samples. The first is in progress.
+    samples: VecDeque<Sample>,
+    /// The expanded labels of the first sample, followed by its expanded annotations.
+    expanded: Vec<(String, String)>,
+    /// The charge for `expanded`.
+    expanded_bytes: usize,
+    /// The results of the queries that the next template has requested.
+    pub(super) query_results: QueryResults,
+    pub(super) meter: Meter,
+    /// The finished alerts.
+    pub(super) alerts: Vec<AlertCandidate>,
+}
+
+impl Expander {
+    pub(super) fn new(
+        rule: Arc<CompiledRule>,
+        external: Arc<ExternalConfig>,
+        time: Timestamp,
+        samples: Vec<Sample>,
+        meter: Meter,
+    ) -> Self {
+        Self {
+            rule,
+            external,
+            time,
+            samples: samples.into(),
+            expanded: vec![],
+            expanded_bytes: 0,
+            query_results: QueryResults::new(),
+            meter,
+            alerts: vec![],
+        }
+    }
+
+    /// Returns the series in progress, or `None` once all alerts are finished.
+    pub(super) fn current_series(&self) -> Option<&Labels> {
+        self.samples.front().map(|sample| &sample.labels)
+    }
+
+    /// Expands templates for one time slice. Stops early to return the queries that a template needs.
+    ///
+    /// # Errors
+    /// Fails if the alerts exceed the memory budget, or on cancellation.
+    pub(super) fn advance(&mut self, cancellation: &Cancellation) -> Result<Vec<TemplateQuery>> {
+        let (rule, deadline) = (self.rule.clone(), Instant::now() + TIME_SLICE);
+        while let Some(sample) = self.samples.front().cloned() {
+            cancellation.check()?;
+            if let Some(template) = rule.labels.iter().chain(&rule.annotations).nth(self.expanded.len()) {
+                let labels = TemplateLabels(sample.labels);
+                let data =
+                    TemplateData { labels, value: sample.value, external: &self.external, now: self.time };
+                let text = match data.expand(template, &self.query_results) {
+                    Expansion::Text(text) => text,
+                    Expansion::NeedsQueries(queries) => return Ok(queries),
+                };
+                self.query_results.clear();
+                self.expanded_bytes += ALERT_COPIES * pair_bytes(&template.name, &text);
+                self.meter.reservation.grow_to(self.meter.bytes + self.expanded_bytes)?;
+                self.expanded.push((template.name.clone(), text));
+            } else {
+                self.samples.pop_front();
+                self.finish_alert(sample)?;
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+        Ok(vec![])
+    }
+
+    fn finish_alert(&mut self, sample: Sample) -> Result<()> {
+        let annotations = self.expanded.drain(self.rule.labels.len()..).collect();
+        let mut builder = LabelsBuilder::from_labels(&sample.labels);
+        builder.set("__name__", "");
+        for (name, value) in self.expanded.drain(..) {
+            builder.set(&name, &value);
+        }
+        builder.set("alertname", &self.rule.rule.alert);
+        let labels = builder.build();
+        self.expanded_bytes = 0;
+        self.meter.add(alert_bytes(&labels, &annotations))?;
+        self.alerts.push(AlertCandidate { series: sample.labels, labels, annotations, value: sample.value });
+        Ok(())
+    }
+}
