@@ -29,7 +29,7 @@ pub use log::AuditLog;
 
 use self::action::Action;
 use self::event::{Details, Draft};
-use crate::auth::{Access, Caller};
+use crate::auth::{Access, Account, Caller};
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
 use crate::routes::Route;
@@ -56,7 +56,7 @@ pub struct AuditConfig {
     pub retention_period: i64,
 }
 
-/// Response extension with the message of a 401 or 403.
+/// Response extension that marks a refusal, and explains it. A 401 or 403 is a refusal even without it.
 #[derive(Clone)]
 pub(crate) struct RefusalReason(pub(crate) String);
 
@@ -92,7 +92,10 @@ pub(crate) async fn record(
     request.extensions_mut().insert(guard.0.clone());
     let mut response = next.run(request).await;
     if let Some(RefusalReason(reason)) = response.extensions_mut().remove() {
-        guard.0.update(|draft| draft.details.add("reason", &reason));
+        guard.0.update(|draft| {
+            draft.action = Some(Action::Refused);
+            draft.details.add("reason", &reason);
+        });
     }
     guard.0.finish(response.status().as_u16());
     response
@@ -139,6 +142,11 @@ pub(crate) fn note_caller(extensions: &Extensions, caller: &Caller) {
     update(extensions, |draft| {
         (draft.account, draft.tenant) = (caller.account.clone(), caller.tenant.clone());
     });
+}
+
+/// Notes the account that signs in or out.
+pub(crate) fn note_account(extensions: &Extensions, account: Account) {
+    update(extensions, |draft| draft.account = Some(Arc::new(account)));
 }
 
 /// Notes the parameters of a request, which may come from a form.

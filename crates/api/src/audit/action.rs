@@ -21,7 +21,9 @@ pub(super) enum Action {
     CancelQuery,
     /// Flush, shut down, change the log level, or forget an ingester.
     Operate,
-    /// Any request that got 401 or 403.
+    SignIn,
+    SignOut,
+    /// Any request that was not authenticated or not authorized, and any failed sign-in.
     Refused,
 }
 
@@ -35,6 +37,8 @@ impl Action {
         let is_get = method == Method::GET && !route.has_mutating_get;
         let is_delete = method == Method::DELETE;
         Some(match route.access {
+            Access::Open if path == "/auth/callback" => Self::SignIn,
+            Access::Open if path == "/auth/logout" => Self::SignOut,
             Access::Open | Access::Metrics | Access::Authenticated | Access::Write => return None,
             // Clients probe this to detect the server.
             Access::Read if path.ends_with("/buildinfo") => return None,
@@ -55,7 +59,8 @@ impl Action {
 
     pub(super) fn is_change(self) -> bool {
         match self {
-            Self::Query | Self::Export | Self::Tail | Self::Inspect | Self::Refused => false,
+            Self::Query | Self::Export | Self::Tail | Self::Inspect => false,
+            Self::SignIn | Self::SignOut | Self::Refused => false,
             Self::Delete
             | Self::CancelDelete
             | Self::SetRules
@@ -77,6 +82,8 @@ impl Action {
             Self::DeleteRules => "delete_rules",
             Self::CancelQuery => "cancel_query",
             Self::Operate => "operate",
+            Self::SignIn => "sign_in",
+            Self::SignOut => "sign_out",
             Self::Refused => "refused",
         }
     }

@@ -60,8 +60,9 @@ pub(super) struct Event {
 pub(super) enum Class {
     /// Requests that changed something, or may have.
     Change,
-    /// Reads, and changes that were rejected as invalid.
+    /// Reads, sign-ins, and changes that were rejected as invalid.
     Read,
+    /// Everything that a client without credentials can cause.
     Refusal,
 }
 
@@ -139,6 +140,7 @@ impl Draft {
     ) -> impl Iterator<Item = Event> {
         let class = match action {
             Action::Refused => Class::Refusal,
+            Action::SignIn | Action::SignOut if self.account.is_none() => Class::Refusal,
             _ if action.is_change() && !(400..CLIENT_CLOSED_REQUEST).contains(&status) => Class::Change,
             _ => Class::Read,
         };

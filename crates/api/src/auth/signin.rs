@@ -25,7 +25,8 @@ use attempt::Attempt;
 use site::{Cookies, Site};
 
 use super::Auth;
-use super::oidc::{self, Provider};
+use super::oidc::{self, Identity, Provider};
+use crate::audit;
 use crate::browser_guard::{SEC_FETCH_SITE, accepts_html, is_browser};
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
@@ -84,7 +85,10 @@ pub(crate) async fn callback(State(sign_in): State<SignIn>, request: Parts) -> H
     };
     cookies.remove(&attempt::cookie_name(state));
     let response = match sign_in.finish(&attempt, &params, &site, &mut cookies).await {
-        Ok(()) => redirect(&site.page_url(attempt.next())),
+        Ok(identity) => {
+            audit::note_account(&request.extensions, identity.to_account(Vec::new()));
+            redirect(&site.page_url(attempt.next()))
+        }
         Err(error) => page::failure(&site, attempt.next(), &error),
     };
     Ok(cookies.apply(response))
@@ -95,6 +99,11 @@ pub(crate) async fn logout(State(sign_in): State<SignIn>, request: Parts) -> Han
     let site = sign_in.site(&request)?;
     if !may_use_session(&request, &site) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "another origin may not sign out"));
+    }
+    if let Some(token) = sign_in.session_token(&request)
+        && let Ok(identity) = sign_in.provider.verify(&token).await
+    {
+        audit::note_account(&request.extensions, identity.to_account(Vec::new()));
     }
     let mut cookies = Cookies::new(&site, &request.headers);
     cookies.remove(SESSION_COOKIE);
@@ -141,7 +150,9 @@ impl SignIn {
         }
         if let Some(site) = self.site(request).ok().filter(|_| is_navigation(request)) {
             let next = request.uri.path_and_query().map_or("/", |target| target.as_str());
-            return redirect(&site.login_url(next));
+            // The extensions tell the audit log that this is a refusal.
+            return (std::mem::take(response.extensions_mut()), redirect(&site.login_url(next)))
+                .into_response();
         }
         if is_browser(&request.headers) {
             let challenge = HeaderValue::from_static("Bearer realm=\"skald\"");
@@ -194,7 +205,7 @@ impl SignIn {
         params: &Params,
         site: &Site,
         cookies: &mut Cookies<'_>,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Arc<Identity>, ApiError> {
         if params.first("code").is_empty() {
             let message = provider_error(params.first("error"), params.first("error_description"));
             return Err(ApiError::new(StatusCode::FORBIDDEN, message));
@@ -210,7 +221,8 @@ impl SignIn {
         })?;
         cookies.remove(SIGNED_OUT_COOKIE);
         let count = recent_sign_ins(cookies).saturating_add(1);
-        cookies.set(RECENT_COOKIE, &count.to_string(), Some(RECENT_SECONDS))
+        cookies.set(RECENT_COOKIE, &count.to_string(), Some(RECENT_SECONDS))?;
+        Ok(identity)
     }
 
     /// Exchanges an authorization code for an ID token, which is not yet verified.

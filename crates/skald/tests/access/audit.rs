@@ -1,6 +1,12 @@
 //! The audit log: storage, access to it, and the process log.
 
-use serde_json::Value;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use rcgen::{KeyPair, SigningKey as _};
+use serde_json::{Value, json};
 
 use crate::support::{Server, assert_contains, expect_failure, now, poll_until};
 use crate::{url, users_path};
@@ -115,4 +121,59 @@ fn is_readable_but_not_writable_without_authentication() {
     for tenant in ["--set=no_auth_tenant=_audit", "--set=no_auth_tenant=_Audit"] {
         assert_contains(&expect_failure(&["serve", "--data", data, tenant]), &["no_auth_tenant"]);
     }
+}
+
+/// Sends a request as a browser does, and returns the response with its headers. Follows no redirects.
+fn browse(server: &Server, method: &str, path: &str, cookie: &str) -> String {
+    let mut stream = TcpStream::connect(server.address()).unwrap();
+    let headers = format!("Host: localhost\r\nConnection: close\r\nAccept: text/html\r\nCookie: {cookie}");
+    stream.write_all(format!("{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn records_sign_in_and_sign_out_without_their_secrets() {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let issuer = format!("http://{}", listener.local_addr().unwrap());
+    let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let document = json!({
+        "issuer": issuer, "jwks_uri": issuer, "authorization_endpoint": issuer, "token_endpoint": issuer,
+        "keys": [{"kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(key.public_key_raw())}],
+    });
+    // One document serves every endpoint. The ID token is the authorization code itself.
+    let provider = axum::Router::new().fallback(move |form: String| {
+        let mut document = document.clone();
+        document["id_token"] = json!(form.split('&').find_map(|pair| pair.strip_prefix("code=")));
+        std::future::ready(document.to_string())
+    });
+    runtime.spawn(async move { axum::serve(listener, provider).await });
+    let setting = format!("--set=auth.oidc.issuer={issuer}");
+    let (_dir, server) =
+        Server::with_accounts(&ACCOUNTS, &[ENABLED, &setting, "--set=auth.oidc.client_id=ui"]);
+
+    let login = browse(&server, "GET", "/auth/login", "");
+    let after = |prefix: &str| login.split_once(prefix).unwrap().1.split(['&', ';']).next().unwrap();
+    let expiry = now() / 1_000_000_000 + 3600;
+    let claims = json!({"iss": issuer, "aud": "ui", "sub": "ada", "exp": expiry, "nonce": after("nonce=")});
+    let message = [json!({"alg": "EdDSA"}), claims].map(|part| BASE64.encode(part.to_string())).join(".");
+    let signature = BASE64.encode(key.sign(message.as_bytes()).unwrap());
+    let callback = format!("/auth/callback?state={}&code={message}.{signature}", after("state="));
+    let attempt = format!("skald_login_{}", after("skald_login_"));
+    assert_contains(&browse(&server, "GET", &callback, ""), &["HTTP/1.1 400"]);
+    assert_contains(&browse(&server, "GET", &callback, &attempt), &["HTTP/1.1 303"]);
+    assert_contains(&browse(&server, "GET", "/config", "skald_session=forged"), &["HTTP/1.1 303"]);
+    browse(&server, "POST", "/auth/logout", &format!("skald_session={message}.{signature}"));
+
+    for query in [r#"{action="sign_out"}"#, r#"{action="sign_in"}"#] {
+        assert_eq!(wait_for_event(&server, query)["account"], "oidc:ada");
+    }
+    let refusals = events(&server, "auditor", r#"{action="refused"} | json | reason != """#);
+    assert_eq!(
+        refusals.iter().map(|event| &event["path"]).collect::<Vec<_>>(),
+        ["/auth/callback", "/config"]
+    );
+    assert!(!server.log().contains(&signature) && !server.log().contains(after("state=")));
 }

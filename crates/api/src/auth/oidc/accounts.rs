@@ -33,8 +33,7 @@ impl Auth {
         if !tenants.is_empty() {
             grants.extend(Grant::new(&tenants, self.config.oidc.tenant_permissions.clone(), &[]));
         }
-        Account::new(format!("{NAME_PREFIX}{}", identity.name), AccountKind::Oidc, grants)
-            .with_expiry(identity.expires_at)
+        identity.to_account(grants)
     }
 
     /// Returns the account of a bearer token, or `None` if no provider is configured.
@@ -57,6 +56,13 @@ impl Auth {
             };
         }
         result.map(|account| Some(Arc::new(account))).inspect_err(|error| provider.record_rejection(*error))
+    }
+}
+
+impl Identity {
+    pub(in crate::auth) fn to_account(&self, grants: Vec<Grant>) -> Account {
+        Account::new(format!("{NAME_PREFIX}{}", self.name), AccountKind::Oidc, grants)
+            .with_expiry(self.expires_at)
     }
 }
 

@@ -1,9 +1,11 @@
 //! The page that explains a failed sign-in. It is self-contained, because the web UI's assets need a session.
 
+use axum::Extension;
 use axum::response::{Html, IntoResponse as _, Response};
 use http::header;
 
 use super::site::Site;
+use crate::audit::RefusalReason;
 use crate::cluster::html::escape;
 use crate::error::ApiError;
 
@@ -41,5 +43,5 @@ pub(super) fn failure(site: &Site, next: &str, error: &ApiError) -> Response {
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::REFERRER_POLICY, "no-referrer"),
     ];
-    (error.status, headers, Html(html)).into_response()
+    (error.status, headers, Extension(RefusalReason(error.message.clone())), Html(html)).into_response()
 }
