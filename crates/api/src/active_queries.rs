@@ -1,10 +1,13 @@
 //! Registry of the queries running in this process, with endpoints to list and cancel them.
 
+mod owner;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::StatusCode;
@@ -12,10 +15,12 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_model::rfc3339;
 use skald_model::time::SECOND;
-use skald_model::{Error, Kind, TenantId, Timestamp};
+use skald_model::{Error, Kind, Timestamp};
 use skald_rpc::frontend::{InstantQuery, RangeQuery};
 use skald_runtime::CancellationToken;
 
+pub(crate) use self::owner::Owner;
+use crate::auth::Caller;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::QueryState;
 use crate::status::json_response;
@@ -33,7 +38,7 @@ pub(crate) struct ActiveQueries {
 
 struct ActiveQuery {
     route: &'static str,
-    tenant: TenantId,
+    owner: Owner,
     text: String,
     /// The `name=value` pairs with which the client labels the query, as in the `X-Query-Tags` header.
     tags: String,
@@ -59,28 +64,30 @@ impl ActiveQueries {
     pub(crate) fn register_range(
         self: &Arc<Self>,
         route: &'static str,
+        owner: Owner,
         query: &RangeQuery,
         now: Timestamp,
     ) -> ActiveQueryGuard {
-        let RangeQuery { tenant, query: text, start, end, tags, .. } = query;
-        self.register(route, tenant, text, tags, *start..*end, now)
+        let RangeQuery { query: text, start, end, tags, .. } = query;
+        self.register(route, owner, text, tags, *start..*end, now)
     }
 
     /// Registers an instant query.
     pub(crate) fn register_instant(
         self: &Arc<Self>,
+        owner: Owner,
         query: &InstantQuery,
         now: Timestamp,
     ) -> ActiveQueryGuard {
-        let InstantQuery { tenant, query: text, time, tags, .. } = query;
-        self.register("query", tenant, text, tags, *time..*time, now)
+        let InstantQuery { query: text, time, tags, .. } = query;
+        self.register("query", owner, text, tags, *time..*time, now)
     }
 
     /// Registers any query served by `route`.
     pub(crate) fn register(
         self: &Arc<Self>,
         route: &'static str,
-        tenant: &TenantId,
+        owner: Owner,
         text: &str,
         tags: &str,
         range: Range<Timestamp>,
@@ -88,7 +95,7 @@ impl ActiveQueries {
     ) -> ActiveQueryGuard {
         let query = Arc::new(ActiveQuery {
             route,
-            tenant: tenant.clone(),
+            owner,
             text: text.chars().take(MAX_QUERY_CHARS).collect(),
             tags: tags.to_owned(),
             start: range.start,
@@ -102,12 +109,23 @@ impl ActiveQueries {
         ActiveQueryGuard { queries: self.clone(), id, query }
     }
 
-    /// Lists the queries whose tenant passes `is_visible`, oldest first.
-    fn to_json(&self, now: Timestamp, is_visible: impl Fn(&TenantId) -> bool) -> Value {
+    /// Lists the queries whose owner passes `is_visible`, oldest first.
+    fn to_json(&self, now: Timestamp, is_visible: impl Fn(&Owner) -> bool) -> Value {
         let running = self.running.lock();
-        let queries = running.iter().filter(|(_, query)| is_visible(&query.tenant));
+        let queries = running.iter().filter(|(_, query)| is_visible(&query.owner));
         let queries: Vec<Value> = queries.map(|(id, query)| query.to_json(*id, now)).collect();
         json!({ "queries": queries })
+    }
+
+    /// Cancels a query if its owner passes `is_allowed`. Returns `false` if there is no such query.
+    fn cancel(&self, id: u64, is_allowed: impl Fn(&Owner) -> bool) -> bool {
+        let mut running = self.running.lock();
+        let Some(query) = running.get(&id).filter(|query| is_allowed(&query.owner)) else { return false };
+        query.cancellation.cancel();
+        // Remove the query here instead of leaving that to its guard. If the query's client has stopped reading
+        // the response, nothing polls the query, so it does not notice the cancellation and would stay listed.
+        running.remove(&id);
+        true
     }
 }
 
@@ -116,7 +134,7 @@ impl ActiveQuery {
         json!({
             "id": id.to_string(),
             "route": self.route,
-            "tenant": self.tenant.as_str(),
+            "tenant": self.owner.tenant.as_str(),
             "query": self.text,
             "tags": self.tags,
             "start": rfc3339::format(self.start),
@@ -162,13 +180,10 @@ impl Drop for ActiveQueryGuard {
     }
 }
 
-/// `GET /api/v1/active-queries`: lists the queries of the request's tenant.
+/// `GET /api/v1/active-queries`: lists the queries of the request's tenant that the caller may see.
 pub(crate) async fn list_for_tenant(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let tenant = query_tenant(request.headers(), &state.config)?;
-    // A `TenantId` can name several tenants (`a|b`). A query is listed only if this request names all of the
-    // query's tenants.
-    let is_own = |other: &TenantId| other.tenants().all(|id| tenant.tenants().any(|own| own == id));
-    Ok(json_response(&state.active.to_json(state.clock.now(), is_own)))
+    let viewer = Owner::new(&query_tenant(request.headers(), &state.config)?, request.extensions())?;
+    Ok(json_response(&state.active.to_json(state.clock.now(), |owner| owner.is_visible_to(&viewer))))
 }
 
 /// `GET /api/v1/active-queries/all`: lists the queries of all tenants.
@@ -176,15 +191,16 @@ pub(crate) async fn list_all(State(state): State<QueryState>) -> Response {
     json_response(&state.active.to_json(state.clock.now(), |_| true))
 }
 
-/// `DELETE /api/v1/active-queries/{id}`: cancels a query of any tenant.
-pub(crate) async fn cancel(State(state): State<QueryState>, Path(id): Path<String>) -> HandlerResult {
-    // Remove the query here instead of leaving that to its guard. If the query's client has stopped reading
-    // the response, nothing polls the query, so it does not notice the cancellation and would stay listed.
-    let query = id.parse().ok().and_then(|id: u64| state.active.running.lock().remove(&id));
-    let Some(query) = query else {
+/// `DELETE /api/v1/active-queries/{id}`: cancels a query. One that the caller may not cancel looks unknown.
+pub(crate) async fn cancel(
+    State(state): State<QueryState>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> HandlerResult {
+    let is_allowed = |owner: &Owner| owner.is_cancellable_by(caller.account.as_deref());
+    if !id.parse().is_ok_and(|id| state.active.cancel(id, is_allowed)) {
         return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no active query with ID {id:?}")));
-    };
-    query.cancellation.cancel();
+    }
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)
@@ -192,28 +208,24 @@ pub(crate) async fn cancel(State(state): State<QueryState>, Path(id): Path<Strin
 
 #[cfg(test)]
 mod tests {
+    use skald_model::{LabelPolicy, TenantId};
+
     use super::*;
 
-    fn query(tenant: &str) -> InstantQuery {
-        InstantQuery {
-            tenant: TenantId::parse_multi(tenant).unwrap(),
-            policy: Default::default(),
-            query: "x".into(),
-            time: 0,
-            limit: 1,
-            direction: skald_model::Direction::Forward,
-            tags: "a=b".into(),
-        }
+    fn register(queries: &Arc<ActiveQueries>, tenant: &str) -> ActiveQueryGuard {
+        let owner =
+            Owner { tenant: TenantId::new(tenant).unwrap(), account: None, policy: LabelPolicy::default() };
+        queries.register("query", owner, "x", "a=b", 0..0, 5 * SECOND)
     }
 
     #[tokio::test]
     async fn tracks_queries_until_finished_or_cancelled() {
         let queries = Arc::new(ActiveQueries::default());
-        let first = queries.register_instant(&query("a"), 5 * SECOND);
-        let second = queries.register_instant(&query("b"), 5 * SECOND);
+        let first = register(&queries, "a");
+        let second = register(&queries, "b");
         first.add_entries(3);
         let tenant_queries =
-            |own: &str| queries.to_json(7 * SECOND, |tenant| tenant.as_str() == own)["queries"].clone();
+            |own: &str| queries.to_json(7 * SECOND, |owner| owner.tenant.as_str() == own)["queries"].clone();
         assert_eq!(tenant_queries("a").as_array().map(Vec::len), Some(1));
         let active = &tenant_queries("a")[0];
         assert_eq!(
@@ -221,7 +233,8 @@ mod tests {
             (&json!("1"), &json!(2.0), &json!(3))
         );
 
-        second.query.cancellation.cancel();
+        assert!(!queries.cancel(2, |_| false) && second.check_cancelled().is_ok());
+        assert!(queries.cancel(2, |_| true));
         let error = second.run(std::future::pending::<Result<(), ApiError>>()).await.unwrap_err();
         assert_eq!(error.status.as_u16(), 499);
         drop((first, second));

@@ -11,13 +11,14 @@ pub(crate) mod search;
 use std::ops::RangeInclusive;
 
 use axum::extract::Request;
-use http::HeaderMap;
+use http::request::Parts;
 use serde::Serialize;
 use skald_analysis::{Analyzer, Selection};
 use skald_logql::{Expr, LogExpr, ParseOptions};
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, QueryBounds, TimeRange, Timestamp};
 
+use crate::active_queries::Owner;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::limits::RequestLimits;
 use crate::query::params::Params;
@@ -30,23 +31,26 @@ pub(crate) struct AnalysisRequest {
     pub(crate) now: Timestamp,
     state: QueryState,
     limits: RequestLimits,
+    owner: Owner,
 }
 
 impl AnalysisRequest {
     pub(crate) async fn parse(state: QueryState, request: Request) -> Result<Self, ApiError> {
         let (scope, parts, params) = state.parse_request(request).await?;
-        Self::new(state, scope, &parts.headers, params)
+        Self::new(state, scope, &parts, params)
     }
 
     pub(crate) fn new(
         state: QueryState,
         scope: Scope,
-        headers: &HeaderMap,
+        parts: &Parts,
         params: Params,
     ) -> Result<Self, ApiError> {
+        let headers = &parts.headers;
         let (frontend, pool, tags) = (state.frontend.clone(), state.pool.clone(), tags_from_headers(headers));
         let limits = RequestLimits::from_headers(headers, &state.config)?;
         Ok(Self {
+            owner: Owner::new(&scope.tenant, &parts.extensions)?,
             analyzer: Analyzer { frontend, pool, tenant: scope.tenant, policy: scope.policy, tags },
             params,
             now: state.clock.now(),
@@ -147,9 +151,9 @@ impl AnalysisRequest {
         selection: &Selection,
         analysis: impl Future<Output = skald_model::Result<T>>,
     ) -> Result<T, ApiError> {
-        let (Analyzer { tenant, tags, .. }, Selection { query, range }) = (&self.analyzer, selection);
+        let (Selection { query, range }, tags, owner) = (selection, &self.analyzer.tags, self.owner.clone());
         let active_query =
-            self.state.active.register(route, tenant, query, tags, range.start..range.end, self.now);
+            self.state.active.register(route, owner, query, tags, range.start..range.end, self.now);
         active_query.run(self.limits.with_timeout(Box::pin(analysis))).await
     }
 }

@@ -25,7 +25,7 @@ use skald_rpc::memory::QueryReservation;
 
 use self::format::{Format, to_rows};
 use self::pagination::{Cursor, Paginator};
-use crate::active_queries::ActiveQueryGuard;
+use crate::active_queries::{ActiveQueryGuard, Owner};
 use crate::analysis::{AnalysisRequest, invalid};
 use crate::auth::Reauthenticator;
 use crate::error::{ApiError, HandlerResult};
@@ -100,7 +100,8 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
     let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
     limits.apply_to_range(&mut query, now)?;
 
-    let active_query = state.active.register_range("entries", &query, now);
+    let owner = Owner::new(&query.tenant, &parts.extensions)?;
+    let active_query = state.active.register_range("entries", owner, &query, now);
     let mut paginator = Paginator::new(query.clone());
     let cursor = params.first("cursor");
     if !cursor.is_empty() {
@@ -111,7 +112,7 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
         .any(|name| params.all(name).next().is_some());
     let distinctive = if has_baseline {
         let scope = Scope { tenant: query.tenant, policy: query.policy };
-        let mut request = AnalysisRequest::new(state.clone(), scope, &parts.headers, params)?;
+        let mut request = AnalysisRequest::new(state.clone(), scope, &parts, params)?;
         (request.now, request.analyzer.tags) = (now, query.tags);
         Some(active_query.run(Box::pin(compare(&request, &limits))).await?)
     } else {

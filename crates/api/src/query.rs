@@ -27,7 +27,7 @@ use skald_runtime::pool::WorkPool;
 use self::limits::RequestLimits;
 use self::params::Params;
 use self::streams::EncodingFlags;
-use crate::active_queries::ActiveQueries;
+use crate::active_queries::{ActiveQueries, Owner};
 use crate::auth::label_policy;
 use crate::config::Config;
 use crate::entries::{ResultEncoderFactory, format};
@@ -93,7 +93,8 @@ pub(crate) async fn query_range(State(state): State<QueryState>, request: Reques
     query.tags = tags_from_headers(&parts.headers);
     let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
     limits.apply_to_range(&mut query, now)?;
-    let active_query = state.active.register_range("query_range", &query, now);
+    let owner = Owner::new(&query.tenant, &parts.extensions)?;
+    let active_query = state.active.register_range("query_range", owner, &query, now);
     let response = active_query.run(limits.with_timeout(state.frontend.query_range(query))).await?;
     state.respond(response, &parts.headers, &params).await
 }
@@ -106,7 +107,8 @@ pub(crate) async fn query(State(state): State<QueryState>, request: Request) -> 
     query.tags = tags_from_headers(&parts.headers);
     let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
     limits.check_query(&query.query)?;
-    let active_query = state.active.register_instant(&query, now);
+    let owner = Owner::new(&query.tenant, &parts.extensions)?;
+    let active_query = state.active.register_instant(owner, &query, now);
     let response = active_query.run(limits.with_timeout(state.frontend.query(query))).await?;
     state.respond(response, &parts.headers, &params).await
 }

@@ -178,6 +178,31 @@ fn rejects_invalid_users_file() {
             "duplicate account name a",
         ),
         ("user: []".to_owned(), "user"),
+        // A mistake in a restriction must not leave the account unrestricted.
+        (
+            "groups: [{name: g, tenants: [t], permissions: [read], selector: ['{a=\"b\"}']}]".to_owned(),
+            "selector",
+        ),
+        (
+            "groups: [{name: g, grants: [{tenants: [t], permissions: [read], labels: []}]}]".to_owned(),
+            "labels",
+        ),
+        (
+            "groups: [{name: g, tenants: [t], permissions: [read], selectors: ['{}']}]".to_owned(),
+            "empty selector",
+        ),
+        (
+            "groups: [{name: g, tenants: [t], permissions: [read], selectors: ['{a=\"b\"} |= \"c\"']}]"
+                .to_owned(),
+            "g has an invalid selector",
+        ),
+        (
+            "groups: [{name: g, selectors: ['{a=\"b\"}'], grants: [{tenants: [t], permissions: [read]}]}]"
+                .to_owned(),
+            "g has both grants",
+        ),
+        ("groups: [&g {name: g, permissions: [operate]}, *g]".to_owned(), "duplicate group name g"),
+        (format!("users: [{{name: a, sha256: {token}, permissions: [operate]}}]"), "must have a password"),
     ] {
         let error = Users::parse(&yaml).err().unwrap_or_default();
         assert!(error.contains(fragment), "{yaml}: {error}");

@@ -12,8 +12,9 @@ use crate::support::{Server, WAIT_TIMEOUT, now, poll_until, replace_file};
 use crate::{token, url, users_path, users_yaml};
 
 const QUERY: &str = "{app=\"payroll\"}";
-const ACCOUNTS: [(&str, &str); 2] = [
+const ACCOUNTS: [(&str, &str); 3] = [
     ("owner-b", "tenants: [b], permissions: [read, write, admin]"),
+    ("owner-a", "tenants: [a], permissions: [read, write, admin]"),
     ("reader", "tenants: [b], permissions: [read]"),
 ];
 /// Ends a chunked response that is complete.
@@ -56,7 +57,7 @@ fn is_complete(mut export: TcpStream) -> bool {
 }
 
 fn remove_reader(dir: &TempDir, server: &Server) {
-    replace_file(&users_path(dir), &users_yaml(&ACCOUNTS[..1]));
+    replace_file(&users_path(dir), &users_yaml(&ACCOUNTS[..2]));
     poll_until(|| server.get_as("reader", "/loki/api/v1/labels").0 == 401, || server.log());
 }
 
@@ -67,7 +68,11 @@ fn export_ends_when_it_is_cancelled_or_its_account_is_removed() {
     let listed: Value = serde_json::from_str(&server.get_as("owner-b", "/api/v1/active-queries").1).unwrap();
     let path = format!("/api/v1/active-queries/{}", listed["queries"][0]["id"].as_str().unwrap());
     assert_eq!(server.send_as("reader", "DELETE", &path, &[], None).0, 403);
+    assert_eq!(server.get_as("owner-a", "/api/v1/active-queries").1, "{\"queries\":[]}");
+    let foreign = server.send_as("owner-a", "DELETE", &path, &[], None);
     assert_eq!(server.send_as("owner-b", "DELETE", &path, &[], None).0, 204);
+    let unknown = server.send_as("owner-a", "DELETE", &path, &[], None);
+    assert_eq!((foreign.0, &foreign.1), (404, &unknown.1));
     assert!(!is_complete(cancelled));
 
     let (revoked, unaffected) = (start_export(&server, "reader"), start_export(&server, "owner-b"));
