@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use skald_logql::ParseOptions;
-use skald_model::{Selector, TenantId, Timestamp};
+use skald_model::{Selector, TenantId};
 
 /// Stands for every tenant except that of the audit log, which a grant must name and can only allow reading.
 pub(super) const WILDCARD: &str = "*";
@@ -58,23 +58,12 @@ pub struct Account {
     name: String,
     kind: AccountKind,
     grants: Vec<Grant>,
-    expires_at: Option<Timestamp>,
 }
 
 impl Account {
     /// Creates an account. Without grants, it has no permissions.
     pub fn new(name: String, kind: AccountKind, grants: Vec<Grant>) -> Self {
-        Self { name, kind, grants, expires_at: None }
-    }
-
-    /// Sets the time at which the account's credentials expire.
-    pub(super) fn with_expiry(self, expires_at: Timestamp) -> Self {
-        Self { expires_at: Some(expires_at), ..self }
-    }
-
-    /// Returns the time at which the account's credentials expire. Those of the users file never do.
-    pub fn expires_at(&self) -> Option<Timestamp> {
-        self.expires_at
+        Self { name, kind, grants }
     }
 
     pub(super) fn has_grants(&self) -> bool {

@@ -8,6 +8,8 @@ mod accounts;
 mod client;
 mod config;
 mod keys;
+#[cfg(test)]
+mod tests;
 mod token;
 
 use std::sync::Arc;

@@ -5,6 +5,7 @@
 mod audit;
 mod deletes;
 mod lookback;
+mod oidc;
 mod peers;
 mod permissions;
 mod rules;

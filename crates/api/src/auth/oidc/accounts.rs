@@ -62,7 +62,6 @@ impl Auth {
 impl Identity {
     pub(in crate::auth) fn to_account(&self, grants: Vec<Grant>) -> Account {
         Account::new(format!("{NAME_PREFIX}{}", self.name), AccountKind::Oidc, grants)
-            .with_expiry(self.expires_at)
     }
 }
 
