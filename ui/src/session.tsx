@@ -5,6 +5,9 @@ import { account, needsTenant, signInUrl, signOut, switchTenant, tenant } from '
 import { Menu } from './menus'
 import { showToast } from './state'
 
+/** The server prefixes the names from a provider, to tell them from those in its users file. */
+const displayName = ({ name, kind }: Account) => (kind === 'oidc' ? name.replace(/^oidc:/, '') : name)
+
 const onSignOut = () => signOut().catch((error) => showToast(`Failed to sign out: ${error.message}`))
 
 /** Shows who is signed in, and offers the account's tenants. */
@@ -13,11 +16,15 @@ export function AccountMenu({ account }: { account: Account }) {
   const named = readable.filter((id) => id !== ALL_TENANTS)
   const current = tenant.value || named[0]
   return (
-    <Menu icon="user" label={tenant.value ? `${current} · ${account.name}` : account.name} title="Account">
+    <Menu
+      icon="user"
+      label={tenant.value ? `${current} · ${displayName(account)}` : displayName(account)}
+      title="Account"
+    >
       {(close) => (
         <div class="options account">
           <p>
-            Signed in as <strong>{account.name}</strong>
+            Signed in as <strong>{displayName(account)}</strong>
           </p>
           <h2>Tenant</h2>
           {[...new Set([...named, current])].map((id) => (
@@ -60,7 +67,7 @@ export function NoAccess({ account }: { account: Account }) {
       <div class="empty notice">
         <h1>You have no access to logs</h1>
         <p>
-          You are signed in as <strong>{account.name}</strong>, but this account may not read any tenant.{' '}
+          You are signed in as <strong>{displayName(account)}</strong>, but this account may not read any tenant.{' '}
           {account.kind === 'oidc'
             ? 'Ask an administrator to add you to a group that has access, and then sign in again.'
             : 'Ask an administrator for the read permission.'}

@@ -61,6 +61,9 @@ export async function startWithProvider({ publicUrl, isPublicClient = false, use
   const server = await Server.start('sso', config)
 
   const { privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048 })
+  // The provider warns that its in-memory store and its login form are only for development.
+  const { warn } = console
+  console.warn = () => {}
   const provider = new Provider(issuer, {
     clients: [
       {
@@ -95,6 +98,7 @@ export async function startWithProvider({ publicUrl, isPublicClient = false, use
       ]),
     ),
   })
+  console.warn = warn
   setHandler(provider.callback())
 
   const push = (tenant, namespace, values) => {

@@ -49,6 +49,8 @@ export default {
   async 'signs in to a deep link, and shows only the streams of the group'({ page }) {
     const { server, push, stopProvider } = await startWithProvider()
     const socket = page.waitForEvent('websocket', { timeout: 60_000 })
+    // If an earlier step fails, an unhandled rejection would end the whole run.
+    socket.catch(() => {})
     await signIn(page, server.url + DEEP_LINK, 'ada')
     await waitVisible(rows(page, 'order 19 of team a'))
     expect(page.url() === server.url + DEEP_LINK, `the link is kept: ${page.url()}`)
@@ -75,7 +77,7 @@ export default {
 
     await page.reload()
     await waitVisible(rows(page, 'live order a'))
-    await button(page, 'Account: oidc:ada').click()
+    await button(page, 'Account: ada').click()
     await checkAccessibility(page)
     await screenshot(page, 'sso-restricted')
     await page.keyboard.press('Escape')

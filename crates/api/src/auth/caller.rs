@@ -68,7 +68,8 @@ pub(super) fn authorize(
     let forbidden = |reason: String| {
         Err(ApiError::new(StatusCode::FORBIDDEN, format!("account {} has no {reason}", account.name())))
     };
-    if !account.has_grants() {
+    // The web UI explains missing grants and offers to sign out, so it has to load.
+    if !account.has_grants() && access != Access::Authenticated {
         return forbidden("grants: its token lists no group of auth.file and no tenant".to_owned());
     }
     match access {
