@@ -45,7 +45,7 @@ impl ApiServerConfig<'_> {
     fn explicit_client(&self) -> Result<Client, String> {
         let server = parse_url("api_server", self.api_server)?;
         let authorization = Arc::new(self.http.authorization(&server, READ_TIMEOUT)?);
-        let http = self.http.client(HeaderMap::new(), READ_TIMEOUT)?;
+        let http = self.http.client(HeaderMap::new(), READ_TIMEOUT)?.with_base_url(&server);
         let base =
             format!("{}{}", server.origin().ascii_serialization(), server.path().trim_end_matches('/'));
         let send = move |request: http::Request<Body>| {
@@ -57,14 +57,21 @@ impl ApiServerConfig<'_> {
                     headers.insert(AUTHORIZATION, authorization.header().await?);
                 }
                 let body = body.collect().await?.to_bytes();
-                let response =
-                    http.send(&skald_push::Request { method, url: url.parse()?, headers, body }).await?;
+                let request = skald_push::Request { method, url: url.parse()?, headers, body };
+                let response = http.send(&request).await?;
                 if response.status() == http::StatusCode::UNAUTHORIZED
                     && let Some(authorization) = &*authorization
                 {
                     authorization.invalidate_token().await;
                 }
-                Ok::<_, BoxError>(http::Response::from(response))
+                let status = response.status();
+                if status.is_success() {
+                    return Ok::<_, BoxError>(http::Response::from(response));
+                }
+                // `kube` quotes an error response in its errors and logs.
+                let text =
+                    http.redact(&request, String::from_utf8_lossy(&response.bytes().await?).into_owned());
+                Ok(http::Response::builder().status(status).body(text.into())?)
             }
         };
         Ok(Client::new(tower::service_fn(send), "default"))

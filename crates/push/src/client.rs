@@ -82,7 +82,7 @@ impl PushClient {
         }
         let mut response = PushResponse::new(response.status().as_u16(), response.headers(), &body);
         if response.failure().is_some() {
-            response.message = self.http.redaction.message(&request, response.message);
+            response.message = self.http.redact(&request, response.message);
         }
         response
     }

@@ -124,7 +124,7 @@ pub struct HttpClient {
     /// For other methods. Follows only 307 and 308: other redirects turn the request into a GET without a
     /// body, whose success would be mistaken for that of the write.
     writes: reqwest::Client,
-    pub(crate) redaction: Arc<Redaction>,
+    redaction: Arc<Redaction>,
 }
 
 impl HttpClient {
@@ -243,6 +243,11 @@ impl HttpClient {
         response.map_err(|error| transport_error(&request.url, error))
     }
 
+    /// Removes the credentials of `request` from an error response, in case the server echoed them.
+    pub fn redact(&self, request: &Request, response: String) -> String {
+        self.redaction.message(request, response)
+    }
+
     /// Sends a request without retrying, and returns as soon as the response headers arrive. The body may
     /// stream for hours.
     ///
@@ -257,7 +262,7 @@ impl HttpClient {
             return Ok(response);
         }
         let path = response.path.clone();
-        let message = self.redaction.message(request, parse_error_body(&response.into_bytes().await?));
+        let message = self.redact(request, parse_error_body(&response.into_bytes().await?));
         Err(Error::Status { path, status, message, retry_after })
     }
 }
