@@ -4,6 +4,7 @@ mod dependencies;
 mod files;
 mod links;
 mod packages;
+mod secrets;
 
 use anyhow::Result;
 

@@ -10,6 +10,7 @@ mod peers;
 mod permissions;
 mod rules;
 mod running;
+mod secrets;
 #[path = "../support/mod.rs"]
 mod support;
 
