@@ -52,6 +52,10 @@ loki:
     retention_enabled: true
   # For example `alertmanager_url: http://alertmanager-operated.monitoring:9093`.
   rulerConfig: {}
+  # `enabled: true` records who read, deleted or changed what (docs/audit.md).
+  audit: {}
+  # `enabled: true` lets the X-Prom-Label-Policy header narrow a request. The `selectors` of accounts apply without it.
+  lbac: {}
   # Merged into the configuration last, so it overrides all other values.
   structuredConfig: {}
   # Per-tenant limits, reloaded without a restart: `overrides: {team-a: {ingestion_rate_mb: 50}}`.
@@ -63,12 +67,22 @@ loki:
 # false.
 tenant: fake
 
-# Built-in authentication (docs/access.md). Set `users` and `tokens` in the format of the auth file, or name a
-# Secret that contains that file under the key `users.yaml`.
+# Built-in authentication (docs/access.md; docs/teams.md has an example). Set `users`, `tokens` and `groups` in the
+# format of the auth file, or name a Secret that contains that file under the key `users.yaml`.
 auth:
   users: []
   tokens: []
+  # Grants for the groups of the `oidc` provider.
+  groups: []
   existingSecret: ""
+  # Single sign-on (docs/sso.md). Also accepts the other keys of Skald's `auth.oidc`, such as audiences, client_id,
+  # scopes and groups_claim.
+  oidc:
+    issuer: ""
+    # A Secret with the key `client_secret`.
+    existingSecret: ""
+    # A Secret with the key `ca.crt`, if the provider's certificate is from a private CA.
+    existingCaSecret: ""
 
 # Credentials for the collector and the Grafana data source, if `auth` or gateway.basicAuth is set. Defaults to the
 # gateway.basicAuth credentials.
@@ -105,7 +119,7 @@ ingress:
   hosts: []
   tls: []
 
-# Restricts ingress traffic only. Egress, such as to object storage, is unrestricted.
+# Restricts ingress traffic only. Egress, such as to object storage and the OIDC provider, is unrestricted.
 networkPolicy:
   enabled: false
   # NetworkPolicy peers allowed to reach the API, in addition to the collector and monitoring.namespace. An empty list
@@ -227,6 +241,8 @@ monitoring:
     enabled: true
     labels:
       grafana_datasource: "1"
+    # Query with the identity of the Grafana user instead of clientAuth. Grafana must use the provider of auth.oidc.
+    oauthPassThru: false
   # PrometheusRules with LogQL alerts on the ML platform's logs, evaluated by Skald.
   rules:
     enabled: true

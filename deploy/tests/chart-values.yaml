@@ -72,6 +72,45 @@
           permissions: [read, write]
   renders: [/etc/skald/auth/users.yaml, "tenant_id: team-a", "username: agent"]
 
+- name: renders teams with single sign-on
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values:
+    tenant: shared
+    clientAuth: {username: agent, password: secret}
+    auth:
+      oidc: {issuer: "https://id.example.com", client_id: skald, audiences: [grafana]}
+      users:
+        - name: agent
+          password: $argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
+          grants: [{tenants: [shared], permissions: [write]}]
+      groups:
+        - {name: team-a, tenants: [shared], permissions: [read, rules], selectors: ['{namespace="team-a"}']}
+        - {name: platform, grants: [{permissions: [operate]}, {tenants: [_audit], permissions: [read]}]}
+    loki: {audit: {enabled: true, retention_period: 400d}, lbac: {enabled: true}}
+    ingress: {enabled: true, hosts: [logs.example.com]}
+    monitoring: {datasource: {oauthPassThru: true}}
+  renders:
+    - "issuer: https://id.example.com"
+    - '{namespace="team-a"}'
+    - "audit:\n      enabled: true"
+    - "lbac:\n      enabled: true"
+    - "oauthPassThru: true"
+    - "proxy-buffer-size: 32k"
+
+- name: mounts the provider's Secrets
+  arguments: [--is-upgrade]
+  values:
+    auth:
+      oidc: {issuer: "https://id.example.com", client_id: skald, tenants_claim: teams, existingSecret: client, existingCaSecret: ca}
+    promtail: {enabled: false}
+    monitoring: {datasource: {oauthPassThru: true}}
+  has_external_files: true
+  renders:
+    - "client_secret_file: /etc/skald/oidc/client_secret"
+    - "ca_file: /etc/skald/oidc-ca/ca.crt"
+    - "mountPath: /etc/skald/oidc-ca\n"
+    - "{name: oidc, secret: {secretName: client}}"
+
 - name: renders TLS and zone-aware replication
   arguments: [--values=deploy/helm/microservices.yaml, --kube-version=1.35]
   values:
@@ -115,6 +154,16 @@
     clientAuth: {username: a, password: b}
     auth: {users: [{name: a, tenants: [other], permissions: [write]}]}
   fails_with: [write permission for tenant fake]
+- name: rejects single sign-on values without issuer
+  values:
+    auth: {oidc: {client_secret: a}, groups: [{name: a, tenants: [a], permissions: [read]}]}
+    monitoring: {datasource: {oauthPassThru: true}}
+  fails_with: [auth.oidc.issuer is empty, stored in a ConfigMap, auth.groups has no effect, oauthPassThru has no effect]
+- name: rejects single sign-on without an account for the collector
+  values:
+    auth: {oidc: {issuer: "https://id.example.com", client_id: skald}}
+    gateway: {basicAuth: {enabled: true, username: a, password: b}}
+  fails_with: [both use the Authorization header, auth.users has no user a]
 - name: rejects listen port override
   values: {loki: {server: {http_listen_port: 80}}}
   fails_with: [server.http_listen_port is set by the chart]

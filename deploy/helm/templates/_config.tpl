@@ -6,7 +6,7 @@
 {{- with get $loki $key }}{{ $config = mustMergeOverwrite $config (dict $section .) }}{{ end -}}
 {{- end -}}
 {{- $sections := pick $loki "limits_config" "compactor" "server" "distributor" "ingester" "pattern_ingester" "querier" "frontend"
-  "query_range" "storage_config" "tracing" "analytics" -}}
+  "query_range" "storage_config" "tracing" "analytics" "lbac" "audit" -}}
 {{- mustMergeOverwrite $config $sections $loki.structuredConfig | toYaml -}}
 {{- end -}}
 
@@ -16,8 +16,14 @@
 {{- $tls := .Values.tls.existingSecret -}}
 auth_enabled: {{ .Values.loki.auth_enabled }}
 no_auth_tenant: {{ quote .Values.tenant }}
-{{- if include "skald.hasAuthFile" . }}
-auth: {file: /etc/skald/auth/users.yaml}
+{{- $auth := dict }}
+{{- if include "skald.hasAuthFile" . }}{{ $_ := set $auth "file" "/etc/skald/auth/users.yaml" }}{{ end }}
+{{- $oidc := omit .Values.auth.oidc "existingSecret" "existingCaSecret" }}
+{{- if .Values.auth.oidc.existingSecret }}{{ $_ := set $oidc "client_secret_file" "/etc/skald/oidc/client_secret" }}{{ end }}
+{{- if .Values.auth.oidc.existingCaSecret }}{{ $_ := set $oidc "ca_file" "/etc/skald/oidc-ca/ca.crt" }}{{ end }}
+{{- if $oidc.issuer }}{{ $_ := set $auth "oidc" $oidc }}{{ end }}
+{{- with $auth }}
+auth: {{ toJson . }}
 {{- end }}
 server:
   http_listen_address: 0.0.0.0
@@ -133,10 +139,14 @@ SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- $source := dict "name" "Loki" "uid" (include "skald.name" .) "type" "loki" "access" "proxy" "url" (include "skald.url" .) -}}
 {{- $json := dict "maxLines" 1000 "httpHeaderName1" "X-Scope-OrgID" -}}
 {{- $secure := dict "httpHeaderValue1" .Values.tenant -}}
-{{- with include "skald.clientAuth" . | fromYaml -}}
-{{- $password := .password -}}
-{{- with .existingSecret }}{{ $password = lookup "v1" "Secret" $.Release.Namespace . | dig "data" "password" "" | b64dec }}{{ end -}}
-{{- $_ := merge $source (dict "basicAuth" true "basicAuthUser" .username) -}}
+{{- if .Values.monitoring.datasource.oauthPassThru -}}
+{{- /* Without shared credentials, a Grafana user can read only what the user's own groups allow. */ -}}
+{{- $_ := set $json "oauthPassThru" true -}}
+{{- else if include "skald.clientAuth" . -}}
+{{- $client := include "skald.clientAuth" . | fromYaml -}}
+{{- $password := $client.password -}}
+{{- with $client.existingSecret }}{{ $password = lookup "v1" "Secret" $.Release.Namespace . | dig "data" "password" "" | b64dec }}{{ end -}}
+{{- $_ := merge $source (dict "basicAuth" true "basicAuthUser" $client.username) -}}
 {{- $_ := set $secure "basicAuthPassword" (replace "$" "$$" $password | default "$SKALD_PASSWORD") -}}
 {{- end -}}
 {{- with .Values.tls.existingSecret -}}

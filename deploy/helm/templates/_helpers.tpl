@@ -65,7 +65,22 @@ metadata:
 {{- end -}}
 
 {{- define "skald.hasAuthFile" -}}
-{{- with .Values.auth }}{{ if or .users .tokens .existingSecret }}true{{ end }}{{ end -}}
+{{- if or (include "skald.authFile" .) .Values.auth.existingSecret }}true{{ end -}}
+{{- end -}}
+
+{{/* The content of the auth file, if the values define any accounts. */}}
+{{- define "skald.authFile" -}}
+{{- with .Values.auth }}{{ if or .users .tokens .groups }}{{ pick . "users" "tokens" "groups" | toYaml }}{{ end }}{{ end -}}
+{{- end -}}
+
+{{/* The Secrets for the OpenID Connect provider, as a YAML map from the directory in /etc/skald to the Secret's name. */}}
+{{- define "skald.oidcSecrets" -}}
+{{- with .Values.auth.oidc.existingSecret }}
+oidc: {{ quote . }}
+{{- end }}
+{{- with .Values.auth.oidc.existingCaSecret }}
+oidc-ca: {{ quote . }}
+{{- end }}
 {{- end -}}
 
 {{/* The values key of the component that runs the ingesters. */}}

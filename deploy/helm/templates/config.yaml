@@ -15,14 +15,14 @@ kind: Secret
 stringData:
   {{- nindent 2 . }}
 {{- end }}
-{{- if or .Values.auth.users .Values.auth.tokens }}
+{{- with include "skald.authFile" . }}
 ---
 apiVersion: v1
 kind: Secret
-{{ include "skald.metadata" (list . (print $name "-auth")) }}
+{{ include "skald.metadata" (list $ (print $name "-auth")) }}
 stringData:
   users.yaml: |
-    {{- pick .Values.auth "users" "tokens" | toYaml | nindent 4 }}
+    {{- nindent 4 . }}
 {{- end }}
 {{- if and (include "skald.hasBucket" .) (not .Values.gossip.existingSecret) }}
 ---

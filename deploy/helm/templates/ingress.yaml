@@ -3,6 +3,11 @@ apiVersion: networking.k8s.io/v1
 kind: Ingress
 {{ include "skald.metadata" (list . (include "skald.name" .)) }}
   {{- $defaults := empty .Values.tls.existingSecret | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
+  {{- if .Values.auth.oidc.client_id }}
+  {{- /* Sign-in returns the ID token in cookies, which exceed the default buffer for response headers. */}}
+  {{- $_ := set $defaults "nginx.ingress.kubernetes.io/proxy-buffer-size" "32k" }}
+  {{- $_ := set $defaults "nginx.ingress.kubernetes.io/proxy-busy-buffers-size" "64k" }}
+  {{- end }}
   {{- with mergeOverwrite $defaults .Values.ingress.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}

@@ -39,7 +39,7 @@ spec:
       annotations:
         {{- $annotations := dict
           "checksum/config" (include "skald.config" $ | sha256sum)
-          "checksum/secrets" (print $credentials (include "skald.secretsChecksum" (list $ $values $.Values.gossip.existingSecret)) | sha256sum)
+          "checksum/secrets" (print $credentials (include "skald.secretsChecksum" (list $ $values $.Values.gossip.existingSecret $.Values.auth.oidc.existingSecret $.Values.auth.oidc.existingCaSecret)) | sha256sum)
           "prometheus.io/scrape" "true" "prometheus.io/port" "3100" "prometheus.io/scheme" (lower $https) }}
         {{- mergeOverwrite $annotations $.Values.loki.podAnnotations ($values.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
@@ -129,6 +129,7 @@ spec:
           {{- $_ := set $secrets "auth" (dict "secretName" ($.Values.auth.existingSecret | default (print $name "-auth"))) }}
           {{- end }}
           {{- with $.Values.tls.existingSecret }}{{ $_ := set $secrets "tls" (dict "secretName" .) }}{{ end }}
+          {{- range $volume, $secret := include "skald.oidcSecrets" $ | fromYaml }}{{ $_ := set $secrets $volume (dict "secretName" $secret) }}{{ end }}
           volumeMounts:
             - name: config
               mountPath: /etc/loki

@@ -120,19 +120,31 @@
 {{- /* Credentials. The collector cannot push without them. */ -}}
 {{- $basicAuth := $values.gateway.basicAuth -}}
 {{- $hasAuthFile := or (include "skald.hasAuthFile" .) (dig "auth" "file" "" $config) -}}
+{{- $hasOidc := dig "auth" "oidc" "issuer" "" $config -}}
+{{- $hasAuth := or $hasAuthFile $hasOidc -}}
+{{- $datasource := $values.monitoring.datasource -}}
 {{- $client := include "skald.clientAuth" . | fromYaml -}}
 {{- $usesDefaultClient := and $values.promtail.enabled (not $values.promtail.config.clients) -}}
-{{- if and $basicAuth.enabled $hasAuthFile -}}
+{{- if and $basicAuth.enabled $hasAuth -}}
 {{- $errors = append $errors "gateway.basicAuth and auth both use the Authorization header: choose one" -}}
 {{- end -}}
 {{- if and $basicAuth.enabled (eq (empty $basicAuth.existingSecret) (empty $basicAuth.username)) -}}
 {{- $errors = append $errors "gateway.basicAuth requires either username and password, or existingSecret" -}}
 {{- end -}}
-{{- if and $values.auth.existingSecret (or $values.auth.users $values.auth.tokens) -}}
-{{- $errors = append $errors "auth.existingSecret cannot be combined with auth.users or auth.tokens" -}}
+{{- if and $values.auth.existingSecret (include "skald.authFile" .) -}}
+{{- $errors = append $errors "auth.existingSecret cannot be combined with auth.users, auth.tokens or auth.groups" -}}
 {{- end -}}
-{{- if or $basicAuth.enabled $hasAuthFile -}}
-{{- if and (not $client) (or $usesDefaultClient $values.monitoring.datasource.enabled) -}}
+{{- if and (not $values.auth.oidc.issuer) (ne (toJson $values.auth.oidc) (toJson $defaults.auth.oidc)) -}}
+{{- $errors = append $errors "auth.oidc is configured, but auth.oidc.issuer is empty" -}}
+{{- end -}}
+{{- if hasKey $values.auth.oidc "client_secret" -}}
+{{- $errors = append $errors "auth.oidc.client_secret would be stored in a ConfigMap: set auth.oidc.existingSecret" -}}
+{{- end -}}
+{{- range $key, $value := dict "auth.groups" $values.auth.groups "monitoring.datasource.oauthPassThru" $datasource.oauthPassThru -}}
+{{- if and $value (not $hasOidc) }}{{ $errors = printf "%s has no effect without auth.oidc" $key | append $errors }}{{ end -}}
+{{- end -}}
+{{- if or $basicAuth.enabled $hasAuth -}}
+{{- if and (not $client) (or $usesDefaultClient (and $datasource.enabled (not $datasource.oauthPassThru))) -}}
 {{- $errors = append $errors "the collector and the Grafana data source require credentials: set clientAuth" -}}
 {{- else if and $client (eq (empty $client.password) (empty $client.existingSecret)) -}}
 {{- $errors = printf "user %s requires either a password or an existingSecret" $client.username | append $errors -}}
@@ -142,10 +154,13 @@
 {{- else if ne (toJson $values.clientAuth) (toJson $defaults.clientAuth) -}}
 {{- $errors = append $errors "clientAuth has no effect without auth or gateway.basicAuth" -}}
 {{- end -}}
-{{- if and $usesDefaultClient $client (or $values.auth.users $values.auth.tokens) -}}
+{{- if and $usesDefaultClient $client (or (include "skald.authFile" .) (and $hasOidc (not $hasAuthFile))) -}}
 {{- $canWrite := false -}}
 {{- range $values.auth.users -}}
-{{- if and (eq .name $client.username) (has "write" (.permissions | default .rights)) (or (has $values.tenant .tenants) (has "*" .tenants)) }}{{ $canWrite = true }}{{ end -}}
+{{- $isClient := eq .name $client.username -}}
+{{- range append (.grants | default list) . -}}
+{{- if and $isClient (has "write" (.permissions | default .rights)) (or (has $values.tenant .tenants) (has "*" .tenants)) }}{{ $canWrite = true }}{{ end -}}
+{{- end -}}
 {{- end -}}
 {{- if not $canWrite -}}
 {{- $errors = printf "auth.users has no user %s with write permission for tenant %s (clientAuth.username, tenant)" $client.username $values.tenant | append $errors -}}
@@ -155,7 +170,7 @@
 {{- if and $config.auth_enabled (contains (printf "//%s" $name) .url) (not .tenant_id) (not (dig "headers" "X-Scope-OrgID" "" .)) -}}
 {{- $errors = append $errors "auth_enabled is true, but an entry in promtail.config.clients has no tenant_id" -}}
 {{- end -}}
-{{- if and (or $basicAuth.enabled $hasAuthFile) (contains (printf "//%s" $name) .url) (not (or .basic_auth .authorization .bearer_token .bearer_token_file (dig "headers" "Authorization" "" .))) -}}
+{{- if and (or $basicAuth.enabled $hasAuth) (contains (printf "//%s" $name) .url) (not (or .basic_auth .authorization .bearer_token .bearer_token_file (dig "headers" "Authorization" "" .))) -}}
 {{- $errors = append $errors "authentication is enabled, but an entry in promtail.config.clients has no basic_auth" -}}
 {{- end -}}
 {{- end -}}

@@ -9,6 +9,7 @@
 {{- end }}
 {{- $secrets := dict "/etc/loki" $name "/etc/skald/auth" (.Values.auth.existingSecret | default $name) }}
 {{- with .Values.tls.existingSecret }}{{ $_ := set $secrets "/etc/skald/tls" . }}{{ end }}
+{{- range $directory, $secret := include "skald.oidcSecrets" . | fromYaml }}{{ $_ := set $secrets (print "/etc/skald/" $directory) $secret }}{{ end }}
 apiVersion: v1
 kind: Secret
 {{ include "skald.metadata" (list . $name) }}
@@ -19,7 +20,7 @@ kind: Secret
 stringData:
   loki.yaml: {{ include "skald.config" . | quote }}
   overrides.yaml: {{ toYaml .Values.loki.runtimeConfig | quote }}
-  users.yaml: {{ pick .Values.auth "users" "tokens" | toYaml | quote }}
+  users.yaml: {{ include "skald.authFile" . | default "{}" | quote }}
   promtail.yaml: {{ include "skald.collectorConfig" . | quote }}
 {{- range $component, $pod := $pods }}
 {{- $values := first $pod }}
