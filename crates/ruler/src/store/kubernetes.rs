@@ -208,6 +208,10 @@ impl KubernetesRuleWatcher {
         let declared_tenant = object.spec["tenantID"].as_str().or(annotated);
         let (tenant, tenant_error) = match declared_tenant.map(TenantId::new) {
             None => (self.default_tenant.clone(), None),
+            // Whoever may create an object could otherwise read the audit log through its alerts.
+            Some(Ok(tenant)) if tenant.is_audit() => {
+                (self.default_tenant.clone(), Some(format!("the tenant {tenant} cannot have rules")))
+            }
             Some(Ok(tenant)) => (tenant, None),
             Some(Err(error)) => (self.default_tenant.clone(), Some(error.message)),
         };
