@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_model::rfc3339;
 use skald_model::time::SECOND;
-use skald_model::{Error, Kind, Timestamp};
+use skald_model::{Error, Kind, TenantId, Timestamp};
 use skald_rpc::frontend::{InstantQuery, RangeQuery};
 use skald_runtime::CancellationToken;
 
@@ -117,15 +117,14 @@ impl ActiveQueries {
         json!({ "queries": queries })
     }
 
-    /// Cancels a query if its owner passes `is_allowed`. Returns `false` if there is no such query.
-    fn cancel(&self, id: u64, is_allowed: impl Fn(&Owner) -> bool) -> bool {
+    /// Cancels a query if its owner passes `is_allowed`. Returns its tenant, or `None` if there is no such query.
+    fn cancel(&self, id: u64, is_allowed: impl Fn(&Owner) -> bool) -> Option<TenantId> {
         let mut running = self.running.lock();
-        let Some(query) = running.get(&id).filter(|query| is_allowed(&query.owner)) else { return false };
+        let query = running.get(&id).filter(|query| is_allowed(&query.owner))?;
         query.cancellation.cancel();
         // Remove the query here instead of leaving that to its guard. If the query's client has stopped reading
         // the response, nothing polls the query, so it does not notice the cancellation and would stay listed.
-        running.remove(&id);
-        true
+        running.remove(&id).map(|query| query.owner.tenant.clone())
     }
 }
 
@@ -196,11 +195,13 @@ pub(crate) async fn cancel(
     State(state): State<QueryState>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
+    request: Request,
 ) -> HandlerResult {
     let is_allowed = |owner: &Owner| owner.is_cancellable_by(caller.account.as_deref());
-    if !id.parse().is_ok_and(|id| state.active.cancel(id, is_allowed)) {
+    let Some(tenant) = id.parse().ok().and_then(|id| state.active.cancel(id, is_allowed)) else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no active query with ID {id:?}")));
-    }
+    };
+    crate::audit::note_tenant(request.extensions(), tenant);
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)
@@ -208,7 +209,7 @@ pub(crate) async fn cancel(
 
 #[cfg(test)]
 mod tests {
-    use skald_model::{LabelPolicy, TenantId};
+    use skald_model::LabelPolicy;
 
     use super::*;
 
@@ -233,8 +234,8 @@ mod tests {
             (&json!("1"), &json!(2.0), &json!(3))
         );
 
-        assert!(!queries.cancel(2, |_| false) && second.check_cancelled().is_ok());
-        assert!(queries.cancel(2, |_| true));
+        assert!(queries.cancel(2, |_| false).is_none() && second.check_cancelled().is_ok());
+        assert_eq!(queries.cancel(2, |_| true).unwrap().as_str(), "b");
         let error = second.run(std::future::pending::<Result<(), ApiError>>()).await.unwrap_err();
         assert_eq!(error.status.as_u16(), 499);
         drop((first, second));

@@ -149,6 +149,11 @@ pub(crate) fn note_account(extensions: &Extensions, account: Account) {
     update(extensions, |draft| draft.account = Some(Arc::new(account)));
 }
 
+/// Notes the tenant that a request has affected, if `X-Scope-OrgID` does not decide that.
+pub(crate) fn note_tenant(extensions: &Extensions, tenant: TenantId) {
+    update(extensions, |draft| draft.tenant = Some(tenant));
+}
+
 /// Notes the parameters of a request, which may come from a form.
 pub(crate) fn note_params(extensions: &Extensions, params: &Params) {
     update(extensions, |draft| {
