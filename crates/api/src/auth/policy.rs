@@ -17,6 +17,9 @@ const POLICY_HEADER: &str = "x-prom-label-policy";
 /// Maximum total size of the header's values. Every task of a query carries the policy.
 const MAX_HEADER_BYTES: usize = 32 << 10;
 
+/// Maximum number of tenants in a restricted request. Building and applying its policy takes quadratic time.
+const MAX_RESTRICTED_TENANTS: usize = 256;
+
 /// Returns the policy that the middleware has put into a request's `extensions`.
 pub(crate) fn label_policy(extensions: &Extensions) -> Result<LabelPolicy, ApiError> {
     extensions.get().cloned().ok_or_else(|| Error::internal("request has no label policy").into())
@@ -35,6 +38,7 @@ pub(super) fn for_request(
         return Ok(policy);
     };
     let mut requested = parse_header(headers, lbac_enabled)?;
+    let count = tenants.tenants().count();
     for tenant in tenants.tenants() {
         let granted = |permission: &Permission| caller.account.as_ref()?.selectors(&tenant, *permission);
         for selectors in access.tenant_permissions().iter().filter_map(granted) {
@@ -47,6 +51,11 @@ pub(super) fn for_request(
                 ApiError::new(StatusCode::FORBIDDEN, message)
             })?;
             policy.restrict(&tenant, selectors);
+        }
+        if count > MAX_RESTRICTED_TENANTS && !policy.is_unrestricted() {
+            return Err(ApiError::bad_request(format!(
+                "a request that is limited by selectors may name {MAX_RESTRICTED_TENANTS} tenants, not {count}"
+            )));
         }
     }
     Ok(policy)
@@ -128,6 +137,14 @@ mod tests {
         assert_eq!(read("a|b", &["a:%7B%7D, b:%7B%7D"]), "a\t{ns=\"x\"}");
         assert_eq!(read("a", &[&format!("a:{y},b:{z}")]), "a\t{ns=\"x\"}\na\t{ns=\"y\"}");
         assert_eq!(read("b", &[&format!("b:{y}"), &format!("b:{z}")]), "b\t{ns=\"y\"}\t{ns=\"z\"}");
+    }
+
+    #[test]
+    fn limits_tenants_of_restricted_request() {
+        let others: Vec<_> = (0..MAX_RESTRICTED_TENANTS).map(|index| format!("t{index}")).collect();
+        let read = |count: usize| policy(&format!("a|{}", others[..count].join("|")), Access::Read, &[], false);
+        assert_eq!(read(MAX_RESTRICTED_TENANTS - 1).err(), None);
+        assert_eq!(read(MAX_RESTRICTED_TENANTS), Err(400));
     }
 
     #[test]
