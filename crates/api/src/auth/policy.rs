@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn limits_tenants_of_restricted_request() {
         let others: Vec<_> = (0..MAX_RESTRICTED_TENANTS).map(|index| format!("t{index}")).collect();
-        let read = |count: usize| policy(&format!("a|{}", others[..count].join("|")), Access::Read, &[], false);
+        let read =
+            |count: usize| policy(&format!("a|{}", others[..count].join("|")), Access::Read, &[], false);
         assert_eq!(read(MAX_RESTRICTED_TENANTS - 1).err(), None);
         assert_eq!(read(MAX_RESTRICTED_TENANTS), Err(400));
     }

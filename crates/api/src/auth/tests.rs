@@ -201,6 +201,10 @@ fn rejects_invalid_users_file() {
                 .to_owned(),
             "g has both grants",
         ),
+        (
+            "groups:\n- name: g\n  tenants: [t]\n  permissions: [read]\n  selectors:\n".to_owned(),
+            "has no value",
+        ),
         ("groups: [&g {name: g, permissions: [operate]}, *g]".to_owned(), "duplicate group name g"),
         (format!("users: [{{name: a, sha256: {token}, permissions: [operate]}}]"), "must have a password"),
     ] {

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use skald_runtime::reload::FileSource;
 
 use super::account::{Account, AccountKind, Grant, Permission};
@@ -80,7 +80,7 @@ struct Entry {
     tenants: Vec<String>,
     #[serde(default, alias = "rights")]
     permissions: Vec<Permission>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_selectors")]
     selectors: Vec<String>,
     #[serde(default)]
     grants: Vec<GrantEntry>,
@@ -92,7 +92,14 @@ struct GrantEntry {
     tenants: Vec<String>,
     #[serde(alias = "rights")]
     permissions: Vec<Permission>,
+    #[serde(deserialize_with = "deserialize_selectors")]
     selectors: Vec<String>,
+}
+
+/// Refuses a key without a value, which remains when the last selector is removed and would grant all streams.
+fn deserialize_selectors<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    Option::<Vec<String>>::deserialize(deserializer)?
+        .ok_or_else(|| serde::de::Error::custom("selectors has no value; omit the key to grant all streams"))
 }
 
 impl Entry {
