@@ -2,8 +2,9 @@
 //!
 //! Memory is charged to an [`Account`]: a tenant has one for its rule groups, one for its alerts and series, and
 //! one per receiver. An account may grow only while it holds no more than what remains free, which is the
-//! *dynamic threshold* of Choudhury and Hahne (1998). So one account gets at most half of the budget, *n* greedy
-//! ones get 1/(*n* + 1) each, and small accounts can grow however many large ones there are.
+//! *dynamic threshold* of Choudhury and Hahne (1998). So one account gets at most half of the budget, and *n* that
+//! grow together get 1/(*n* + 1) each. Nothing is evicted, so accounts that fill up one after another each halve
+//! the free memory.
 //!
 //! Unlike [`skald_runtime::memory`], nothing waits for memory, because rules hold theirs indefinitely.
 

@@ -327,7 +327,7 @@ impl Ruler {
         groups.map(|(name, loaded)| (name.clone(), loaded.group.definition.clone())).collect()
     }
 
-    /// Compiles new and changed groups, and reuses unchanged ones.
+    /// Compiles new and changed groups, and reuses unchanged ones. A group that fails keeps its previous version.
     async fn compile(
         &self,
         tenant: &TenantId,
@@ -358,7 +358,10 @@ impl Ruler {
                 let id = GroupId { tenant: tenant.clone(), namespace, name: group };
                 match Group::new(id, definition, defaults, old.map(Arc::as_ref), memory.clone()) {
                     Ok(group) => drop(groups.insert(name, Arc::new(group))),
-                    Err(error) => errors.push(format!("group {} in namespace {}: {error}", name.1, name.0)),
+                    Err(error) => {
+                        errors.push(format!("group {} in namespace {}: {error}", name.1, name.0));
+                        groups.extend(old.map(|old| (name, Arc::clone(old))));
+                    }
                 }
             }
             (groups, errors)

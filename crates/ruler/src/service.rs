@@ -83,6 +83,9 @@ impl Rules for Ruler {
         let (yaml, owned_namespace, group_policy) =
             (yaml.to_owned(), namespace.to_owned(), policy.for_tenant(tenant));
         let parse = move |request: &Request| {
+            // The clauses of a policy were parsed separately, and together may exceed the regex budget. A group
+            // that cannot be read back would disable its namespace, including the groups of other teams.
+            group_policy.to_string().parse::<LabelPolicy>()?;
             request.reservation.resize(parse_memory_bytes(&yaml))?;
             let group = RuleGroup { policy: group_policy, ..parse_unvalidated_group(&yaml)? };
             // Validation compiles the rules.
