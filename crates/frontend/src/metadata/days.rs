@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use skald_cluster::View;
-use skald_model::{Error, Result, Selector, TimeRange};
+use skald_model::{Error, RemovalSpec, Result, Selector, TimeRange};
 use skald_rpc::Querier;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::block::{StreamIndex, StreamInfo};
@@ -100,7 +100,15 @@ async fn streams_for_day(
     covered_day: Option<&[Arc<BlockEntry>]>,
     mut blocks: Vec<&Arc<BlockEntry>>,
 ) -> Result<Arc<DayStreams>> {
-    let key = TableKey::for_day(task, date);
+    // Cutoffs advance with the clock, so a key that contains them is never used twice. Leave them out if they
+    // precede the day.
+    let affects_day = |spec: &Arc<RemovalSpec>| {
+        let cutoff = spec.cutoffs.iter().map(|rule| rule.cutoff).fold(spec.cutoff, i64::max);
+        !spec.deletes.is_empty() || blocks.iter().any(|block| block.summary.min_ts < cutoff)
+    };
+    let removals = task.removals.clone().filter(affects_day);
+    let task = StreamsTask { range: TimeRange::ALL, removals, ..task.clone() };
+    let key = TableKey::for_day(&task, date);
     let block_keys: BTreeSet<_> =
         blocks.iter().map(|b| (b.path.clone(), b.origin.delete_generation)).collect();
     let cached = match frontend.table_cache.get(&key) {
@@ -124,7 +132,6 @@ async fn streams_for_day(
         // The index covers only the compacted blocks, so the queriers must still read the others.
         blocks.retain(|block| !is_indexed(block));
     }
-    let task = StreamsTask { range: TimeRange::ALL, ..task.clone() };
     let new = query_streams(frontend, &task, view, blocks).await?;
     let streams = if new.is_empty() { base } else { StreamStats::merge_all(base.into_iter().chain(new)) };
     let day = Arc::new(DayStreams { blocks: block_keys, streams });
