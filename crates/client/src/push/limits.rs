@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method, StatusCode};
+use serde_json::Value;
 use skald_model::time::{MINUTE, TimeRange};
 use skald_model::{Limits, Timestamp};
 use skald_push::PUSH_PATH;
@@ -37,10 +39,18 @@ impl Default for ServerLimits {
 impl ServerLimits {
     /// Returns the limits that the server publishes, with Skald's defaults for the others.
     pub(super) async fn fetch(client: &Client) -> Self {
-        let request =
-            client.get_with_headers("/config/tenant/v1/limits", &[], HeaderMap::new(), RetryMode::Never);
+        let get = |path: &'static str| client.get_with_headers(path, &[], HeaderMap::new(), RetryMode::Never);
+        let request = async {
+            // The limits need the `read` permission, and a refusal would appear in the server's audit log.
+            if client.settings().headers.contains_key(AUTHORIZATION)
+                && get("/api/v1/whoami").await.is_ok_and(|account| cannot_read(&account))
+            {
+                return None;
+            }
+            get("/config/tenant/v1/limits").await.ok()
+        };
         match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
-            Ok(Ok(body)) => Self::parse(&String::from_utf8_lossy(&body)),
+            Ok(Some(body)) => Self::parse(&String::from_utf8_lossy(&body)),
             _ => Self::default(),
         }
     }
@@ -79,6 +89,14 @@ impl ServerLimits {
     }
 }
 
+/// Returns `true` if a response of `/api/v1/whoami` lists tenants, and the account may read none of them.
+fn cannot_read(whoami: &[u8]) -> bool {
+    let account: Value = serde_json::from_slice(whoami).unwrap_or_default();
+    let Some(tenants) = account["tenants"].as_array() else { return false };
+    let mut permissions = tenants.iter().filter_map(|tenant| tenant["permissions"].as_array()).flatten();
+    !tenants.is_empty() && !permissions.any(|permission| permission == "read")
+}
+
 /// Returns `true` if the server forbids an empty push from `importer`, a client that sends imports.
 pub(super) async fn is_import_forbidden(importer: &Client) -> bool {
     let request = importer.send(Method::POST, PUSH_PATH, &[], HeaderMap::new(), "".into(), RetryMode::Never);
@@ -91,6 +109,14 @@ mod tests {
     use skald_model::time::DAY;
 
     use super::*;
+
+    #[test]
+    fn recognizes_accounts_that_cannot_read() {
+        assert!(cannot_read(br#"{"tenants": [{"permissions": ["write"]}]}"#));
+        assert!(!cannot_read(br#"{"tenants": [{"permissions": ["write", "read"]}]}"#));
+        assert!(!cannot_read(br#"{"kind": "anonymous", "tenants": []}"#));
+        assert!(!cannot_read(b"<html>"));
+    }
 
     #[test]
     fn reads_published_limits_and_defaults_others() {
