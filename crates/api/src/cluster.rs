@@ -125,7 +125,7 @@ pub(crate) struct LifecycleState {
 /// `/ingester/prepare_shutdown`: `POST` marks the next shutdown as permanent, `DELETE` clears the mark, and
 /// `GET` returns `set` or `unset`.
 pub(crate) async fn prepare_shutdown(State(state): State<LifecycleState>, method: Method) -> HandlerResult {
-    if method == Method::GET {
+    if matches!(method, Method::GET | Method::HEAD) {
         let status = if state.lifecycle.is_shutdown_prepared() { "set" } else { "unset" };
         return Ok(format!("{status}\n").into_response());
     }

@@ -34,7 +34,7 @@ impl Action {
     /// selects a more specific action.
     pub(super) fn for_request(route: &Route, method: &Method) -> Option<Self> {
         let path = route.path;
-        let is_get = method == Method::GET && !route.has_mutating_get;
+        let is_get = matches!(*method, Method::GET | Method::HEAD) && !route.has_mutating_get;
         let is_delete = method == Method::DELETE;
         Some(match route.access {
             Access::Open if path == "/auth/callback" => Self::SignIn,
@@ -50,7 +50,6 @@ impl Action {
             Access::Rules if is_delete => Self::DeleteRules,
             Access::Rules => Self::SetRules,
             Access::Delete if is_delete => Self::CancelDelete,
-            Access::Delete if method == Method::HEAD => Self::Inspect,
             Access::Delete => Self::Delete,
             Access::Admin if is_delete => Self::CancelQuery,
             Access::Admin | Access::Operate => Self::Operate,

@@ -158,6 +158,10 @@ async fn records_every_route_except_pushes_and_probes() {
     ] {
         assert_eq!(actions[request], action, "{request}");
     }
+    for (path, action) in [("/config", "inspect"), ("/flush", "operate")] {
+        fixture.send(request("root", "a", "HEAD", path)).await;
+        assert_eq!(fixture.only_event().await["action"], action, "HEAD {path}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
