@@ -66,10 +66,12 @@ pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> H
     let request = parse_request(&params, tenant, state.clock.now(), max_interval)?;
     let mut ids = Vec::new();
     for query in policy::confine(&label_policy(&parts.extensions)?, &request.tenant, &request.query)? {
-        ids.push(state.deletes.requests.add(NewDeleteRequest { query, ..request.clone() }).await?);
+        let id = state.deletes.requests.add(NewDeleteRequest { query, ..request.clone() }).await?;
+        // This request stays in effect even if the next one fails or the client disconnects.
+        crate::audit::note(&parts.extensions, "delete_request_id", &id);
+        ids.push(id);
     }
     let id = ids.join(",");
-    crate::audit::note(&parts.extensions, "delete_request_id", &id);
     let mut response = no_content();
     if let Ok(id) = HeaderValue::from_str(&id) {
         response.headers_mut().insert("x-delete-request-id", id);
