@@ -8,6 +8,8 @@
 //! `SKALD_SEEDS=N` runs N clusters per test. A failure shows its seed, query, layout and both results.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
+#[path = "differential/label_policy.rs"]
+mod label_policy;
 #[path = "../../querier/tests/model/mod.rs"]
 mod model;
 

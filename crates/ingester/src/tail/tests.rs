@@ -76,6 +76,18 @@ async fn reports_dropped_entries_to_slow_client() {
     node.ingester.stop().await;
 }
 
+#[test]
+fn dropped_entries_of_hidden_streams_are_not_counted() {
+    let text = "@policy t\t{app=\"a\"}\n\n{app=~\".+\"}";
+    let evaluator = super::TailEvaluator::new(crate::query::parse_log(text, Default::default()).unwrap().0);
+    let mut dropped = skald_rpc::tail::DroppedEntries::default();
+    for app in ["b", "a", "b"] {
+        dropped.add(START, &skald_model::Labels::from_pairs([("app", app)]));
+    }
+    let reported = evaluator.filter_dropped(dropped.clone());
+    assert_eq!((reported.count, &reported.samples[..]), (1, &dropped.samples[1..2]));
+}
+
 #[tokio::test]
 async fn dropping_tail_releases_subscription_and_memory() {
     let dir = tempfile::tempdir().unwrap();

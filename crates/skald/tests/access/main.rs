@@ -4,6 +4,7 @@
 
 mod audit;
 mod deletes;
+mod labels;
 mod lookback;
 mod oidc;
 mod peers;
