@@ -75,6 +75,9 @@ auth:
   # Grants for the groups of the `oidc` provider.
   groups: []
   existingSecret: ""
+  # Closes /metrics. A Secret whose key `token` is a token with the `operate` permission, which the PodMonitor sends.
+  # monitoring.stack needs a copy of it in monitoring.namespace, and then scrapes only the release's namespace.
+  metricsSecret: ""
   # Single sign-on (docs/sso.md). Also accepts the other keys of Skald's `auth.oidc`, such as audiences, client_id,
   # scopes and groups_claim.
   oidc:

@@ -111,6 +111,14 @@
     - "mountPath: /etc/skald/oidc-ca\n"
     - "{name: oidc, secret: {secretName: client}}"
 
+- name: scrapes closed metrics
+  values:
+    auth: {existingSecret: users, metricsSecret: scraper}
+    clientAuth: {username: agent, password: secret}
+    monitoring: {serviceMonitor: {enabled: true}, stack: {enabled: true}}
+  has_external_files: true
+  renders: ["metrics_open: false", "credentials: {name: scraper, key: token}", "secretName: scraper", "namespaces: {names: [logging]}"]
+
 - name: renders TLS and zone-aware replication
   arguments: [--values=deploy/helm/microservices.yaml, --kube-version=1.35]
   values:
@@ -146,6 +154,9 @@
   arguments: [--values=deploy/helm/production.yaml]
   values: {loki: {storage: {type: s3, bucketNames: {chunks: own}}}}
   fails_with: [set objectStore.enabled to false]
+- name: rejects closed metrics without accounts
+  values: {auth: {metricsSecret: scraper}}
+  fails_with: [auth.metricsSecret has no effect]
 - name: rejects collector without credentials
   values: {auth: {existingSecret: users}}
   fails_with: [set clientAuth]

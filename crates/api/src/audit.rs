@@ -28,7 +28,7 @@ use tokio::time::Instant;
 pub use log::AuditLog;
 
 use self::action::Action;
-use self::event::{Details, Draft};
+use self::event::{Details, Draft, MAX_QUERY_BYTES};
 use crate::auth::{Access, Account, Caller};
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
@@ -168,6 +168,11 @@ pub(crate) fn note(extensions: &Extensions, name: &'static str, value: &str) {
     update(extensions, |draft| draft.details.add(name, value));
 }
 
+/// Adds a query that is not a parameter to the event of a request.
+pub(crate) fn note_query(extensions: &Extensions, query: &str) {
+    update(extensions, |draft| draft.details.append("query", query, MAX_QUERY_BYTES));
+}
+
 /// Records a request as accepted, and waits until the event is stored. For requests that stop the ingester.
 pub(crate) async fn store_now(extensions: &Extensions) {
     let Some(record) = extensions.get::<Record>() else { return };
@@ -204,8 +209,9 @@ impl Record {
         }
         let account = draft.account.clone();
         let (account, name) = (account.as_ref().map(|account| account.name()), action.name());
-        for event in draft.into_events(action, status, clock.now(), self.start.elapsed()) {
-            let line = event.line.as_str();
+        for mut event in draft.into_events(action, status, clock.now(), self.start.elapsed()) {
+            let summary = event.summary.take();
+            let line = summary.as_deref().unwrap_or(&event.line);
             if let Some(log) = log {
                 tracing::info!(target: AUDIT_TARGET, action = name, account, event = line, "audit");
                 log.enqueue(event);

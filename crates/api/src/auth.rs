@@ -141,6 +141,11 @@ impl Auth {
         }
     }
 
+    /// Returns `true` if any grant in the users file is limited by selectors.
+    pub fn has_selectors(&self) -> bool {
+        self.users.current().has_selectors()
+    }
+
     /// Returns the grants that the users file gives to the members of `groups`. Unknown groups give none.
     pub fn group_grants<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Vec<Grant> {
         let users = self.users.current();

@@ -99,21 +99,32 @@ pub(crate) async fn set(
         .set_group(&tenant, &policy, &decode_segment(&namespace), &String::from_utf8_lossy(&text))
         .await?;
     // Parse only what the ruler has accepted.
-    if let Ok(Some(name)) = reservation.run_cpu_bound(move || group_name(&text)).await {
-        crate::audit::note(&parts.extensions, "rule_group", &name);
+    if let Ok(Some(group)) = reservation.run_cpu_bound(move || parse_group(&text)).await {
+        crate::audit::note(&parts.extensions, "rule_group", &group.name);
+        for expr in group.rules.iter().flatten().flatten().filter_map(|rule| rule.expr.as_deref()) {
+            crate::audit::note_query(&parts.extensions, expr);
+        }
     }
     Ok(accepted())
 }
 
-/// Returns the name of the rule group in the first document of `yaml`.
-fn group_name(yaml: &[u8]) -> Option<String> {
-    #[derive(Deserialize)]
-    struct Group {
-        name: String,
-    }
+/// The parts of a rule group that the audit log records.
+#[derive(Deserialize)]
+struct AuditedGroup {
+    name: String,
+    rules: Option<Vec<Option<AuditedRule>>>,
+}
+
+#[derive(Deserialize)]
+struct AuditedRule {
+    expr: Option<String>,
+}
+
+/// Parses the rule group in the first document of `yaml`.
+fn parse_group(yaml: &[u8]) -> Option<AuditedGroup> {
     let yaml = String::from_utf8_lossy(yaml);
     let document = serde_yaml_ng::Deserializer::from_str(&yaml).next()?;
-    Group::deserialize(document).ok().map(|group| group.name)
+    AuditedGroup::deserialize(document).ok()
 }
 
 /// `DELETE /loki/api/v1/rules/{namespace}`

@@ -387,6 +387,12 @@ impl Node {
 
     fn load_auth(&self, config: &Config) -> Result<Option<Arc<Auth>>> {
         let auth = Auth::load(&config.auth)?;
+        let has_policies = config.lbac.enabled || auth.as_ref().is_some_and(|auth| auth.has_selectors());
+        if has_policies && (config.auth.metrics_open || auth.is_none()) {
+            tracing::warn!(
+                "/metrics is open and reveals what label policies hide; set auth.metrics_open to false, or block it at your proxy"
+            );
+        }
         let is_exposed =
             !self.address.ip().is_loopback() && !config.server.http_tls_config.requires_client_cert();
         match &auth {

@@ -2,7 +2,8 @@
 
 mod support;
 
-use std::net::TcpListener;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 
 use skald_rpc::Distributor as _;
 use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
@@ -137,6 +138,14 @@ fn applies_http_path_prefix() {
     let server = Server::spawn(command.arg("--data").arg(&data));
     server.wait_for_status("/logs/ready", 200);
     assert_eq!(server.get("/ready").0, 404);
+
+    let mut stream = TcpStream::connect(server.address()).unwrap();
+    stream
+        .write_all(b"GET /logs/?query=%7B HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert_contains(&response, &["HTTP/1.1 307", ": /logs?query=%7B\r\n"]);
 }
 
 #[test]

@@ -18,6 +18,7 @@ auth_enabled: {{ .Values.loki.auth_enabled }}
 no_auth_tenant: {{ quote .Values.tenant }}
 {{- $auth := dict }}
 {{- if include "skald.hasAuthFile" . }}{{ $_ := set $auth "file" "/etc/skald/auth/users.yaml" }}{{ end }}
+{{- if .Values.auth.metricsSecret }}{{ $_ := set $auth "metrics_open" false }}{{ end }}
 {{- $oidc := omit .Values.auth.oidc "existingSecret" "existingCaSecret" }}
 {{- if .Values.auth.oidc.existingSecret }}{{ $_ := set $oidc "client_secret_file" "/etc/skald/oidc/client_secret" }}{{ end }}
 {{- if .Values.auth.oidc.existingCaSecret }}{{ $_ := set $oidc "ca_file" "/etc/skald/oidc-ca/ca.crt" }}{{ end }}

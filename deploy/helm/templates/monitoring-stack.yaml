@@ -46,6 +46,11 @@ data:
       - job_name: pods
         kubernetes_sd_configs:
           - role: pod
+        {{- if .Values.auth.metricsSecret }}
+            # Every target receives the token.
+            namespaces: {names: [{{ .Release.Namespace }}]}
+        authorization: {credentials_file: /etc/skald-metrics/token}
+        {{- end }}
         # Pods are scraped by IP address, which the certificates do not cover.
         tls_config: {insecure_skip_verify: true}
         relabel_configs:
@@ -226,7 +231,13 @@ spec:
               mountPath: /etc/prometheus
             - name: data
               mountPath: /prometheus
+            {{- if .Values.auth.metricsSecret }}
+            - {name: token, mountPath: /etc/skald-metrics}
+            {{- end }}
       volumes:
+        {{- with .Values.auth.metricsSecret }}
+        - {name: token, secret: {secretName: {{ . }}}}
+        {{- end }}
         - name: config
           configMap:
             name: prometheus-config

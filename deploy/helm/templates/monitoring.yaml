@@ -58,6 +58,10 @@ spec:
   podMetricsEndpoints:
     - port: http
       interval: {{ $values.serviceMonitor.interval }}
+      {{- if and $.Values.auth.metricsSecret (eq $monitor $name) }}
+      authorization:
+        credentials: {name: {{ $.Values.auth.metricsSecret }}, key: token}
+      {{- end }}
       {{- if and $.Values.tls.existingSecret (eq $monitor $name) }}
       scheme: https
       tlsConfig:

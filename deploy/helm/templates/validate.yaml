@@ -137,6 +137,9 @@
 {{- if and (not $values.auth.oidc.issuer) (ne (toJson $values.auth.oidc) (toJson $defaults.auth.oidc)) -}}
 {{- $errors = append $errors "auth.oidc is configured, but auth.oidc.issuer is empty" -}}
 {{- end -}}
+{{- if and $values.auth.metricsSecret (not $hasAuth) -}}
+{{- $errors = append $errors "auth.metricsSecret has no effect without accounts: add its token to auth.tokens" -}}
+{{- end -}}
 {{- if hasKey $values.auth.oidc "client_secret" -}}
 {{- $errors = append $errors "auth.oidc.client_secret would be stored in a ConfigMap: set auth.oidc.existingSecret" -}}
 {{- end -}}

@@ -1,6 +1,6 @@
 //! Turns what is known about a request into events: JSON lines of bounded size, one per tenant.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,11 @@ use crate::query::params::Params;
 use crate::tenant::TENANT_HEADER;
 
 /// Maximum size of a field that holds LogQL, in bytes.
-const MAX_QUERY_BYTES: usize = 8 << 10;
+pub(super) const MAX_QUERY_BYTES: usize = 8 << 10;
 /// Maximum size of any other field, in bytes.
 const MAX_VALUE_BYTES: usize = 512;
+/// Maximum size of an event that the process log repeats for each tenant of a request, in bytes.
+const MAX_REPEATED_BYTES: usize = 1024;
 
 /// The recorded parameters that hold queries. No parameter is recorded unless it is listed here or below, so
 /// that credentials in a URL never are.
@@ -53,6 +55,8 @@ pub(super) struct Event {
     pub(super) labels: Labels,
     pub(super) timestamp: Timestamp,
     pub(super) line: String,
+    /// Replaces `line` in the process log, where an earlier event with the same `id` has the shared fields.
+    pub(super) summary: Option<String>,
 }
 
 /// Each class has its own queue capacity, so that a flood of one cannot displace the others.
@@ -89,7 +93,8 @@ pub(super) struct Draft {
 #[derive(Default)]
 pub(super) struct Details {
     fields: BTreeMap<&'static str, String>,
-    is_truncated: bool,
+    /// The fields that exceeded their limit.
+    truncated: BTreeSet<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -156,7 +161,8 @@ impl Draft {
             tenants.push(None);
         }
         let time = rfc3339::format(now);
-        tenants.into_iter().map(move |tenant| {
+        let id: BTreeMap<_, _> = details.fields.get("id").map(|id| ("id", id.clone())).into_iter().collect();
+        tenants.into_iter().enumerate().map(move |(index, tenant)| {
             let mut policy = Details::default();
             if let Some(tenant) = &tenant {
                 policy.append("label_policy", &self.policy.for_tenant(tenant).to_string(), MAX_QUERY_BYTES);
@@ -172,25 +178,29 @@ impl Draft {
                 duration_ms: duration.as_millis(),
                 details: &details.fields,
                 policy: &policy.fields,
-                truncated: details.is_truncated || policy.is_truncated,
+                truncated: !(details.truncated.is_empty() && policy.truncated.is_empty()),
             };
             let labels =
                 tenant.map(|tenant| ("tenant", tenant)).into_iter().chain([("action", action.name())]);
-            let line = serde_json::to_string(&line).expect("an event has only string keys");
-            Event { class, labels: Labels::from_pairs(labels), timestamp: now, line }
+            let encode =
+                |line: &Line<'_>| serde_json::to_string(line).expect("an event has only string keys");
+            let text = encode(&line);
+            let summary = (index > 0 && text.len() > MAX_REPEATED_BYTES)
+                .then(|| encode(&Line { details: &id, ..line }));
+            Event { class, labels: Labels::from_pairs(labels), timestamp: now, line: text, summary }
         })
     }
 
     /// Returns the fields that the events of all tenants share.
     fn take_details(&mut self, class: Class) -> Details {
         let is_anonymous = class == Class::Refusal && self.account.is_none();
-        let params = self.params.take().unwrap_or_else(|| {
+        let mut details = self.params.take().unwrap_or_else(|| {
             let max_bytes = if is_anonymous { MAX_VALUE_BYTES } else { MAX_QUERY_BYTES };
             Details::from_params(&Params::from_uri(&self.uri).unwrap_or_default(), max_bytes)
         });
         // What the handler noted takes precedence over what the client sent.
-        let Details { fields, is_truncated } = std::mem::take(&mut self.details);
-        let mut details = Details { is_truncated: params.is_truncated || is_truncated, ..params };
+        let Details { fields, truncated } = std::mem::take(&mut self.details);
+        details.truncated.extend(truncated);
         details.fields.extend(fields);
         // Keeps equal events with the same timestamp from being deduplicated.
         details.add("id", &format!("{:016x}", skald_runtime::random()));
@@ -202,7 +212,10 @@ impl Draft {
             details.add(name, &address.map(|address| address.to_string()).unwrap_or_default());
         }
         if let Some(header) = self.tenant_header.as_ref().filter(|_| self.tenant.is_none()) {
-            details.add("requested_tenant", &String::from_utf8_lossy(header.as_bytes()));
+            let header = String::from_utf8_lossy(header.as_bytes());
+            let mut seen = BTreeSet::new();
+            let tenants: Vec<_> = header.split('|').filter(|tenant| seen.insert(tenant.trim())).collect();
+            details.add("requested_tenant", &tenants.join("|"));
         }
         details
     }
@@ -236,22 +249,62 @@ impl Details {
     }
 
     /// Appends `value` to a field as a line of its own, and truncates the field to `max_bytes`.
-    fn append(&mut self, name: &'static str, value: &str, max_bytes: usize) {
-        if value.is_empty() {
+    ///
+    /// A field that is too long first loses its repeated whitespace, so that padding does not displace text.
+    pub(super) fn append(&mut self, name: &'static str, value: &str, max_bytes: usize) {
+        if value.trim().is_empty() {
             return;
         }
         let field = self.fields.entry(name).or_default();
+        let is_too_long = field.len() + usize::from(!field.is_empty()) + value.len() > max_bytes;
+        if is_too_long && self.truncated.insert(name) {
+            *field = collapse_whitespace(field, max_bytes);
+        }
+        let collapsed = self.truncated.contains(name).then(|| collapse_whitespace(value, max_bytes));
+        let value = collapsed.as_deref().unwrap_or(value);
         if !field.is_empty() && field.len() < max_bytes {
             field.push('\n');
         }
         let end = value.floor_char_boundary(max_bytes.saturating_sub(field.len()));
         field.push_str(&value[..end]);
-        self.is_truncated |= end < value.len();
     }
+}
+
+/// Keeps the first character of each run of whitespace, and returns at most `max_chars` characters.
+fn collapse_whitespace(text: &str, max_chars: usize) -> String {
+    let mut in_run = false;
+    let is_kept = |c: &char| !(std::mem::replace(&mut in_run, c.is_whitespace()) && c.is_whitespace());
+    text.chars().filter(is_kept).take(max_chars).collect()
 }
 
 /// Returns the last address in `X-Forwarded-For`. The nearest proxy adds it, and the client chooses the others.
 fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
     let addresses = headers.get_all("x-forwarded-for").iter().next_back()?.to_str().ok()?;
     addresses.rsplit(',').next()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn collapses_whitespace_only_in_long_fields() {
+        let field = |values: &[&str]| {
+            let mut details = Details::default();
+            for value in values {
+                details.append("query", value, 8);
+            }
+            details.fields["query"].clone()
+        };
+        assert_eq!(field(&["a      b"]), "a      b");
+        assert_eq!(field(&["a \t\n     b"]), "a b");
+        assert_eq!(field(&["a      b", " ", "c  d", "efg"]), "a b\nc d\n");
+    }
+
+    #[test]
+    fn deduplicates_requested_tenants() {
+        let request = Request::builder().header(TENANT_HEADER, "a|".repeat(600) + "b");
+        let mut draft = Draft::new(&request.body(axum::body::Body::empty()).unwrap());
+        assert_eq!(draft.take_details(Class::Refusal).fields["requested_tenant"], "a|b");
+    }
 }

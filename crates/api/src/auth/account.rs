@@ -66,6 +66,10 @@ impl Account {
         Self { name, kind, grants }
     }
 
+    pub(super) fn has_selectors(&self) -> bool {
+        self.grants.iter().any(Grant::has_selectors)
+    }
+
     pub(super) fn has_grants(&self) -> bool {
         !self.grants.is_empty()
     }
@@ -156,6 +160,10 @@ impl Grant {
             permissions,
             selectors: selectors.iter().map(|text| parse_selector(text)).collect::<Result<_, _>>()?,
         })
+    }
+
+    pub(super) fn has_selectors(&self) -> bool {
+        !self.selectors.is_empty()
     }
 
     fn allows(&self, tenant: &TenantId, permission: Permission) -> bool {

@@ -122,6 +122,12 @@ impl Entry {
 }
 
 impl Users {
+    pub(super) fn has_selectors(&self) -> bool {
+        let mut accounts = self.users.values().map(|(_, account)| account).chain(self.tokens.values());
+        accounts.any(|account| account.has_selectors())
+            || self.groups.values().flatten().any(Grant::has_selectors)
+    }
+
     pub(super) fn parse(yaml: &str) -> Result<Self, String> {
         let file: File = serde_yaml_ng::from_str(yaml).map_err(skald_model::secret::omit_input)?;
         let mut names = HashSet::new();

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use axum::Router;
+use axum::extract::RawQuery;
+use axum::response::Redirect;
+use axum::routing::get;
 use futures::future::join_all;
 use skald_api::auth::Auth;
 use skald_api::cluster::{Lifecycle, Members};
@@ -86,7 +89,15 @@ pub(super) fn http_router(
     let router = skald_api::router(deps).context("failed to register HTTP API metrics")?;
     Ok(match config.server.http_path_prefix.as_str() {
         "" => router,
-        prefix => super::otlp::router(router.clone()).nest(prefix, router),
+        prefix => {
+            // `nest` serves the start page only without a trailing slash.
+            let start_page = prefix.to_owned();
+            let redirect = get(move |RawQuery(query): RawQuery| {
+                let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+                std::future::ready(Redirect::temporary(&format!("{start_page}{query}")))
+            });
+            super::otlp::router(router.clone()).route(&format!("{prefix}/"), redirect).nest(prefix, router)
+        }
     })
 }
 

@@ -57,7 +57,36 @@ fn stores_events_whatever_the_tenant_limits() {
     );
     let rules = wait_for_event(&server, r#"{action="set_rules"}"#);
     assert_eq!((&rules["rule_namespace"], &rules["rule_group"]), (&"ns".into(), &"errors".into()));
+    assert_eq!(rules["query"], "rate({app=\"x\"}[1m])");
     assert_eq!(wait_for_event(&server, r#"{action="refused"}"#)["requested_tenant"], "b");
+}
+
+#[test]
+fn logs_a_long_query_once_for_all_tenants() {
+    let (_dir, mut server) =
+        Server::with_accounts(&ACCOUNTS, &[ENABLED, "--set=querier.multi_tenant_queries_enabled=true"]);
+    let query = format!("{{app=\"{}\"}}", "x".repeat(2000));
+    let path = url("/loki/api/v1/query_range", &[("query", query.as_str())]);
+    assert_eq!(server.send_as("root", "GET", &path, &[("X-Scope-OrgID", "a|second")], None).0, 200);
+    server.wait_for_log(r#"\"tenant\":\"second\""#);
+    let log = server.log();
+    assert_eq!(log.lines().filter(|line| line.contains("action=query") && line.len() > 2000).count(), 1);
+    assert_eq!(wait_for_event(&server, r#"{tenant="second"}"#)["query"], query.as_str());
+}
+
+#[test]
+fn warns_if_open_metrics_reveal_hidden_streams() {
+    for (accounts, setting, warns) in [
+        (&ACCOUNTS[..], "--set=auth.metrics_open=true", true),
+        (&ACCOUNTS[..], "--set=auth.metrics_open=false", false),
+        (&ACCOUNTS[..3], "--set=lbac.enabled=true", true),
+        (&ACCOUNTS[..3], "--set=lbac.enabled=false", false),
+    ] {
+        let (_dir, mut server) = Server::with_accounts(accounts, &[setting]);
+        assert_eq!(server.send_as("root", "POST", "/flush", &[], None).0, 204);
+        server.wait_for_log("action=operate");
+        assert_eq!(server.log().contains("/metrics is open"), warns, "{setting}");
+    }
 }
 
 #[test]
