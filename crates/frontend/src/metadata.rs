@@ -136,15 +136,20 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
     }
     let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
     let rules = frontend.query_rules(&task.tenant, &snapshot).await?;
-    let blocks =
+    let limits = frontend.limits.for_tenant(&task.tenant);
+    let mut blocks =
         RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range).blocks;
+    if limits.max_query_lookback > 0 {
+        // Any line of a block can name a column, so clamping the range would not hide the older lines' fields.
+        let oldest = frontend.clock.now().saturating_sub(limits.max_query_lookback);
+        blocks.retain(|block| block.summary.min_ts >= oldest);
+    }
     // Blocks are sorted by day, so a fixed stride samples the whole time range.
     let sample = blocks.iter().copied().step_by(blocks.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1));
     let send = |querier: Arc<dyn Querier>, blocks| {
         let tenant = task.tenant.clone();
         async move { querier.field_columns(tenant, blocks).await }
     };
-    let limits = frontend.limits.for_tenant(&task.tenant);
     let responses =
         with_timeout(&limits, fan_out_to_queriers(frontend, &view, &task.tenant, sample, send)).await?;
     let mut all = FieldColumnStats::default();

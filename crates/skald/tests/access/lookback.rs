@@ -59,6 +59,22 @@ fn no_read_sees_entries_beyond_the_lookback() {
 }
 
 #[test]
+fn field_columns_omit_blocks_that_start_beyond_the_lookback() {
+    for (lookback, is_listed) in [("3h", true), ("1h", false)] {
+        let (_dir, server) =
+            Server::start_temp(&["--set", &format!("limits_config.max_query_lookback={lookback}")]);
+        let (labels, old) = (json!({ "app": "a" }), now() - 2 * 3600 * SECOND);
+        for step in 0..30 {
+            push(&server, &labels, old + step, &format!("loss=7 step={step}"));
+        }
+        push(&server, &labels, now() - SECOND, "recent");
+        server.flush();
+        let (status, body) = server.get(&url("/api/v1/field-columns", &[("query", ALL), ("since", "5h")]));
+        assert_eq!((status, body.contains("loss")), (200, is_listed), "{lookback}: {body}");
+    }
+}
+
+#[test]
 fn range_selectors_are_subject_to_the_maximum_length() {
     let (_dir, server) = Server::start_temp(&["--set", "limits_config.max_query_length=1h"]);
     for path in ["/loki/api/v1/query", "/loki/api/v1/query_range"] {
