@@ -58,6 +58,8 @@ impl Redaction {
             secrets.extend(form_values(&String::from_utf8_lossy(&request.body)));
         }
         secrets.retain(|secret| secret.len() >= MIN_SECRET_BYTES);
+        let escaped: Vec<_> = secrets.iter().flat_map(|secret| json_escaped(secret)).collect();
+        secrets.extend(escaped);
         // One secret may contain another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         secrets.iter().fold(message, |message, secret| message.replace(secret, REDACTED))
@@ -109,6 +111,14 @@ fn form_values(form: &str) -> Vec<String> {
     encoded.chain(form_urlencoded::parse(form.as_bytes()).map(|(_, value)| value.into_owned())).collect()
 }
 
+/// Returns the other spellings of `secret` in a JSON string: the minimal one, PHP's for `/`, and Go's.
+fn json_escaped(secret: &str) -> impl Iterator<Item = String> {
+    let quoted = serde_json::Value::from(secret).to_string();
+    let minimal = &quoted[1..quoted.len() - 1];
+    let go = minimal.replace('<', r"\u003c").replace('>', r"\u003e").replace('&', r"\u0026");
+    [minimal.to_owned(), minimal.replace('/', r"\/"), go].into_iter().filter(move |text| text != secret)
+}
+
 fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
@@ -132,6 +142,13 @@ mod tests {
             Redaction::default().message(&request, message.into()),
             "no /<secret>/push?key=<secret> (<secret>) for me:<secret>, <secret>"
         );
+    }
+
+    #[test]
+    fn removes_json_escaped_credentials() {
+        let request = request("http://h/?key=a%22b%2Fc%26d", HeaderMap::new());
+        let message = r#"a\"b/c&d a\"b\/c&d a\"b/c\u0026d"#;
+        assert_eq!(Redaction::default().message(&request, message.into()), "<secret> <secret> <secret>");
     }
 
     #[test]
