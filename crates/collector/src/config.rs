@@ -198,6 +198,10 @@ impl Config {
         let mut config = Config::deserialize(&node).map_err(|e| e.to_string())?;
         config.clients.splice(0..0, config.client.take());
         for client in &mut config.clients {
+            // In YAML, `{name:secret}` is a name without a value. Refuse it before anything can print it.
+            if client.headers.keys().any(|name| ::http::HeaderName::try_from(name).is_err()) {
+                return Err("client headers: invalid header name; is a space missing after a colon?".into());
+            }
             for (name, value) in &overrides.external_labels {
                 client.external_labels.entry(name.clone()).or_insert_with(|| value.clone());
             }
@@ -257,6 +261,16 @@ mod tests {
         assert_eq!(config.clients.iter().map(|c| c.url.expose()).collect::<Vec<_>>(), ["x", "y"]);
         let expected = [("a".into(), "file".into()), ("b".into(), "flag".into())];
         assert_eq!(config.clients[0].external_labels, expected.into());
+    }
+
+    #[test]
+    fn refuses_invalid_header_name_without_printing_it() {
+        let parse = |text| Config::parse(text, &Overrides::default()).map(drop);
+        assert_eq!(parse("clients: [{headers: {X-Key: hush}}]"), Ok(()));
+        for text in ["clients: [{headers: {X-Key:hush}}]", "client: {headers: {X-Key:hush}}"] {
+            let error = parse(text).unwrap_err();
+            assert!(error.contains("invalid header name") && !error.contains("hush"), "{error}");
+        }
     }
 
     #[test]
