@@ -129,6 +129,10 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
         .context("runtime_config.file")?;
     Auth::load(&config.auth)?;
     peers::check_protected(config)?;
+    // The key may be provisioned later: the chart's upgrade hook runs before Kubernetes generates it.
+    if config.memberlist.gossip_key_file.exists() {
+        peers::load_tokens(config)?;
+    }
     let server = &config.server;
     ServerTls::load(config::HTTP_TLS, &server.http_tls_config, &server.tls_policy())?;
     ServerTls::load(config::GRPC_TLS, &server.grpc_tls_config, &server.tls_policy())?;

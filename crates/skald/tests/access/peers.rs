@@ -38,6 +38,19 @@ fn refuses_open_gossip_and_grpc_unless_allowed() {
 }
 
 #[test]
+fn verify_config_refuses_key_file_without_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("gossip.key");
+    let setting = format!("--set=memberlist.gossip_key_file={}", file.display());
+    for (keys, is_valid) in [("\n", false), ("the key of a stranger", true)] {
+        std::fs::write(&file, keys).unwrap();
+        let output = run(&["serve", "--verify-config", &setting]);
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.success(), error.contains("no key")), (is_valid, !is_valid), "{error}");
+    }
+}
+
+#[test]
 fn single_binary_opens_neither_port() {
     let (_dir, server) = Server::with_accounts(&READER, &[]);
     let log = server.log();
