@@ -97,6 +97,10 @@ fn parse_header(
 /// space. In the latter, it is itself, as in `.+`. Only the former escapes `=`.
 fn decode(encoded: &str) -> Result<String, ApiError> {
     let is_parameter = encoded.contains("%3D") || encoded.contains("%3d");
+    // A selector with only `!~` has no `=` to tell by, and a wrong guess could widen it.
+    if !is_parameter && !encoded.contains('=') && encoded.contains('+') {
+        return Err(invalid("'+' is ambiguous; write %2B for a plus sign and %20 for a space"));
+    }
     let encoded = if is_parameter { encoded.replace('+', " ") } else { encoded.to_owned() };
     Ok(percent_decode_str(&encoded).decode_utf8().map_err(invalid)?.into_owned())
 }
@@ -151,7 +155,8 @@ mod tests {
     #[test]
     fn decodes_plus_as_the_encoder_meant_it() {
         assert_eq!(decode("%7Ba%3D%22x+y%22%2C+b%3D~%22.%2B%22%7D").unwrap(), r#"{a="x y", b=~".+"}"#);
-        assert_eq!(decode("%7Ba%21~%22.+%22%7D").unwrap(), r#"{a!~".+"}"#);
+        assert_eq!(decode("%7Ba=~%22.+%22%7D").unwrap(), r#"{a=~".+"}"#);
+        assert!(decode("%7Ba%21~%22x+y%22%7D").is_err());
     }
 
     #[test]
