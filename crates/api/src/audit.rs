@@ -113,8 +113,8 @@ pub(crate) async fn admit(State(route): State<Route>, request: Request, next: Ne
             "tenant _audit holds the audit log and is read-only",
         ));
     }
-    let record = parts.extensions.get::<Record>().cloned();
-    if let Some((record, action)) = record.zip(Action::for_request(&route, &parts.method))
+    if let Some(action) = Action::for_request(&route, &parts.method)
+        && let Some(record) = parts.extensions.get::<Record>().cloned()
         && (record.auditor.log.is_some() || action.is_change())
     {
         if tenants().count() > MAX_TENANTS {

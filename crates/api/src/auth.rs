@@ -193,7 +193,7 @@ pub(crate) struct AuthGuard {
 /// Middleware that forwards authorized requests with their [`Caller`], and rejects others with 401 or 403.
 pub(crate) async fn require_auth(State(guard): State<AuthGuard>, request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
-    let mut caller = Caller { account: None, tenant: None, peer: parts.extensions.get().copied() };
+    let mut caller = Caller { account: None, tenant: None };
     let admitted = guard.admit(&mut caller, &mut parts).await;
     audit::note_caller(&parts.extensions, &caller);
     if let Some(user) = guard.required_auth().and_then(|auth| auth.claimed_user(&parts.headers)) {
@@ -216,9 +216,10 @@ impl AuthGuard {
             if let Some(sign_in) = self.sign_in() {
                 sign_in.adopt_session(parts);
             }
-            let account = auth.authenticate(&parts.headers, caller.peer).await?;
+            let peer = parts.extensions.get().copied();
+            let account = auth.authenticate(&parts.headers, peer).await?;
             if self.access == Access::Read {
-                let again = Reauthenticator::new(auth, &parts.headers, caller.peer, &account);
+                let again = Reauthenticator::new(auth, &parts.headers, peer, &account);
                 parts.extensions.insert(again);
             }
             caller.account = Some(account);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use skald_model::TenantId;
-use skald_runtime::http::PeerAddress;
 
 use super::account::{Account, Permission};
 use crate::error::ApiError;
@@ -54,8 +53,6 @@ pub(crate) struct Caller {
     /// The tenant of the request, possibly several (`a|b`). `None` if the route has no tenant, or if the
     /// request names no valid one; a handler that needs a tenant then rejects it.
     pub(crate) tenant: Option<TenantId>,
-    /// The client's address.
-    pub(crate) peer: Option<PeerAddress>,
 }
 
 /// Checks that `account` may use a route in `tenant`. Without a tenant, a permission in any tenant suffices.

@@ -123,7 +123,7 @@ mod tests {
         };
         let grants = vec![grant("a", &[r#"{ns="x"}"#.to_owned()]), grant("b", &[])];
         let account = Some(Arc::new(Account::new("n".to_owned(), AccountKind::Token, grants)));
-        let caller = Caller { account, tenant: TenantId::parse_multi(tenant).ok(), peer: None };
+        let caller = Caller { account, tenant: TenantId::parse_multi(tenant).ok() };
         let mut headers = HeaderMap::new();
         for value in values {
             headers.append(POLICY_HEADER, value.parse().unwrap());
