@@ -385,8 +385,9 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
     let text = unpacked.as_deref().unwrap_or(raw);
     let rows: Vec<_> = text.lines().collect();
     let what = rows.iter().find_map(|row| row.trim().strip_prefix(WHAT)).filter(|what| !what.is_empty());
-    let raised = last_raised(&rows).filter(|_| text.contains(HEADER));
-    let is_traceback = text.contains(HEADER) || what.is_some();
+    let has_header = text.contains(HEADER);
+    let raised = if has_header { last_raised(&rows) } else { None };
+    let is_traceback = has_header || what.is_some();
     let message = raised.or(what).or(rows.first().copied()).unwrap_or_default();
     // Frames quote source code, which says nothing about the error.
     let prose = rows.iter().copied().filter(|row| !row.starts_with("  ") && !NATIVE.is_match(row));
