@@ -99,6 +99,16 @@ impl Group {
         }
     }
 
+    /// Returns the group's part of the tenant's [`TenantMemory::definitions`].
+    pub(crate) fn definition_bytes(&self) -> usize {
+        self.reservation.bytes()
+    }
+
+    /// Returns the group's part of the tenant's [`TenantMemory::state`].
+    pub(crate) fn state_bytes(&self) -> usize {
+        self.state.lock().rules.iter().flat_map(|rule| &rule.memory).map(Reservation::bytes).sum()
+    }
+
     /// Returns the maximum number of alerts or series per rule; 0 means unlimited.
     pub(crate) fn limit(&self) -> usize {
         usize::try_from(self.definition.limit).unwrap_or(0)

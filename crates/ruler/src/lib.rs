@@ -12,7 +12,7 @@
 //! - Evaluations missed during an outage are backfilled, up to [`Config::for_outage_tolerance`].
 //! - A failing rule does not affect other rules, and a slow Alertmanager or remote write endpoint does not
 //!   delay other endpoints.
-//! - Rules, alerts and queues are charged to [`Config::memory_budget`], of which one tenant cannot take all.
+//! - Rules, alerts and queues are charged to [`Config::memory_budget`], of which each tenant gets a fair share.
 //!   Queries and template expansion are scheduled fairly between tenants.
 //! - A group reads only the streams that its [label policy](rules::RuleGroup::policy) allows.
 //!

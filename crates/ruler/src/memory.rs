@@ -1,15 +1,20 @@
 //! The ruler's memory budget, `ruler.memory_budget`.
 //!
 //! Memory is charged to an [`Account`]: a tenant has one for its rule groups, one for its alerts and series, and
-//! one per receiver. An account may grow only while it holds no more than what remains free, which is the
-//! *dynamic threshold* of Choudhury and Hahne (1998). So one account gets at most half of the budget, and *n* that
-//! grow together get 1/(*n* + 1) each. Nothing is evicted, so accounts that fill up one after another each halve
-//! the free memory.
+//! one per receiver. While *n* accounts hold memory, the *fair share* of each is 1/(*n* + 1) of the budget. The
+//! remaining share is kept free, so that a small account finds memory without waiting.
+//!
+//! - **Admission.** An account may grow to its fair share if the memory is free. Beyond that, it may grow while it
+//!   holds no more than what remains free, which is the *dynamic threshold* of Choudhury and Hahne (1998). So one
+//!   account gets at most half of the budget.
+//! - **Eviction.** When less than one share is free, the ruler shrinks the largest accounts to
+//!   [`Budget::eviction_level`], which makes the budget max-min fair. Growth beyond the fair share leaves more than
+//!   a share free, so an account that grows back cannot evict another in turn.
 //!
 //! Unlike [`skald_runtime::memory`], nothing waits for memory, because rules hold theirs indefinitely.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -33,8 +38,17 @@ pub(crate) struct Budget(Arc<BudgetState>);
 #[derive(Debug)]
 struct BudgetState {
     total: usize,
-    used: Mutex<usize>,
+    usage: Mutex<Usage>,
+    next_account_id: AtomicU64,
     tenants: Mutex<HashMap<TenantId, Weak<TenantMemory>>>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The bytes of each account that holds any, by ID.
+    accounts: HashMap<u64, usize>,
+    /// The sum of `accounts`.
+    bytes: usize,
 }
 
 /// The accounts of one tenant's rules. They are separate, so that a tenant with too many alerts can still replace
@@ -53,8 +67,7 @@ pub(crate) struct Account {
     budget: Budget,
     /// What the account holds, for error messages.
     contents: &'static str,
-    /// Changes only while `budget.used` is locked.
-    used: Arc<AtomicUsize>,
+    id: u64,
 }
 
 /// Bytes charged to an [`Account`]. Clones share them, and the last one releases them.
@@ -71,12 +84,17 @@ impl Budget {
     /// Creates a budget of `total` bytes.
     pub(crate) fn new(total: u64) -> Self {
         let total = usize::try_from(total).unwrap_or(usize::MAX);
-        Self(Arc::new(BudgetState { total, used: Mutex::new(0), tenants: Mutex::default() }))
+        Self(Arc::new(BudgetState {
+            total,
+            usage: Mutex::default(),
+            next_account_id: AtomicU64::new(0),
+            tenants: Mutex::default(),
+        }))
     }
 
     /// Opens an account. `contents` is a plural noun that names what it holds.
     pub(crate) fn account(&self, contents: &'static str) -> Account {
-        Account { budget: self.clone(), contents, used: Arc::default() }
+        Account { budget: self.clone(), contents, id: self.0.next_account_id.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// Returns the accounts of `tenant`, which exist as long as they are referenced.
@@ -92,6 +110,26 @@ impl Budget {
             tenants.insert(tenant.clone(), Arc::downgrade(&memory));
             memory
         })
+    }
+
+    /// Returns the size to which the largest accounts must shrink to free one fair share, or `None` if that much
+    /// is free. It is never less than the fair share.
+    pub(crate) fn eviction_level(&self) -> Option<usize> {
+        let mut sizes: Vec<usize> = self.0.usage.lock().accounts.values().copied().collect();
+        sizes.sort_unstable();
+        let mut remaining = self.0.total - self.fair_share(sizes.len());
+        for (index, &size) in sizes.iter().enumerate() {
+            let level = remaining / (sizes.len() - index);
+            if size > level {
+                return Some(level);
+            }
+            remaining -= size;
+        }
+        None
+    }
+
+    fn fair_share(&self, accounts: usize) -> usize {
+        self.0.total / (accounts + 1)
     }
 }
 
@@ -109,26 +147,36 @@ impl Account {
 
     /// Checks that the account could hold `bytes` in total. Fails like [`Reservation::resize`].
     pub(crate) fn check_total(&self, bytes: usize) -> Result<()> {
-        let used = self.budget.0.used.lock();
-        self.check_share(bytes, *used - self.used.load(Ordering::Relaxed))
+        self.check_share(&self.budget.0.usage.lock(), bytes)
+    }
+
+    /// Returns the sum of the account's reservations.
+    pub(crate) fn bytes(&self) -> usize {
+        self.budget.0.usage.lock().accounts.get(&self.id).copied().unwrap_or(0)
     }
 
     /// Replaces a charge of `old` bytes with one of `new` bytes.
     fn replace(&self, old: usize, new: usize) -> Result<()> {
-        let mut used = self.budget.0.used.lock();
-        let before = self.used.load(Ordering::Relaxed);
-        let (others, after) = (*used - before, (before - old).saturating_add(new));
+        let mut usage = self.budget.0.usage.lock();
+        let before = usage.accounts.get(&self.id).copied().unwrap_or(0);
+        let after = (before - old).saturating_add(new);
         if new > old {
-            self.check_share(after, others)?;
+            self.check_share(&usage, after)?;
         }
-        self.used.store(after, Ordering::Relaxed);
-        *used = others + after;
+        usage.bytes = usage.bytes - before + after;
+        if after == 0 {
+            usage.accounts.remove(&self.id);
+        } else {
+            usage.accounts.insert(self.id, after);
+        }
         Ok(())
     }
 
-    fn check_share(&self, bytes: usize, used_by_others: usize) -> Result<()> {
-        let total = self.budget.0.total;
-        if bytes <= (total - used_by_others) / 2 {
+    fn check_share(&self, usage: &Usage, bytes: usize) -> Result<()> {
+        let (total, held) = (self.budget.0.total, usage.accounts.get(&self.id).copied());
+        let available = total - usage.bytes + held.unwrap_or(0);
+        let fair_share = self.budget.fair_share(usage.accounts.len() + usize::from(held.is_none()));
+        if bytes <= fair_share.clamp(available / 2, available) {
             return Ok(());
         }
         // The message has no changing figures, because a rule's error is logged whenever it changes.
@@ -142,6 +190,11 @@ impl Account {
 }
 
 impl Reservation {
+    /// Returns the size.
+    pub(crate) fn bytes(&self) -> usize {
+        *self.0.bytes.lock()
+    }
+
     /// Sets the size to `bytes`. Shrinking always succeeds.
     ///
     /// # Errors
@@ -155,8 +208,7 @@ impl Reservation {
 
     /// Like [`Self::resize`], but never shrinks.
     pub(crate) fn grow_to(&self, bytes: usize) -> Result<()> {
-        let current = *self.0.bytes.lock();
-        if bytes > current { self.resize(bytes) } else { Ok(()) }
+        if bytes > self.bytes() { self.resize(bytes) } else { Ok(()) }
     }
 }
 
@@ -215,32 +267,67 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_account_leaves_as_much_as_it_holds() {
+    fn account_beyond_fair_share_leaves_as_much_as_it_holds() {
         let budget = Budget::new(1000);
         let [a, b] = ["a", "b"].map(|name| budget.tenant(&TenantId::new(name).unwrap()));
         let error = a.state.reserve(501).unwrap_err();
         assert!(error.message.contains("ruler.memory_budget"), "{error}");
         let large = a.state.reserve(500).unwrap();
         assert!(budget.tenant(&TenantId::new("a").unwrap()).state.reserve(1).is_err());
-        assert!(b.state.reserve(251).is_err());
+        assert!(b.state.reserve(334).is_err());
         let _other = b.state.reserve(250).unwrap();
         assert!(large.resize(500).is_ok() && large.resize(400).is_ok(), "keeping and shrinking succeed");
         assert!(large.grow_to(401).is_err());
     }
 
+    #[test]
+    fn evicts_only_largest_accounts_and_only_under_pressure() {
+        let budget = Budget::new(1000);
+        let reserve = |bytes| budget.account("a").reserve(bytes).unwrap();
+        let _held = [500, 10, 250].map(reserve);
+        assert_eq!(budget.eviction_level(), Some(490));
+        let _small = reserve(10);
+        assert_eq!(budget.eviction_level(), None);
+        let _fair = reserve(160);
+        assert_eq!(budget.eviction_level(), Some(404));
+    }
+
     proptest! {
         #[test]
-        fn never_exhausts_or_leaks(steps in prop::collection::vec((0usize..6, 0usize..700), 0..50)) {
+        fn every_account_gets_fair_share_after_eviction(demands in prop::collection::vec(1usize..100_000, 1..60)) {
+            let budget = Budget::new(100_000);
+            let mut reservations: Vec<Reservation> = vec![];
+            for demand in demands {
+                let fair_share = 100_000 / (reservations.len() + 2);
+                let reservation = budget.account("a").reserve(demand.min(fair_share)).unwrap();
+                // Take as much of the rest as the budget admits.
+                for shift in (0..17).rev() {
+                    let _ = reservation.resize(demand.min(reservation.bytes() + (1 << shift)));
+                }
+                reservations.push(reservation);
+                if let Some(level) = budget.eviction_level() {
+                    prop_assert!(level >= fair_share);
+                    for reservation in &reservations {
+                        reservation.resize(reservation.bytes().min(level)).unwrap();
+                    }
+                }
+                prop_assert_eq!(budget.eviction_level(), None);
+            }
+        }
+
+        #[test]
+        fn never_exceeds_budget_or_leaks(steps in prop::collection::vec((0usize..6, 0usize..700), 0..50)) {
             let budget = Budget::new(1000);
             let accounts = ["a", "b", "c"].map(|contents| budget.account(contents));
             let reservations: Vec<_> = (0..6).map(|index| accounts[index % 3].reservation()).collect();
             for (index, bytes) in steps {
                 let _ = reservations[index].resize(bytes);
-                let sum: usize = reservations.iter().map(|reservation| *reservation.0.bytes.lock()).sum();
-                prop_assert!(sum < 1000 && sum == *budget.0.used.lock());
+                let sum: usize = reservations.iter().map(Reservation::bytes).sum();
+                prop_assert!(sum <= 1000 && sum == budget.0.usage.lock().bytes);
             }
             drop(reservations);
-            prop_assert_eq!(*budget.0.used.lock(), 0);
+            let usage = budget.0.usage.lock();
+            prop_assert_eq!((usage.bytes, usage.accounts.len()), (0, 0));
         }
     }
 }

@@ -169,6 +169,14 @@ impl Notifier {
         notifier
     }
 
+    /// Shrinks each queue to at most `level` bytes.
+    pub(crate) fn evict(&self, level: usize) {
+        let tenants = self.tenants.lock();
+        for alertmanager in tenants.values().flat_map(|tenant| &tenant.alertmanagers) {
+            alertmanager.evict(level);
+        }
+    }
+
     fn start_tenant(&self, tenant: &TenantId, config: AlertmanagerConfig) -> TenantNotifier {
         let relabeling = Relabeling::compile(&config.alert_relabel_configs).unwrap_or_else(|error| {
             tracing::error!(%tenant, error, "ignoring invalid alert_relabel_configs");

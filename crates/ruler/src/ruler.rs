@@ -34,6 +34,8 @@ use crate::template::ExternalConfig;
 
 /// How often to check for group state that is due to be persisted.
 const SAVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to check whether memory must be evicted.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(500);
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_SYNCS: usize = 8;
 /// How long shutdown waits for cancelled evaluations to exit.
@@ -167,7 +169,7 @@ impl Ruler {
         }))
     }
 
-    /// Spawns the background tasks for rule sync, state persistence and remote write.
+    /// Spawns the background tasks for rule sync, state persistence, eviction and remote write.
     pub fn start(self: &Arc<Self>, tasks: &Tasks) {
         self.context.writer.start();
         let ruler = self.clone();
@@ -192,6 +194,11 @@ impl Ruler {
         tasks.spawn_every("ruler-state", SAVE_CHECK_INTERVAL, move || {
             let ruler = ruler.clone();
             async move { ruler.save_state(false).await }
+        });
+        let ruler = self.clone();
+        tasks.spawn_every("ruler-eviction", EVICTION_INTERVAL, move || {
+            let ruler = ruler.clone();
+            async move { ruler.evict() }
         });
         let state_store = self.state_store.clone();
         tasks
@@ -423,6 +430,35 @@ impl Ruler {
             tenants.insert(tenant.clone(), next);
         }
         stale_series
+    }
+
+    /// Shrinks the largest accounts if the memory budget is short of a fair share.
+    ///
+    /// A tenant loses its largest groups, because unloading one releases its definition, its alerts and its
+    /// running evaluation, whatever its interval. The sync that follows loads as much of them as then fits.
+    fn evict(&self) {
+        let Some(level) = self.memory.eviction_level() else { return };
+        self.context.notifier.evict(level);
+        let mut tenants = self.tenants.lock();
+        for (tenant, groups) in &mut *tenants {
+            for size in [Group::definition_bytes, Group::state_bytes] {
+                let mut by_size: Vec<_> =
+                    groups.iter().map(|(name, loaded)| (size(&loaded.group), name.clone())).collect();
+                by_size.sort_unstable();
+                let mut total = 0;
+                for (bytes, name) in by_size {
+                    total += bytes;
+                    if total > level
+                        && let Some(loaded) = groups.remove(&name)
+                    {
+                        let (namespace, group) = name;
+                        tracing::warn!(%tenant, namespace, group, "evicting rule group: ruler.memory_budget is short");
+                        self.stop_group(&loaded, false);
+                        self.notify_rules_changed(tenant);
+                    }
+                }
+            }
+        }
     }
 
     /// Cancels a group's evaluation task. Its metrics are retained if `will_restart` is set.

@@ -176,6 +176,45 @@ async fn rejects_groups_over_memory_budget() {
     other.set(&ruler, "g", rules(10_000)).await.unwrap();
 }
 
+/// Lets six tenants in turn store what fits of `greedy_rules`, a group for each. Then `small_rule` must fire.
+async fn fires_after_greedy_tenants(greedy_rules: &[Value], small_rule: &Value) {
+    let ruler = start_ruler(&Arc::default(), Arc::default());
+    // Memory can be short until the next eviction, so requests are repeated.
+    let fire = async |caller: &Caller, rule: &Value| {
+        let is_firing = async || {
+            caller.set(&ruler, "first", json!([rule])).await.is_ok()
+                && caller.states(&ruler).await.contains("firing")
+        };
+        wait_until(caller.tenant.as_str(), is_firing).await;
+    };
+    for tenant in 0..6 {
+        let greedy = Caller::for_tenant(&format!("greedy{tenant}"));
+        fire(&greedy, &alert(TEAMS)[0]).await;
+        for (index, rule) in greedy_rules.iter().enumerate() {
+            let _ = greedy.set(&ruler, &format!("g{index}"), json!([rule])).await;
+        }
+        wait_until("evaluations", async || !greedy.states(&ruler).await.contains("unknown")).await;
+    }
+    fire(&Caller::for_tenant("small"), small_rule).await;
+}
+
+#[tokio::test]
+async fn evicts_alerts_for_tenant_within_fair_share() {
+    // Charged 16 times `bytes`. The fair share of 14 accounts is 273 KiB.
+    let rule = |bytes: usize| {
+        let annotation = format!("{{{{ printf \"%{bytes}s\" $labels.team }}}}");
+        json!({ "alert": "A", "expr": TEAMS, "annotations": { "a": annotation } })
+    };
+    fires_after_greedy_tenants(&[60_000, 30_000, 15_000, 8000, 4000].map(rule), &rule(12_000)).await;
+}
+
+#[tokio::test]
+async fn evicts_groups_for_tenant_within_fair_share() {
+    // Charged 8 times `bytes`.
+    let rule = |bytes: usize| json!({ "alert": "A", "expr": format!("count_over_time({{app=\"{}\"}}[1m])", "x".repeat(bytes)) });
+    fires_after_greedy_tenants(&[100_000, 60_000, 30_000, 15_000, 8000].map(rule), &rule(20_000)).await;
+}
+
 #[tokio::test]
 async fn slow_rules_do_not_hold_back_other_tenant() {
     let queries = Arc::new(MockQueryClient::default());

@@ -134,6 +134,15 @@ impl Alertmanager {
         })
     }
 
+    /// Drops alerts until the queue holds at most `level` bytes. Their rules send them again after `resend_delay`.
+    pub(super) fn evict(&self, level: usize) {
+        let mut queue = self.queue.lock();
+        while self.memory.bytes() > level && queue.pop_last().is_some() {
+            self.dropped.inc();
+        }
+        self.queue_length.set(queue.len() as i64);
+    }
+
     /// Enqueues an alert, replacing its earlier state. Drops it if the queue exceeds the memory budget; the rule
     /// sends it again after `resend_delay`.
     pub(super) fn enqueue(&self, labels: Labels, alert: PostableAlert) {
@@ -333,6 +342,8 @@ mod tests {
         let (unreachable, other) = (queued(100), queued(1));
         assert_eq!((unreachable.queue.lock().len(), other.queue.lock().len()), (5, 1));
         assert_eq!(unreachable.dropped.get(), 95);
+        unreachable.evict(other.memory.bytes());
+        assert_eq!((unreachable.queue.lock().len(), unreachable.dropped.get()), (1, 99));
     }
 
     #[test]
