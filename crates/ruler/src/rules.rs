@@ -43,7 +43,7 @@ pub struct RuleGroup {
     /// The rules, in evaluation order.
     #[serde(deserialize_with = "yaml::nullable")]
     pub rules: Vec<Rule>,
-    /// The streams that the rules may read: the policy of the caller that stored the group. It is not part of
+    /// The streams that the rules may read: the policy of the caller that created the group. It is not part of
     /// the YAML, so a client can neither set nor remove it.
     #[serde(skip)]
     pub policy: LabelPolicy,

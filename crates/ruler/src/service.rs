@@ -93,11 +93,16 @@ impl Rules for Ruler {
             validate_groups(std::slice::from_ref(&group)).map_err(Error::invalid)?;
             request.reservation.resize(0).map(|()| group)
         };
-        let group = request.run(parse).await?;
-        if self.is_hidden(tenant, policy, namespace, &group.name).await? {
-            let message =
-                format!("rule group {:?} exists outside your label policy; use another name", group.name);
-            return Err(Error::new(Kind::Blocked(403), message));
+        let mut group = request.run(parse).await?;
+        if let Some(stored) = self.stored_policy(tenant, policy, namespace, &group.name).await? {
+            if !policy.contains(tenant, &stored) {
+                let message =
+                    format!("rule group {:?} exists outside your label policy; use another name", group.name);
+                return Err(Error::new(Kind::Blocked(403), message));
+            }
+            // Otherwise, an edit by a caller with wider access would run a team's queries and templates over
+            // streams that are hidden from the team.
+            group.policy = stored;
         }
         self.check_limits(tenant, namespace, &group, &request.memory).await?;
         self.rules.set(tenant, namespace, &group).await?;
@@ -114,7 +119,9 @@ impl Rules for Ruler {
     ) -> Result<()> {
         let _request = self.begin_request(tenant).await?;
         if let Some(name) = group
-            && self.is_hidden(tenant, policy, namespace, name).await?
+            && is_restricted(tenant, policy)
+            && let Some(stored) = self.stored_policy(tenant, policy, namespace, name).await?
+            && !policy.contains(tenant, &stored)
         {
             return Err(group_not_found());
         }
@@ -191,21 +198,19 @@ impl Ruler {
         Ok(by_namespace)
     }
 
-    /// Returns `true` if the group exists and is not within `policy`.
-    async fn is_hidden(
+    /// Returns the policy of a stored group, or `None` if there is no such group. `policy` is the caller's.
+    async fn stored_policy(
         &self,
         tenant: &TenantId,
         policy: &LabelPolicy,
         namespace: &str,
         name: &str,
-    ) -> Result<bool> {
-        // An unrestricted caller can replace or delete a group that is too corrupt to read.
-        if !is_restricted(tenant, policy) {
-            return Ok(false);
-        }
+    ) -> Result<Option<LabelPolicy>> {
         match self.rules.group(tenant, namespace, name).await {
-            Ok(group) => Ok(!policy.contains(tenant, &group.policy)),
-            Err(error) if error.kind == Kind::NotFound => Ok(false),
+            Ok(group) => Ok(Some(group.policy.clone())),
+            Err(error) if error.kind == Kind::NotFound => Ok(None),
+            // An unrestricted caller can replace a group that is too corrupt to read.
+            Err(error) if error.kind != Kind::Unavailable && !is_restricted(tenant, policy) => Ok(None),
             Err(error) => Err(error),
         }
     }

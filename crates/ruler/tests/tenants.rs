@@ -248,6 +248,20 @@ async fn evaluates_group_under_stored_policy() {
 }
 
 #[tokio::test]
+async fn group_keeps_policy_until_deleted() {
+    let ruler = start_ruler(&Arc::default(), Arc::default());
+    let (team, admin) = (Caller::for_team("team-a"), Caller::for_tenant("t"));
+    team.set(&ruler, "g", alert(TEAMS)).await.unwrap();
+    admin.set(&ruler, "g", json!([{ "alert": "Edited", "expr": TEAMS }])).await.unwrap();
+    let states = team.wait_for(&ruler, "\"alertname\":\"Edited\"").await;
+    assert!(states.contains("team-a") && !states.contains("team-b"), "{states}");
+
+    ruler.delete(&admin.tenant, &admin.policy, "ns", Some("g")).await.unwrap();
+    admin.set(&ruler, "g", alert(TEAMS)).await.unwrap();
+    admin.wait_for(&ruler, "team-b").await;
+}
+
+#[tokio::test]
 async fn hides_groups_outside_policy() {
     let ruler = start_ruler(&Arc::default(), Arc::default());
     let (a, b, admin) = (Caller::for_team("team-a"), Caller::for_team("team-b"), Caller::for_tenant("t"));
