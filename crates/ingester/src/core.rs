@@ -26,6 +26,7 @@ use crate::flush::FlushLimiter;
 use crate::metrics::Metrics;
 use crate::optional_wal::OptionalWal;
 use crate::segment::{BufferedBatch, Segment, memory_cost};
+use crate::stalled::{self, StalledUsage};
 use crate::table::{Table, TableWatermark};
 use crate::tail::TailRegistry;
 use crate::takeover::{RankFn, ReplicaRanker};
@@ -53,6 +54,7 @@ pub(crate) struct Core {
     pub(crate) tails: Arc<TailRegistry>,
     pub(crate) write_through: WriteThroughQueue,
     pub(crate) unusable_tables: UnusableTables,
+    pub(crate) stalled: StalledUsage,
     pub(crate) flush_error_throttle: LogThrottle,
     pub(crate) flush_limiter: FlushLimiter,
     /// The cluster and this ingester's name in it. Unset for an ingester that receives all streams.
@@ -119,6 +121,7 @@ impl Core {
             tails: Arc::default(),
             write_through: WriteThroughQueue::default(),
             unusable_tables: UnusableTables::default(),
+            stalled: StalledUsage::default(),
             flush_error_throttle: LogThrottle::default(),
             membership: OnceLock::new(),
             stream_memory: MemoryBudget::new(ACTIVE_STREAMS_BYTES),
@@ -133,12 +136,9 @@ impl Core {
 
     /// Reserves memory for a batch. Applies backpressure when the budget is exhausted: triggers flushes,
     /// waits up to `memory_wait`, then rejects the push. A batch that exceeds the whole budget is rejected
-    /// as too large, because no retry could succeed.
-    pub(crate) async fn reserve_memory(&self, batch: &Batch) -> Result<Reservation> {
+    /// as too large, because no retry could succeed. A [`stalled`] tenant is rejected earlier.
+    pub(crate) async fn reserve_memory(&self, id: &TenantId, batch: &Batch) -> Result<Reservation> {
         let bytes = memory_cost(batch);
-        if let Some(reservation) = self.memory.try_reserve(bytes) {
-            return Ok(reservation);
-        }
         if bytes > self.memory.total() {
             let message = format!(
                 "push needs {bytes} bytes of ingester memory, but the budget for entries is {} bytes; send smaller \
@@ -146,6 +146,10 @@ impl Core {
                 self.memory.total()
             );
             return Err(Error::new(Kind::TooLarge, message));
+        }
+        stalled::check_push(self, id, bytes)?;
+        if let Some(reservation) = self.memory.try_reserve(bytes) {
+            return Ok(reservation);
         }
         self.reclaim_memory(bytes);
         let timeout = self.config.memory_wait;
@@ -208,10 +212,7 @@ impl Core {
             self.tails.publish(&tenant.id, &buffered);
         }
         self.schedule_flush(tenant);
-        // Start flushing at 75% of the budget, before pushes have to wait for memory.
-        if self.memory.used() > self.memory.total() / 4 * 3 {
-            self.reclaim_memory(0);
-        }
+        self.reclaim_memory_under_pressure();
     }
 
     /// Drops the entries that violate a stream limit, and appends the rest to the WAL.
@@ -387,19 +388,29 @@ impl Core {
         }
     }
 
+    /// Starts flushing at 75% of the memory that stalled tenants leave, before pushes have to wait for it.
+    pub(crate) fn reclaim_memory_under_pressure(&self) {
+        let stalled = self.stalled.sealed_bytes();
+        if self.memory.used() > stalled + self.memory.total().saturating_sub(stalled) / 4 * 3 {
+            self.reclaim_memory(0);
+        }
+    }
+
     /// Relieves memory pressure by sealing the largest active segments, until the sealed segments amount to a
-    /// quarter of the budget or to `bytes`, whichever is larger.
+    /// quarter of the budget or to `bytes`, whichever is larger. The sealed segments of [`stalled`] tenants
+    /// free no memory, so they count toward neither that amount nor the budget.
     ///
     /// With replication, it also seals every segment of at least an eighth of the budget, because other
     /// replicas may be waiting for this ingester to flush the same entries.
-    pub(crate) fn reclaim_memory(&self, bytes: usize) {
+    fn reclaim_memory(&self, bytes: usize) {
         let Some(_guard) = self.reclaim_lock.try_lock() else { return };
-        let total = self.memory.total();
+        let stalled = self.stalled.sealed_bytes();
+        let total = self.memory.total().saturating_sub(stalled);
         let target_bytes = (total / 4).max(bytes.min(total));
         loop {
-            let min_bytes = match self.sealed_bytes.load(Ordering::Relaxed) {
+            let min_bytes = match self.sealed_bytes.load(Ordering::Relaxed).saturating_sub(stalled) {
                 sealed if sealed < target_bytes => 1,
-                _ if self.is_replicated() => total / 8,
+                _ if self.is_replicated() => (total / 8).max(1),
                 _ => return,
             };
             let active_bytes = |tenant: &Arc<Tenant>| tenant.lock().active_bytes();

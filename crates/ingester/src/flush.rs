@@ -81,6 +81,7 @@ pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: Cancel
             next = next => next,
         };
         let Some(tenant) = tenant else { return };
+        tenant.lock().flush_started(core.clock.now());
         let outcome = tokio::select! {
             biased;
             () = token.cancelled() => return,
@@ -104,10 +105,7 @@ pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: Cancel
         }
         // Requeue at the back, so that tenants are served round-robin.
         core.schedule_flush(&tenant);
-        // Keep sealing segments while more than 75% of the budget is in use.
-        if core.memory.used() > core.memory.total() / 4 * 3 {
-            core.reclaim_memory(0);
-        }
+        core.reclaim_memory_under_pressure();
     }
 }
 

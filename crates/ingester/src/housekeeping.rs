@@ -1,5 +1,5 @@
 //! Periodic maintenance: seals segments at the end of their epoch, evicts idle streams and tenants,
-//! reschedules failed flushes, and truncates the WAL.
+//! reschedules failed flushes, measures what stalled tenants hold, and truncates the WAL.
 //!
 //! A *segment* is a tenant's memtable, and sealing it makes it ready to flush. An *epoch* is one
 //! `flush_interval`. Epochs are aligned to Unix time zero, so that replicas seal at the same time.
@@ -14,8 +14,8 @@ use skald_model::{TenantId, Timestamp};
 
 use crate::config::Config;
 use crate::core::Core;
-use crate::flush;
 use crate::tenant::{ActiveSegment, SealReason};
+use crate::{flush, stalled};
 
 /// Returns the interval between calls to [`tick`], which bounds how late a segment is sealed.
 pub(crate) fn period(config: &Config) -> Duration {
@@ -31,6 +31,7 @@ pub(crate) async fn tick(core: Arc<Core>) {
     // oldest files from being deleted.
     let pinning_tenants = core.wal.get().map(|w| w.tenants_pinning_excess(max_wal_bytes)).unwrap_or_default();
     let mut streams = 0;
+    let mut stalled_bytes = 0;
     for tenant in core.all_tenants() {
         if !tenant.lock().in_flight.is_empty() {
             // Move the pushes that have reached the WAL into the segment. Normally the push handler does
@@ -40,6 +41,9 @@ pub(crate) async fn tick(core: Arc<Core>) {
         let (reason, tenant_streams) = {
             let mut state = tenant.lock();
             state.evict_idle_streams(idle_cutoff);
+            if state.is_stalled(now) {
+                stalled_bytes += state.sealed.bytes();
+            }
             let epoch_ended =
                 state.active().is_some_and(|active| should_seal(&core.config, &tenant.id, active, now));
             let reason = if epoch_ended {
@@ -57,6 +61,7 @@ pub(crate) async fn tick(core: Arc<Core>) {
             None => core.schedule_flush(&tenant),
         }
     }
+    stalled::record_usage(&core, stalled_bytes);
     core.metrics.streams.set(streams as i64);
     core.metrics.memory_bytes.set(core.memory.used() as i64);
     core.evict_idle_tenants(idle_cutoff);

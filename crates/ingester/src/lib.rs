@@ -10,7 +10,8 @@
 //! * Without replication, the ingester never returns an entry that the query's table version also contains.
 //! * Flushes are idempotent: committed entries are not written again, even after a crash during a commit.
 //! * Memory use stays within [`Config::memory_budget`]. When flushes fall behind, the ingester applies
-//!   backpressure: pushes wait for memory and are rejected after a timeout.
+//!   backpressure: pushes wait for memory and are rejected after a timeout. A tenant whose flushes fail or
+//!   hang is rejected first.
 //!
 //! # Non-goals
 //! The ingester does not assign streams to replicas, read entries from blocks, or delete data from a table.
@@ -65,6 +66,7 @@ mod query;
 mod replay;
 pub mod segment;
 mod service;
+mod stalled;
 pub mod table;
 mod tail;
 pub mod takeover;

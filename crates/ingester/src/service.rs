@@ -280,7 +280,7 @@ impl skald_rpc::Ingester for Ingester {
         if batch.entries.refs.is_empty() {
             return Ok(Rejections::default());
         }
-        let reservation = self.core.reserve_memory(&batch).await?;
+        let reservation = self.core.reserve_memory(&tenant, &batch).await?;
         let record = self.core.wal.admit(&tenant, &stamp, &batch).await?;
         let batch = Arc::try_unwrap(batch).unwrap_or_else(|shared| (*shared).clone());
         let (tenant_state, outcome) =

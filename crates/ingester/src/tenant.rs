@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use skald_model::time::SECOND;
 use skald_model::{Batch, Error, Result, TenantId, Timestamp};
 use skald_runtime::memory::MemoryBudget;
 use tokio::sync::watch;
@@ -32,6 +33,9 @@ pub(crate) use sealed::{ReleasedSegments, SealReason};
 use sealed::{SealedSegment, SealedSegments};
 use streams::ActiveStreams;
 pub(crate) use streams::{CheckedPush, PushContext};
+
+/// A flush step that runs for this many nanoseconds counts as hanging.
+const STALLED_AFTER: i64 = 10 * SECOND;
 
 /// A tenant's flush progress, published on a watch channel.
 #[derive(Clone, Debug, Default)]
@@ -68,6 +72,8 @@ pub(crate) struct TenantState {
     is_scheduled: bool,
     /// Earliest time for the next flush.
     next_flush_at: Option<Instant>,
+    /// When the running flush step started.
+    flush_started_at: Option<Timestamp>,
     /// Number of flush attempts that failed since the last success.
     consecutive_failures: u32,
     last_used_at: Timestamp,
@@ -101,6 +107,7 @@ impl Tenant {
             is_replicated,
             is_scheduled: false,
             next_flush_at: None,
+            flush_started_at: None,
             consecutive_failures: 0,
             last_used_at: now,
             is_retired: false,
@@ -244,9 +251,21 @@ impl TenantState {
         self.sealed.last_lsn()
     }
 
+    /// Returns `true` if the last flush step failed or the running one hangs ([`crate::stalled`]).
+    pub(crate) fn is_stalled(&self, now: Timestamp) -> bool {
+        self.consecutive_failures > 0
+            || self.flush_started_at.is_some_and(|at| now.saturating_sub(at) >= STALLED_AFTER)
+    }
+
+    /// Records the start of a flush step.
+    pub(crate) fn flush_started(&mut self, now: Timestamp) {
+        self.flush_started_at = Some(now);
+    }
+
     /// Records a successful flush step. Delays the next one until `next`, unless a write-through is pending.
     pub(crate) fn flush_succeeded(&mut self, next: Option<Instant>) {
         self.is_scheduled = false;
+        self.flush_started_at = None;
         self.consecutive_failures = 0;
         self.next_flush_at = next.filter(|_| !self.sealed.is_written_through());
     }
@@ -255,6 +274,7 @@ impl TenantState {
     /// of consecutive failures.
     pub(crate) fn flush_failed(&mut self, now: Instant, backoff: impl Fn(u32) -> Duration) -> Duration {
         self.is_scheduled = false;
+        self.flush_started_at = None;
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let delay = backoff(self.consecutive_failures);
         self.next_flush_at = Some(now + delay);

@@ -30,12 +30,15 @@ use crate::wal::{Lsn, WalConfig};
 use crate::{Config, Ingester};
 
 mod replicas;
+mod stalled;
 
 /// An in-memory table with fault injection.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryTable {
     tenants: Mutex<BTreeMap<TenantId, TenantTable>>,
     faults: Mutex<VecDeque<Fault>>,
+    /// A tenant whose commits all fail.
+    unwritable: Mutex<Option<TenantId>>,
     /// While set, commits block until it is notified.
     commit_gate: Mutex<Option<Arc<Notify>>>,
     /// Unix second of the newest delete request that has expired from the tenant's list. Replay cannot tell
@@ -139,7 +142,7 @@ impl Table for TableHandle {
             gate.notified().await;
         }
         let fault = self.table.faults.lock().pop_front();
-        if fault == Some(Fault::Rejected) {
+        if fault == Some(Fault::Rejected) || self.table.unwritable.lock().as_ref() == Some(id) {
             return Err(injected_error());
         }
         let version = {

@@ -150,6 +150,11 @@ impl SealedSegments {
         self.queue.is_empty()
     }
 
+    /// Returns the bytes that the segments had reserved when they were sealed.
+    pub(crate) fn bytes(&self) -> usize {
+        self.queue.iter().map(|s| s.bytes).sum()
+    }
+
     /// Returns the last LSN of the newest sealed segment.
     pub(crate) fn last_lsn(&self) -> Option<Lsn> {
         self.queue.back().map(|s| s.lsn_range.1)

@@ -1,0 +1,64 @@
+//! Fault isolation for *stalled* tenants, whose last flush failed or whose current flush hangs.
+//!
+//! A stalled tenant keeps its memory and pins the WAL files that contain its records. Its pushes are rejected
+//! before it exhausts either, and the other tenants treat the remaining memory as their whole budget. The
+//! cause may be the tenant's table or the entire object store, so the limits are generous enough to ride out
+//! an outage.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use skald_model::{Error, Result, TenantId};
+
+use crate::core::Core;
+
+/// The `Retry-After` of a rejected push.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// What stalled tenants hold. Housekeeping measures it, so that pushes need not scan all tenants.
+#[derive(Debug, Default)]
+pub(crate) struct StalledUsage {
+    sealed_bytes: AtomicUsize,
+    is_wal_oversized: AtomicBool,
+}
+
+impl StalledUsage {
+    /// Returns the size of the stalled tenants' sealed segments.
+    pub(crate) fn sealed_bytes(&self) -> usize {
+        self.sealed_bytes.load(Ordering::Relaxed)
+    }
+}
+
+/// Records the size of the stalled tenants' sealed segments, and checks the size of the WAL.
+pub(crate) fn record_usage(core: &Core, sealed_bytes: usize) {
+    // Unflushed records alone cannot exceed this size. The excess is flushed records in pinned files.
+    let max_wal_bytes = core.config.wal.size_target_bytes.saturating_add(core.config.memory_budget);
+    let is_wal_oversized = core.wal.get().is_some_and(|wal| wal.bytes() > max_wal_bytes);
+    core.stalled.is_wal_oversized.store(is_wal_oversized, Ordering::Relaxed);
+    core.stalled.sealed_bytes.store(sealed_bytes, Ordering::Relaxed);
+    if sealed_bytes > 0 {
+        // Waiting pushes may have counted on these segments to be flushed.
+        core.reclaim_memory_under_pressure();
+    }
+}
+
+/// Rejects a stalled tenant's push of `bytes` if it needs the last eighth of the memory budget, or if the WAL
+/// is oversized. The push does not wait, because it would hold the distributor's shared memory meanwhile.
+pub(crate) fn check_push(core: &Core, id: &TenantId, bytes: usize) -> Result<()> {
+    let is_memory_low = core.memory.used() + bytes > core.memory.total() / 8 * 7;
+    let cause = if is_memory_low {
+        "the remaining memory is reserved for other tenants (setting ingester.memory_budget)"
+    } else if core.stalled.is_wal_oversized.load(Ordering::Relaxed) {
+        "the write-ahead log is too large (setting ingester.wal.size_target_bytes)"
+    } else {
+        return Ok(());
+    };
+    if !core.get_tenant(id).is_some_and(|tenant| tenant.lock().is_stalled(core.clock.now())) {
+        return Ok(());
+    }
+    if is_memory_low {
+        core.metrics.memory_rejections.inc();
+    }
+    let message = format!("flushes of tenant {id} are stalled, and {cause}; nothing was stored, retry later");
+    Err(Error::limit(message, RETRY_AFTER))
+}
