@@ -2,13 +2,14 @@
 //!
 //! `discovery` finds the runs with two summaries. For each run, `evidence` then reads a bounded number of
 //! lines. The remaining steps are pure: `workers` attributes lines to ranks, `events` classifies them, and
-//! `diagnosis` draws the conclusions, with the help of `failure`.
+//! `diagnosis` draws the conclusions, with the help of `failure` and `heartbeats`.
 
 mod diagnosis;
 mod discovery;
 mod events;
 mod evidence;
 mod failure;
+mod heartbeats;
 #[cfg(test)]
 mod tests;
 mod workers;
@@ -95,7 +96,7 @@ pub enum Status {
     Failed,
     /// Its latest loss is NaN or infinite.
     Diverged,
-    /// A rank went silent before the others, and none has failed.
+    /// A rank went silent before the others, or all only repeat a heartbeat, and none has failed.
     Stalled,
     /// It no longer logs, and no line says why.
     Stopped,
@@ -128,7 +129,7 @@ pub enum FindingKind {
     Error,
     /// A signal ended the process.
     Killed,
-    /// A worker stopped logging without an error.
+    /// A worker stopped logging without an error, apart from a heartbeat.
     Silent,
     /// The first loss that is NaN or infinite.
     Nan,

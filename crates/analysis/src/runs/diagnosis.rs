@@ -9,12 +9,17 @@ use skald_patterns::Extent;
 use super::discovery::MAX_ERROR_DELAY;
 use super::events::{self, Event, Kind, Line};
 use super::failure::{Attempt, MAX_CLOCK_SKEW, MAX_SHUTDOWN_TIME};
+use super::heartbeats::Heartbeats;
 use super::workers::{Activity, Roster, WorkerId, WorkerStats};
 use super::{Finding, FindingKind, Status};
+use crate::Rfc3339;
 
 /// A run has stopped if it logs nothing for this long, and for [`MAX_QUIET_INTERVALS`] of its mean intervals.
 const MAX_QUIET_TIME: i64 = 5 * 60 * SECOND;
 const MAX_QUIET_INTERVALS: i64 = 3;
+/// A whole run hangs if it logs only heartbeats for this long. Checkpoints and evaluations also pause all ranks, so
+/// this is the time after which PyTorch's collectives give up.
+const MAX_PAUSE: i64 = 30 * 60 * SECOND;
 /// The lines of one worker can arrive this much later than those of another.
 const MAX_INGESTION_DELAY: i64 = 30 * SECOND;
 
@@ -28,8 +33,14 @@ pub(super) struct Diagnosis {
 }
 
 /// Diagnoses a run as of `now`. `activities` cover all its lines. `lines` are some of them, sorted by time,
-/// including the last ones.
-pub(super) fn diagnose(activities: &[Activity], lines: &[Line], now: Timestamp) -> Diagnosis {
+/// including the last ones. They must also include the last lines other than `heartbeats`, of the run and of each
+/// of [`Heartbeats::origins`].
+pub(super) fn diagnose(
+    activities: &[Activity],
+    lines: &[Line],
+    heartbeats: &Heartbeats,
+    now: Timestamp,
+) -> Diagnosis {
     let roster = Roster::new(activities, lines);
     let events = events::parse(lines, &roster);
     let mut workers = roster.stats(activities);
@@ -82,7 +93,9 @@ pub(super) fn diagnose(activities: &[Activity], lines: &[Line], now: Timestamp) 
     } else if attempt.is_done() {
         Status::Succeeded
     } else if is_running {
-        Status::Running
+        findings =
+            hangs(&lines[lines.partition_point(|line| line.time < start)..], heartbeats, &roster, &workers);
+        if findings.is_empty() { Status::Running } else { Status::Stalled }
     } else {
         Status::Stopped
     };
@@ -104,6 +117,50 @@ pub(super) fn diagnose(activities: &[Activity], lines: &[Line], now: Timestamp) 
     }
     findings.extend(attempt.survived_crashes());
     Diagnosis { status, findings, workers, restarts: restart_count }
+}
+
+/// Returns the workers that logged steps and then only `heartbeats`, or one finding if the whole run did.
+fn hangs(
+    lines: &[Line],
+    heartbeats: &Heartbeats,
+    roster: &Roster,
+    workers: &BTreeMap<WorkerId, WorkerStats>,
+) -> Vec<Finding> {
+    let Some(newest) = lines.last().filter(|_| !heartbeats.is_empty()) else { return Vec::new() };
+    let work: Vec<_> = lines.iter().filter(|line| !heartbeats.contains(line)).cloned().collect();
+    let events = events::parse(&work, roster);
+    let attempt = Attempt::new(&events);
+    let is_overdue = |last: &Event, interval: Option<i64>, min_time: i64| {
+        let max_time = interval.map(|interval| min_time.max(interval.saturating_mul(MAX_QUIET_INTERVALS)));
+        max_time.is_some_and(|max_time| newest.time - last.time > max_time)
+    };
+    let mut silent = attempt.lagging();
+    silent.retain(|id| {
+        let last = events.iter().rfind(|event| event.worker == *id);
+        heartbeats.origins.iter().any(|origin| roster.resolve(origin) == *id)
+            && last.is_some_and(|last| is_overdue(last, attempt.step_interval(id), MAX_QUIET_TIME))
+    });
+    let mut findings: Vec<_> = silent.iter().map(|id| attempt.silence(id)).collect();
+    let interval = workers.keys().filter_map(|id| attempt.step_interval(id)).max();
+    if let Some(last) =
+        events.last().filter(|last| silent.is_empty() && is_overdue(last, interval, MAX_PAUSE))
+    {
+        let culprit = earliest_to_stop(workers).or_else(|| attempt.straggler().cloned());
+        findings.extend(culprit.map(|id| attempt.silence(&id)));
+        findings.push(Finding {
+            kind: FindingKind::Silent,
+            worker: String::new(),
+            time: Rfc3339(last.time),
+            message: format!("only heartbeats for {} minutes", (newest.time - last.time) / (60 * SECOND)),
+            text: format!("{}\n{}", last.text, newest.text),
+            recovered: false,
+        });
+    } else {
+        for finding in &mut findings {
+            finding.message += "; it logs only a heartbeat";
+        }
+    }
+    findings
 }
 
 /// Returns the times at which a launcher restarted its workers: exits that the run recovered from.

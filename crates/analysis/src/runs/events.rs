@@ -66,6 +66,15 @@ regexes! {
     STEP = r#"(?i)(?:\b|_)(?:step|iter|iteration)["']?[ =:\[]+"?(\d+)"#;
     PROGRESS = r#"(?i)(?:\b|_)(?:step|iter|iteration|epoch|batch|loss)["']?[ =:\[]+["'-]?\d|\d%\|"#;
     BAR_POSITION = r"\| *(\d+)/\d";
+    NUMBER = r"[0-9]+";
+    /// Numbers that say when or where a line was written.
+    INCIDENTAL = concat!(
+        r"(?:\d{4}[-/]\d\d[-/]\d\d[T ]|\b[IW]\d{4} )?\d+:\d\d:\d\d(?:[.,]\d+)?",
+        r#"|(?i:rank|default|\b(?:pid|ts|timestamp|uptime))["']?[ =:]*["']?[\d.]+"#,
+    );
+    HEARTBEAT = r"(?i)heart.?beat|alive\b";
+    /// Numbers that count work.
+    COUNTER = r#"(?i)(?:step|iter|iteration|epoch|batch)(?:e?s)?["']?[ =:\[]+["']?[\d.]+|\d+/\d+"#;
     WORLD_SIZE = r#"(?i)world[_ ]size["']?[ =:]+(\d+)"#;
     DONE = concat!(
         r"(?i)\b(?:training|tuning|run|job|experiment) (?:is |has )?(?:complete|finished|succeeded|done)",
@@ -281,6 +290,23 @@ pub(super) fn parse_rank(text: &str) -> Option<u32> {
 
 pub(super) fn has_nan(text: &str) -> bool {
     NAN.is_match(text) && !BEST_LOSS.is_match(text)
+}
+
+/// Returns a regular expression for the lines that say the same as `text`, at any time and on any rank. Any other
+/// number may count work, unless the line calls itself a heartbeat.
+pub(super) fn repetition_pattern(text: &str) -> String {
+    let is_in =
+        |regex: &Regex, offset: usize| regex.find_iter(text).any(|found| found.range().contains(&offset));
+    let is_heartbeat = HEARTBEAT.is_match(text);
+    let (mut pattern, mut end) = ("^".to_owned(), 0);
+    for number in NUMBER.find_iter(text) {
+        if is_in(&INCIDENTAL, number.start()) || (is_heartbeat && !is_in(&COUNTER, number.start())) {
+            pattern += &regex::escape(&text[end..number.start()]);
+            pattern += NUMBER.as_str();
+            end = number.end();
+        }
+    }
+    format!("{pattern}{}$", regex::escape(&text[end..]))
 }
 
 /// Returns the difference between global and local ranks, if `text` has both ranks of a process.

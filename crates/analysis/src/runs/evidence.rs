@@ -7,9 +7,11 @@ use skald_model::time::SECOND;
 use skald_model::{Direction, LogEntry, Result, SummarySpec, TimeRange, Timestamp};
 use skald_patterns::Extent;
 
+use super::Status;
 use super::diagnosis::{Diagnosis, diagnose};
 use super::discovery::{Candidate, Scope, matcher};
 use super::events::{Level, Line, NAN_PATTERN, RANK_PATTERN, has_nan, parse_rank};
+use super::heartbeats::Heartbeats;
 use super::workers::{Activity, Origin, WorkerId, WorkerStats};
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
@@ -47,6 +49,7 @@ pub(super) struct Evidence {
     pub(super) warnings: Vec<String>,
     activities: Vec<Activity>,
     lines: Vec<Line>,
+    heartbeats: Heartbeats,
     seen: FxHashSet<(Timestamp, skald_model::StreamId, skald_model::digest::EntryHash)>,
     host_key: &'static str,
     /// The stage that extracts ranks from lines, or empty if they are stored.
@@ -55,6 +58,41 @@ pub(super) struct Evidence {
 
 /// Collects the evidence of a run and diagnoses it.
 pub(super) async fn examine(
+    analyzer: &Analyzer,
+    run: &Candidate,
+    scope: &Scope,
+    depth: Depth,
+    now: Timestamp,
+) -> Result<(Evidence, Diagnosis)> {
+    let (mut evidence, diagnosis) = Box::pin(examine_ending(analyzer, run, scope, depth, now)).await?;
+    if diagnosis.status != Status::Running {
+        return Ok((evidence, diagnosis));
+    }
+    let find = move |_: &_| {
+        evidence.heartbeats = Heartbeats::new(&evidence.lines);
+        Ok(evidence)
+    };
+    let mut evidence = analyzer.compute(find).await?;
+    if evidence.heartbeats.is_empty() {
+        return Ok((evidence, diagnosis));
+    }
+    // Heartbeats displace the last steps from the tail.
+    if evidence.lines.len() >= TAIL_LINES {
+        let work = scope.context.with_stages(&evidence.heartbeats.filter());
+        evidence.read(analyzer, &work, Direction::Backward, TAIL_LINES).await?;
+        for (id, stats) in &diagnosis.workers {
+            if evidence.heartbeats.origins.iter().any(|origin| stats.origins.contains(origin)) {
+                let query = evidence.worker_queries(&work.query, &diagnosis.workers, id).0;
+                let selection = Selection { query, range: work.range };
+                evidence.read(analyzer, &selection, Direction::Backward, WORKER_LINES).await?;
+            }
+        }
+    }
+    evidence.diagnose(analyzer, now).await
+}
+
+/// Like [`examine`], but takes every line as a sign of life.
+async fn examine_ending(
     analyzer: &Analyzer,
     run: &Candidate,
     scope: &Scope,
@@ -215,7 +253,7 @@ impl Evidence {
     async fn diagnose(mut self, analyzer: &Analyzer, now: Timestamp) -> Result<(Self, Diagnosis)> {
         let work = move |_: &_| {
             self.lines.sort_by_key(|line| line.time);
-            let diagnosis = diagnose(&self.activities, &self.lines, now);
+            let diagnosis = diagnose(&self.activities, &self.lines, &self.heartbeats, now);
             Ok((self, diagnosis))
         };
         analyzer.compute(work).await

@@ -296,6 +296,12 @@ impl<'a> Attempt<'a> {
         lagging.into_iter().map(|(_, worker)| worker.clone()).collect()
     }
 
+    /// Returns the time that the last step of `worker` took, or `None` if it logged fewer than two.
+    pub(super) fn step_interval(&self, worker: &WorkerId) -> Option<i64> {
+        let trail = self.trails.get(worker)?;
+        trail.progress.zip(trail.previous).map(|((_, last), (_, previous))| last.time - previous.time)
+    }
+
     /// Returns the only worker that has not reached the step of all others.
     pub(super) fn straggler(&self) -> Option<&'a WorkerId> {
         let known = self.trails.keys().filter(|worker| worker.is_known());

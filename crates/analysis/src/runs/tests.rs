@@ -8,6 +8,7 @@ use skald_patterns::Extent;
 
 use super::diagnosis::{Diagnosis, diagnose};
 use super::events::{Level, Line, parse_rank};
+use super::heartbeats::Heartbeats;
 use super::workers::{Activity, Origin};
 use super::{Finding, FindingKind, Status};
 
@@ -43,6 +44,22 @@ impl Log {
         self
     }
 
+    /// Adds a line every 20 seconds, with the second in place of `#`.
+    fn repeat(&mut self, ranks: &[u32], seconds: std::ops::Range<u32>, text: &str) -> &mut Self {
+        for (second, rank) in
+            seconds.step_by(20).flat_map(|second| ranks.iter().map(move |rank| (second, *rank)))
+        {
+            self.rank(second.into(), rank, &text.replace('#', &second.to_string()));
+        }
+        self
+    }
+
+    /// Returns the status and the cause just after the last line.
+    fn state(&mut self) -> String {
+        let Diagnosis { status, findings, .. } = self.diagnose_after(1);
+        format!("{status:?} {}", findings.first().map(Finding::summary).unwrap_or_default()).trim().to_owned()
+    }
+
     fn raise(&mut self, seconds: f64, ranks: &[u32], exception: &str) -> &mut Self {
         let rows = ["Traceback (most recent call last):", "  File \"t.py\", line 3, in step", exception];
         for (row, rank) in rows.iter().flat_map(|row| ranks.iter().map(move |rank| (row, *rank))) {
@@ -63,7 +80,7 @@ impl Log {
             errors: 0,
         });
         let now = self.0.last().map_or(0, |line| line.time) + seconds * SECOND;
-        diagnose(&activities.collect::<Vec<_>>(), &self.0, now)
+        diagnose(&activities.collect::<Vec<_>>(), &self.0, &Heartbeats::new(&self.0), now)
     }
 
     /// Asserts the status an hour after the last line, and how the cause begins.
@@ -362,6 +379,55 @@ fn finds_a_silent_rank_without_steps() {
         }
     }
     log.expect(Status::Stalled, "rank 1: went silent");
+}
+
+#[test]
+fn heartbeats_do_not_hide_a_hang() {
+    for text in ["2026-01-01 12:00:00,# watchdog ok", "heartbeat seq=# mem=7.#", "step=9 waiting, uptime=#s"]
+    {
+        let mut log = Log::default();
+        assert_eq!(log.steps(&[0, 1, 2], 0..10).repeat(&[0, 1, 2], 10..1700, text).state(), "Running");
+        assert_eq!(
+            log.repeat(&[0, 1, 2], 1700..2000, text).state(),
+            "Stalled only heartbeats for 32 minutes"
+        );
+        assert!(log.steps(&[0, 2], 10..11).state().starts_with("Stalled rank 1: went silent after step 9"));
+
+        let mut log = Log::default();
+        assert_eq!(
+            log.steps(&[1], 0..10).steps(&[0, 2], 0..200).repeat(&[1], 10..200, text).state(),
+            "Running"
+        );
+        assert_eq!(
+            log.steps(&[0, 2], 200..400).repeat(&[1], 200..400, text).state(),
+            "Stalled rank 1: went silent after step 9, while the others reached step 399; it logs only a heartbeat"
+        );
+    }
+}
+
+#[test]
+fn healthy_runs_with_repetitive_lines_are_running() {
+    const ALL: &[u32] = &[0, 1, 2];
+    for text in ["evaluated # samples", "wrote a shard in #ms", "heartbeat step=#", "alive, #/9000 files"] {
+        assert_eq!(Log::default().steps(ALL, 0..10).repeat(ALL, 10..4000, text).state(), "Running", "{text}");
+    }
+    let beating = |ranks: &[u32]| {
+        let mut log = Log::default();
+        log.repeat(ranks, 10..4000, "heartbeat");
+        log
+    };
+    assert_eq!(beating(ALL).state(), "Running", "no steps");
+    assert_eq!(
+        beating(&[1, 2]).steps(&[1, 2], 0..5).steps(&[0], 0..4000).state(),
+        "Running",
+        "only rank 0 logs"
+    );
+    assert_eq!(
+        beating(ALL).steps(ALL, 0..5).repeat(&[0], 5..4000, "scored #").state(),
+        "Running",
+        "rank 0 works"
+    );
+    assert_eq!(beating(ALL).steps(ALL, 0..1).steps(ALL, 1500..1501).state(), "Running", "slow steps");
 }
 
 #[test]

@@ -200,6 +200,34 @@ fn finds_causes_that_precede_the_tail() {
 }
 
 #[test]
+fn finds_hangs_behind_heartbeats() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 2400 * SECOND;
+    for (id, steps) in [("all", [20, 20]), ("one", [2400, 20]), ("pause", [1800, 1800])] {
+        for (rank, steps) in ["0", "1"].into_iter().zip(steps) {
+            let lines = (0..2400).map(|second| {
+                if second < steps {
+                    format!("step={second} loss=1")
+                } else {
+                    format!("[w-{rank}] heartbeat #{second}")
+                }
+            });
+            server.push_lines(&json!({ "app": "trainer", "run_id": id, "rank": rank }), start, SECOND, lines);
+        }
+    }
+    let mut runs = columns(&server.runs(&[]), &["id", "status", "cause"]);
+    runs.sort();
+    assert_eq!(
+        runs,
+        [
+            "all stalled only heartbeats for 39 minutes",
+            "one stalled rank 1: went silent after step 19, while the others reached step 2399; it logs only a heartbeat",
+            "pause running ",
+        ]
+    );
+}
+
+#[test]
 fn counts_container_restarts() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = now() - 3600 * SECOND;
