@@ -1,7 +1,8 @@
 //! Extracts named numbers from a line, whatever its format.
 //!
 //! One grammar covers JSON, logfmt, Python's `repr`, progress bars and prose: a name, optionally `:` or `=`, and
-//! a number, which may be quoted or wrapped, as in `tensor(0.5)`. All other text is skipped.
+//! a number, which may be quoted or wrapped, as in `tensor(0.5)`. All other text is skipped. A name
+//! is one word, unless separators show where it begins, as in `| consumed samples: 3200 |`.
 //!
 //! Names are lowercase and otherwise follow LogQL's parsers: `_` replaces punctuation and joins nested keys.
 //! Every word of a name but [`PROGRESS`] occurs in the line, so that a line filter can select the lines that have
@@ -23,6 +24,8 @@ pub(super) const PROGRESS: &str = "progress";
 pub(super) const MAX_NAME_BYTES: usize = 128;
 /// The maximum number of fields in one record.
 const MAX_FIELDS: usize = 256;
+/// The bytes that separate the pairs of a list.
+const SEPARATORS: &[u8] = b"|,\t";
 /// Words that form one name with the next word, as in `val loss 0.5`.
 const QUALIFIERS: &str = "train training val valid validation eval test avg average mean total best lm global \
                           grad learning loss batch step";
@@ -110,7 +113,12 @@ impl Extractor {
         self.name.clear();
         self.prefixes.clear();
         self.alias.clear();
-        let mut previous = b' ';
+        // Gradient boosting libraries start a line with the round.
+        if let Some((round, [b']', b'\t', ..])) = rest.strip_prefix(b"[").and_then(number) {
+            self.name.push_str(PROGRESS);
+            self.emit(0, round, false);
+        }
+        let (record, mut previous) = (rest, b' ');
         while let Some(&byte) = rest.first() {
             self.name.truncate(self.prefixes.last().copied().unwrap_or(0));
             rest = if let Some((key, after)) = quoted_key(rest) {
@@ -131,7 +139,9 @@ impl Extractor {
                 {
                     (word, after) = split_word(&after[1..]);
                 }
-                self.scan_value(&rest[..rest.len() - after.len()], after)
+                let length = phrase_length(&record[..record.len() - rest.len()], rest);
+                let (key, after) = rest.split_at(length.unwrap_or(rest.len() - after.len()));
+                self.scan_value(key, after)
             } else if byte.is_ascii_digit() {
                 if let Some((number, after)) = number(rest)
                     && number.total.is_some_and(|total| number.value <= total)
@@ -259,6 +269,34 @@ fn quoted_key(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = rest.iter().take(MAX_NAME_BYTES).position(|byte| byte == quote || b":={,".contains(byte))?;
     let after = rest[end..].strip_prefix(&[*quote])?;
     after.trim_ascii_start().starts_with(b":").then_some((&rest[..end], after))
+}
+
+/// Returns the length of the name at the start of `text`, if the name and its number are a whole item of a list.
+/// `before` is the part of the record that precedes `text`.
+fn phrase_length(before: &[u8], text: &[u8]) -> Option<usize> {
+    let opens = match before.iter().rfind(|byte| **byte != b' ') {
+        None | Some(b']') => false,
+        Some(byte) if SEPARATORS.contains(byte) => true,
+        Some(_) => return None,
+    };
+    let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || b" _-/@%'()".contains(byte);
+    let length = text.iter().take(MAX_NAME_BYTES).position(|byte| !is_part(byte))?;
+    let [sign @ (b':' | b'='), value @ ..] = &text[length..] else { return None };
+    let (_, rest) = wrapped_number(value.trim_ascii_start(), true)?;
+    // A unit may follow the number.
+    let rest = rest.strip_prefix(b" ").unwrap_or(rest);
+    let closes = match rest.iter().skip_while(|byte| byte.is_ascii_alphabetic()).find(|byte| **byte != b' ') {
+        None | Some(b'"') => false,
+        Some(byte) if SEPARATORS.contains(byte) || *byte == b']' => true,
+        Some(_) => return None,
+    };
+    // A message often precedes logfmt, so `=` needs a separator on both sides.
+    let is_item = if *sign == b':' { opens || closes } else { opens && closes };
+    let mut words = text[..length].split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+    // A number is the value of the word before it, and a split begins a name.
+    let is_name = !is_in(STOP_WORDS, words.next()?)
+        && words.all(|word| (word[0].is_ascii_alphabetic() || word[0] == b'(') && !is_split(word));
+    (is_item && is_name).then_some(length)
 }
 
 /// Splits a word such as `train/loss` or `np.float32` off the start of `text`.
@@ -413,6 +451,35 @@ mod tests {
             ("Epoch: [3][100/5005]\tLoss 0.41 (0.5)", "epoch=3 progress=100 loss=0.41"),
             ("\x1b[32mstep\x1b[0m: \x1b[1m7\x1b[0m loss is NaN", "step=7 loss=NaN"),
             ("\r1/9 loss=3\r2/9 loss=2\r\n", "progress=1 loss=3 progress=2 loss=2"),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(describe(line, &[]), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn items_of_a_list_have_names_of_several_words() {
+        let cases = [
+            (
+                " iteration  100/ 5000 | consumed samples: 3200 | elapsed time per iteration (ms): 812.4 | grad norm: 1.2 |",
+                "iteration=100 consumed_samples=3200 elapsed_time_per_iteration_ms=812.4 grad_norm=1.2",
+            ),
+            (
+                "Samples per second: 31, Time (s): 4, peak memory: 3 GB",
+                "samples_per_second=31 time_s=4 peak_memory=3",
+            ),
+            ("4/9 [00:10<00:12, 4it/s, gpu mem=3G, top5 acc=0.9]", "progress=4 gpu_mem=3 top5_acc=0.9"),
+            ("[10]\ttraining's l2: 0.4\tvalid_1's l2: 0.5", "progress=10 training_s_l2=0.4 valid_1_s_l2=0.5"),
+            ("[10]\ttrain-rmse:0.4\teval-rmse:0.5", "progress=10 train_rmse=0.4 eval_rmse=0.5"),
+            (
+                "step: 10  loss:  8.1  memory: 40.1GiB(42.2%)  tps: 6,123",
+                "step=10 loss=8.1 memory=40.1 tps=6123",
+            ),
+            ("iter 100: loss 2.4, time 125ms, mfu 35.1%", "iter=100 loss=2.4 time=0.125 mfu=35.1"),
+            // Words of a message are not part of a name.
+            ("INFO loss: 1, step 5 acc: 2, finished val acc: 3", "loss=1 step=5 acc=2 val_acc=3"),
+            ("step done loss=1, all good lr=2", "loss=1 lr=2"),
+            ("| INFO | step done loss: 1 lr: 2", "loss=1 lr=2"),
         ];
         for (line, expected) in cases {
             assert_eq!(describe(line, &[]), expected, "{line}");
