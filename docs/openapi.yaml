@@ -10,7 +10,8 @@ info:
     **Authentication** is off unless `auth.file` is set. The `x-access` field of each operation names the access that it then requires:
 
     - `open`: no credentials.
-    - `metrics`: no credentials while `auth.metrics_open` is true (the default), otherwise the `operate` permission.
+    - `metrics`: no credentials if `auth.metrics_open` is `true`, and the `operate` permission if it is `false`. By default, that
+      permission is required while a grant has selectors or `lbac.enabled` is set. `lbac.enabled` without authentication gives 403.
     - `authenticated`: any account.
     - `read`, `write`, `delete`: that permission in the request's tenant.
     - `rules`: the `rules` and `read` permissions in the request's tenant.

@@ -77,6 +77,7 @@ auth:
   existingSecret: ""
   # Closes /metrics. A Secret whose key `token` is a token with the `operate` permission, which the PodMonitor sends.
   # monitoring.stack needs a copy of it in monitoring.namespace, and then scrapes only the release's namespace.
+  # Needed with `selectors` or loki.lbac.enabled, which also close /metrics.
   metricsSecret: ""
   # Single sign-on (docs/sso.md). Also accepts the other keys of Skald's `auth.oidc`, such as audiences, client_id,
   # scopes and groups_claim.

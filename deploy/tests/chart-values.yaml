@@ -79,6 +79,7 @@
     clientAuth: {username: agent, password: secret}
     auth:
       oidc: {issuer: "https://id.example.com", client_id: skald, audiences: [grafana]}
+      metricsSecret: scraper
       users:
         - name: agent
           password: $argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
@@ -157,6 +158,13 @@
 - name: rejects closed metrics without accounts
   values: {auth: {metricsSecret: scraper}}
   fails_with: [auth.metricsSecret has no effect]
+- name: rejects selectors without a token for metrics
+  values:
+    auth: {tokens: [{name: a, sha256: c, grants: [{tenants: [fake], permissions: [read], selectors: ['{a="b"}']}]}]}
+  fails_with: [set auth.metricsSecret]
+- name: rejects policies from a gateway without a decision on metrics
+  values: {loki: {lbac: {enabled: true}}}
+  fails_with: [loki.structuredConfig.auth.metrics_open]
 - name: rejects collector without credentials
   values: {auth: {existingSecret: users}}
   fails_with: [set clientAuth]

@@ -64,8 +64,8 @@ pub struct AuthConfig {
     /// Interval at which the file is polled for changes.
     #[serde(with = "skald_runtime::units::duration")]
     pub reload_period: Duration,
-    /// Serves `/metrics` without authentication.
-    pub metrics_open: bool,
+    /// Whether `/metrics` is served without authentication. The router reads [`Config::metrics_open`].
+    pub metrics_open: MetricsOpen,
     /// Allows any client to import entries from another store when multi-tenancy is enabled and `file` is not
     /// set.
     pub imports_open: bool,
@@ -80,7 +80,7 @@ impl Default for AuthConfig {
         Self {
             file: PathBuf::new(),
             reload_period: Duration::from_secs(10),
-            metrics_open: true,
+            metrics_open: MetricsOpen::Auto,
             imports_open: false,
             cluster_open: false,
             oidc: OidcConfig::default(),
@@ -93,6 +93,20 @@ impl AuthConfig {
     pub fn is_enabled(&self) -> bool {
         !self.file.as_os_str().is_empty() || self.oidc.is_enabled()
     }
+}
+
+/// Whether `/metrics` is served without authentication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MetricsOpen {
+    /// Only while no request can have a label policy, because metrics reveal the streams that one hides.
+    #[serde(rename = "auto")]
+    Auto,
+    /// Always.
+    #[serde(rename = "true", alias = "yes", alias = "on")]
+    Always,
+    /// Never, if authentication is enabled. Otherwise the same as [`Self::Auto`].
+    #[serde(rename = "false", alias = "no", alias = "off")]
+    Never,
 }
 
 /// The configuration of authentication cannot be loaded.
@@ -225,6 +239,11 @@ impl AuthGuard {
             caller.account = Some(account);
             parts.headers.remove(header::AUTHORIZATION);
             parts.headers.remove(ID_TOKEN_HEADER);
+        } else if self.access == Access::Metrics && self.auth.is_none() && !self.are_metrics_open() {
+            return Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "/metrics is closed because lbac.enabled is set; block it at your proxy, then set auth.metrics_open to true",
+            ));
         }
         caller.tenant = self.resolve_tenant(caller.account.as_deref(), &mut parts.headers)?;
         if let Some(account) = &caller.account {
@@ -243,11 +262,21 @@ impl AuthGuard {
 
     /// Returns the authenticator, unless the route needs no credentials.
     fn required_auth(&self) -> Option<&Arc<Auth>> {
-        self.auth.as_ref().filter(|auth| match self.access {
+        self.auth.as_ref().filter(|_| match self.access {
             Access::Open => false,
-            Access::Metrics => !auth.config.metrics_open,
+            Access::Metrics => !self.are_metrics_open(),
             _ => true,
         })
+    }
+
+    /// Decided for each request, because a reload of the users file can add or remove selectors.
+    fn are_metrics_open(&self) -> bool {
+        match (self.config.metrics_open, &self.auth) {
+            (MetricsOpen::Always, _) => true,
+            (MetricsOpen::Never, Some(_)) => false,
+            (MetricsOpen::Auto, Some(auth)) => !self.config.lbac_enabled && !auth.has_selectors(),
+            (_, None) => !self.config.lbac_enabled,
+        }
     }
 
     /// Returns the tenant that the request acts on. For an account, `X-Scope-OrgID` defaults to its sole

@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skald_model::QueryBounds;
 
+use crate::auth::MetricsOpen;
+
 /// HTTP API configuration. Settings that also exist in Loki use Loki's names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -46,6 +48,8 @@ pub struct Config {
     pub multi_tenant_queries_enabled: bool,
     /// Allows a request to narrow the streams that it sees with the `X-Prom-Label-Policy` header.
     pub lbac_enabled: bool,
+    /// Whether `/metrics` is served without authentication.
+    pub metrics_open: MetricsOpen,
     /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub per_request_limits_enabled: bool,
     /// Maximum memory of the regular expressions in the query of an analysis, in bytes.
@@ -79,6 +83,7 @@ impl Default for Config {
             imports_allowed: false,
             multi_tenant_queries_enabled: false,
             lbac_enabled: false,
+            metrics_open: MetricsOpen::Auto,
             per_request_limits_enabled: false,
             query_expression_bytes: QueryBounds::default().expression_bytes,
             compress_responses: true,

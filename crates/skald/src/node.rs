@@ -26,7 +26,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use prometheus::Registry;
-use skald_api::auth::Auth;
+use skald_api::auth::{Auth, MetricsOpen};
 use skald_cluster::PeerTokens;
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
@@ -392,9 +392,9 @@ impl Node {
     fn load_auth(&self, config: &Config) -> Result<Option<Arc<Auth>>> {
         let auth = Auth::load(&config.auth)?;
         let has_policies = config.lbac.enabled || auth.as_ref().is_some_and(|auth| auth.has_selectors());
-        if has_policies && (config.auth.metrics_open || auth.is_none()) {
+        if has_policies && config.auth.metrics_open == MetricsOpen::Always {
             tracing::warn!(
-                "/metrics is open and reveals what label policies hide; set auth.metrics_open to false, or block it at your proxy"
+                "/metrics is open and reveals what label policies hide; unset auth.metrics_open, or block it at your proxy"
             );
         }
         let is_exposed =

@@ -140,6 +140,13 @@
 {{- if and $values.auth.metricsSecret (not $hasAuth) -}}
 {{- $errors = append $errors "auth.metricsSecret has no effect without accounts: add its token to auth.tokens" -}}
 {{- end -}}
+{{- $hasPolicies := dig "lbac" "enabled" false $config -}}
+{{- range concat ($values.auth.users | default list) ($values.auth.tokens | default list) ($values.auth.groups | default list) -}}
+{{- range append (.grants | default list) . }}{{ if .selectors }}{{ $hasPolicies = true }}{{ end }}{{ end -}}
+{{- end -}}
+{{- if and $hasPolicies (eq (dig "auth" "metrics_open" "auto" $config | toString) "auto") -}}
+{{- $errors = append $errors "selectors and loki.lbac.enabled close /metrics, so Prometheus needs a token: set auth.metricsSecret, or set loki.structuredConfig.auth.metrics_open explicitly (docs/access.md)" -}}
+{{- end -}}
 {{- if hasKey $values.auth.oidc "client_secret" -}}
 {{- $errors = append $errors "auth.oidc.client_secret would be stored in a ConfigMap: set auth.oidc.existingSecret" -}}
 {{- end -}}

@@ -13,7 +13,7 @@ use crate::error::ApiError;
 pub enum Access {
     /// No authentication.
     Open,
-    /// [`Self::Open`] if `auth.metrics_open` is set, otherwise [`Self::Operate`].
+    /// [`Self::Open`] if `auth.metrics_open` allows it, otherwise [`Self::Operate`].
     Metrics,
     /// Any authenticated account, regardless of its permissions.
     Authenticated,

@@ -129,6 +129,17 @@ async fn reload_invalidates_cached_password() {
 }
 
 #[tokio::test]
+async fn metrics_are_closed_while_a_grant_has_selectors() {
+    let (_dir, auth) = load_auth("{}");
+    for (selectors, status) in [("[]", 200), ("['{a=\"b\"}']", 401), ("[]", 200)] {
+        let yaml = format!("groups: [{{name: g, tenants: [t], permissions: [read], selectors: {selectors}}}]");
+        std::fs::write(&auth.config.file, yaml).unwrap();
+        assert!(auth.users.poll().unwrap().is_none() && auth.users.poll().unwrap().is_some());
+        assert_eq!(send(&auth, Access::Metrics, &[]).await.0, status, "{selectors}");
+    }
+}
+
+#[tokio::test]
 async fn invalid_password_flood_does_not_starve_other_clients() {
     let (_dir, mut auth) = load_auth(&users_yaml());
     Arc::get_mut(&mut auth).unwrap().verifier.set_max_concurrency(1);

@@ -133,7 +133,7 @@ const PRINCIPALS: &[Principal] = &[
     },
 ];
 
-/// Builds the API with all roles enabled, closed metrics, and the accounts in [`PRINCIPALS`].
+/// Builds the API with all roles enabled and the accounts in [`PRINCIPALS`], whose selectors close the metrics.
 fn api_with_auth() -> Api {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users.yaml");
@@ -141,7 +141,7 @@ fn api_with_auth() -> Api {
         format!("- {{name: {name}, sha256: '{}', {grants}}}\n", hash_token(&token(name)).unwrap())
     };
     std::fs::write(&file, format!("tokens:\n{}", PRINCIPALS.iter().map(entry).collect::<String>())).unwrap();
-    let auth = Auth::load(&AuthConfig { file, metrics_open: false, ..AuthConfig::default() }).unwrap();
+    let auth = Auth::load(&AuthConfig { file, ..AuthConfig::default() }).unwrap();
     let config = Config { multi_tenant_queries_enabled: true, ..Config::default() };
     build_api(deps(&Arc::new(MockServices::default()), config, auth)).unwrap()
 }

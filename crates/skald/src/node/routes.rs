@@ -58,6 +58,7 @@ pub(super) fn http_router(
             imports_allowed: auth.is_some() || !config.auth_enabled || config.auth.imports_open,
             multi_tenant_queries_enabled: config.querier.multi_tenant_queries_enabled,
             lbac_enabled: config.lbac.enabled,
+            metrics_open: config.auth.metrics_open,
             per_request_limits_enabled: config.querier.per_request_limits_enabled,
             query_expression_bytes: config.querier.query_expression_bytes as usize,
             compress_responses: config.frontend.compress_responses,

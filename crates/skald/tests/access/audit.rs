@@ -75,17 +75,32 @@ fn logs_a_long_query_once_for_all_tenants() {
 }
 
 #[test]
-fn warns_if_open_metrics_reveal_hidden_streams() {
-    for (accounts, setting, warns) in [
-        (&ACCOUNTS[..], "--set=auth.metrics_open=true", true),
-        (&ACCOUNTS[..], "--set=auth.metrics_open=false", false),
-        (&ACCOUNTS[..3], "--set=lbac.enabled=true", true),
-        (&ACCOUNTS[..3], "--set=lbac.enabled=false", false),
+fn closes_metrics_that_reveal_hidden_streams_or_warns() {
+    for (accounts, setting, status, warns) in [
+        (&ACCOUNTS[..], "--set=auth.metrics_open=true", 200, true),
+        (&ACCOUNTS[..], "--set=auth.metrics_open=auto", 401, false),
+        (&ACCOUNTS[..3], "--set=auth.metrics_open=false", 401, false),
+        (&ACCOUNTS[..3], "--set=lbac.enabled=true", 401, false),
+        (&ACCOUNTS[..3], "--set=lbac.enabled=false", 200, false),
     ] {
         let (_dir, mut server) = Server::with_accounts(accounts, &[setting]);
         assert_eq!(server.send_as("root", "POST", "/flush", &[], None).0, 204);
         server.wait_for_log("action=operate");
         assert_eq!(server.log().contains("/metrics is open"), warns, "{setting}");
+        assert_eq!(server.get("/metrics").0, status, "{setting}");
+        assert_eq!(server.get_as("root", "/metrics").0, 200, "{setting}");
+    }
+}
+
+#[test]
+fn policies_from_a_gateway_close_metrics_without_authentication() {
+    for (settings, status) in [
+        (&["--set=lbac.enabled=true"][..], 403),
+        (&["--set=lbac.enabled=true", "--set=auth.metrics_open=true"][..], 200),
+        (&["--set=auth.metrics_open=false"][..], 200),
+    ] {
+        let (_dir, server) = Server::start_temp(settings);
+        assert_eq!(server.get("/metrics").0, status, "{settings:?}");
     }
 }
 
