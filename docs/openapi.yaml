@@ -443,7 +443,8 @@ paths:
     get: {operationId: listActiveQueries, summary: List the tenant's running queries, tags: [Active queries], x-access: read,
       responses: {"200": {$ref: "#/components/responses/ActiveQueries"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/active-queries/all:
-    get: {operationId: listAllActiveQueries, summary: List the running queries of all tenants, tags: [Active queries], x-access: operate,
+    get: {operationId: listAllActiveQueries, summary: List the running queries of all tenants or of those that a proxy names,
+      tags: [Active queries], x-access: operate,
       responses: {"200": {$ref: "#/components/responses/ActiveQueries"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/active-queries/{id}:
     delete: {operationId: cancelQuery, summary: Cancel a running query (404 if the caller may not), tags: [Active queries], x-access: admin,

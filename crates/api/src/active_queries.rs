@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_model::rfc3339;
@@ -21,10 +21,11 @@ use skald_runtime::CancellationToken;
 
 pub(crate) use self::owner::Owner;
 use crate::auth::Caller;
+use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::QueryState;
 use crate::status::json_response;
-use crate::tenant::query_tenant;
+use crate::tenant::{TENANT_HEADER, query_tenant};
 
 /// Listed queries are truncated to this many characters.
 const MAX_QUERY_CHARS: usize = 2000;
@@ -185,9 +186,15 @@ pub(crate) async fn list_for_tenant(State(state): State<QueryState>, request: Re
     Ok(json_response(&state.active.to_json(state.clock.now(), |owner| owner.is_visible_to(&viewer))))
 }
 
-/// `GET /api/v1/active-queries/all`: lists the queries of all tenants.
-pub(crate) async fn list_all(State(state): State<QueryState>) -> Response {
-    json_response(&state.active.to_json(state.clock.now(), |_| true))
+/// `GET /api/v1/active-queries/all`: lists the queries of all tenants, or of those that a proxy names.
+pub(crate) async fn list_all(
+    State(state): State<QueryState>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> HandlerResult {
+    let scope = proxy_scope(&caller, request.headers(), &state.config)?;
+    let is_visible = |owner: &Owner| scope.as_ref().is_none_or(|scope| owner.is_within(scope));
+    Ok(json_response(&state.active.to_json(state.clock.now(), is_visible)))
 }
 
 /// `DELETE /api/v1/active-queries/{id}`: cancels a query. One that the caller may not cancel looks unknown.
@@ -197,7 +204,11 @@ pub(crate) async fn cancel(
     Path(id): Path<String>,
     request: Request,
 ) -> HandlerResult {
-    let is_allowed = |owner: &Owner| owner.is_cancellable_by(caller.account.as_deref());
+    let scope = proxy_scope(&caller, request.headers(), &state.config)?;
+    let is_allowed = |owner: &Owner| {
+        owner.is_cancellable_by(caller.account.as_deref())
+            && scope.as_ref().is_none_or(|scope| owner.is_within(scope))
+    };
     let Some(tenant) = id.parse().ok().and_then(|id| state.active.cancel(id, is_allowed)) else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no active query with ID {id:?}")));
     };
@@ -205,6 +216,12 @@ pub(crate) async fn cancel(
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)
+}
+
+/// Returns the tenants to which an authenticating proxy has limited a request, if it has.
+fn proxy_scope(caller: &Caller, headers: &HeaderMap, config: &Config) -> Result<Option<TenantId>, Error> {
+    let is_scoped = caller.account.is_none() && config.auth_enabled && headers.contains_key(TENANT_HEADER);
+    is_scoped.then(|| query_tenant(headers, config)).transpose()
 }
 
 #[cfg(test)]

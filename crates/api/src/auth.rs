@@ -287,7 +287,10 @@ impl AuthGuard {
         headers: &mut HeaderMap,
     ) -> Result<Option<TenantId>, ApiError> {
         let Some(&permission) = self.access.tenant_permissions().first() else {
-            headers.remove(TENANT_HEADER);
+            // A proxy that authenticates in Skald's place can limit the list of active queries to a tenant.
+            if self.auth.is_some() || self.access != Access::Operate {
+                headers.remove(TENANT_HEADER);
+            }
             return Ok(None);
         };
         let Some(account) = account else { return Ok(query_tenant(headers, &self.config).ok()) };

@@ -33,8 +33,13 @@ impl Owner {
     /// or the owner. Behind a gateway, many users share one account and differ only in their policies.
     pub(super) fn is_visible_to(&self, viewer: &Self) -> bool {
         let policy = viewer.policy.for_tenant(&self.tenant);
-        self.tenant.tenants().all(|tenant| viewer.tenant.tenants().any(|own| own == tenant))
+        self.is_within(&viewer.tenant)
             && (policy.is_unrestricted() || (self.is(viewer.account.as_deref()) && policy == self.policy))
+    }
+
+    /// Returns `true` if `scope` names all tenants of this owner's queries.
+    pub(super) fn is_within(&self, scope: &TenantId) -> bool {
+        self.tenant.tenants().all(|tenant| scope.tenants().any(|own| own == tenant))
     }
 
     /// Returns `true` if `account` may cancel this owner's queries. Without authentication, any client may.

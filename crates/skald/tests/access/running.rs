@@ -20,18 +20,15 @@ const ACCOUNTS: [(&str, &str); 3] = [
 /// Ends a chunked response that is complete.
 const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
-/// Starts a server whose tenant `b` has more data than the buffers of a connection hold.
-fn server_with_large_tenant() -> (TempDir, Server) {
-    let settings = ["--set=auth.reload_period=20ms"];
-    let (dir, server) = Server::with_accounts(&ACCOUNTS, &settings);
+/// Gives tenant `b` more data than the buffers of a connection hold.
+fn push_large_tenant(server: &Server) {
     let (line, start) = ("x".repeat(20_000), now() - 1_000_000);
     for batch in 0..20 {
         let values: Vec<_> = (0..100).map(|i| json!([(start + batch * 100 + i).to_string(), line])).collect();
         let body = json!({ "streams": [{ "stream": { "app": "payroll" }, "values": values }] }).to_string();
-        let headers = [("Content-Type", "application/json")];
+        let headers = [("Content-Type", "application/json"), ("X-Scope-OrgID", "b")];
         assert_eq!(server.send_as("owner-b", "POST", "/loki/api/v1/push", &headers, Some(&body)).0, 204);
     }
-    (dir, server)
 }
 
 fn connect(server: &Server) -> TcpStream {
@@ -44,7 +41,9 @@ fn connect(server: &Server) -> TcpStream {
 fn start_export(server: &Server, account: &str) -> TcpStream {
     let (mut stream, path) = (connect(server), url("/api/v1/entries", &[("query", QUERY)]));
     let headers = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}", token(account));
-    stream.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+    stream
+        .write_all(format!("GET {path} HTTP/1.1\r\nX-Scope-OrgID: b\r\n{headers}\r\n\r\n").as_bytes())
+        .unwrap();
     let mut status = [0; 12];
     stream.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
@@ -63,7 +62,8 @@ fn remove_reader(dir: &TempDir, server: &Server) {
 
 #[test]
 fn export_ends_when_it_is_cancelled_or_its_account_is_removed() {
-    let (dir, server) = server_with_large_tenant();
+    let (dir, server) = Server::with_accounts(&ACCOUNTS, &["--set=auth.reload_period=20ms"]);
+    push_large_tenant(&server);
     let cancelled = start_export(&server, "reader");
     let listed: Value = serde_json::from_str(&server.get_as("owner-b", "/api/v1/active-queries").1).unwrap();
     let path = format!("/api/v1/active-queries/{}", listed["queries"][0]["id"].as_str().unwrap());
@@ -79,6 +79,23 @@ fn export_ends_when_it_is_cancelled_or_its_account_is_removed() {
     remove_reader(&dir, &server);
     assert!(!is_complete(revoked));
     assert!(is_complete(unaffected));
+}
+
+#[test]
+fn tenant_header_of_a_proxy_limits_listing_and_cancelling() {
+    let (_dir, server) = Server::start_temp(&["--set=auth_enabled=true"]);
+    push_large_tenant(&server);
+    let export = start_export(&server, "reader");
+    let list = |headers: &[(&str, &str)]| server.get_with_headers("/api/v1/active-queries/all", headers).1;
+    let [a, b, invalid] = ["a", "b", "a/b"].map(|tenant| [("X-Scope-OrgID", tenant)]);
+    assert_eq!(list(&a), "{\"queries\":[]}");
+    assert!(list(&b).contains("payroll"));
+    let listed: Value = serde_json::from_str(&list(&[])).unwrap();
+    let path = format!("/api/v1/active-queries/{}", listed["queries"][0]["id"].as_str().unwrap());
+    for (headers, status) in [(invalid, 400), (a, 404), (b, 204)] {
+        assert_eq!(server.send("DELETE", &path, &headers, None).status, status, "{headers:?}");
+    }
+    assert!(!is_complete(export));
 }
 
 #[test]
