@@ -132,7 +132,8 @@ async fn reload_invalidates_cached_password() {
 async fn metrics_are_closed_while_a_grant_has_selectors() {
     let (_dir, auth) = load_auth("{}");
     for (selectors, status) in [("[]", 200), ("['{a=\"b\"}']", 401), ("[]", 200)] {
-        let yaml = format!("groups: [{{name: g, tenants: [t], permissions: [read], selectors: {selectors}}}]");
+        let yaml =
+            format!("groups: [{{name: g, tenants: [t], permissions: [read], selectors: {selectors}}}]");
         std::fs::write(&auth.config.file, yaml).unwrap();
         assert!(auth.users.poll().unwrap().is_none() && auth.users.poll().unwrap().is_some());
         assert_eq!(send(&auth, Access::Metrics, &[]).await.0, status, "{selectors}");
@@ -187,6 +188,13 @@ fn rejects_invalid_users_file() {
         (
             format!("tokens: [&x {{name: a, sha256: {token}, tenants: [t], permissions: [read]}}, *x]"),
             "duplicate account name a",
+        ),
+        (
+            format!(
+                "tokens: [{{name: a, sha256: {token}, permissions: [operate]}}, \
+                 {{name: b, sha256: {token}, permissions: [operate]}}]"
+            ),
+            "tokens a and b have the same sha256",
         ),
         ("user: []".to_owned(), "user"),
         // A mistake in a restriction must not leave the account unrestricted.

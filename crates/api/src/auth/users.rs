@@ -151,7 +151,12 @@ impl Users {
             let hash = TokenHash::parse(sha256).ok_or_else(|| {
                 format!("invalid sha256 of {name}: expected a hash from `skald auth hash --token`")
             })?;
-            tokens.insert(hash, entry.account(AccountKind::Token)?);
+            if let Some(first) = tokens.insert(hash, entry.account(AccountKind::Token)?) {
+                return Err(format!(
+                    "tokens {} and {name} have the same sha256; give each its own token",
+                    first.name()
+                ));
+            }
         }
         for entry in &file.groups {
             let Entry { name, password: None, sha256: None, .. } = entry else {
