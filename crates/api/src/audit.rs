@@ -42,6 +42,9 @@ const MAX_TENANTS: usize = 256;
 const REFUSAL_LOG_RATE: RateLimit =
     RateLimit { bytes_per_second: 1.0, burst_bytes: 20.0, allows_debt: false };
 
+/// Limits the refusals without an account, which any client can cause, while the audit log is enabled.
+const ANONYMOUS_EVENT_RATE: RateLimit = RateLimit { burst_bytes: 500.0, ..REFUSAL_LOG_RATE };
+
 /// nginx's status for a request whose client disconnected.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
@@ -65,7 +68,7 @@ pub(crate) struct Auditor {
     /// `None` if the audit log is disabled.
     log: Option<AuditLog>,
     clock: Arc<dyn Clock>,
-    /// The rate limiter for [`REFUSAL_LOG_RATE`], and the number of refusals since the last logged one.
+    /// The rate limiter for refusals, and the number of those suppressed since the last recorded one.
     refusals: Mutex<(TokenBucket, u64)>,
 }
 
@@ -203,9 +206,16 @@ impl Record {
         let Some(action) = draft.action else { return };
         let Auditor { log, clock, .. } = &*self.auditor;
         let mut suppressed = 0;
-        if log.is_none() && action == Action::Refused {
-            let Some(count) = self.auditor.throttle_refusal() else { return };
+        let (is_limited, rate) = match log {
+            Some(_) => (draft.is_anonymous_refusal(action), &ANONYMOUS_EVENT_RATE),
+            None => (action == Action::Refused, &REFUSAL_LOG_RATE),
+        };
+        if is_limited {
+            let Some(count) = self.auditor.throttle_refusal(rate) else { return };
             suppressed = count;
+        }
+        if log.is_some() && suppressed > 0 {
+            draft.details.add("suppressed", &suppressed.to_string());
         }
         let account = draft.account.clone();
         let (account, name) = (account.as_ref().map(|account| account.name()), action.name());
@@ -235,10 +245,10 @@ impl Auditor {
     }
 
     /// Counts a refusal. If it is to be logged, returns the number of those suppressed before it.
-    fn throttle_refusal(&self) -> Option<u64> {
+    fn throttle_refusal(&self, rate: &RateLimit) -> Option<u64> {
         let mut refusals = self.refusals.lock();
         let (bucket, suppressed) = &mut *refusals;
-        if bucket.try_acquire(&REFUSAL_LOG_RATE, 1, self.clock.now()).is_ok() {
+        if bucket.try_acquire(rate, 1, self.clock.now()).is_ok() {
             return Some(std::mem::take(suppressed));
         }
         *suppressed += 1;

@@ -135,6 +135,11 @@ impl Draft {
         }
     }
 
+    /// Returns `true` if a client without credentials can cause this event.
+    pub(super) fn is_anonymous_refusal(&self, action: Action) -> bool {
+        self.account.is_none() && matches!(action, Action::Refused | Action::SignIn | Action::SignOut)
+    }
+
     /// Returns one event for each tenant of the request, or a single one that belongs to no tenant.
     pub(super) fn into_events(
         mut self,
@@ -145,7 +150,7 @@ impl Draft {
     ) -> impl Iterator<Item = Event> {
         let class = match action {
             Action::Refused => Class::Refusal,
-            Action::SignIn | Action::SignOut if self.account.is_none() => Class::Refusal,
+            _ if self.is_anonymous_refusal(action) => Class::Refusal,
             _ if action.is_change() && !(400..CLIENT_CLOSED_REQUEST).contains(&status) => Class::Change,
             _ => Class::Read,
         };

@@ -18,8 +18,9 @@ use skald_api::router::{Api, build_api};
 use skald_api::{ApiDeps, Config};
 use skald_model::{Error, Labels, PushLabels};
 use skald_runtime::Tasks;
+use skald_runtime::clock::ManualClock;
 
-use crate::services::{MockServices, deps, send};
+use crate::services::{MockServices, NOW, deps, send};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 const DELETE: &str = "/loki/api/v1/delete?query=%7Bapp%3D%22x%22%7D&start=1700000000";
@@ -30,6 +31,7 @@ struct Fixture {
     /// Receives the pushes of the audit log.
     store: Arc<MockServices>,
     registry: Registry,
+    clock: Arc<ManualClock>,
 }
 
 impl Fixture {
@@ -37,8 +39,9 @@ impl Fixture {
         let (store, registry) = (Arc::new(MockServices::default()), Registry::new());
         let log = AuditLog::start(store.clone(), &Tasks::new(), &registry).unwrap();
         let config = Config { multi_tenant_queries_enabled: true, ..Config::default() };
-        let api = build_api(ApiDeps { audit: Some(log.clone()), ..deps(&Arc::default(), config, auth) });
-        Self { api: api.unwrap(), log, store, registry }
+        let (clock, deps) = (Arc::new(ManualClock::new(NOW)), deps(&Arc::default(), config, auth));
+        let api = build_api(ApiDeps { audit: Some(log.clone()), clock: clock.clone(), ..deps });
+        Self { api: api.unwrap(), log, store, registry, clock }
     }
 
     fn with_accounts() -> Self {
@@ -308,4 +311,19 @@ async fn floods_during_an_outage_do_not_displace_changes() {
     });
     assert!(dropped[0] == 0 && dropped[1] > 0 && dropped[2] > 0, "{dropped:?}");
     assert_eq!(events.len() + dropped.iter().sum::<usize>(), 1801);
+}
+
+#[tokio::test(start_paused = true)]
+async fn limits_the_rate_of_anonymous_refusals_only() {
+    let fixture = Fixture::with_accounts();
+    for _ in 0..507 {
+        assert_eq!(fixture.send(request("nobody", "a", "GET", "/config")).await, 401);
+    }
+    assert_eq!(fixture.events().await.len(), 500);
+    assert_eq!(fixture.send(request("reader", "a", "GET", "/config")).await, 403);
+    assert_fields(&fixture.only_event().await, &json!({"account": "reader", "suppressed": null}));
+
+    fixture.clock.set(NOW + skald_model::time::SECOND);
+    fixture.send(request("nobody", "a", "GET", "/config")).await;
+    assert_fields(&fixture.only_event().await, &json!({"status": 401, "suppressed": "7"}));
 }
