@@ -4,6 +4,7 @@
 //! `defaults`. `loki_keys.txt` lists the keys that only Loki has. Skald either ignores such a key or, if
 //! ignoring it would be harmful, rejects a configuration that turns it on.
 
+use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
@@ -122,10 +123,13 @@ pub(super) enum Effect {
 /// Returns the effect of setting the dotted `key` to the unparsed `value`.
 ///
 /// # Errors
-/// Fails if the key is unknown, names a section, or enables a rejected setting.
+/// Fails if the key is unknown, names a section, or enables a rejected setting, or if a list has brackets.
 pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect, String> {
     match key.split('.').try_fold(defaults, |node, part| node.get(part)) {
         Some(Value::Object(_)) => Err(format!("{key} is a section, not a key")),
+        Some(Value::Array(_)) if has_list_brackets(value) => {
+            Err(format!("{key} takes a comma-separated list without brackets, such as a,b"))
+        }
         Some(_) => Ok(Effect::Applied),
         None if key == S3_URL => Ok(Effect::Applied),
         None => match (LOKI_KEYS.rejection_reason(key), LOKI_KEYS.ignore_reason(key)) {
@@ -135,6 +139,12 @@ pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect,
             (None, None) => Err(unknown_key_message(key, defaults)),
         },
     }
+}
+
+/// Returns `true` if `value` starts with a bracket, other than that of an IPv6 address as in `[::1]:7946`.
+fn has_list_brackets(value: &str) -> bool {
+    let first = value.trim_start().strip_prefix('[').and_then(|rest| rest.split([']', '%']).next());
+    first.is_some_and(|first| first.parse::<Ipv6Addr>().is_err())
 }
 
 /// Returns `true` if the dotted `key` is a Skald or Loki key.

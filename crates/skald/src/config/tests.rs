@@ -72,6 +72,19 @@ fn metrics_open_is_a_boolean_or_auto() {
 }
 
 #[test]
+fn rejects_brackets_around_a_list_in_a_flag() {
+    let load = |value: &str| {
+        let key = "server.http_allowed_hosts";
+        let flags = vec![Flag { key: Some(key.into()), ..flag(key, value) }];
+        Config::load(&Sources { flags, ..Sources::default() })
+    };
+    for value in ["[a]", " [a, b]", "[]", "[[::1]]"] {
+        assert!(load(value).unwrap_err().to_string().contains("without brackets"), "{value}");
+    }
+    assert_eq!(load("[::1], a").unwrap().config.server.http_allowed_hosts, ["[::1]", "a"]);
+}
+
+#[test]
 fn loads_loki_example() {
     let LoadedConfig { config, ignored, .. } = load_fixture("single-binary-filesystem.yaml");
     assert_eq!(config.common.storage.location(), "/tmp/loki/chunks/skald");
