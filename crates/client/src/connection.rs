@@ -26,19 +26,8 @@ pub struct Connection {
     /// Tenant ID [env: SKALD_ORG_ID, LOKI_ORG_ID]
     #[arg(long, visible_alias = "org-id", value_name = "NAME")]
     pub(crate) tenant: Option<String>,
-    /// Username for basic authentication [env: SKALD_USERNAME, LOKI_USERNAME]
-    #[arg(long, value_name = "NAME")]
-    pub(crate) username: Option<String>,
-    /// Password for basic authentication; prefer the environment variable [env: SKALD_PASSWORD,
-    /// LOKI_PASSWORD]
-    #[arg(long, allow_hyphen_values = true)]
-    pub(crate) password: Option<Secret>,
-    /// Bearer token; prefer the environment variable [env: SKALD_BEARER_TOKEN, LOKI_BEARER_TOKEN]
-    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
-    pub(crate) bearer_token: Option<Secret>,
-    /// File containing the bearer token [env: SKALD_BEARER_TOKEN_FILE, LOKI_BEARER_TOKEN_FILE]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) bearer_token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) credentials: CredentialFlags,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     /// Additional request header; may be repeated
@@ -56,6 +45,24 @@ pub struct Connection {
     /// Print only results and errors
     #[arg(short, long)]
     pub(crate) quiet: bool,
+}
+
+/// The flags for basic authentication or a bearer token.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct CredentialFlags {
+    /// Username for basic authentication [env: SKALD_USERNAME, LOKI_USERNAME]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) username: Option<String>,
+    /// Password for basic authentication; prefer the environment variable [env: SKALD_PASSWORD,
+    /// LOKI_PASSWORD]
+    #[arg(long, allow_hyphen_values = true)]
+    pub(crate) password: Option<Secret>,
+    /// Bearer token; prefer the environment variable [env: SKALD_BEARER_TOKEN, LOKI_BEARER_TOKEN]
+    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
+    pub(crate) bearer_token: Option<Secret>,
+    /// File containing the bearer token [env: SKALD_BEARER_TOKEN_FILE, LOKI_BEARER_TOKEN_FILE]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) bearer_token_file: Option<PathBuf>,
 }
 
 /// Connection settings resolved from flags and environment variables.
@@ -83,36 +90,11 @@ impl Connection {
 
     /// Merges the flags with the environment variables that `env` looks up.
     pub(crate) fn resolve(&self, env: impl Fn(&str) -> Option<String>) -> Result<Settings> {
-        let flag_or_env =
-            |flag: &Option<String>, name: &str| flag.clone().or_else(|| prefixed_env_var(&env, name));
-        let secret = |flag: &Option<Secret>, name: &str| {
-            flag_or_env(&flag.as_ref().map(|flag| flag.expose().to_owned()), name)
-        };
-
         let mut headers = HeaderMap::new();
-        if let Some(tenant) = flag_or_env(&self.tenant, "ORG_ID") {
+        if let Some(tenant) = self.tenant.clone().or_else(|| prefixed_env_var(&env, "ORG_ID")) {
             headers.insert("x-scope-orgid", header_value("tenant", &tenant)?);
         }
-        let mut token = secret(&self.bearer_token, "BEARER_TOKEN");
-        let env_file = || prefixed_env_var(&env, "BEARER_TOKEN_FILE").map(PathBuf::from);
-        if token.is_none()
-            && let Some(path) = self.bearer_token_file.clone().or_else(env_file)
-        {
-            let context = || format!("failed to read the bearer token from {}", path.display());
-            token = Some(std::fs::read_to_string(&path).with_context(context)?);
-        }
-        let user = flag_or_env(&self.username, "USERNAME");
-        let credentials = match (user, token) {
-            (Some(_), Some(_)) => bail!("basic authentication and a bearer token are mutually exclusive"),
-            (Some(username), None) => {
-                let password = secret(&self.password, "PASSWORD").unwrap_or_default();
-                Some(Credentials::Basic { username, password })
-            }
-            (None, Some(token)) => Some(Credentials::Bearer(token)),
-            (None, None) => None,
-        };
-        if let Some(credentials) = credentials {
-            let value = credentials.header().with_context(|| invalid_header_message("credentials"))?;
+        if let Some(value) = self.credentials.header(&env)? {
             headers.insert(AUTHORIZATION, value);
         }
         for header in &self.headers {
@@ -133,6 +115,41 @@ impl Connection {
             retries: self.retries,
             timeout: self.timeout,
         })
+    }
+}
+
+impl CredentialFlags {
+    /// Returns the `Authorization` header for the flags and the environment variables that `env` looks up.
+    ///
+    /// # Errors
+    /// Fails if the token file is unreadable, or if the credentials are invalid or of both kinds.
+    pub fn header(&self, env: impl Fn(&str) -> Option<String>) -> Result<Option<HeaderValue>> {
+        let flag_or_env =
+            |flag: &Option<String>, name: &str| flag.clone().or_else(|| prefixed_env_var(&env, name));
+        let secret = |flag: &Option<Secret>, name: &str| {
+            flag_or_env(&flag.as_ref().map(|flag| flag.expose().to_owned()), name)
+        };
+
+        let mut token = secret(&self.bearer_token, "BEARER_TOKEN");
+        let env_file = || prefixed_env_var(&env, "BEARER_TOKEN_FILE").map(PathBuf::from);
+        if token.is_none()
+            && let Some(path) = self.bearer_token_file.clone().or_else(env_file)
+        {
+            let context = || format!("failed to read the bearer token from {}", path.display());
+            token = Some(std::fs::read_to_string(&path).with_context(context)?);
+        }
+        let user = flag_or_env(&self.username, "USERNAME");
+        let credentials = match (user, token) {
+            (Some(_), Some(_)) => bail!("basic authentication and a bearer token are mutually exclusive"),
+            (Some(username), None) => {
+                let password = secret(&self.password, "PASSWORD").unwrap_or_default();
+                Some(Credentials::Basic { username, password })
+            }
+            (None, Some(token)) => Some(Credentials::Bearer(token)),
+            (None, None) => None,
+        };
+        let Some(credentials) = credentials else { return Ok(None) };
+        credentials.header().map(Some).with_context(|| invalid_header_message("credentials"))
     }
 }
 

@@ -231,10 +231,12 @@ fn source_client(args: &Args, address: &SecretUrl, session: &Session) -> Result<
     let connection = Connection {
         addr: Some(address.clone()),
         tenant: from_tenant.clone().or_else(|| args.connection.tenant.clone()),
-        username: from_username.clone(),
-        password: from_password.clone(),
-        bearer_token: from_bearer_token.clone(),
-        bearer_token_file: None,
+        credentials: crate::CredentialFlags {
+            username: from_username.clone(),
+            password: from_password.clone(),
+            bearer_token: from_bearer_token.clone(),
+            bearer_token_file: None,
+        },
         headers: from_headers.clone(),
         ..args.connection.clone()
     };

@@ -57,7 +57,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub use connection::Connection;
+pub use connection::{Connection, CredentialFlags};
 pub use flags::TimeFlags;
 pub use http::Client;
 pub use session::Session;

@@ -15,6 +15,7 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use serde::{Deserialize, Serialize};
+use skald_client::{CredentialFlags, TlsFlags};
 use skald_model::TenantId;
 use skald_ruler::store::decode_group;
 use skald_storage::checksum;
@@ -22,7 +23,7 @@ use skald_storage::store::{delete_if_exists, read_if_exists};
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION};
 
 use crate::cli::{BackupArgs, RestoreArgs};
-use crate::config::{Config, Storage};
+use crate::config::{Config, Storage, env_var};
 use crate::last_start::LastStart;
 use crate::stores::{self, Access, default_rule_store};
 
@@ -93,7 +94,7 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
     let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
     let source = stores::open(&config, &config.common.storage, Access::Read).await?;
     let location = storage.location();
-    flush_local_server(&config);
+    flush_local_server(&config, &args.credentials);
     let tenants = stores::list_tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
     let rules = match open_rule_store(&config, &source, Access::Read).await? {
         Some(store) => Some(read_rules(&store, &args.tenants).await?),
@@ -310,7 +311,7 @@ impl TableCopy<'_> {
 
 /// Requests a flush from the server that uses this data directory, and warns about entries that the backup
 /// will not include.
-fn flush_local_server(config: &Config) {
+fn flush_local_server(config: &Config, credentials: &CredentialFlags) {
     let last_start = LastStart::read(config);
     if last_start.is_none() || config.is_clustered() {
         println!(
@@ -324,7 +325,14 @@ fn flush_local_server(config: &Config) {
     let running = last_start.filter(|_| skald_ingester::Instance::is_running(&config.ingester.wal.dir));
     let flushed = running.context("the server is not running").and_then(|last_start| {
         let url = format!("http://{}{}/flush", last_start.address, config.server.http_path_prefix);
-        crate::health::request("POST", &url.into(), &skald_client::TlsFlags::default(), FLUSH_TIMEOUT)
+        let authorization = credentials.header(env_var)?;
+        crate::health::request(
+            "POST",
+            &url.into(),
+            authorization.as_ref(),
+            &TlsFlags::default(),
+            FLUSH_TIMEOUT,
+        )
     });
     if let Err(error) = flushed {
         println!(

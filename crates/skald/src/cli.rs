@@ -215,6 +215,8 @@ pub(crate) struct BackupArgs {
     pub(crate) verify: bool,
     #[command(flatten)]
     pub(crate) config: ServeArgs,
+    #[command(flatten, next_help_heading = "Credentials for flushing the server")]
+    pub(crate) credentials: skald_client::CredentialFlags,
 }
 
 #[derive(Debug, Args)]

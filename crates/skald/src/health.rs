@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use http::HeaderValue;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use skald_client::TlsFlags;
@@ -17,11 +18,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Succeeds if a GET request to `url` returns 200 or 204.
 pub(crate) fn check(url: &SecretUrl, tls: &TlsFlags) -> Result<()> {
-    request("GET", url, tls, TIMEOUT)
+    request("GET", url, None, tls, TIMEOUT)
 }
 
 /// Sends a request without a body. Succeeds if the response is 200 or 204 and arrives within `timeout`.
-pub(crate) fn request(method: &str, url: &SecretUrl, tls: &TlsFlags, timeout: Duration) -> Result<()> {
+pub(crate) fn request(
+    method: &str,
+    url: &SecretUrl,
+    authorization: Option<&HeaderValue>,
+    tls: &TlsFlags,
+    timeout: Duration,
+) -> Result<()> {
     let (rest, port, is_tls) = match url.expose().split_once("://") {
         Some(("http", rest)) => (rest, 80, false),
         Some(("https", rest)) => (rest, 443, true),
@@ -38,10 +45,16 @@ pub(crate) fn request(method: &str, url: &SecretUrl, tls: &TlsFlags, timeout: Du
         .with_context(|| format!("failed to connect to {address}"))?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
+    let mut request =
+        format!("{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n").into_bytes();
+    if let Some(value) = authorization {
+        request.extend([b"Authorization: ".as_slice(), value.as_bytes(), b"\r\n"].concat());
+    }
+    request.extend(b"\r\n");
     let response = if is_tls {
-        send_request(wrap_tls(stream, &host_and_port, tls)?, method, host, path)
+        send_request(wrap_tls(stream, &host_and_port, tls)?, &request)
     } else {
-        send_request(stream, method, host, path)
+        send_request(stream, &request)
     };
     let response = response.with_context(|| format!("no response from {url}"))?;
     let (headers, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
@@ -52,8 +65,8 @@ pub(crate) fn request(method: &str, url: &SecretUrl, tls: &TlsFlags, timeout: Du
     }
 }
 
-fn send_request(mut stream: impl Read + Write, method: &str, host: &str, path: &str) -> io::Result<String> {
-    write!(stream, "{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
+fn send_request(mut stream: impl Read + Write, request: &[u8]) -> io::Result<String> {
+    stream.write_all(request)?;
     let mut response = String::new();
     stream.take(64 << 10).read_to_string(&mut response)?;
     Ok(response)

@@ -25,8 +25,8 @@ pub(super) fn instructions(
         ("resume", path(Some(dir))),
         ("addr", is_public.then(|| address.to_string())),
         ("tenant", tenant.map(str::to_owned)),
-        ("username", connection.username.clone()),
-        ("bearer-token-file", path(connection.bearer_token_file.as_deref())),
+        ("username", connection.credentials.username.clone()),
+        ("bearer-token-file", path(connection.credentials.bearer_token_file.as_deref())),
         ("ca-cert", path(tls.ca_cert.as_deref())),
         ("cert", path(tls.cert.as_deref())),
         ("key", path(tls.key.as_deref())),
@@ -36,8 +36,8 @@ pub(super) fn instructions(
     let switches =
         set_names(&[(" --tls-skip-verify", tls.tls_skip_verify), (" --timestamps line", is_import)]);
     let secrets = set_names(&[
-        ("--password", connection.password.is_some()),
-        ("--bearer-token", connection.bearer_token.is_some()),
+        ("--password", connection.credentials.password.is_some()),
+        ("--bearer-token", connection.credentials.bearer_token.is_some()),
         ("--header", !connection.headers.is_empty()),
         ("--addr", !is_public),
         ("the credentials in --addr", is_public && has_user_info),
@@ -61,8 +61,11 @@ mod tests {
     #[test]
     fn repeats_connection_without_secrets() {
         let connection = Connection {
-            username: Some("me".into()),
-            password: Some("hush".into()),
+            credentials: crate::CredentialFlags {
+                username: Some("me".into()),
+                password: Some("hush".into()),
+                ..Default::default()
+            },
             ..Connection::default()
         };
         let settings = connection.resolve(|name| (name == "SKALD_ORG_ID").then(|| "team".into())).unwrap();

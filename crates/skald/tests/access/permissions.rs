@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::support::Server;
-use crate::url;
+use crate::support::{Server, assert_contains, run};
+use crate::{token, url};
 
 #[test]
 fn tenant_admin_controls_only_its_tenant() {
@@ -26,4 +26,18 @@ fn tenant_admin_controls_only_its_tenant() {
         assert_eq!(server.get_as("admin-a", path).0, 403, "{path}");
         assert_eq!(server.get_as("operator", path).0, 200, "{path}");
     }
+}
+
+#[test]
+fn backup_flushes_with_the_credentials_of_an_operator() {
+    let (dir, server) =
+        Server::with_accounts(&[("root", "tenants: [a], permissions: [write, operate]")], &[]);
+    server.push_as("root", &json!({ "app": "a" }), "unflushed");
+    let [data, to] = ["data", "backup"].map(|name| dir.path().join(name).display().to_string());
+    let backup = |account: &str| {
+        let output = run(&["backup", "--data", &data, "--to", &to, "--bearer-token", &token(account)]);
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_contains(&backup("nobody"), &["only in the write-ahead log", "401"]);
+    assert_contains(&backup("root"), &["1 blocks, 1 rows", "is complete"]);
 }
