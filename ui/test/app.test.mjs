@@ -173,7 +173,9 @@ export default {
     await waitVisible(page.getByText('No logs in this time range'))
     const now = () => BigInt(Date.now()) * 1_000_000n
     await server.push([{ stream: { app: 'live' }, values: makeEntries(1, () => 'live first', 1n, now()) }])
-    await page.locator('.name').click()
+    await page.getByRole('link', { name: 'Skald' }).click()
+    // The previous search may already show the live line, but only the new one has the orders.
+    await waitVisible(rows(page, 'order'))
     await waitVisible(rows(page, 'live first'))
     for (let batch = 0; batch < 20; batch++) {
       await server.push([

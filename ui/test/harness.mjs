@@ -82,7 +82,10 @@ export class Server {
   }
 }
 
-export const START = BigInt(Date.now()) * 1_000_000n - 600_000_000_000n
+/** Ten minutes before the tests of the current file began. */
+export let START
+/** Keeps entries from drifting out of relative time ranges, however long the earlier files took. */
+export const resetStart = () => (START = BigInt(Date.now()) * 1_000_000n - 600_000_000_000n)
 /** Returns `count` entries that are `interval` nanoseconds apart. */
 export const makeEntries = (count, line, interval = 1_000_000n, start = START) =>
   Array.from({ length: count }, (_, i) => [String(start + BigInt(i) * interval), line(i)])

@@ -9,6 +9,8 @@ import { Server, makeEntries, tempDir } from './harness.mjs'
 /** Has characters that HTTP basic authentication must escape. */
 const CLIENT_SECRET = 'client secret:+%/='
 const SHIPPER_TOKEN = 'shipper-token-0123456789abcdef0123456789'
+/** Generated in advance, because that can take seconds, and Skald's first request to the provider has a timeout. */
+const { privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048 })
 const GROUPS = {
   ada: ['team-a'],
   olga: ['platform'],
@@ -60,7 +62,6 @@ export async function startWithProvider({ publicUrl, isPublicClient = false, use
   const config = JSON.stringify({ auth: { file, oidc }, server: { http_allowed_origins: ['*'] } })
   const server = await Server.start('sso', config)
 
-  const { privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048 })
   // The provider warns that its in-memory store and its login form are only for development.
   const { warn } = console
   console.warn = () => {}

@@ -6,7 +6,7 @@ import { readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { chromium } from 'playwright-core'
-import { Server, expect, makeEntries, tempDir } from './harness.mjs'
+import { Server, expect, makeEntries, resetStart, tempDir } from './harness.mjs'
 
 const [executablePath = '/usr/bin/chromium', nameFilter = ''] = process.argv.slice(3)
 
@@ -56,6 +56,7 @@ for (const file of files.sort()) {
     .map(([name, test]) => [`${file.split('.')[0]}: ${name}`, test])
     .filter(([name]) => name.includes(nameFilter))
   if (!tests.length) continue
+  resetStart()
   const server = await startSharedServer()
   for (const [name, test] of tests) await runTest(name, test, server)
   await server.close()
