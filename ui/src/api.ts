@@ -135,6 +135,7 @@ export async function request(path: string, params: QueryParams, options: Reques
   const url = apiUrl(path, params)
   const form = url.href.length > MAX_URL_LENGTH && { method: 'POST', body: new URLSearchParams(url.search) }
   if (form) url.search = ''
+  const requestedTenant = tenant.value
   let response
   try {
     response = await fetchAsAccount(url, { headers, ...form, ...options })
@@ -145,7 +146,9 @@ export async function request(path: string, params: QueryParams, options: Reques
   offline.value = response.status === 502 || response.status === 503
   if (response.ok) return response
   const text = (await response.text()).trim()
-  if (response.status === 401 && text.includes('org id')) needsTenant.value = true
+  // The user may have entered a tenant since the request was sent.
+  if (response.status === 401 && text.includes('org id') && tenant.value === requestedTenant)
+    needsTenant.value = true
   throw new ApiError(response.status, text || `request failed with status ${response.status}`)
 }
 

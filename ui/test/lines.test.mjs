@@ -170,11 +170,15 @@ export default {
 
   async 'the welcome screen and the tenant form are accessible'({ page }) {
     const server = await Server.start('tenants', 'auth_enabled: true')
+    const intercepted = new Promise((resolve) => page.route('**/v1/labels?*', resolve, { times: 1 }))
     await page.goto(server.url)
+    const routeWithoutTenant = await intercepted
     await page.getByLabel('Tenant').fill('team')
     await checkAccessibility(page)
     await page.getByRole('button', { name: 'Show logs' }).click()
     await waitVisible(page.getByText('ready to receive logs'))
+    // A late refusal must not bring the form back.
+    await routeWithoutTenant.continue()
     await checkAccessibility(page)
     await server.stop()
     await waitVisible(page.getByText('Cannot reach the server'))
