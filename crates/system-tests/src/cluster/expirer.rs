@@ -26,14 +26,16 @@ use super::checker::query_count;
 use super::pusher::push_with_retries;
 
 /// The retention rule, as a YAML line within `limits_config`.
-pub(super) const RETENTION_RULE: &str = "  retention_stream: [{selector: '{job=\"expiring\", retention=\"limited\"}', priority: 1, period: 24h}]\n";
+pub(super) const RETENTION_RULE: &str = "  retention_stream: [{selector: '{job=\"expiring\", retention=\"limited\"}', priority: 1, period: 48h}]\n";
 
 const SECOND: i64 = 1_000_000_000;
 /// The retention cutoff advances once a minute.
 const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
-/// The shortest retention period that the server accepts.
-const RETENTION_PERIOD: i64 = 24 * HOUR;
+/// The period in [`RETENTION_RULE`]. It exceeds a day, so that expiring entries never share a day, and thus a
+/// block, with those of the other threads, even if the run crosses midnight. The compactor leaves expired
+/// entries in a block until the cutoff has passed the block's newest entry.
+const RETENTION_PERIOD: i64 = 48 * HOUR;
 const ENTRIES_PER_PUSH: usize = 30;
 
 /// Whether a stream matches the retention rule.
@@ -198,7 +200,7 @@ fn query_with_expectation<T>(
 fn count(shared: &Shared, gateway: &Client, retention: Retention) -> Result<Option<String>> {
     let now = now();
     let end = (now + 2 * HOUR) / SECOND;
-    let range_seconds = end - (shared.start - 25 * HOUR) / SECOND;
+    let range_seconds = end - (shared.start - RETENTION_PERIOD - HOUR) / SECOND;
     let query = format!(
         "sum(count_over_time({{job=\"expiring\", retention=\"{}\"}}[{range_seconds}s]))",
         retention_label(retention)
