@@ -59,18 +59,30 @@ impl BlockTask<'_> {
         // do not count toward the query's limit on bytes read.
         let (started, mut task) = (Instant::now(), BlockTask::new(self.querier, self.tenant, u64::MAX));
         let opened = self.querier.blocks.open(self.tenant, block, &mut task.stats).await?;
+        let shared_range = |other: &BlockRef| {
+            range.intersect(&TimeRange::inclusive(
+                block.min_ts.max(other.min_ts),
+                block.max_ts.min(other.max_ts),
+            ))
+        };
+        let hull = earlier.iter().map(|other| shared_range(other)).reduce(|a, b| a.hull(&b)).unwrap_or(range);
+        let (own, own_selector) = (opened.clone(), selector.clone());
+        let is_small = opened.meta.streams().len() <= MAX_INLINE_STREAMS;
+        let streams =
+            Arc::new(task.compute(is_small, move |_| select_by_id(&own, &own_selector, hull)).await?);
+        // `streams` decides which rows count. In the other blocks, the matchers only narrow the search for
+        // these streams, so the label policy is not evaluated again for each of them.
+        let candidates = Arc::new(Selector::new(selector.matchers.clone()));
         let mut duplicates = Vec::new();
         for other in earlier {
             let other_opened = self.querier.blocks.open(self.tenant, other, &mut task.stats).await?;
-            let range = range.intersect(&TimeRange::inclusive(
-                block.min_ts.max(other.min_ts),
-                block.max_ts.min(other.max_ts),
-            ));
-            let is_short =
-                opened.meta.streams().len().max(other_opened.meta.streams().len()) <= MAX_INLINE_STREAMS;
-            let (own, selector) = (opened.clone(), selector.clone());
+            let range = shared_range(other);
+            let is_short = is_small && other_opened.meta.streams().len() <= MAX_INLINE_STREAMS;
+            let (own, streams, candidates) = (opened.clone(), streams.clone(), candidates.clone());
             let overlap = task
-                .compute(is_short, move |_| overlapping_rows(&own, &other_opened, &selector, range))
+                .compute(is_short, move |_| {
+                    overlapping_rows(&own, &streams, &other_opened, &candidates, range)
+                })
                 .await?;
             // One row group at a time, which bounds the memory.
             for (_, rows) in overlap.split_by_row_group(&opened.meta) {
@@ -197,24 +209,40 @@ impl BlockTask<'_> {
     }
 }
 
-/// Returns the rows of `block` in the time spans in which `other` has the same stream.
+/// Returns the IDs and ordinals of the streams of `block` that match `selector` and overlap `range`, sorted.
+fn select_by_id(block: &Block, selector: &Selector, range: TimeRange) -> Result<Vec<(StreamId, u32)>> {
+    let (index, mut streams) = (block.meta.streams(), Vec::new());
+    for stream in block.check(index.select(selector, range))? {
+        streams.push((block.check(index.id(stream))?, stream));
+    }
+    streams.sort_unstable();
+    Ok(streams)
+}
+
+/// Returns the rows of `streams` of `block` in the time spans in which `other` has the same stream.
+/// `candidates` must match all of `streams`.
 fn overlapping_rows(
     block: &Block,
+    streams: &[(StreamId, u32)],
     other: &Block,
-    selector: &Selector,
+    candidates: &Selector,
     range: TimeRange,
 ) -> Result<RowSelection> {
-    let (own_index, other_index) = (block.meta.streams(), other.meta.streams());
-    let mut spans = FxHashMap::default();
-    for stream in other.check(other_index.select(selector, range))? {
-        let (min, max) = other.check(other_index.time_bounds(stream))?;
-        spans.insert(other.check(other_index.id(stream))?, range.intersect(&TimeRange::inclusive(min, max)));
-    }
-    let mut rows = RowSelection::default();
-    for stream in block.check(own_index.select(selector, range))? {
-        if let Some(span) = spans.get(&block.check(own_index.id(stream))?) {
-            block.check(rows.add_stream(&block.meta, stream, *span))?;
+    let (index, mut spans) = (other.meta.streams(), Vec::new());
+    for stream in other.check(index.select(candidates, range))? {
+        let id = other.check(index.id(stream))?;
+        // IDs can collide, so either block may have several streams with this one.
+        let first = streams.partition_point(|(own_id, _)| *own_id < id);
+        for (_, own) in streams[first..].iter().take_while(|(own_id, _)| *own_id == id) {
+            let (min, max) = other.check(index.time_bounds(stream))?;
+            spans.push((*own, range.intersect(&TimeRange::inclusive(min, max))));
         }
+    }
+    spans.sort_unstable_by_key(|(stream, _)| *stream);
+    let mut rows = RowSelection::default();
+    for spans in spans.chunk_by(|a, b| a.0 == b.0) {
+        let hull = spans.iter().fold(spans[0].1, |hull, (_, span)| hull.hull(span));
+        block.check(rows.add_stream(&block.meta, spans[0].0, hull))?;
     }
     Ok(rows)
 }
