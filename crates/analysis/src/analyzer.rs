@@ -9,8 +9,9 @@ use skald_model::{
 use skald_patterns::Summary;
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{MetadataRequest, QueryData, RangeQuery, SummaryQuery, SummaryResponse};
-use skald_rpc::memory::QueryReservation;
 use skald_runtime::pool::WorkPool;
+
+use crate::memory::{Reservation, mining_bytes};
 
 /// Runs the queries and computations of one request.
 #[derive(Clone)]
@@ -43,8 +44,8 @@ pub struct Summaries {
     pub groups: Vec<(Labels, Summary)>,
     /// Warnings for the client, for example that the result is incomplete.
     pub warnings: Vec<String>,
-    /// Holds the query memory of `groups`.
-    _memory: Option<Arc<QueryReservation>>,
+    /// Holds the query memory of `groups`, and of the patterns that are mined from them.
+    pub(crate) memory: Reservation,
 }
 
 impl Selection {
@@ -56,7 +57,7 @@ impl Selection {
 }
 
 impl Analyzer {
-    /// Summarizes the entries of `selection` in one scan.
+    /// Summarizes the entries of `selection` in one scan, and reserves the memory for mining their shapes.
     ///
     /// # Errors
     /// Fails if the query is invalid or exceeds a limit, or if the data is unavailable.
@@ -65,12 +66,17 @@ impl Analyzer {
         let (tenant, policy, tags) = (self.tenant.clone(), self.policy.clone(), self.tags.clone());
         let query = SummaryQuery { tenant, policy, query, range, spec, tags };
         let SummaryResponse { aggregate, warnings, memory } = self.frontend.summarize(query).await?;
-        self.compute(move |_| {
+        let decode = move |_: &Cancellation| {
             let aggregate =
                 PartialAggregate::decode(&aggregate).map_err(|e| Error::internal(e.to_string()))?;
-            Ok(Summaries { groups: aggregate.into_summaries(), warnings, _memory: memory })
-        })
-        .await
+            let groups = aggregate.into_summaries();
+            let working_bytes: usize = groups.iter().map(|(_, summary)| mining_bytes(summary)).sum();
+            Ok((Summaries { groups, warnings, memory: Reservation(memory) }, working_bytes))
+        };
+        let (mut summaries, working_bytes) = self.compute(decode).await?;
+        // The frontend has reserved two copies. The encoded one is gone, and the patterns will take its place.
+        summaries.memory.resize(summaries.memory.bytes() + working_bytes).await?;
+        Ok(summaries)
     }
 
     /// Returns the first `limit` entries of `selection` in `direction`, and any further ones that have the same

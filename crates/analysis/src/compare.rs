@@ -215,14 +215,24 @@ pub async fn report(
                 groups.flatten().collect(),
             )?,
         ];
-        let mut report = compare(&sides, limit, cancellation)?;
+        // Each part is a query with its own memory limit, so they share the charge.
+        let count = parts.len();
+        let reserve =
+            &mut |bytes: usize| parts.iter_mut().try_for_each(|part| part.memory.grow_by(bytes / count));
+        let mut report = compare(&sides, limit, cancellation, reserve)?;
         report.warnings.extend(scan_warnings);
         Ok(report)
     };
     analyzer.compute(build).await
 }
 
-fn compare(sides: &[Side; 2], limit: usize, cancellation: &Cancellation) -> Result<Report> {
+/// `reserve` charges that many more bytes to the query.
+fn compare(
+    sides: &[Side; 2],
+    limit: usize,
+    cancellation: &Cancellation,
+    reserve: &mut dyn FnMut(usize) -> Result<()>,
+) -> Result<Report> {
     let [selection, baseline] = sides.each_ref().map(Side::totals);
     let (status, warning) = match (&selection, &baseline) {
         (Totals { lines: 0, .. }, _) => (
@@ -272,7 +282,7 @@ fn compare(sides: &[Side; 2], limit: usize, cancellation: &Cancellation) -> Resu
     ranked.truncate(limit);
 
     let tracked = ranked.iter().map(|pattern| pattern.index).collect();
-    let census = Census::new(sides, &mined, &tracked, cancellation)?;
+    let census = Census::new(sides, &mined, &tracked, cancellation, reserve)?;
     if census.is_truncated {
         report.warnings.push("the lines have too many different fields, so not all were compared".to_owned());
     }

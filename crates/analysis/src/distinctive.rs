@@ -30,7 +30,9 @@ use skald_rpc::memory::QueryReservation;
 use self::blocks::{Blocks, EntryKey};
 use self::grades::{Grade, Grades};
 use self::plan::Plan;
+pub(crate) use self::words::FIRST_IDEOGRAPH;
 use crate::compare::codes;
+use crate::memory::Reservation;
 use crate::patterns::{self, LEVEL};
 use crate::{Analyzer, Selection};
 
@@ -53,6 +55,10 @@ pub struct Distinctive {
     /// The entries that are in the result only because of their neighbors.
     context: Arc<FxHashSet<EntryKey>>,
     plan: Plan,
+    /// Covers `base_bytes` and the latest page, for as long as the client reads.
+    memory: Reservation,
+    /// The estimated memory of `grades`, `context` and `plan`.
+    base_bytes: usize,
     /// Reasons why the result is approximate.
     pub warnings: Vec<String>,
 }
@@ -120,11 +126,10 @@ impl Distinctive {
                 ];
                 grades.add_codes(codes::find(&sides, cancellation)?, &selected.groups);
             }
-            // Moves the reservation into the closure too.
-            drop(selected);
-            Ok(grades)
+            Ok((Arc::new(grades), selected.memory))
         };
-        let grades = Arc::new(analyzer.compute(compare).await?);
+        let (grades, mut memory) = analyzer.compute(compare).await?;
+        memory.resize(grades.memory_bytes()).await?;
 
         let mean_line_bytes = (grades.bytes / grades.lines.max(1)).max(1);
         let batch_entries = ((READ_BYTES / mean_line_bytes) as usize).clamp(1, READ_ENTRIES);
@@ -138,16 +143,27 @@ impl Distinctive {
             );
         }
         let plan = Plan::new(&grades.targets, blocks.windows);
-        Ok(Some(Self { reader, grades, context: Arc::new(blocks.context), plan, warnings }))
+        let base_bytes = grades.memory_bytes() + blocks.context.capacity() * size_of::<EntryKey>();
+        memory.resize(base_bytes).await?;
+        Ok(Some(Self {
+            reader,
+            grades,
+            context: Arc::new(blocks.context),
+            plan,
+            memory,
+            base_bytes,
+            warnings,
+        }))
     }
 
     /// Returns the first `limit` entries of `range` in `direction`, and any further ones that have the same
-    /// timestamp as the last.
+    /// timestamp as the last. The page's memory stays reserved until the next call.
     ///
     /// # Errors
     /// See [`Self::new`].
-    pub async fn page(&self, mut range: TimeRange, direction: Direction, limit: usize) -> Result<Page> {
+    pub async fn page(&mut self, mut range: TimeRange, direction: Direction, limit: usize) -> Result<Page> {
         let (mut page, mut bytes) = (Page::default(), 0);
+        self.memory.resize(self.base_bytes).await?;
         while let Some((part, stages)) = self.plan.next_read(range, direction) {
             if bytes >= MAX_PAGE_BYTES {
                 page.resume_at = Some(if direction == Direction::Forward { range.start } else { range.end });
@@ -160,6 +176,7 @@ impl Distinctive {
             }
             let entries = self.filter(batch).await?;
             bytes += entries.iter().map(LogEntry::memory_bytes).sum::<usize>();
+            self.memory.resize(self.base_bytes + bytes).await?;
             page.entries.extend(entries);
             if page.entries.len() >= limit {
                 page.entries.truncate(page_length(&page.entries, limit));

@@ -24,6 +24,7 @@ pub mod compare;
 pub mod cost;
 pub mod curves;
 pub mod distinctive;
+mod memory;
 pub mod patterns;
 pub mod runs;
 pub mod search;

@@ -227,7 +227,7 @@ impl EntryStream {
         self.page = Page::default();
         self.next_index = 0;
         while let Some(query) = self.paginator.next_query() {
-            let request = read_page(&self.state, self.distinctive.as_ref(), query.clone());
+            let request = read_page(&self.state, self.distinctive.as_mut(), query.clone());
             let mut page = self.active_query.run(self.limits.with_timeout(Box::pin(request))).await?;
             page.entries = self.paginator.advance(page.entries);
             if let Some(timestamp) = page.resume_at {
@@ -279,7 +279,11 @@ impl EntryStream {
 }
 
 /// Reads the entries of `query`, or only the `distinctive` ones.
-async fn read_page(state: &QueryState, distinctive: Option<&Distinctive>, query: RangeQuery) -> Result<Page> {
+async fn read_page(
+    state: &QueryState,
+    distinctive: Option<&mut Distinctive>,
+    query: RangeQuery,
+) -> Result<Page> {
     if let Some(distinctive) = distinctive {
         let page =
             distinctive.page(TimeRange::new(query.start, query.end), query.direction, query.limit).await?;

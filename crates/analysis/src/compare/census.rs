@@ -20,6 +20,8 @@ use crate::patterns::LEVEL;
 const MAX_FIELDS: usize = 500;
 /// The budget for the distinct values of all fields.
 const MAX_VALUES: usize = 500_000;
+/// The estimated memory of a value in [`Field`] and [`PatternSample`], in addition to its text.
+const VALUE_OVERHEAD_BYTES: usize = 128;
 /// Longer names and values are ignored.
 const MAX_TEXT_BYTES: usize = 200;
 /// The times of two ranges always differ.
@@ -37,6 +39,8 @@ pub(super) struct Census {
     sampled: Vec<Field>,
     sampled_by_name: FxHashMap<String, usize>,
     value_count: usize,
+    /// The memory of the sampled values that is not yet reserved.
+    unreserved_bytes: usize,
     /// What the sampled entries of some patterns have, by side and pattern.
     patterns: FxHashMap<(usize, usize), PatternSample>,
     /// The names on which only one side has some condition.
@@ -74,12 +78,14 @@ struct PatternSample {
 }
 
 impl Census {
-    /// Counts the fields of `sides`, and separately those of the `tracked` patterns of `mined`.
+    /// Counts the fields of `sides`, and separately those of the `tracked` patterns of `mined`. Calls `reserve`
+    /// with the bytes that each sample has added.
     pub(super) fn new(
         sides: &[Side; 2],
         mined: &Mined,
         tracked: &BTreeSet<usize>,
         cancellation: &Cancellation,
+        reserve: &mut dyn FnMut(usize) -> Result<()>,
     ) -> Result<Self> {
         let (mut census, mut shaper) =
             (Self { defining: defining_names(sides), ..Self::default() }, Shaper::default());
@@ -112,6 +118,7 @@ impl Census {
                         values.into_iter().for_each(|value| *sample.values.entry(value).or_default() += 1);
                     }
                 }
+                reserve(std::mem::take(&mut census.unreserved_bytes))?;
             }
         }
         Ok(census)
@@ -162,7 +169,10 @@ impl Census {
             }
             let known_values = field.values.len();
             counted.push((index, field.add(value, side, 1.0, weight)));
-            self.value_count += field.values.len() - known_values;
+            if field.values.len() > known_values {
+                self.value_count += 1;
+                self.unreserved_bytes += VALUE_OVERHEAD_BYTES + value.len();
+            }
         }
         counted
     }

@@ -40,7 +40,7 @@ fn side(query: &str, minutes: std::ops::Range<i64>, streams: &[Stream]) -> Side 
 }
 
 fn run(selection: Side, baseline: Side) -> Report {
-    compare(&[selection, baseline], 10, &Cancellation::default()).unwrap()
+    compare(&[selection, baseline], 10, &Cancellation::default(), &mut |_| Ok(())).unwrap()
 }
 
 /// Compares ten minutes with the ten before.

@@ -14,6 +14,8 @@ use crate::patterns::LEVEL;
 const MIN_NEW_WORDS: usize = 2;
 /// An error with at most this many lines is not background noise.
 const MAX_RARE_LINES: u64 = 10;
+/// The estimated memory of a grade, a target or a mined shape, in addition to its text.
+const ITEM_BYTES: usize = 96;
 
 /// How much a line sets the selection apart. Lines from [`Grade::Notable`] up are always in the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +39,8 @@ pub(super) struct Grades {
     by_pattern: FxHashMap<(Option<usize>, Severity), Grade>,
     /// The patterns, if `by_pattern` needs them.
     mined: Mined,
+    /// The estimated memory of `mined`.
+    mined_bytes: usize,
     /// Numbers that make a line notable, whatever its shape.
     codes: Vec<Code>,
     /// The shapes that are always in the result.
@@ -110,7 +114,11 @@ impl Grades {
             result.add(row, if is_promoted { Grade::Notable } else { grade }, &word_lines);
         }
         if result.by_pattern.values().any(|grade| *grade > Grade::Ordinary) {
+            // Classifying a shape needs only the indexes, which hold its text at most twice.
             result.mined = mined;
+            result.mined.patterns = Vec::new();
+            let rows = selection.iter().chain(&baseline);
+            result.mined_bytes = rows.map(|row| ITEM_BYTES + 2 * row.shape.text.len()).sum();
         }
         Ok(result)
     }
@@ -139,6 +147,13 @@ impl Grades {
         let target = |code: &Code| Target { extent, is_failure: false, word: Some(code.value.to_string()) };
         self.targets.extend(codes.iter().map(target));
         self.codes = codes;
+    }
+
+    /// Returns the estimated memory usage in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let words = self.targets.iter().filter_map(|target| target.word.as_ref());
+        let items = self.by_shape.len() + self.by_pattern.len() + self.targets.len();
+        self.mined_bytes + ITEM_BYTES * items + words.map(String::len).sum::<usize>()
     }
 
     /// Returns the grade of an entry of the selection.

@@ -46,7 +46,7 @@ const DATE_WORDS: &[&str] = &[
     "Thu", "Fri", "Sat", "Sun", "AM", "PM",
 ];
 /// Scripts from this code point on do not separate words by spaces, so each of their letters counts as a word.
-const FIRST_IDEOGRAPH: char = '\u{2e80}';
+pub(crate) const FIRST_IDEOGRAPH: char = '\u{2e80}';
 
 /// The words of a line, and its indentation.
 #[derive(Debug, Default)]

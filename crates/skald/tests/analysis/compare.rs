@@ -150,3 +150,37 @@ fn commands_print_tables_and_json() {
     let printed: Value = serde_json::from_str(&run(&["compare", "-o", "json"])).unwrap();
     assert_eq!(printed, compare(&server, start, &[]));
 }
+
+#[test]
+fn working_memory_counts_against_the_query_limit() {
+    let (_dir, server) = Server::start_temp(&["--set=querier.max_query_memory=8MB"]);
+    let start = now() - 10 * MINUTE;
+    let letter = |index: usize| char::from(b'g' + (index % 20) as u8);
+    let word = |index: usize| String::from_iter([1, 20, 400].map(|unit| letter(index / unit)));
+    // The summaries take at most 3 MB. Mining the words, or counting the values, takes over 8 MB more.
+    let words = |line: usize| format!("{}{}", word(line), " a b".repeat(250));
+    let fields = |line: usize| {
+        let field = |index: usize| format!("{}={line} ", word(index));
+        (0..100).map(field).collect::<String>()
+    };
+    server.push_lines(&json!({"app": "words"}), start, 1, (0..700).map(words));
+    server.push_lines(&json!({"app": "fields"}), start, 1, (0..1000).map(fields));
+    server.push_lines(&json!({"app": "fields2"}), start, 1, (1000..2000).map(fields));
+    server.push_lines(&json!({"app": "small"}), start, 1, ["done"]);
+    let get = |path: &str, apps: [&str; 2]| {
+        let [query, baseline] = apps.map(|app| format!(r#"{{app="{app}"}}"#));
+        server.get(&url(path, &[("query", &query), ("baseline", &baseline), ("since", "1h")]))
+    };
+    for (path, apps) in [
+        ("/api/v1/patterns", ["words", "small"]),
+        ("/api/v1/compare", ["small", "words"]),
+        ("/api/v1/entries", ["words", "small"]),
+        ("/api/v1/compare", ["fields", "fields2"]),
+    ] {
+        let (status, body) = get(path, apps);
+        assert_eq!(status, 400, "{path} {apps:?}");
+        assert_contains(&body, &["querier.max_query_memory"]);
+    }
+    assert_eq!(get("/api/v1/patterns", ["fields", "small"]).0, 200);
+    assert_eq!(get("/api/v1/entries", ["fields", "small"]).0, 200);
+}

@@ -1,0 +1,49 @@
+//! Charges the memory of an analysis to the query memory budget.
+
+use std::sync::Arc;
+
+use skald_model::Result;
+use skald_patterns::Summary;
+use skald_rpc::memory::QueryReservation;
+
+use crate::distinctive::FIRST_IDEOGRAPH;
+
+/// The estimated memory that mining and grading need for each shape, in addition to a copy of its statistics.
+const SHAPE_BYTES: usize = 256;
+/// The same for each word of a shape: its token and keyword, or its entries in the tables of word sequences.
+const WORD_BYTES: usize = 48;
+
+/// The reservation of a summary, which the analysis takes over from the query frontend and resizes.
+///
+/// A remote frontend returns none, and then nothing is charged. The HTTP API always has a local one.
+#[derive(Debug, Default)]
+pub(crate) struct Reservation(pub(crate) Option<Arc<QueryReservation>>);
+
+impl Reservation {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.as_deref().map_or(0, QueryReservation::bytes)
+    }
+
+    /// See [`QueryReservation::resize`].
+    pub(crate) async fn resize(&mut self, bytes: usize) -> Result<()> {
+        match self.0.as_mut().and_then(Arc::get_mut) {
+            Some(reservation) => reservation.resize(bytes).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Reserves `bytes` more without waiting. See [`QueryReservation::grow_to`].
+    pub(crate) fn grow_by(&mut self, bytes: usize) -> Result<()> {
+        let reservation = self.0.as_mut().and_then(Arc::get_mut);
+        reservation.map_or(Ok(()), |reservation| reservation.grow_to(reservation.bytes() + bytes))
+    }
+}
+
+/// Estimates the working memory for mining and grading the shapes of `summary`.
+pub(crate) fn mining_bytes(summary: &Summary) -> usize {
+    let words = |text: &str| {
+        let runs = text.split(|c: char| !c.is_alphabetic()).filter(|run| !run.is_empty());
+        runs.count() + text.chars().filter(|c| *c >= FIRST_IDEOGRAPH).count()
+    };
+    summary.shapes.counts().map(|shape| SHAPE_BYTES + WORD_BYTES * words(shape.text)).sum()
+}
