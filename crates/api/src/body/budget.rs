@@ -3,7 +3,9 @@
 //! Memory is reserved before it is allocated: while a body is received, decompressed and decoded. When the
 //! budget is exhausted, a request waits briefly, which applies backpressure to the client, and is then
 //! rejected with 429. While it waits, clients that send their bodies too slowly are evicted. A quarter of the
-//! budget is reserved for small requests, so large ones cannot starve them.
+//! budget is reserved for small requests, so large ones cannot starve them. Every request starts out small and
+//! keeps its memory while it waits for more. Waiting requests may therefore hold only half of that quarter, and
+//! any others are rejected at once, so that they cannot deadlock it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +67,9 @@ pub(crate) struct BodyBudget {
     large: MemoryBudget,
     /// The remaining quarter. Every request starts here.
     small: MemoryBudget,
+    /// Limits how much of `small` is held by requests that wait for more memory. They cannot be evicted,
+    /// because they are not lagging.
+    waiting: MemoryBudget,
     /// Tracks clients that are still sending a body.
     pub(super) slow_clients: SlowClients,
     pool: WorkPool,
@@ -99,6 +104,7 @@ impl BodyBudget {
             config,
             large: MemoryBudget::new(config.capacity - small_capacity),
             small: MemoryBudget::new(small_capacity),
+            waiting: MemoryBudget::new(small_capacity / 2),
             slow_clients: SlowClients::default(),
             pool: WorkPool::new(0),
             inflight_bytes,
@@ -187,7 +193,7 @@ impl BodyReservation {
         if bytes <= current {
             return Ok(());
         }
-        let BodyBudget { config, large, small, slow_clients, .. } = &*self.budget;
+        let BodyBudget { config, large, small, waiting, slow_clients, .. } = &*self.budget;
         if bytes > large.total() {
             return Err(self.budget.too_large_error());
         }
@@ -195,19 +201,20 @@ impl BodyReservation {
             && bytes
                 <= (config.capacity / SMALL_REQUEST_DIVISOR).max(MIN_SMALL_REQUEST_LIMIT).min(small.total());
         // A request that becomes large moves its whole reservation from `small` to `large`.
-        if !is_small && !self.is_large {
-            let mut metered = self.budget.empty_metered(large);
-            if !slow_clients.grow_with_eviction(&mut metered.reservation, bytes, config.max_wait).await {
+        let mut moved = (!is_small && !self.is_large).then(|| self.budget.empty_metered(large));
+        let MeteredReservation { reservation, inflight_bytes } = moved.as_mut().unwrap_or(&mut self.metered);
+        let growth = bytes - reservation.bytes();
+        if !reservation.try_grow_to(bytes) {
+            let small_bytes = if self.is_large { 0 } else { current };
+            let _waiting = waiting.try_reserve(small_bytes).ok_or_else(|| self.budget.reject_exhausted())?;
+            if !slow_clients.grow_with_eviction(reservation, bytes, config.max_wait).await {
                 return Err(self.budget.reject_exhausted());
             }
-            metered.inflight_bytes.add(bytes as i64);
-            (self.metered, self.is_large) = (metered, true);
-            return Ok(());
         }
-        if !slow_clients.grow_with_eviction(&mut self.metered.reservation, bytes, config.max_wait).await {
-            return Err(self.budget.reject_exhausted());
+        inflight_bytes.add(growth as i64);
+        if let Some(moved) = moved {
+            (self.metered, self.is_large) = (moved, true);
         }
-        self.metered.inflight_bytes.add((bytes - current) as i64);
         Ok(())
     }
 
@@ -260,6 +267,8 @@ impl BodyReservation {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     const KIB: usize = 1024;
@@ -298,6 +307,38 @@ pub(crate) mod tests {
         large.grow_to(3000 * KIB).await.unwrap();
         assert!(budget.empty_reservation().grow_to(100 * KIB).await.is_err());
         budget.empty_reservation().grow_to(50 * KIB).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_wait_to_become_large_cannot_starve_small_ones() {
+        let budget = budget(4000 * KIB);
+        let mut large = budget.empty_reservation();
+        large.grow_to(3000 * KIB).await.unwrap();
+        let growing = futures::future::join_all((0..100).map(|_| async {
+            let mut reservation = budget.empty_reservation();
+            reservation.grow_to(50 * KIB).await.unwrap();
+            reservation.grow_to(100 * KIB).await.is_ok()
+        }));
+        let mut growing = std::pin::pin!(growing);
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut growing).await.is_err());
+        let small = budget.empty_reservation().grow_to(50 * KIB).now_or_never();
+        assert!(matches!(small, Some(Ok(()))), "a small request must not wait");
+        drop(large);
+        assert_eq!(growing.await.into_iter().filter(|is_grown| *is_grown).count(), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_requests_that_all_grow_do_not_deadlock() {
+        let budget = budget(4000 * KIB);
+        let mut reservations: Vec<_> = (0..40).map(|_| budget.empty_reservation()).collect();
+        for reservation in &mut reservations {
+            reservation.grow_to(25 * KIB).await.unwrap();
+        }
+        let start = tokio::time::Instant::now();
+        let growing = reservations.into_iter().map(|mut r| async move { r.grow_to(50 * KIB).await.is_ok() });
+        let grown = futures::future::join_all(growing).await;
+        assert_eq!(start.elapsed(), Duration::ZERO);
+        assert!(grown[..20].iter().all(|is_grown| *is_grown), "{grown:?}");
     }
 
     #[tokio::test]
