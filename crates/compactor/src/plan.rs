@@ -129,17 +129,11 @@ struct DayPlanner<'a> {
     slice_nanos: i64,
     /// The flushed blocks that may be merged, in arrival order.
     flushed: Vec<Arc<BlockEntry>>,
-    flushed_by_slice: BTreeMap<i64, FlushedBlocks>,
+    /// The slices that a recently flushed block overlaps.
+    active_slices: BTreeSet<i64>,
     slices: BTreeMap<i64, SliceRuns>,
     /// The compacted blocks that must be split, because they were written before the slices were halved.
     unaligned: Vec<Arc<BlockEntry>>,
-}
-
-/// Summarizes the flushed blocks that overlap a slice.
-#[derive(Default)]
-struct FlushedBlocks {
-    count: usize,
-    has_recent_entries: bool,
 }
 
 /// The compacted runs of a slice, in arrival order.
@@ -156,7 +150,7 @@ impl<'a> DayPlanner<'a> {
         let date = blocks.first().map_or(0, |b| b.date);
         let slice_nanos = choose_slice_length(blocks, date, now, settings);
         let (mut flushed, mut unaligned) = (Vec::new(), Vec::new());
-        let mut flushed_by_slice = BTreeMap::<i64, FlushedBlocks>::new();
+        let mut active_slices = BTreeSet::new();
         let mut runs: BTreeMap<(i64, u64, &str), Run> = BTreeMap::new();
         for block in blocks {
             let origin = &block.origin;
@@ -164,11 +158,8 @@ impl<'a> DayPlanner<'a> {
                 // A merge drops the push list, so it must wait until no replica needs it.
                 let is_mergeable =
                     origin.pushes.is_none() || origin.max_received + settings.push_list_retention <= now;
-                let is_recent = !is_mergeable || origin.max_received + settings.close_after > now;
-                for index in slice_range(block, slice_nanos) {
-                    let slice = flushed_by_slice.entry(index).or_default();
-                    slice.count += 1;
-                    slice.has_recent_entries |= is_recent;
+                if !is_mergeable || origin.max_received + settings.close_after > now {
+                    active_slices.extend(slice_range(block, slice_nanos));
                 }
                 if is_mergeable {
                     flushed.push(block.clone());
@@ -203,7 +194,7 @@ impl<'a> DayPlanner<'a> {
             sort_by_arrival(gathered);
             sort_by_arrival(finals);
         }
-        Self { date, now, settings, slice_nanos, flushed, flushed_by_slice, slices, unaligned }
+        Self { date, now, settings, slice_nanos, flushed, active_slices, slices, unaligned }
     }
 
     fn plan(mut self) -> Vec<Job> {
@@ -257,15 +248,10 @@ impl<'a> DayPlanner<'a> {
         jobs.map(|runs| self.job(Reason::Gather, runs, 1)).collect()
     }
 
-    /// Returns whether a flushed block overlaps a slice that closes now. A block that is alone in its slice
-    /// needs no rewrite.
-    fn is_in_closing_slice(&self, block: &Arc<BlockEntry>) -> bool {
-        let slices = slice_range(block, self.slice_nanos);
-        let is_in_one_slice = slices.start() == slices.end();
-        slices.into_iter().any(|slice| {
-            self.seconds_since_end(slice) >= self.settings.close_after
-                && !self.has_recent_entries(slice)
-                && !(is_in_one_slice && self.has_single_block(slice))
+    /// Returns whether a flushed block overlaps a slice that closes now.
+    fn is_in_closing_slice(&self, block: &BlockEntry) -> bool {
+        slice_range(block, self.slice_nanos).any(|slice| {
+            self.seconds_since_end(slice) >= self.settings.close_after && !self.active_slices.contains(&slice)
         })
     }
 
@@ -278,7 +264,8 @@ impl<'a> DayPlanner<'a> {
         }
         let seconds_since_end = self.seconds_since_end(slice);
         let is_closed = seconds_since_end >= close_after
-            && (!self.has_recent_entries(slice) || seconds_since_end >= close_after * FORCE_CLOSE_FACTOR);
+            && (!self.active_slices.contains(&slice)
+                || seconds_since_end >= close_after * FORCE_CLOSE_FACTOR);
         // With final blocks, `gathered` holds late entries. Until a merge into the final blocks is due, they
         // are only merged with each other.
         if !finals.is_empty() {
@@ -314,17 +301,6 @@ impl<'a> DayPlanner<'a> {
     fn seconds_since_end(&self, slice: i64) -> i64 {
         let range = slices(self.date, self.slice_nanos).nth(usize::try_from(slice).unwrap_or(0));
         range.map_or(i64::MIN, |r| self.now - r.end.div_euclid(SECOND))
-    }
-
-    /// Returns whether a recently flushed block overlaps the slice.
-    fn has_recent_entries(&self, slice: i64) -> bool {
-        self.flushed_by_slice.get(&slice).is_some_and(|flushed| flushed.has_recent_entries)
-    }
-
-    /// Returns whether the slice has no compacted blocks and at most one flushed block.
-    fn has_single_block(&self, slice: i64) -> bool {
-        !self.slices.contains_key(&slice)
-            && self.flushed_by_slice.get(&slice).is_none_or(|flushed| flushed.count <= 1)
     }
 }
 

@@ -325,7 +325,7 @@ fn skips_final_blocks() {
     table.flush(600, &[(0, 1000)], false);
     table.compact(48 * HOUR);
     let totals = (table.rewritten_bytes, table.blocks.len());
-    assert_eq!(totals, (0, 1), "a block that is alone in its slice needs no rewrite");
+    assert_eq!(totals, (1000, 1), "a flushed block is rewritten once, even if it is alone in its slice");
     table.flush(48 * HOUR, &[(10, 1000)], false);
     table.compact(50 * HOUR);
     assert_eq!(table.blocks.len(), 1);
