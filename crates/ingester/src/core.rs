@@ -147,12 +147,11 @@ impl Core {
             );
             return Err(Error::new(Kind::TooLarge, message));
         }
-        stalled::check_push(self, id, bytes)?;
+        let timeout = stalled::admit(self, id, bytes).await?;
         if let Some(reservation) = self.memory.try_reserve(bytes) {
             return Ok(reservation);
         }
         self.reclaim_memory(bytes);
-        let timeout = self.config.memory_wait;
         self.memory.reserve(bytes, timeout).await.ok_or_else(|| {
             self.metrics.memory_rejections.inc();
             let budget = skald_runtime::units::format_bytes(self.memory.total() as u64);
@@ -162,7 +161,7 @@ impl Core {
                      was stored, retry later (settings ingester.memory_budget, ingester.memory_wait)",
                     self.memory.used()
                 ),
-                timeout.max(Duration::from_secs(1)),
+                self.config.memory_wait.max(Duration::from_secs(1)),
             )
         })
     }

@@ -4,16 +4,23 @@
 //! before it exhausts either, and the other tenants treat the remaining memory as their whole budget. The
 //! cause may be the tenant's table or the entire object store, so the limits are generous enough to ride out
 //! an outage.
+//!
+//! Detection takes time, because the storage layer retries errors. A tenant with a large flush backlog
+//! therefore waits instead of using the reserved memory, even if it is not known to be stalled.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use skald_model::{Error, Result, TenantId};
+use tokio::time::Instant;
 
 use crate::core::Core;
 
 /// The `Retry-After` of a rejected push.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// How often a push that waits for its tenant's backlog checks again. It cannot queue for the memory budget,
+/// where it would block the pushes behind it.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What stalled tenants hold. Housekeeping measures it, so that pushes need not scan all tenants.
 #[derive(Debug, Default)]
@@ -42,9 +49,39 @@ pub(crate) fn record_usage(core: &Core, sealed_bytes: usize) {
     }
 }
 
+/// Waits until the tenant may reserve `bytes`, and returns what remains of `memory_wait`.
+pub(crate) async fn admit(core: &Core, id: &TenantId, bytes: usize) -> Result<Duration> {
+    let mut remaining = core.config.memory_wait;
+    loop {
+        check_push(core, id, bytes)?;
+        if !must_wait_for_backlog(core, id) {
+            return Ok(remaining);
+        }
+        if remaining.is_zero() {
+            core.metrics.memory_rejections.inc();
+            let message = format!(
+                "flushes of tenant {id} are behind, and the remaining memory is reserved for other tenants; \
+                 nothing was stored, retry later (settings ingester.memory_budget, ingester.memory_wait)"
+            );
+            return Err(Error::limit(message, core.config.memory_wait.max(Duration::from_secs(1))));
+        }
+        let started = Instant::now();
+        tokio::time::sleep(remaining.min(POLL_INTERVAL)).await;
+        remaining = remaining.saturating_sub(started.elapsed());
+    }
+}
+
+/// Returns `true` if less than an eighth of the budget is free, and the tenant's sealed segments hold a
+/// quarter. The push itself is not counted, so that usage reaches the level at which replicas take over early.
+fn must_wait_for_backlog(core: &Core, id: &TenantId) -> bool {
+    let total = core.memory.total();
+    core.memory.used() > total / 8 * 7
+        && core.get_tenant(id).is_some_and(|tenant| tenant.lock().sealed.bytes() >= total / 4)
+}
+
 /// Rejects a stalled tenant's push of `bytes` if it needs the last eighth of the memory budget, or if the WAL
 /// is oversized. The push does not wait, because it would hold the distributor's shared memory meanwhile.
-pub(crate) fn check_push(core: &Core, id: &TenantId, bytes: usize) -> Result<()> {
+fn check_push(core: &Core, id: &TenantId, bytes: usize) -> Result<()> {
     let is_memory_low = core.memory.used() + bytes > core.memory.total() / 8 * 7;
     let cause = if is_memory_low {
         "the remaining memory is reserved for other tenants (setting ingester.memory_budget)"

@@ -33,15 +33,27 @@ async fn fail_flushes(node: &Node) {
     node.ingester.flush(None).await.unwrap_err();
 }
 
+/// Pushes entry 0 of the tenant `stalled`, and blocks its flush forever.
+async fn hang_flush(node: &Node) {
+    let gate = Arc::new(Notify::new());
+    *node.table.commit_gate.lock() = Some(gate.clone());
+    push(node, "stalled", 0, 16).await.unwrap();
+    let core = &node.ingester.core;
+    core.seal_and_schedule(&core.get_or_create_tenant(&tenant("stalled")), SealReason::Forced);
+    // The commit holds the third reference. Later commits do not wait.
+    while Arc::strong_count(&gate) < 3 {
+        tokio::task::yield_now().await;
+    }
+    *node.table.commit_gate.lock() = None;
+}
+
 fn assert_stalled(error: &Error, setting: &str) {
     assert_eq!(error.kind, Kind::LimitExceeded, "{error}");
     assert!(error.message.contains("tenant stalled") && error.message.contains(setting), "{error}");
 }
 
-/// Pushes to the tenant `stalled` until it is rejected, and then twice the budget to the tenant `healthy`.
-/// Returns the number of entries of each.
-async fn fill_memory(node: &Node) -> (usize, usize) {
-    const HEALTHY_PUSHES: usize = 400;
+/// Returns the number of entries that the tenant `stalled` has when it is first rejected.
+async fn push_until_rejected(node: &Node) -> usize {
     let mut accepted = 1;
     let error = loop {
         match push(node, "stalled", accepted, 4 << 10).await {
@@ -52,6 +64,14 @@ async fn fill_memory(node: &Node) -> (usize, usize) {
     assert_stalled(&error, "ingester.memory_budget");
     let memory = &node.ingester.core.memory;
     assert!(memory.used() > memory.total() / 6 * 5, "an outage should use most of the budget");
+    accepted
+}
+
+/// Pushes to the tenant `stalled` until it is rejected, and then twice the budget to the tenant `healthy`.
+/// Returns the number of entries of each.
+async fn fill_memory(node: &Node) -> (usize, usize) {
+    const HEALTHY_PUSHES: usize = 400;
+    let accepted = push_until_rejected(node).await;
     for n in 0..HEALTHY_PUSHES {
         push(node, "healthy", n, 512).await.unwrap();
     }
@@ -83,18 +103,21 @@ async fn failing_tenant_leaves_memory_to_others_and_loses_nothing() {
 async fn hanging_tenant_leaves_memory_to_others() {
     let (dir, table) = storage();
     let node = Node::start(small_config(dir.path()), &table).await;
-    let gate = Arc::new(Notify::new());
-    *table.commit_gate.lock() = Some(gate.clone());
-    push(&node, "stalled", 0, 16).await.unwrap();
-    let core = &node.ingester.core;
-    core.seal_and_schedule(&core.get_or_create_tenant(&tenant("stalled")), SealReason::Forced);
-    // The commit holds the third reference. Later commits do not wait.
-    while Arc::strong_count(&gate) < 3 {
-        tokio::task::yield_now().await;
-    }
-    *table.commit_gate.lock() = None;
+    hang_flush(&node).await;
     node.clock.set(START + 10 * SECOND);
     fill_memory(&node).await;
+    node.crash().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backlog_leaves_memory_to_others_before_stall_is_detected() {
+    let (dir, table) = storage();
+    let config = Config { memory_wait: Duration::from_millis(1), ..small_config(dir.path()) };
+    let node = Node::start(config, &table).await;
+    // The clock stands still, so the flush never counts as hanging.
+    hang_flush(&node).await;
+    push_until_rejected(&node).await;
+    push(&node, "healthy", 0, 8 << 10).await.unwrap();
     node.crash().await;
 }
 
