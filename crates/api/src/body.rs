@@ -14,12 +14,9 @@ use http_body_util::BodyExt as _;
 use skald_model::{Error, Kind, Result};
 use skald_runtime::CancellationToken;
 use skald_runtime::slow_clients::{DisconnectReason, Transfer};
-use tokio::time::{Duration, timeout};
+use tokio::time::Duration;
 
 use self::budget::BodyReservation;
-
-/// Maximum time spent draining the rest of a rejected body.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum size of a body, and the name of the setting that configures it.
 #[derive(Clone, Copy, Debug)]
@@ -42,17 +39,8 @@ impl BodyReservation {
         mut body: Body,
         limit: BodyLimit,
     ) -> Result<Bytes> {
-        let error = match self.receive(headers, &mut body, limit).await {
-            Ok(bytes) => return Ok(bytes),
-            Err(error) => error,
-        };
-        self.shrink_to(0);
-        // Drain the body, because most clients read the response only after sending all of it. Clients that
-        // use `Expect: 100-continue` have not sent it yet.
-        if error.kind != Kind::InvalidArgument && !headers.contains_key(header::EXPECT) {
-            let _ = timeout(DRAIN_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
-        }
-        Err(error)
+        let received = self.receive(headers, &mut body, limit).await;
+        received.inspect_err(|_| self.shrink_to(0))
     }
 
     async fn receive(&mut self, headers: &HeaderMap, body: &mut Body, limit: BodyLimit) -> Result<Bytes> {
@@ -148,6 +136,7 @@ mod tests {
     use super::*;
     use futures::{StreamExt as _, stream};
     use std::result::Result;
+    use tokio::time::timeout;
 
     fn frame_stream(frames: &[&'static str]) -> stream::Iter<std::vec::IntoIter<std::io::Result<Bytes>>> {
         let frames: Vec<_> = frames.iter().map(|f| Ok(Bytes::from_static(f.as_bytes()))).collect();

@@ -28,7 +28,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, Version, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Registry};
@@ -501,7 +501,9 @@ impl ServerState {
         exchange: Arc<Exchange>,
         is_overflow: bool,
     ) -> Result<Response, Infallible> {
-        let mut request = request.map(|body| exchange.wrap_request_body(body));
+        let is_http1 = request.version() < Version::HTTP_2;
+        let awaits_continue = request.headers().contains_key(header::EXPECT);
+        let mut request = request.map(|body| exchange.wrap_request_body(body, is_http1));
         if let Some(address) = exchange.peer().address() {
             request.extensions_mut().insert(address);
         }
@@ -511,7 +513,10 @@ impl ServerState {
             Ok(_admission) => call_router(router, self.panics.clone(), request).await?,
             Err(rejection) => rejection,
         };
-        if is_overflow {
+        // Most HTTP/1 clients read the response only after sending the whole body, and the connection cannot be
+        // reused before that. A client that awaits `100 Continue` need not send it at all.
+        let is_body_read = exchange.discard_unread_body(!is_overflow && !awaits_continue).await;
+        if is_overflow || !is_body_read {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         let Some(response_budget) = self.response_budget.as_ref().filter(|_| !is_priority) else {
@@ -713,6 +718,28 @@ mod tests {
         assert_eq!(server.metrics.panics.get(), 1);
         server.stop.cancel();
         assert!(server.handle.await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn connection_survives_unread_request_body_or_announces_close() {
+        let router = Router::new().fallback(|| async { StatusCode::FORBIDDEN });
+        let server = start(router, ConnectionLimits::default(), Duration::from_secs(5)).await;
+        let body = "x".repeat(4 << 20);
+        let post = format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n", body.len());
+        let next = "GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+        for (requests, expected) in [
+            (format!("{post}\r\n{body}{next}"), 2),
+            (format!("{post}expect: 100-continue\r\n\r\n"), 1),
+            (format!("{post}\r\nstalled"), 1),
+        ] {
+            let mut stream = TcpStream::connect(server.address).await.unwrap();
+            stream.write_all(requests.as_bytes()).await.unwrap();
+            let mut responses = String::new();
+            stream.read_to_string(&mut responses).await.unwrap();
+            let count = |text| responses.matches(text).count();
+            let counts = (count("HTTP/1.1 "), count("HTTP/1.1 403"), count("connection: close"));
+            assert_eq!(counts, (expected, expected, 1), "{responses}");
+        }
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@
 //! lag, the time by which it falls behind the minimum transfer rate of [`crate::slow_clients`], only while
 //! none of its requests is waiting on the server.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -11,9 +12,9 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
 use http::Response;
-use hyper::body::{Frame, SizeHint};
+use hyper::body::{Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::PeerAddress;
@@ -25,6 +26,9 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Polling interval while an evicted or timed-out connection finishes its last requests.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Maximum time spent discarding the part of a request body that the handler did not read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum size of a chunk passed to hyper. Data in hyper's buffers counts as transferred, so large chunks
 /// would hide a stalled client.
@@ -125,6 +129,8 @@ impl Peer {
 pub(super) struct Exchange {
     peer: Arc<Peer>,
     is_waiting_on_server: Mutex<bool>,
+    /// The request body, if the handler dropped it before its end.
+    unread_body: Mutex<Option<Incoming>>,
 }
 
 impl Exchange {
@@ -135,7 +141,11 @@ impl Exchange {
             requests.inflight += 1;
             requests.waiting_on_server += 1;
         });
-        Arc::new(Self { peer: peer.clone(), is_waiting_on_server: Mutex::new(true) })
+        Arc::new(Self {
+            peer: peer.clone(),
+            is_waiting_on_server: Mutex::new(true),
+            unread_body: Mutex::default(),
+        })
     }
 
     pub(super) fn peer(&self) -> &Peer {
@@ -156,9 +166,25 @@ impl Exchange {
         }
     }
 
-    /// Wraps a request body to report the client's progress.
-    pub(super) fn wrap_request_body(self: &Arc<Self>, body: hyper::body::Incoming) -> Body {
-        Body::new(RequestBody { body, exchange: self.clone() })
+    /// Wraps a request body to report the client's progress. With `keep_unread`, what the handler leaves of it is
+    /// kept for [`Self::discard_unread_body`].
+    pub(super) fn wrap_request_body(self: &Arc<Self>, body: Incoming, keep_unread: bool) -> Body {
+        Body::new(RequestBody { body: Some(body), keep_unread, exchange: self.clone() })
+    }
+
+    /// Reads what the handler left of the request body, if `may_wait`. Returns `false` if some of it remains.
+    pub(super) async fn discard_unread_body(self: &Arc<Self>, may_wait: bool) -> bool {
+        let Some(body) = self.unread_body.lock().take() else { return true };
+        let mut body = self.wrap_request_body(body, false);
+        let discard = async {
+            while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+                if frame.is_err() {
+                    return false;
+                }
+            }
+            true
+        };
+        may_wait && timeout(DISCARD_TIMEOUT, discard).await.unwrap_or(false)
     }
 
     /// Wraps a response body to report the client's progress. `reservation` lives as long as the body.
@@ -251,8 +277,18 @@ impl ResponseBudget {
 
 /// A request body that reports the client's progress.
 struct RequestBody {
-    body: hyper::body::Incoming,
+    /// `None` after the end of the body.
+    body: Option<Incoming>,
+    keep_unread: bool,
     exchange: Arc<Exchange>,
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if self.keep_unread && !self.is_end_stream() {
+            *self.exchange.unread_body.lock() = self.body.take();
+        }
+    }
 }
 
 impl HttpBody for RequestBody {
@@ -263,9 +299,14 @@ impl HttpBody for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
-        if let Poll::Ready(Some(Ok(frame))) = &polled {
-            self.exchange.peer.transfer.record_bytes(frame.data_ref().map_or(0, Bytes::len));
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let polled = Pin::new(body).poll_frame(context);
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => {
+                self.exchange.peer.transfer.record_bytes(frame.data_ref().map_or(0, Bytes::len));
+            }
+            Poll::Ready(None) => self.body = None,
+            Poll::Ready(Some(Err(_))) | Poll::Pending => {}
         }
         // If no data is ready, the client has yet to send it. Otherwise it is the handler's turn.
         self.exchange.set_waiting_on_server(polled.is_ready());
@@ -273,11 +314,11 @@ impl HttpBody for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.as_ref().map_or(SizeHint::with_exact(0), Incoming::size_hint)
     }
 }
 

@@ -100,14 +100,7 @@ impl Server {
         headers: &[(&str, &str)],
         body: Option<&str>,
     ) -> Response {
-        // The server may close a connection after it has responded without reading the request's body. A later
-        // request would race with that, so a request that can have a body gets a connection of its own.
-        let client = if method == "GET" {
-            self.client.clone()
-        } else {
-            Client::new(self.client.base_url().to_owned())
-        };
-        let response = client.request(method, path, headers, body);
+        let response = self.client.request(method, path, headers, body);
         response.map_err(|error| format!("{error:#}\n{}", self.process.log_tail())).unwrap()
     }
 
