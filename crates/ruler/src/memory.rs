@@ -14,7 +14,7 @@
 //! Unlike [`skald_runtime::memory`], nothing waits for memory, because rules hold theirs indefinitely.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -40,6 +40,7 @@ struct BudgetState {
     total: usize,
     usage: Mutex<Usage>,
     next_account_id: AtomicU64,
+    is_shared: AtomicBool,
     tenants: Mutex<HashMap<TenantId, Weak<TenantMemory>>>,
 }
 
@@ -88,6 +89,7 @@ impl Budget {
             total,
             usage: Mutex::default(),
             next_account_id: AtomicU64::new(0),
+            is_shared: AtomicBool::new(false),
             tenants: Mutex::default(),
         }))
     }
@@ -102,6 +104,7 @@ impl Budget {
         let mut tenants = self.0.tenants.lock();
         tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
             tenants.retain(|_, memory| memory.strong_count() > 0);
+            self.0.is_shared.fetch_or(!tenants.is_empty(), Ordering::Relaxed);
             let memory = Arc::new(TenantMemory {
                 definitions: self.account("rule groups"),
                 state: self.account("alerts and series"),
@@ -110,6 +113,12 @@ impl Budget {
             tenants.insert(tenant.clone(), Arc::downgrade(&memory));
             memory
         })
+    }
+
+    /// Returns `true` if two tenants have ever had accounts at the same time. It stays `true`, because the
+    /// accounts of a tenant whose request was refused are closed before the next eviction.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.0.is_shared.load(Ordering::Relaxed)
     }
 
     /// Returns the size to which the largest accounts must shrink to free one fair share, or `None` if that much
@@ -290,6 +299,16 @@ mod tests {
         assert_eq!(budget.eviction_level(), None);
         let _fair = reserve(160);
         assert_eq!(budget.eviction_level(), Some(404));
+    }
+
+    #[test]
+    fn is_shared_from_first_request_of_second_tenant() {
+        let budget = Budget::new(1000);
+        let tenant = |name: &str| budget.tenant(&TenantId::new(name).unwrap());
+        let _held = [tenant("a"), tenant("a")];
+        assert!(!budget.is_shared());
+        drop(tenant("b"));
+        assert!(budget.is_shared());
     }
 
     proptest! {

@@ -439,6 +439,10 @@ impl Ruler {
     fn evict(&self) {
         let Some(level) = self.memory.eviction_level() else { return };
         self.context.notifier.evict(level);
+        // A sole tenant would lose rules and alerts to free memory that no other tenant needs.
+        if !self.memory.is_shared() {
+            return;
+        }
         let mut tenants = self.tenants.lock();
         for (tenant, groups) in &mut *tenants {
             for size in [Group::definition_bytes, Group::state_bytes] {
