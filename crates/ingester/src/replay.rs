@@ -319,12 +319,19 @@ async fn insert(core: &Arc<Core>, record: Record, mut batch: Batch) {
     batch.entries.compressed = None;
     // Clamp the cost, so that replay succeeds even if the budget was lowered after the record was written.
     let bytes = memory_cost(&batch).min(core.memory.total());
-    if core.memory.used() + bytes > core.config.replay_threshold_bytes() {
-        for tenant in core.all_tenants() {
-            core.seal_and_schedule(&tenant, SealReason::Replay);
-        }
+    let threshold = core.config.replay_threshold_bytes();
+    // Usage stays above the threshold until a flush finishes. Without a minimum size, every record until then
+    // would become a segment, and thus a commit, of its own.
+    if core.memory.used() + bytes > threshold && active_bytes(core) >= threshold / 8 {
+        flush_all(core);
     }
     let reservation = loop {
+        if let Some(reservation) = core.memory.try_reserve(bytes) {
+            break reservation;
+        }
+        // Housekeeping starts after replay, so nothing else resumes a flush that failed or that waits for
+        // another replica.
+        flush_all(core);
         if let Some(reservation) = core.memory.reserve(bytes, MEMORY_WARN_INTERVAL).await {
             break reservation;
         }
@@ -335,6 +342,16 @@ async fn insert(core: &Arc<Core>, record: Record, mut batch: Batch) {
     // The decoded batch may share the encoded buffer, which then outlives the record.
     let Record { lsn, tenant, stamp, batch: _encoded } = record;
     core.insert_replayed(&tenant, batch, lsn, stamp, reservation);
+}
+
+fn active_bytes(core: &Core) -> usize {
+    core.all_tenants().iter().map(|tenant| tenant.lock().active_bytes()).sum()
+}
+
+fn flush_all(core: &Core) {
+    for tenant in core.all_tenants() {
+        core.seal_and_schedule(&tenant, SealReason::Replay);
+    }
 }
 
 #[cfg(test)]
