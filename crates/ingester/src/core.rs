@@ -387,6 +387,13 @@ impl Core {
         }
     }
 
+    /// Returns `true` if less than an eighth of the memory budget is free after reserving `bytes`. Replicas then
+    /// take over early, and [`stalled`] tenants are held back. Both must use the same level, or a replica would
+    /// hold back pushes without hurrying the flush that they wait for.
+    pub(crate) fn is_memory_low(&self, bytes: usize) -> bool {
+        self.memory.used() + bytes > self.memory.total() / 8 * 7
+    }
+
     /// Starts flushing at 75% of the memory that stalled tenants leave, before pushes have to wait for it.
     pub(crate) fn reclaim_memory_under_pressure(&self) {
         let stalled = self.stalled.sealed_bytes();

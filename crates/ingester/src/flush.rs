@@ -120,7 +120,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
     core.apply_watermark(tenant, watermark?);
 
     let now = core.clock.now();
-    let under_memory_pressure = core.memory.used() > core.memory.total() / 8 * 7;
+    let under_memory_pressure = core.is_memory_low(0);
     let takeover =
         TakeoverDelay::new(core.config.takeover_after, under_memory_pressure || core.is_shutting_down());
     let due = {

@@ -74,15 +74,14 @@ pub(crate) async fn admit(core: &Core, id: &TenantId, bytes: usize) -> Result<Du
 /// Returns `true` if less than an eighth of the budget is free, and the tenant's sealed segments hold a
 /// quarter. The push itself is not counted, so that usage reaches the level at which replicas take over early.
 fn must_wait_for_backlog(core: &Core, id: &TenantId) -> bool {
-    let total = core.memory.total();
-    core.memory.used() > total / 8 * 7
-        && core.get_tenant(id).is_some_and(|tenant| tenant.lock().sealed.bytes() >= total / 4)
+    core.is_memory_low(0)
+        && core.get_tenant(id).is_some_and(|tenant| tenant.lock().sealed.bytes() >= core.memory.total() / 4)
 }
 
 /// Rejects a stalled tenant's push of `bytes` if it needs the last eighth of the memory budget, or if the WAL
 /// is oversized. The push does not wait, because it would hold the distributor's shared memory meanwhile.
 fn check_push(core: &Core, id: &TenantId, bytes: usize) -> Result<()> {
-    let is_memory_low = core.memory.used() + bytes > core.memory.total() / 8 * 7;
+    let is_memory_low = core.is_memory_low(bytes);
     let cause = if is_memory_low {
         "the remaining memory is reserved for other tenants (setting ingester.memory_budget)"
     } else if core.stalled.is_wal_oversized.load(Ordering::Relaxed) {
