@@ -11,7 +11,7 @@ use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{MetadataRequest, QueryData, RangeQuery, SummaryQuery, SummaryResponse};
 use skald_runtime::pool::WorkPool;
 
-use crate::memory::{Reservation, mining_bytes};
+use crate::memory::{Reservation, mining_bytes, shrink};
 
 /// Runs the queries and computations of one request.
 #[derive(Clone)]
@@ -57,7 +57,8 @@ impl Selection {
 }
 
 impl Analyzer {
-    /// Summarizes the entries of `selection` in one scan, and reserves the memory for mining their shapes.
+    /// Summarizes the entries of `selection` in one scan, and reserves the memory for mining their shapes. If
+    /// that much is not available, generalizes the largest shape tables.
     ///
     /// # Errors
     /// Fails if the query is invalid or exceeds a limit, or if the data is unavailable.
@@ -70,12 +71,20 @@ impl Analyzer {
             let aggregate =
                 PartialAggregate::decode(&aggregate).map_err(|e| Error::internal(e.to_string()))?;
             let groups = aggregate.into_summaries();
-            let working_bytes: usize = groups.iter().map(|(_, summary)| mining_bytes(summary)).sum();
+            let working_bytes = mining_bytes(&groups);
             Ok((Summaries { groups, warnings, memory: Reservation(memory) }, working_bytes))
         };
         let (mut summaries, working_bytes) = self.compute(decode).await?;
         // The frontend has reserved two copies. The encoded one is gone, and the patterns will take its place.
-        summaries.memory.resize(summaries.memory.bytes() + working_bytes).await?;
+        if summaries.memory.resize(summaries.memory.bytes() + working_bytes).await.is_ok() {
+            return Ok(summaries);
+        }
+        let generalize = move |_: &Cancellation| {
+            let bytes = shrink(&mut summaries.groups);
+            Ok((summaries, bytes))
+        };
+        let (mut summaries, bytes) = self.compute(generalize).await?;
+        summaries.memory.resize(bytes).await?;
         Ok(summaries)
     }
 

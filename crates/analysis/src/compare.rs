@@ -21,6 +21,7 @@ use skald_model::time::SECOND;
 use skald_model::{Cancellation, Error, Labels, Result, SummarySpec, TimeRange};
 use skald_patterns::{Extent, Summary, mine};
 
+use crate::memory::mining_bytes;
 use crate::patterns::{ExampleLine, LEVEL, warnings};
 use crate::{Analyzer, Rfc3339, Selection};
 use census::Census;
@@ -205,6 +206,8 @@ pub async fn report(
         let mut scan_warnings: Vec<_> = parts.iter().flat_map(warnings).collect();
         scan_warnings.sort();
         scan_warnings.dedup();
+        // Fields are counted after mining, whose result keeps less than half of its working memory.
+        let mut spare_bytes = parts.iter().map(|part| mining_bytes(&part.groups) / 2).sum::<usize>();
         // `parts` keeps the memory reservations.
         let mut groups = parts.iter_mut().map(|part| std::mem::take(&mut part.groups));
         let sides = [
@@ -217,8 +220,11 @@ pub async fn report(
         ];
         // Each part is a query with its own memory limit, so they share the charge.
         let count = parts.len();
-        let reserve =
-            &mut |bytes: usize| parts.iter_mut().try_for_each(|part| part.memory.grow_by(bytes / count));
+        let reserve = &mut |bytes: usize| {
+            let missing_bytes = bytes.saturating_sub(spare_bytes);
+            spare_bytes = spare_bytes.saturating_sub(bytes);
+            parts.iter_mut().try_for_each(|part| part.memory.grow_by(missing_bytes / count))
+        };
         let mut report = compare(&sides, limit, cancellation, reserve)?;
         report.warnings.extend(scan_warnings);
         Ok(report)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skald_model::Result;
+use skald_model::{Labels, Result};
 use skald_patterns::Summary;
 use skald_rpc::memory::QueryReservation;
 
@@ -39,11 +39,24 @@ impl Reservation {
     }
 }
 
-/// Estimates the working memory for mining and grading the shapes of `summary`.
-pub(crate) fn mining_bytes(summary: &Summary) -> usize {
+/// Generalizes the shape tables of `groups` to a quarter of the largest, so that mining needs about the memory that
+/// this frees. Small tables, such as that of the errors, stay exact. Returns the bytes that the analysis then needs.
+pub(crate) fn shrink(groups: &mut [(Labels, Summary)]) -> usize {
+    let largest = groups.iter().map(|(_, summary)| summary.shapes.memory_bytes()).max().unwrap_or(0);
+    let mut bytes = 0;
+    for (_, summary) in groups.iter_mut() {
+        summary.shapes.shrink_to(largest / 4);
+        bytes += 2 * summary.memory_bytes();
+    }
+    bytes + mining_bytes(groups)
+}
+
+/// Estimates the working memory for mining and grading the shapes of `groups`.
+pub(crate) fn mining_bytes(groups: &[(Labels, Summary)]) -> usize {
     let words = |text: &str| {
         let runs = text.split(|c: char| !c.is_alphabetic()).filter(|run| !run.is_empty());
         runs.count() + text.chars().filter(|c| *c >= FIRST_IDEOGRAPH).count()
     };
-    summary.shapes.counts().map(|shape| SHAPE_BYTES + WORD_BYTES * words(shape.text)).sum()
+    let shapes = groups.iter().flat_map(|(_, summary)| summary.shapes.counts());
+    shapes.map(|shape| SHAPE_BYTES + WORD_BYTES * words(shape.text)).sum()
 }

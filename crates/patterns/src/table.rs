@@ -105,9 +105,20 @@ impl ShapeTable {
         })
     }
 
+    /// Returns the estimated memory usage in bytes.
     #[inline]
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    /// Generalizes the table to about `target_bytes`, if it is larger.
+    pub fn shrink_to(&mut self, target_bytes: usize) {
+        // Generalizing cannot shrink the histogram of a single shape, which the query's steps bound instead.
+        if self.memory_bytes > target_bytes && self.shapes.len() > 2 {
+            let mut rules = std::mem::take(&mut self.rules);
+            generalize(self, &mut rules, target_bytes);
+            self.rules = rules;
+        }
     }
 
     /// Returns the shapes in an arbitrary order.
@@ -145,11 +156,8 @@ impl ShapeTable {
 
     #[inline]
     fn enforce_limit(&mut self) {
-        // Generalizing cannot shrink the histogram of a single shape, which the query's steps bound instead.
-        if self.memory_bytes > MAX_BYTES && self.shapes.len() > 2 {
-            let mut rules = std::mem::take(&mut self.rules);
-            generalize(self, &mut rules, MAX_BYTES / 2);
-            self.rules = rules;
+        if self.memory_bytes > MAX_BYTES {
+            self.shrink_to(MAX_BYTES / 2);
         }
     }
 

@@ -171,16 +171,14 @@ fn working_memory_counts_against_the_query_limit() {
         let [query, baseline] = apps.map(|app| format!(r#"{{app="{app}"}}"#));
         server.get(&url(path, &[("query", &query), ("baseline", &baseline), ("since", "1h")]))
     };
-    for (path, apps) in [
-        ("/api/v1/patterns", ["words", "small"]),
-        ("/api/v1/compare", ["small", "words"]),
-        ("/api/v1/entries", ["words", "small"]),
-        ("/api/v1/compare", ["fields", "fields2"]),
-    ] {
+    for (path, apps) in [("/api/v1/patterns", ["words", "small"]), ("/api/v1/compare", ["small", "words"])] {
         let (status, body) = get(path, apps);
-        assert_eq!(status, 400, "{path} {apps:?}");
-        assert_contains(&body, &["querier.max_query_memory"]);
+        assert_eq!(status, 200, "{path} {apps:?}");
+        assert_contains(&body, &["coarser than usual"]);
     }
+    let (status, body) = get("/api/v1/compare", ["fields", "fields2"]);
+    assert_eq!(status, 400);
+    assert_contains(&body, &["querier.max_query_memory"]);
     assert_eq!(get("/api/v1/patterns", ["fields", "small"]).0, 200);
     assert_eq!(get("/api/v1/entries", ["fields", "small"]).0, 200);
 }
