@@ -1,6 +1,7 @@
 //! Turns the lines of a run into events. All knowledge of what programs and launchers print is here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use regex::Regex;
@@ -295,12 +296,13 @@ pub(super) fn has_nan(text: &str) -> bool {
 /// Returns a regular expression for the lines that say the same as `text`, at any time and on any rank. Any other
 /// number may count work, unless the line calls itself a heartbeat.
 pub(super) fn repetition_pattern(text: &str) -> String {
-    let is_in =
-        |regex: &Regex, offset: usize| regex.find_iter(text).any(|found| found.range().contains(&offset));
+    let spans = |regex: &Regex| regex.find_iter(text).map(|found| found.range()).collect::<Vec<_>>();
+    let (incidental, counters) = (spans(&INCIDENTAL), spans(&COUNTER));
     let is_heartbeat = HEARTBEAT.is_match(text);
     let (mut pattern, mut end) = ("^".to_owned(), 0);
     for number in NUMBER.find_iter(text) {
-        if is_in(&INCIDENTAL, number.start()) || (is_heartbeat && !is_in(&COUNTER, number.start())) {
+        let is_in = |spans: &[Range<usize>]| spans.iter().any(|span| span.contains(&number.start()));
+        if is_in(&incidental) || (is_heartbeat && !is_in(&counters)) {
             pattern += &regex::escape(&text[end..number.start()]);
             pattern += NUMBER.as_str();
             end = number.end();
