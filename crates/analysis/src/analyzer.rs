@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use skald_logql::PartialAggregate;
 use skald_model::{
-    Cancellation, Direction, Error, LabelPolicy, Labels, LogEntry, Result, SummarySpec, TenantId, TimeRange,
+    Cancellation, Direction, Error, Kind, LabelPolicy, Labels, LogEntry, Result, SummarySpec, TenantId,
+    TimeRange,
 };
 use skald_patterns::Summary;
 use skald_rpc::QueryFrontend;
@@ -58,7 +59,7 @@ impl Selection {
 
 impl Analyzer {
     /// Summarizes the entries of `selection` in one scan, and reserves the memory for mining their shapes. If
-    /// that much is not available, generalizes the largest shape tables.
+    /// that exceeds the query's limit, generalizes the largest shape tables.
     ///
     /// # Errors
     /// Fails if the query is invalid or exceeds a limit, or if the data is unavailable.
@@ -76,8 +77,10 @@ impl Analyzer {
         };
         let (mut summaries, working_bytes) = self.compute(decode).await?;
         // The frontend has reserved two copies. The encoded one is gone, and the patterns will take its place.
-        if summaries.memory.resize(summaries.memory.bytes() + working_bytes).await.is_ok() {
-            return Ok(summaries);
+        match summaries.memory.resize(summaries.memory.bytes() + working_bytes).await {
+            Err(error) if error.kind == Kind::InvalidArgument => {}
+            // A budget that other queries have exhausted is an error, so that the result never depends on load.
+            result => return result.map(|()| summaries),
         }
         let generalize = move |_: &Cancellation| {
             let bytes = shrink(&mut summaries.groups);

@@ -176,6 +176,7 @@ fn working_memory_counts_against_the_query_limit() {
         assert_eq!(status, 200, "{path} {apps:?}");
         assert_contains(&body, &["coarser than usual"]);
     }
+    assert_eq!(get("/api/v1/entries", ["words", "small"]).0, 200);
     let (status, body) = get("/api/v1/compare", ["fields", "fields2"]);
     assert_eq!(status, 400);
     assert_contains(&body, &["querier.max_query_memory"]);
