@@ -1,6 +1,7 @@
 //! Ruler API: rule group management at `/loki/api/v1/rules`, and evaluation state at
 //! `/prometheus/api/v1/rules` and `/prometheus/api/v1/alerts`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Path, Request, State};
@@ -101,8 +102,8 @@ pub(crate) async fn set(
     // Parse only what the ruler has accepted.
     if let Ok(Some(group)) = reservation.run_cpu_bound(move || parse_group(&text)).await {
         crate::audit::note(&parts.extensions, "rule_group", &group.name);
-        for expr in group.rules.iter().flatten().flatten().filter_map(|rule| rule.expr.as_deref()) {
-            crate::audit::note_query(&parts.extensions, expr);
+        for query in group.queries() {
+            crate::audit::note_query(&parts.extensions, query);
         }
     }
     Ok(accepted())
@@ -112,12 +113,32 @@ pub(crate) async fn set(
 #[derive(Deserialize)]
 struct AuditedGroup {
     name: String,
+    labels: Option<Templates>,
     rules: Option<Vec<Option<AuditedRule>>>,
 }
 
 #[derive(Deserialize)]
 struct AuditedRule {
     expr: Option<String>,
+    labels: Option<Templates>,
+    annotations: Option<Templates>,
+}
+
+/// Labels or annotations, by name.
+type Templates = BTreeMap<String, Option<String>>;
+
+impl AuditedGroup {
+    /// Returns the expressions, followed by the templates that may run queries of their own.
+    ///
+    /// A template can call the function `query` only by its name.
+    fn queries(&self) -> impl Iterator<Item = &str> {
+        let rules = || self.rules.iter().flatten().flatten();
+        let maps =
+            self.labels.iter().chain(rules().flat_map(|rule| rule.labels.iter().chain(&rule.annotations)));
+        let templates = maps.flat_map(BTreeMap::values).filter_map(Option::as_deref);
+        let expressions = rules().filter_map(|rule| rule.expr.as_deref());
+        expressions.chain(templates.filter(|text| text.contains("{{") && text.contains("query")))
+    }
 }
 
 /// Parses the rule group in the first document of `yaml`.
@@ -248,5 +269,28 @@ mod tests {
         for (segment, name) in [("a%2Fb", "a/b"), ("100%", "100%"), ("a+b", "a+b"), ("ü", "ü")] {
             assert_eq!(decode_segment(segment), name);
         }
+    }
+
+    #[test]
+    fn audits_templates_that_may_run_queries() {
+        let yaml = br#"
+name: g
+labels: {a: '{{ query "group" }}', number: 1, empty: null}
+rules:
+- alert: A
+  expr: vector(1)
+  labels: {b: '{{ "label" | query }}'}
+  annotations: {c: '{{ query "annotation" }}', d: '{{ $value }}', e: slow query}
+- {alert: B, expr: vector(2), labels: null}
+"#;
+        let group = parse_group(yaml).unwrap();
+        let expected = [
+            "vector(1)",
+            "vector(2)",
+            r#"{{ query "group" }}"#,
+            r#"{{ "label" | query }}"#,
+            r#"{{ query "annotation" }}"#,
+        ];
+        assert_eq!(group.queries().collect::<Vec<_>>(), expected);
     }
 }
