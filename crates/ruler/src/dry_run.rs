@@ -83,7 +83,7 @@ impl DryRun {
                 GroupId { tenant: tenant.clone(), namespace: String::new(), name: definition.name.clone() };
             Group::new(id, Arc::new(definition.clone()), defaults, None, memory.clone())
         };
-        let external = ExternalConfig { labels: options.external_labels, url: options.external_url };
+        let external = ExternalConfig::new(options.external_labels, &options.external_url);
         Ok(Self {
             groups: groups.iter().map(compile).collect::<Result<_, _>>()?,
             evaluator: Evaluator {

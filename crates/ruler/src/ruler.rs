@@ -112,8 +112,8 @@ impl Ruler {
             None => store,
         };
         let metrics = Metrics::new(registry)?;
-        let (labels, url) = (config.external_labels.clone(), config.external_url.expose().to_owned());
-        let external = Arc::new(ExternalConfig { labels, url });
+        let external =
+            Arc::new(ExternalConfig::new(config.external_labels.clone(), config.external_url.expose()));
         let state_store = Arc::new(StateStore::new(deps.state_storage, clock.clone(), deps.name));
         let memory = Budget::new(config.memory_budget);
         let writes = metrics.writes.clone();

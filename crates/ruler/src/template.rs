@@ -58,11 +58,28 @@ impl NamedTemplate {
 pub(crate) struct ExternalConfig {
     /// Labels added to outgoing alerts.
     pub(crate) labels: BTreeMap<String, String>,
-    /// Base URL of Grafana or Skald's web UI.
+    /// Base URL of Grafana or Skald's web UI, without credentials.
     pub(crate) url: String,
 }
 
 impl ExternalConfig {
+    /// Removes the user information, query and fragment from `url`, because every tenant can read it.
+    ///
+    /// The URL is not parsed, so that it keeps its spelling and may be relative.
+    pub(crate) fn new(labels: BTreeMap<String, String>, url: &str) -> Self {
+        let scheme = url.find("://").filter(|&end| url[..end].chars().all(char::is_alphanumeric));
+        let (scheme, rest) = url.split_at(scheme.map_or(0, |end| end + "://".len()));
+        let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        // A later `@` may end a password with an unescaped `/`, `?` or `#`, so no part is safe to show.
+        if rest.contains('@') {
+            tracing::warn!("ignoring external_url, which has an @ after its host; percent-encode it");
+            return Self { labels, url: String::new() };
+        }
+        let host = authority.rsplit('@').next().unwrap_or_default();
+        let path = rest.split(['?', '#']).next().unwrap_or_default();
+        Self { labels, url: format!("{scheme}{host}{path}") }
+    }
+
     /// Returns the URL's path without a trailing slash.
     fn path_prefix(&self) -> &str {
         let rest = self.url.split_once("://").map_or("", |(_, rest)| rest);
@@ -259,10 +276,10 @@ mod tests {
     #[track_caller]
     fn expand(text: &str, results: &QueryResults) -> Expansion {
         let template = NamedTemplate::parse("A", "a", text).unwrap();
-        let external = ExternalConfig {
-            labels: [("cluster".to_owned(), "north".to_owned())].into(),
-            url: "https://grafana.example.com/sub".into(),
-        };
+        let external = ExternalConfig::new(
+            [("cluster".to_owned(), "north".to_owned())].into(),
+            "https://me:hunter2@grafana.example.com/sub?token=1",
+        );
         let labels = TemplateLabels(Labels::from_pairs([("app", "x"), ("host", "h")]));
         let data = TemplateData { labels, value: 1234.5, external: &external, now: 0 };
         data.expand(&template, results)
@@ -291,6 +308,23 @@ mod tests {
             "{{ if match \"^x$\" $labels.app }}{{ reReplaceAll \"(x)\" \"<$1>\" $labels.app }}{{ end }}",
             "<x>",
         );
+    }
+
+    #[test]
+    fn removes_credentials_from_external_url() {
+        assert_expands("{{ $externalURL }}", "https://grafana.example.com/sub");
+        for (url, expected) in [
+            ("", ""),
+            ("/sub", "/sub"),
+            ("https://Host", "https://Host"),
+            ("http://me:p@ss@[::1]:3000/sub/", "http://[::1]:3000/sub/"),
+            ("https://token@host?key=1", "https://host"),
+            ("https://host/sub#key", "https://host/sub"),
+            ("me:pass@host/?next=http://other", "host/"),
+            ("https://me:12/ss@host", ""),
+        ] {
+            assert_eq!(ExternalConfig::new(BTreeMap::new(), url).url, expected, "{url}");
+        }
     }
 
     #[test]
