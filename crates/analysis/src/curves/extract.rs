@@ -142,6 +142,12 @@ impl Extractor {
                 let length = phrase_length(&record[..record.len() - rest.len()], rest);
                 let (key, after) = rest.split_at(length.unwrap_or(rest.len() - after.len()));
                 self.scan_value(key, after)
+            } else if (rest.len() == record.len() || previous == b'\n')
+                && let Some((key, number, after)) = table_row(rest)
+            {
+                push_name(&mut self.name, key);
+                self.emit(0, number, false);
+                after
             } else if byte.is_ascii_digit() {
                 if let Some((number, after)) = number(rest)
                     && number.total.is_some_and(|total| number.value <= total)
@@ -269,6 +275,14 @@ fn quoted_key(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = rest.iter().take(MAX_NAME_BYTES).position(|byte| byte == quote || b":={,".contains(byte))?;
     let after = rest[end..].strip_prefix(&[*quote])?;
     after.trim_ascii_start().starts_with(b":").then_some((&rest[..end], after))
+}
+
+/// Splits a line such as `| loss | 0.5 |` off the start of `text`.
+fn table_row(text: &[u8]) -> Option<(&[u8], Number, &[u8])> {
+    let (key, rest) = split_word(text.strip_prefix(b"|")?.trim_ascii_start());
+    let (number, rest) = number(rest.trim_ascii_start().strip_prefix(b"|")?.trim_ascii_start())?;
+    let rest = rest.trim_ascii_start().strip_prefix(b"|")?;
+    (key.first()?.is_ascii_alphabetic() && matches!(rest, [] | [b'\n', ..])).then_some((key, number, rest))
 }
 
 /// Returns the length of the name at the start of `text`, if the name and its number are a whole item of a list.
@@ -450,6 +464,12 @@ mod tests {
             ),
             ("Epoch: [3][100/5005]\tLoss 0.41 (0.5)", "epoch=3 progress=100 loss=0.41"),
             ("\x1b[32mstep\x1b[0m: \x1b[1m7\x1b[0m loss is NaN", "step=7 loss=NaN"),
+            ("|    loss      | 0.5     |", "loss=0.5"),
+            (
+                "-----\n| train/ |   |\n|  loss | -1e-3 |\n|  n_updates | 20 |\n-----",
+                "loss=-0.001 n_updates=20",
+            ),
+            ("| worker | 12 | started |", ""),
             ("\r1/9 loss=3\r2/9 loss=2\r\n", "progress=1 loss=3 progress=2 loss=2"),
         ];
         for (line, expected) in cases {
