@@ -78,7 +78,7 @@ pub(super) fn diagnose(
     silent.retain(|id| workers.get(id).is_some_and(|stats| stats.extent.last < now - MAX_INGESTION_DELAY));
     let is_running = workers.values().any(|stats| is_recent(stats.extent, now, MAX_QUIET_TIME));
     if silent.is_empty() && !is_running && !attempt.is_done() {
-        silent.extend(attempt.straggler().cloned());
+        silent.extend(attempt.straggler().filter(|id| !attempt.has_completed(id)).cloned());
     }
     if !attempt.is_done() && !current.iter().any(Event::is_progress) {
         silent.extend(earliest_to_stop(&workers));

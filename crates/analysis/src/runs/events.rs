@@ -30,6 +30,8 @@ const WHAT: &str = "what():";
 const IGNORED: &str = "Exception ignored ";
 /// The longest pause between the lines of one traceback.
 const MAX_TRACEBACK_PAUSE: i64 = 10 * SECOND;
+/// The maximum number of lines from an error of R or Julia to the line that shows it to be uncaught.
+const MAX_ERROR_LINES: usize = 20;
 const MAX_MESSAGE_CHARS: usize = 300;
 pub(super) const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
@@ -60,6 +62,19 @@ regexes! {
     CHAIN = r"^(?:During handling of the above|The above exception was|Original Traceback)";
     /// The message and the frames of a C++ exception.
     NATIVE = r"^(?:\s*what\(\):|Exception raised from |frame #\d)";
+    /// The first line of an error of R or Julia, and the later line that shows that it was not caught.
+    SCRIPT_ERROR = r"^(?:Error in |Error: |ERROR: )";
+    UNCAUGHT = r"(?m)^Execution halted$|\AERROR: (?s:.*)^Stacktrace:$";
+    /// A shell or the dynamic linker could not run a command. Scripts often go on without it.
+    COMMAND_FAILED = concat!(
+        r": command not found|: error while loading shared libraries|(?i:exec format error)",
+        r"|^\S*\b(?:ba|da|z)?sh: .*: (?:not found|No such file or directory|Permission denied)$",
+    );
+    /// The command was the program itself. [`PREFIX`] takes `python3: ` for a host.
+    LAUNCH_FAILED = concat!(
+        r"\b(?:python[\d.]*|torchrun|deepspeed|accelerate|mpirun|srun|julia|Rscript): (?:command )?not found",
+        r"|^(?:\S*python[\d.]*: )?(?:can't open file '|No module named [\w.]+$)",
+    );
     CARRIES_ON = r"(?i)\b(?:continuing|ignoring|skipping|non-fatal)\b";
     /// Errors that any connection can have, and the signs that it was one between ranks.
     SOCKET = r"(?i)reset by peer|broken pipe";
@@ -90,7 +105,25 @@ regexes! {
     WARNING = r"(?i)warn|^\[?W\d{4} ";
     TIMEOUT = r"(?i)timeout|timed out";
     LAUNCHER = r"^\S+ \S+ \d+ \S*torch/distributed/|closing signal";
-    NOT_DONE = r"(?i)\b(?:not|with errors?|failed|aborted|until|when)\b|epoch \d+\W+training";
+    SENTENCE_END = r"[.!]\s";
+    UNSUCCESSFUL = r"(?i)\b(?:with errors?|failed|aborted|could not)\b";
+    /// A completion that is negated, awaited, a percentage, or that of an auxiliary stage.
+    NOT_DONE = concat!(
+        r"(?i)\b(?:not|until|when)\b|(?:completed?|finished|done)\W+\d\d?(?:\.\d+)? ?% *(?:$|[^\w ])",
+        r"|\b(?:tokenizer|vocabulary|warm.?up|sanity check|setup|initialization|checkpoint) ",
+        r"(?:(?:training|run) (?:is |has )?)?(?:complete|finished|done)",
+    );
+    /// A position and its total, as in `epoch 2 of 10` and `2/10 epochs`.
+    POSITION = concat!(
+        r"(?i)(?<best>best.)?(?:epoch|step|iter|iteration|fold|stage|phase|round|trial)[ =:\[]+",
+        r"(\d+)(?: ?/ ?| of | out of )(\d+)|(\d+)(?:/| of | out of )(\d+) (?:epoch|step|iteration|fold|round|trial)s",
+    );
+    /// The completion of one pass over the data.
+    PASS_DONE = concat!(
+        r"(?i)(?:epoch|fold) \d+\W+training",
+        r"|(?:training|completed?|finished|done) (?:for |of )?(?:epoch|fold) \d",
+    );
+    EARLY_STOP = r"(?i)early.?stop";
     FAILED = r"(?i)\b(?:training|run|job|experiment) (?:has )?failed|task as (?:failed|up_for_retry)";
     /// Errors that a process does not survive.
     FATAL = concat!(
@@ -102,6 +135,8 @@ regexes! {
         r"(?i)(?:closed|reset) by (?:remote )?peer|broken pipe|remote process exited|ncclRemoteError",
         r"|timed out waiting|waiting for ranks? \d|failed to pass monitoredBarrier|actor died|dump signal",
         r"|DistNetworkError|DistStoreError|Rendezvous\w+Error|HorovodInternalError|taking the entire process down",
+        r"|\b(?:another|other) (?:task|worker|rank|process)(?:e?s)? (?:has |have )?(?:died|crashed)",
+        r"|distributed service detected fatal errors|stopped sending heartbeats",
         r"|(?:nccl|gloo|watchdog|collective|all_?reduce|all_?gather|barrier|process ?group|c10d|tcpstore).*",
         r"(?:timed out|timeout(?:[^=_]|$)|abort|terminated|unhandled system error|connection)",
         r"|(?:timed out|timeout) .*(?:nccl|collective|all_?reduce|all_?gather|barrier)",
@@ -238,7 +273,7 @@ impl Event {
     }
 
     pub(super) fn is_fatal(&self) -> bool {
-        FATAL.is_match(&self.message) || self.text.starts_with(ABORT)
+        FATAL.is_match(&self.message) || self.text.starts_with(ABORT) || UNCAUGHT.is_match(&self.text)
     }
 
     /// Returns `true` for a lost connection to something other than a rank, such as an object store.
@@ -385,6 +420,15 @@ fn join_tracebacks(lines: &[Line]) -> Vec<Line> {
         if text.trim().is_empty() {
             continue;
         }
+        if matches!(text.as_str(), "Execution halted" | "Stacktrace:")
+            && let Some(index) = join_script_error(&mut joined, line, &text)
+        {
+            // Julia's frames follow.
+            if text.ends_with(':') {
+                open.insert(key, Open { index, time: line.time, has_exception: false });
+            }
+            continue;
+        }
         let is_header = text.ends_with(HEADER);
         if let Some(traceback) = open.get_mut(&key).filter(|open| line.time - open.time < MAX_TRACEBACK_PAUSE)
         {
@@ -404,7 +448,21 @@ fn join_tracebacks(lines: &[Line]) -> Vec<Line> {
         }
         joined.push(Line { time: line.time, origin: line.origin.clone(), level: line.level, text });
     }
+    joined.retain(|line| !line.text.is_empty());
     joined
+}
+
+/// Moves the lines that follow the latest [`SCRIPT_ERROR`] of `last`'s process into it, and appends `text`. Returns
+/// the error's index. The moved lines are left empty, so that indexes stay valid.
+fn join_script_error(joined: &mut [Line], last: &Line, text: &str) -> Option<usize> {
+    let recent =
+        joined.iter().enumerate().rev().take_while(|(_, line)| last.time - line.time < MAX_TRACEBACK_PAUSE);
+    let mut own = recent.filter(|(_, line)| line.origin == last.origin).take(MAX_ERROR_LINES);
+    let (index, _) = own.find(|(_, line)| SCRIPT_ERROR.is_match(&line.text))?;
+    let own = joined[index..].iter_mut().filter(|line| line.origin == last.origin && !line.text.is_empty());
+    let rows: Vec<_> = own.map(|line| std::mem::take(&mut line.text)).collect();
+    joined[index].text = format!("{}\n{text}", rows.join("\n"));
+    Some(index)
 }
 
 /// Returns the kind of a line or traceback, and its most informative line.
@@ -415,7 +473,8 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
     let what = rows.iter().find_map(|row| row.trim().strip_prefix(WHAT)).filter(|what| !what.is_empty());
     let has_header = text.contains(HEADER);
     let raised = if has_header { last_raised(&rows) } else { None };
-    let is_traceback = has_header || what.is_some();
+    let is_uncaught = UNCAUGHT.is_match(text);
+    let is_traceback = has_header || what.is_some() || is_uncaught;
     let message = raised.or(what).or(rows.first().copied()).unwrap_or_default();
     // Frames quote source code, which says nothing about the error.
     let prose = rows.iter().copied().filter(|row| !row.starts_with("  ") && !NATIVE.is_match(row));
@@ -427,7 +486,10 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
         Kind::Terminated
     } else if may_be_error && mentions(&PEER) && !FATAL.is_match(message) {
         Kind::Peer
-    } else if is_traceback || (may_be_error && (EXCEPTION.is_match(message) || mentions(&FATAL))) {
+    } else if is_traceback
+        || (may_be_error
+            && (EXCEPTION.is_match(message) || LAUNCH_FAILED.is_match(message) || mentions(&FATAL)))
+    {
         Kind::Crash
     } else if has_nan(raw) {
         Kind::Nan
@@ -435,9 +497,11 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
         Kind::Crash
     } else if FAILED.is_match(message) {
         Kind::Report
-    } else if level == Level::Error && !only_quotes_exception(raw) {
+    } else if (level == Level::Error && !only_quotes_exception(raw))
+        || (may_be_error && COMMAND_FAILED.is_match(message))
+    {
         Kind::Error
-    } else if VERDICT.is_match(text) || (DONE.is_match(text) && !NOT_DONE.is_match(text)) {
+    } else if VERDICT.is_match(text) || is_completion(text) {
         Kind::Done
     } else if PROGRESS.is_match(raw) && !raw.starts_with("  File ") {
         Kind::Progress
@@ -446,12 +510,36 @@ fn classify(raw: &str, level: Level) -> (Kind, String) {
     };
     let mut headline =
         shorten(if kind == Kind::Nan { raw.lines().next().unwrap_or_default() } else { message });
+    // R puts a long message on the line after the call.
+    if is_uncaught
+        && let [call, detail, ..] = rows[..]
+        && call.trim_end().ends_with(" :")
+    {
+        headline = shorten(&format!("{} {}", call.trim_end(), detail.trim()));
+    }
     // A chain starts with its root cause, whereas an "Original Traceback" follows its wrapper.
     let link = rows.iter().position(|row| CHAIN.is_match(row) && !row.starts_with("Original"));
     if let Some(root) = link.and_then(|link| last_raised(&rows[..link])).filter(|root| *root != message) {
         headline += &format!(" (after {})", shorten(root));
     }
     (kind, headline)
+}
+
+/// Returns `true` if `text` says that the whole run has completed, and not only a part of it.
+fn is_completion(text: &str) -> bool {
+    let Some(done) = DONE.find(text) else { return false };
+    // Later sentences do not qualify the completion.
+    let claim = &text[..SENTENCE_END.find_at(text, done.end()).map_or(text.len(), |end| end.start())];
+    let positions = POSITION.captures_iter(claim).filter(|position| position.name("best").is_none());
+    let is_short_of_total = positions.filter_map(|position| {
+        let mut numbers = position.iter().skip(1).flatten().map(|number| number.as_str().parse::<u64>().ok());
+        Some(numbers.next()?? < numbers.next()??)
+    });
+    let is_partial = match is_short_of_total.max() {
+        Some(is_short) => is_short && !EARLY_STOP.is_match(text),
+        None => PASS_DONE.is_match(claim),
+    };
+    !is_partial && !NOT_DONE.is_match(claim) && !UNSUCCESSFUL.is_match(text)
 }
 
 /// Returns the last exception in the rows of a Python traceback.

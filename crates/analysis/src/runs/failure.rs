@@ -166,14 +166,33 @@ impl<'a> Attempt<'a> {
         findings.map(|finding| Finding { recovered: true, ..finding }).collect()
     }
 
-    /// Returns `true` if a worker logged its completion and made no progress afterward.
+    /// Returns `true` if a worker logged its completion and training did not go on afterward.
     pub(super) fn is_done(&self) -> bool {
         // A rank completes together with the others, but a task does not.
         let is_final = |(worker, trail): (&&WorkerId, &Trail<'_>)| {
             let scope = if worker.rank.is_some() { trail } else { &self.overall };
-            trail.done.is_some_and(|index| !scope.continues_after(index))
+            trail.done.is_some_and(|index| !scope.continues_after(index)) && self.overtakers(trail).is_empty()
         };
         self.trails.iter().any(is_final) || self.events.last().is_some_and(|last| last.kind == Kind::Exit(0))
+    }
+
+    /// Returns `true` if `worker` has completed its own work, even if others have more to do. A completion that
+    /// workers log and then train on is only that of a stage.
+    pub(super) fn has_completed(&self, worker: &WorkerId) -> bool {
+        let resumes = |trail: &Trail<'_>| trail.done.is_some_and(|index| trail.continues_after(index));
+        self.trails.get(worker).is_some_and(|trail| {
+            trail.done.is_some()
+                && !self.overtakers(trail).iter().any(|other| resumes(trail) || resumes(other))
+        })
+    }
+
+    /// Returns the trails that went further in the last loop of `trail` after its completion.
+    fn overtakers(&self, trail: &Trail<'_>) -> Vec<&Trail<'a>> {
+        let Some((done, (_, last))) = trail.done.zip(trail.progress) else { return Vec::new() };
+        let (label, time) = (last.progress_label(), self.events[done].time);
+        let is_further = |event: &Event| event.time - time > MAX_CLOCK_SKEW && event.advances(last);
+        let others = self.trails.values().filter(|other| other.continues_after(done));
+        others.filter(|other| other.loops.get(&label).is_some_and(|(_, event)| is_further(event))).collect()
     }
 
     /// Returns the cause of the attempt's failure and the follow-up errors, or nothing if it did not fail.
@@ -282,7 +301,7 @@ impl<'a> Attempt<'a> {
             let alive = trail.other(0).map_or(last.time, |(_, other)| other.time.max(last.time));
             let is_late = latest.time - alive > max_delay.max(5 * MAX_CLOCK_SKEW)
                 && last.step.is_none_or(|step| Some(step) != top_step);
-            let is_silent = (is_behind || is_late) && worker.is_known() && trail.done.is_none();
+            let is_silent = (is_behind || is_late) && worker.is_known() && !self.has_completed(worker);
             is_silent.then_some((alive, *worker))
         });
         let mut lagging: Vec<_> = lagging.collect();

@@ -361,6 +361,133 @@ fn success_needs_evidence() {
 }
 
 #[test]
+fn partial_completion_is_not_success() {
+    for text in [
+        "Finished training epoch 2 of 10",
+        "Finished training epoch 2",
+        "Training completed for epoch 2/10",
+        "Training finished, 2/10 epochs",
+        "Fold 1/5: training finished after epoch 10/10",
+        "Training complete: 40%",
+        "Tokenizer training completed",
+        "Checkpoint completed successfully",
+        "Do not interrupt before training is complete.",
+        "Training finished. Could not save the model",
+    ] {
+        let mut log = Log::default();
+        assert_eq!(log.steps(&[0], 0..5).rank(5.0, 0, text).state(), "Running", "{text}");
+        log.expect(Status::Stopped, "");
+    }
+}
+
+#[test]
+fn remarks_do_not_undo_a_completion() {
+    for text in [
+        "Training completed. Do not forget to share your model on huggingface.co/models =)",
+        "Finished training epoch 10 of 10",
+        "Training complete: 100%",
+        "Training complete: 95% accuracy",
+        "12/26 18:00:00 Training completed, best epoch 7/10, 93/100 correct",
+        "Early stopping at epoch 7/100",
+        "Training completed for 10 epochs",
+    ] {
+        assert_eq!(Log::default().steps(&[0], 0..5).rank(5.0, 0, text).state(), "Succeeded", "{text}");
+    }
+}
+
+#[test]
+fn completion_of_a_stage_does_not_hide_a_hang() {
+    for text in ["Finished training epoch 2 of 10", "Reward model training completed"] {
+        for end in [10, 20] {
+            let mut log = Log::default();
+            log.steps(&[2], 0..end).steps(&[0, 1, 3], 0..60);
+            for rank in 0..4 {
+                log.rank(9.5, rank, text);
+            }
+            log.expect(Status::Stalled, "rank 2: went silent");
+        }
+    }
+}
+
+#[test]
+fn rank_that_completes_early_neither_ends_nor_stalls_the_run() {
+    let mut log = Log::default();
+    log.steps(&[2], 0..10).rank(10.0, 2, "Training completed").steps(&[0, 1], 0..60);
+    assert_eq!(log.state(), "Running");
+    log.expect(Status::Stopped, "");
+    log.rank(60.0, 0, "Training completed").expect(Status::Succeeded, "");
+}
+
+#[test]
+fn evaluation_on_one_rank_does_not_undo_a_completion() {
+    let mut log = Log::default();
+    log.steps(&[0, 1], 0..10).rank(10.0, 0, "Training completed").rank(10.0, 1, "Training completed");
+    log.repeat(&[0], 20..200, "eval batch #").expect(Status::Succeeded, "");
+}
+
+#[test]
+fn jax_shutdown_is_a_follow_up_error() {
+    let mut log = Log::default();
+    log.steps(&[0, 1, 2, 3], 0..9);
+    for rank in [0, 1, 3] {
+        let text = "F1226 client.h:80] Terminating process because the JAX distributed service detected fatal \
+                    errors. This most likely indicates that another task died";
+        log.rank(10.0, rank, text).0.last_mut().unwrap().level = Level::Fatal;
+    }
+    log.expect(Status::Failed, "rank 2: went silent after step 8");
+    log.raise(11.0, &[2], OOM).expect(Status::Failed, "rank 2: torch.OutOfMemoryError");
+}
+
+#[test]
+fn explains_a_program_that_did_not_start() {
+    for (text, cause) in [
+        ("/bin/bash: line 1: torchrun: command not found\nJob finished", "/bin/bash: line 1: torchrun"),
+        ("python: can't open file 't.py': [Errno 2] No such file or directory", "python: can't open file"),
+        ("python3: can't open file 't.py': [Errno 2] No such file or directory", "can't open file"),
+        ("/usr/bin/python3: No module named train", "/usr/bin/python3: No module"),
+        ("sh: 1: ./train: not found", "sh: 1: ./train"),
+        ("bash: ./train: Permission denied", "bash: ./train"),
+    ] {
+        let mut log = Log::default();
+        for row in text.lines() {
+            log.line(1.0, "", row);
+        }
+        log.expect(Status::Failed, cause);
+    }
+    let mut log = Log::default();
+    log.line(1.0, "", "job.sh: line 3: module: command not found").line(2.0, "", "loading data");
+    assert_eq!(log.state(), "Running");
+}
+
+#[test]
+fn explains_uncaught_errors_of_julia_and_r() {
+    for (text, cause) in [
+        ("ERROR: LoadError: bad size\nStacktrace:\n [1] top-level scope", "ERROR: LoadError: bad size"),
+        ("ERROR: MethodError: no f\nClosest candidates are:\nStacktrace:\n [1] g()", "ERROR: MethodError"),
+        ("Error in fit(x) : bad label\nExecution halted", "Error in fit(x) : bad label"),
+        (
+            "Error in fit(x) :\n  bad label\nCalls: main -> fit\nExecution halted",
+            "Error in fit(x) : bad label",
+        ),
+    ] {
+        for rows in [text.lines().collect(), vec![text]] {
+            let mut log = Log::default();
+            log.steps(&[0], 0..9);
+            for row in rows {
+                log.rank(9.0, 0, row);
+            }
+            assert_eq!(log.expect(Status::Failed, &format!("rank 0: {cause}")).findings[0].text, text);
+        }
+    }
+    // R's `try` prints the error and goes on.
+    let mut log = Log::default();
+    assert_eq!(
+        log.line(1.0, "", "Error in fit(x) : bad label").line(2.0, "", "next model").state(),
+        "Running"
+    );
+}
+
+#[test]
 fn finds_the_rank_that_the_others_left_behind() {
     let mut log = Log::default();
     log.steps(&[2], 0..10).steps(&[0, 1, 3], 0..60);
