@@ -21,6 +21,7 @@ use skald_model::time::SECOND;
 use skald_model::{Cancellation, Error, Labels, Result, SummarySpec, TimeRange};
 use skald_patterns::{Extent, Summary, mine};
 
+use crate::distinctive::find_free_text;
 use crate::memory::mining_bytes;
 use crate::patterns::{ExampleLine, LEVEL, warnings};
 use crate::{Analyzer, Rfc3339, Selection};
@@ -274,6 +275,15 @@ fn compare(
     }
     let tables: Vec<_> = sides.iter().flat_map(Side::summaries).map(|summary| &summary.shapes).collect();
     let mut mined = mine(&tables, cancellation)?;
+    let labels: Vec<_> = sides.iter().flat_map(|side| &side.groups).map(|(labels, _)| labels).collect();
+    let free_text = find_free_text(&mined, &labels, sides[SELECTION].groups.len(), cancellation)?;
+    if let Some(example) = free_text.keys().min() {
+        report.warnings.push(format!(
+            "{} patterns are not listed because they are free text that varies in the baseline too, such as `{:.40}`",
+            free_text.len(),
+            mined.patterns[*example].pattern.to_string()
+        ));
+    }
     // A generalized table does not tell which shapes it lacks.
     if !tables.iter().any(|table| table.is_generalized()) {
         let variants = patterns::new_variants(sides, &mined);
@@ -284,6 +294,7 @@ fn compare(
     let settings =
         if is_same_query { BTreeMap::new() } else { settings::changes(sides, &mined, cancellation)? };
     let (mut ranked, growth) = patterns::rank(sides, &mined, settings);
+    ranked.retain(|pattern| !free_text.contains_key(&pattern.index));
     report.omitted_patterns = ranked.len().saturating_sub(limit);
     ranked.truncate(limit);
 

@@ -8,6 +8,7 @@
 //! The first two steps depend on neither the direction nor the page, so neither does the result.
 
 mod blocks;
+mod free_text;
 mod grades;
 mod kinds;
 mod plan;
@@ -28,6 +29,7 @@ use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData};
 use skald_rpc::memory::QueryReservation;
 
 use self::blocks::{Blocks, EntryKey};
+pub(crate) use self::free_text::find_free_text;
 use self::grades::{Grade, Grades};
 use self::plan::Plan;
 pub(crate) use self::words::FIRST_IDEOGRAPH;

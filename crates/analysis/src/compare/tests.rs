@@ -112,6 +112,40 @@ fn wildcard_does_not_hide_a_new_variant_of_an_error() {
     assert_eq!(patterns(&report), [(Change::New, "ERROR no route to the vault service")]);
 }
 
+/// Returns 300 lines of `prefix` and random words.
+fn free_text(prefix: &str, seed: u64) -> Stream {
+    let mut random = random(seed);
+    generated("app=a", 300, |_| {
+        let mut word = |_| (0..4).map(|_| char::from(b'p' + random(8) as u8)).collect::<String>();
+        format!("{prefix} {}", (0..12).map(&mut word).collect::<Vec<_>>().join(" "))
+    })
+}
+
+#[test]
+fn free_text_is_not_listed_and_hides_no_message() {
+    let texts = |seed| vec![free_text("train: prompt:", seed), free_text("train: reply:", seed + 1)];
+    let messages =
+        [(50, "train: reply: none"), (1, "train: bus reset"), (1, "train: reply: decoding failed")];
+    let report = over_time(&[texts(1), vec![stream("app=a", &messages)]].concat(), &texts(3));
+    let mut found: Vec<_> = patterns(&report).into_iter().map(|(_, line)| line).collect();
+    found.sort_unstable();
+    assert_eq!(found, ["train: bus reset", "train: reply: decoding failed", "train: reply: none"]);
+    assert!(report.warnings.iter().any(|warning| warning.starts_with("1200 patterns are not listed")));
+}
+
+#[test]
+fn varied_lines_are_listed_unless_they_are_free_text_on_both_sides() {
+    let differences = |selection: &[Stream], baseline: &[Stream]| {
+        let report = over_time(selection, baseline);
+        report.patterns.iter().filter(|row| row.difference.change == Change::New).count()
+    };
+    let known = || free_text("train:", 1);
+    assert_eq!(differences(&[known(), stream("app=a", &[(1, "train: bus reset")])], &[known()]), 1);
+    assert_eq!(differences(&[known(), free_text("train:", 2)], &[known(), free_text("train:", 3)]), 10);
+    assert_eq!(differences(&[usual(1), known()], &[usual(1)]), 10);
+    assert_eq!(differences(&[free_text("INFO", 1)], &[free_text("INFO", 2)]), 10);
+}
+
 #[test]
 fn longer_or_shorter_run_does_not_differ() {
     let job = |name: &str, minutes: i64| {

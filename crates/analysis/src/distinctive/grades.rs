@@ -4,6 +4,7 @@ use rustc_hash::FxHashMap;
 use skald_model::{Cancellation, Labels, LogEntry, Result, TimeRange};
 use skald_patterns::{Extent, Mined, Shaper, Summary, mine};
 
+use super::find_free_text;
 use super::kinds::{Language, Line, Row, Severity};
 use super::scale::{Counts, Scale};
 use super::words::{Word, Words};
@@ -71,11 +72,13 @@ impl Grades {
         period: Option<TimeRange>,
         cancellation: &Cancellation,
     ) -> Result<Self> {
-        let tables: Vec<_> =
-            selection.iter().chain(baseline.iter().copied()).map(|(_, summary)| &summary.shapes).collect();
+        let groups = selection.iter().chain(baseline.iter().copied());
+        let (labels, tables): (Vec<_>, Vec<_>) =
+            groups.map(|(labels, summary)| (labels, &summary.shapes)).unzip();
         let mined = mine(&tables, cancellation)?;
+        let free_text = find_free_text(&mined, &labels, selection.len(), cancellation)?;
         let (selection, baseline) = (rows(selection.iter(), &mined), rows(baseline.iter().copied(), &mined));
-        let language = Language::new(&baseline, &selection, cancellation)?;
+        let language = Language::new(&baseline, &selection, free_text, cancellation)?;
 
         let (mut kinds, mut shapes) =
             (FxHashMap::<u64, Counts>::default(), FxHashMap::<u64, Counts>::default());

@@ -2,7 +2,8 @@
 //!
 //! Shapes are too fine to compare, because a changed path makes a new one. Patterns are too coarse, because a
 //! wildcard may cover the one message that matters. A *kind* is the sequence of a line's [`Words`], without those
-//! in positions where the baseline has many different words. Only for free text is it the whole pattern.
+//! in positions where the baseline has many different words. Only for free text is it the whole pattern, or all
+//! patterns with the same prefix.
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{Cancellation, LogEntry, Result};
@@ -44,7 +45,7 @@ pub(super) struct Line<'a> {
     pub(super) severity: Severity,
     /// The hashes of the words, between two [`END`]s.
     hashes: Vec<u64>,
-    /// Its pattern, if that holds free text.
+    /// If it is free text, the pattern that stands for it.
     free_text: Option<usize>,
 }
 
@@ -55,19 +56,25 @@ pub(super) struct Language {
     value_positions: FxHashSet<u64>,
     /// The pairs of adjacent words.
     pairs: FxHashSet<u64>,
-    free_text_patterns: FxHashSet<Option<usize>>,
+    /// For each pattern that holds free text, the pattern that stands for it.
+    free_text: FxHashMap<usize, usize>,
 }
 
 impl Language {
     /// Learns from `baseline`. Of `selection`, it needs only which shapes have lost their words to generalization.
+    /// `free_text` is the result of [`find_free_text`](super::find_free_text).
     pub(super) fn new(
         baseline: &[Row<'_>],
         selection: &[Row<'_>],
+        mut free_text: FxHashMap<usize, usize>,
         cancellation: &Cancellation,
     ) -> Result<Self> {
+        // Enough free text has any word beside any other, which would make new messages look familiar.
+        let messages =
+            || baseline.iter().filter(|row| row.pattern.is_none_or(|p| !free_text.contains_key(&p)));
         let mut language = Self::default();
         let (mut triples, mut positions) = (FxHashSet::default(), FxHashMap::<_, usize>::default());
-        for row in baseline {
+        for row in messages() {
             cancellation.check()?;
             for triple in language.line(row).hashes.windows(3) {
                 let position = combine(triple[0], triple[2]);
@@ -80,7 +87,7 @@ impl Language {
             .extend(positions.into_iter().filter(|(_, words)| *words >= MIN_VALUES).map(|(key, _)| key));
 
         let mut kinds = FxHashMap::<_, FxHashSet<u64>>::default();
-        for row in baseline {
+        for row in messages() {
             cancellation.check()?;
             let line = language.line(row);
             language.pairs.extend(line.hashes.windows(2).map(|pair| combine(pair[0], pair[1])));
@@ -89,7 +96,10 @@ impl Language {
         let varied =
             kinds.into_iter().filter(|(_, kinds)| kinds.len() >= MIN_FREE_TEXT_KINDS).map(|(key, _)| key);
         let generalized = baseline.iter().chain(selection).filter(|row| row.shape.is_generalized);
-        language.free_text_patterns.extend(varied.chain(generalized.map(|row| row.pattern)));
+        for pattern in varied.chain(generalized.map(|row| row.pattern)).flatten() {
+            free_text.entry(pattern).or_insert(pattern);
+        }
+        language.free_text = free_text;
         Ok(language)
     }
 
@@ -105,7 +115,7 @@ impl Language {
                 hashes[index] = VALUE;
             }
         }
-        let free_text = row.pattern.filter(|_| self.free_text_patterns.contains(&row.pattern));
+        let free_text = row.pattern.and_then(|pattern| self.free_text.get(&pattern).copied());
         Line { words, severity: row.severity, hashes, free_text }
     }
 

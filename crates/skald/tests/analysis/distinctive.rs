@@ -109,6 +109,21 @@ fn free_text_is_not_distinctive_and_hides_no_new_line() {
 }
 
 #[test]
+fn free_text_after_a_prefix_is_not_distinctive_and_makes_no_new_line_familiar() {
+    let word =
+        |n: usize| n.to_string().bytes().map(|digit| char::from(digit - b'0' + b'k')).collect::<String>();
+    let samples = |ids: std::ops::Range<usize>| {
+        let sample = |id: usize| {
+            let [a, b, c, d] = [1, 7, 13, 17].map(|factor| word(id * factor));
+            format!("sample: {a} {b} {c} {} from {d}", if id.is_multiple_of(5) { "wrong" } else { "right" })
+        };
+        ids.map(sample).collect::<Vec<_>>()
+    };
+    let new = ["Resuming from scratch", NEW_KIND];
+    assert_eq!(compare(&samples(0..300), &with(samples(300..600), 100, &new)), new);
+}
+
+#[test]
 fn slight_changes_are_returned_only_if_nothing_failed() {
     let old = with(steps(20), 5, &["INFO using optimizer adam today", "INFO Marking task as SUCCESS"]);
     let new = with(steps(20), 5, &["INFO using optimizer lion today"]);

@@ -1,0 +1,119 @@
+//! Finds the patterns that are free text after a fixed prefix, such as the generations of a language model.
+//!
+//! Such lines have nothing in common but the prefix, so each is a pattern of its own, which only one side has.
+//! If that holds for the baseline too, it does not set the selection apart.
+
+use std::cmp::Reverse;
+
+use rustc_hash::FxHashMap;
+use skald_model::{Cancellation, Labels, Result};
+use skald_patterns::{Mined, MinedPattern};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::kinds::Severity;
+use super::words::Words;
+use crate::patterns::LEVEL;
+
+/// Each side must have this many patterns with the prefix that the other lacks.
+const MIN_UNSHARED: usize = 32;
+/// It must also have this many for each one that they share. The messages of a program recur in its next run.
+const MIN_UNSHARED_PER_SHARED: usize = 10;
+/// If this many next words cover three quarters of the patterns, they are labels, and the prefix goes on.
+const MAX_LABELS: usize = 8;
+const MAX_PREFIX_WORDS: usize = 24;
+
+/// A mined pattern.
+struct Member {
+    /// The index in [`Mined::patterns`].
+    index: usize,
+    /// The hashes of the first words.
+    words: Vec<u64>,
+    /// A level alone is no prefix, because unrelated messages share it.
+    min_prefix_words: usize,
+    /// The number of lines in the selection and in the baseline.
+    lines: [u64; 2],
+    /// Whether it has warnings, errors and a failure word.
+    alarms: [bool; 3],
+}
+
+/// Maps the index of each pattern that is free text to that of one pattern with the same prefix.
+///
+/// `groups` has the labels of the mined tables, of which the first `selection_groups` are the selection's.
+pub(crate) fn find_free_text(
+    mined: &Mined,
+    groups: &[&Labels],
+    selection_groups: usize,
+    cancellation: &Cancellation,
+) -> Result<FxHashMap<usize, usize>> {
+    let mut members = Vec::with_capacity(mined.patterns.len());
+    for (index, pattern) in mined.patterns.iter().enumerate() {
+        cancellation.check()?;
+        members.push(Member::new(index, pattern, groups, selection_groups));
+    }
+    members.sort_by(|a, b| a.words.cmp(&b.words));
+    // Each node of the trie of words is a slice of the members whose first `depth` words are equal.
+    let (mut found, mut nodes) = (FxHashMap::default(), vec![(&members[..], 0)]);
+    while let Some((node, depth)) = nodes.pop() {
+        cancellation.check()?;
+        if node.len() < 2 * MIN_UNSHARED {
+            continue;
+        }
+        let mut children: Vec<_> = node.chunk_by(|a, b| a.words.get(depth) == b.words.get(depth)).collect();
+        children.sort_by_key(|child| Reverse(child.len()));
+        let unlabeled: usize = children.iter().skip(MAX_LABELS).map(|child| child.len()).sum();
+        if depth >= node[0].min_prefix_words
+            && 4 * unlabeled >= node.len()
+            && let Some(indexes) = free_text(node)
+        {
+            found.extend(indexes.iter().map(|index| (*index, indexes[0])));
+        } else {
+            children.retain(|child| child[0].words.len() > depth);
+            nodes.extend(children.into_iter().map(|child| (child, depth + 1)));
+        }
+    }
+    Ok(found)
+}
+
+/// If the sides share hardly any of `members`, returns the indexes of those that do not stand out among them.
+fn free_text(members: &[Member]) -> Option<Vec<usize>> {
+    let unshared = [0, 1].map(|side| Vec::from_iter(members.iter().filter(|m| m.lines[1 - side] == 0)));
+    let shared = members.len().saturating_sub(unshared[0].len() + unshared[1].len());
+    if unshared.iter().any(|side| side.len() < MIN_UNSHARED.max(MIN_UNSHARED_PER_SHARED * shared)) {
+        return None;
+    }
+    let is_usual = [0, 1, 2].map(|alarm| members.iter().any(|m| m.lines[1] > 0 && m.alarms[alarm]));
+    let mut indexes = Vec::new();
+    for (side, mut members) in unshared.into_iter().enumerate() {
+        // Several ranks may log the same text, but a line that recurs more than nine in ten is a message.
+        members.sort_by_key(|member| member.lines[side]);
+        let max_lines = members[members.len() * 9 / 10].lines[side];
+        members.retain(|member| {
+            let has_new_alarm = member.alarms.into_iter().zip(is_usual).any(|(has, usual)| has && !usual);
+            member.lines[side] <= max_lines && !has_new_alarm
+        });
+        indexes.extend(members.iter().map(|member| member.index));
+    }
+    Some(indexes)
+}
+
+impl Member {
+    fn new(index: usize, pattern: &MinedPattern, groups: &[&Labels], selection_groups: usize) -> Self {
+        let text = pattern.pattern.to_string();
+        let words = Words::new(&text);
+        let (mut lines, mut alarms) = ([0; 2], [false, false, words.has_failure()]);
+        for (group, stats) in &pattern.stats {
+            lines[usize::from(*group >= selection_groups)] += stats.extent.lines;
+            let severity = Severity::new(groups[*group].get(LEVEL));
+            alarms[0] |= severity == Severity::Warning;
+            alarms[1] |= severity == Severity::Error;
+        }
+        let first_words = words.words.iter().take(MAX_PREFIX_WORDS + 1);
+        Self {
+            index,
+            words: first_words.map(|word| xxh3_64(word.text.as_bytes())).collect(),
+            min_prefix_words: words.words.len() - words.message().len() + 1,
+            lines,
+            alarms,
+        }
+    }
+}
