@@ -14,8 +14,12 @@ use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, Steps};
 use crate::{Expr, LogQuery, ParseOptions, PlainLabels, canonical, format_query, parse_with};
 
 /// The resource limits for fuzzed queries.
-pub const BOUNDS: QueryBounds =
-    QueryBounds { expression_bytes: 4 << 20, entry_bytes: 100_000, entry_steps: 20_000 };
+pub const BOUNDS: QueryBounds = QueryBounds {
+    expression_bytes: 4 << 20,
+    entry_bytes: 100_000,
+    entry_steps: 20_000,
+    shape_table_bytes: usize::MAX,
+};
 
 /// A deterministic SplitMix64 random number generator.
 #[derive(Clone, Debug)]

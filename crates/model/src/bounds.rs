@@ -15,11 +15,19 @@ pub struct QueryBounds {
     pub entry_bytes: usize,
     /// Maximum template evaluation steps per entry (`querier.query_entry_steps`).
     pub entry_steps: u64,
+    /// Maximum memory of a table of line shapes, in bytes (a quarter of `querier.max_query_memory`). A larger
+    /// table is generalized.
+    pub shape_table_bytes: usize,
 }
 
 impl Default for QueryBounds {
     fn default() -> Self {
-        Self { expression_bytes: 16 << 20, entry_bytes: 2 << 20, entry_steps: 1_000_000 }
+        Self {
+            expression_bytes: 16 << 20,
+            entry_bytes: 2 << 20,
+            entry_steps: 1_000_000,
+            shape_table_bytes: 32 << 20,
+        }
     }
 }
 

@@ -10,8 +10,10 @@ use crate::pattern::{ANY, WORD};
 use crate::shape::{MAX_SHAPE_BYTES, truncate};
 use crate::{Extent, Shaper};
 
-/// The memory at which a table is generalized to half of it.
+/// The memory at which a table is generalized to half of it, unless its limit was lowered.
 pub(crate) const MAX_BYTES: usize = if cfg!(test) { 256 << 10 } else { 16 << 20 };
+/// A lower limit would leave no room for a few long histograms.
+const MIN_LIMIT_BYTES: usize = MAX_BYTES / 16;
 /// The estimated memory of a shape beside its text, example and histogram: its slot and three allocations.
 const SHAPE_OVERHEAD_BYTES: usize = 224;
 const STEP_BYTES: usize = size_of::<(Timestamp, u64)>();
@@ -25,6 +27,8 @@ pub struct ShapeTable {
     /// The keys are valid UTF-8. Generalized shapes contain wildcards.
     shapes: FxHashMap<Box<[u8]>, ShapeStats>,
     memory_bytes: usize,
+    /// How far the limit is below [`MAX_BYTES`].
+    limit_reduction_bytes: usize,
     is_generalized: bool,
     rules: Rules,
 }
@@ -81,8 +85,16 @@ impl ShapeTable {
         self.enforce_limit();
     }
 
+    /// Lowers the memory at which the table is generalized, to no less than 1 MiB. The limit passes to the tables
+    /// that this one is merged into, also in other processes.
+    #[inline]
+    pub fn lower_limit(&mut self, bytes: usize) {
+        self.limit_reduction_bytes = MAX_BYTES - bytes.clamp(MIN_LIMIT_BYTES, self.limit_bytes());
+    }
+
     /// Adds the counts of other lines.
     pub fn merge(&mut self, other: &Self) {
+        self.lower_limit(other.limit_bytes());
         self.is_generalized |= other.is_generalized;
         for (shape, other) in &other.shapes {
             self.update(shape, |stats| stats.merge(other));
@@ -156,13 +168,19 @@ impl ShapeTable {
 
     #[inline]
     fn enforce_limit(&mut self) {
-        if self.memory_bytes > MAX_BYTES {
-            self.shrink_to(MAX_BYTES / 2);
+        if self.memory_bytes > self.limit_bytes() {
+            self.shrink_to(self.limit_bytes() / 2);
         }
+    }
+
+    #[inline]
+    fn limit_bytes(&self) -> usize {
+        MAX_BYTES - self.limit_reduction_bytes
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.is_generalized.into());
+        put_varint(out, self.limit_bytes() as u64);
         put_varint(out, self.shapes.len() as u64);
         for (shape, stats) in &self.shapes {
             put_bytes(out, shape);
@@ -179,6 +197,7 @@ impl ShapeTable {
 
     pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
         let mut table = Self { is_generalized: take_varint(input)? != 0, ..Self::default() };
+        table.lower_limit(usize::try_from(take_varint(input)?).ok()?);
         for _ in 0..take_varint(input)? {
             let (shape, extent, bytes) = (take_bytes(input)?, Extent::decode(input)?, take_varint(input)?);
             let example = take_bytes(input)?.to_vec();

@@ -174,6 +174,22 @@ fn full_table_keeps_all_counts_and_rare_lines() {
 }
 
 #[test]
+fn lowered_limit_survives_encoding_and_merging() {
+    let mut merged = ShapeTable::default();
+    for part in 0..4 {
+        let mut part =
+            table(&Vec::from_iter((0..100).map(|i| format!("got {}", random_word(100 * part + i)))));
+        part.lower_limit(MAX_BYTES / 4);
+        let mut encoded = Vec::new();
+        part.encode(&mut encoded);
+        merged.merge(&ShapeTable::decode(&mut &encoded[..]).unwrap());
+        assert!(!part.is_generalized() && merged.memory_bytes() <= MAX_BYTES / 4);
+    }
+    assert!(merged.is_generalized());
+    assert_eq!(merged.counts().map(|shape| shape.extent.lines).sum::<u64>(), 400);
+}
+
+#[test]
 fn recurring_line_escapes_a_truncated_family() {
     let noise =
         (0..4000).map(|i| format!("prompt {} {} {}", random_word(i), random_word(i + 1), random_word(i + 2)));

@@ -23,8 +23,12 @@ const MAX_TENANT_BYTES: usize = 8 << 20;
 
 /// The limits for evaluating a request on one entry. They are much lower than a query's, because flushes and
 /// rewrites evaluate every entry. An entry that exceeds them is kept.
-pub(crate) const EVALUATION_BOUNDS: QueryBounds =
-    QueryBounds { expression_bytes: MAX_REQUEST_BYTES, entry_bytes: 64 << 10, entry_steps: 1000 };
+pub(crate) const EVALUATION_BOUNDS: QueryBounds = QueryBounds {
+    expression_bytes: MAX_REQUEST_BYTES,
+    entry_bytes: 64 << 10,
+    entry_steps: 1000,
+    shape_table_bytes: 0,
+};
 
 /// The compiled query of one or more delete requests.
 #[derive(Debug)]

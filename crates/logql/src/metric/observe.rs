@@ -60,6 +60,7 @@ pub struct RangeObserver {
     /// Whether the pipeline rewrote the line of the current entry.
     is_line_rewritten: bool,
     shaper: Shaper,
+    shape_table_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -115,6 +116,7 @@ impl RangeLeaf {
             metadata: Vec::new(),
             is_line_rewritten: false,
             shaper: Shaper::default(),
+            shape_table_bytes: usize::MAX,
         })
     }
 }
@@ -161,9 +163,10 @@ enum Sample {
 }
 
 impl RangeObserver {
-    /// Sets the per-entry resource limits and the cancellation flag of the pipeline; see [`PipelineTask`].
+    /// Sets the resource limits and the cancellation flag of the pipeline; see [`PipelineTask`].
     pub fn set_bounds(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
         self.task.set_bounds(bounds, cancellation);
+        self.shape_table_bytes = bounds.shape_table_bytes;
     }
 
     /// Adds an entry that matches the leaf's selector and predicate. Entries outside all windows are ignored.
@@ -186,6 +189,7 @@ impl RangeObserver {
             self.partial_bytes -= summary.memory_bytes() as isize;
             if spec.shapes {
                 let line = if self.is_line_rewritten { self.task.line() } else { line };
+                summary.shapes.lower_limit(self.shape_table_bytes);
                 summary.shapes.add(&mut self.shaper, timestamp, line, spec.step);
             }
             if spec.sample {

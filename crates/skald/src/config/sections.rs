@@ -492,6 +492,8 @@ impl QuerierSection {
                 expression_bytes: self.query_expression_bytes as usize,
                 entry_bytes: self.query_entry_bytes as usize,
                 entry_steps: self.query_entry_steps,
+                // The query frontend holds a table twice, and a summary has other tables and samples too.
+                shape_table_bytes: (self.max_query_memory.min(self.query_memory_budget) / 4) as usize,
             },
         }
     }

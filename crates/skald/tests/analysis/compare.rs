@@ -152,6 +152,22 @@ fn commands_print_tables_and_json() {
 }
 
 #[test]
+fn shapes_are_generalized_within_a_small_query_limit() {
+    let (_dir, server) = Server::start_temp(&["--set=querier.max_query_memory=4MB"]);
+    let name = |index: usize| [1, 20, 400, 8000].map(|unit| char::from(b'g' + (index / unit % 20) as u8));
+    // The exact table would take over 5 MB.
+    let lines = (0..20_000).map(|index| format!("user {} logged in", String::from_iter(name(index))));
+    server.push_lines(&json!({"app": "a"}), now() - 10 * MINUTE, 1, lines);
+    for _ in ["in memory", "in a block"] {
+        let (status, body) =
+            server.get(&url("/api/v1/patterns", &[("query", r#"{app="a"}"#), ("since", "1h")]));
+        assert_eq!(status, 200, "{body}");
+        assert_contains(&body, &["coarser than usual", r#""lines":20000"#]);
+        server.flush();
+    }
+}
+
+#[test]
 fn working_memory_counts_against_the_query_limit() {
     let (_dir, server) = Server::start_temp(&["--set=querier.max_query_memory=8MB"]);
     let start = now() - 10 * MINUTE;
