@@ -90,7 +90,10 @@ fn requires_client_cert_and_reloads_server_cert() {
     let labels = ["labels", "--retries", "0"];
     assert!(run_client(&server, &labels, &with_cert).status.success());
     assert!(run_client(&server, &["health"], &with_cert).status.success());
-    assert_rejected(&run_client(&server, &labels, &trust), "CertificateRequired");
+    // In TLS 1.3, the server's alert follows the client's handshake. The HTTP client loses the reason if the alert
+    // arrives before it has sent its request, whereas `health` reads the socket itself.
+    assert!(!run_client(&server, &labels, &trust).status.success());
+    assert_rejected(&run_client(&server, &["health"], &trust), "CertificateRequired");
 
     // Rotate the server certificate to a new CA. The client CA is unchanged.
     let next = Authority::new("next");
