@@ -1,4 +1,4 @@
-//! Memory budget for compiling regular expressions.
+//! Memory and time budget for compiling regular expressions.
 
 use std::sync::Arc;
 
@@ -16,15 +16,20 @@ const MAX_AUTOMATON_BYTES: usize = 10 << 20;
 const MAX_INLINE_REGEX_BYTES: usize = 1 << 20;
 /// Limit for an expression outside of a query, including its search memory.
 const MAX_STANDALONE_BYTES: usize = 64 << 20;
+/// Parsing steps per byte of a budget. They take about as long as building automata of that size.
+const STEPS_PER_BYTE: usize = 4;
 
 /// A memory budget shared by all regular expressions of a query.
 ///
 /// Each expression is charged for its search memory, which grows with the number of capture groups. The first
 /// 32 expressions also get a lazy DFA cache. Later ones use a slower engine, but few queries have that many.
+/// Character classes can be slow to parse and yet compile to little, so their time is limited in proportion.
 #[derive(Clone, Debug)]
 pub struct RegexBudget {
     max: usize,
     used: usize,
+    /// The sum of the expressions' `class_steps`.
+    steps: usize,
     /// Number of expressions charged so far.
     compiled: usize,
     is_exceeded: bool,
@@ -33,7 +38,7 @@ pub struct RegexBudget {
 impl RegexBudget {
     /// Creates a budget of `max` bytes.
     pub fn new(max: usize) -> Self {
-        Self { max, used: 0, compiled: 0, is_exceeded: false }
+        Self { max, used: 0, steps: 0, compiled: 0, is_exceeded: false }
     }
 
     /// Creates a small budget for latency-sensitive threads, such as async workers. Expressions that exceed
@@ -72,6 +77,8 @@ impl RegexBudget {
             Mode::Anchored => format!("\\A(?s:{})\\z", translated.text),
             Mode::Search => translated.text,
         };
+        self.steps = self.steps.saturating_add(translated.class_steps);
+        self.is_exceeded |= self.steps > self.max.saturating_mul(STEPS_PER_BYTE);
         let groups = translated.groups.len();
         let built = self.build_engine(&text).filter(|(engine, _)| self.charge(engine.memory_usage(), groups));
         let Some((engine, hir)) = built else {
@@ -140,6 +147,20 @@ mod tests {
         assert!((2..200).contains(&fitting), "{fitting}");
         assert!(budget.is_exceeded() && budget.used() <= 4 << 20);
         assert!(budget.compile("a", Mode::Search).is_err(), "budget should stay exhausted");
+    }
+
+    #[test]
+    fn limits_classes_that_are_slow_to_parse() {
+        let fitting = |pattern: &str| {
+            let mut budget = RegexBudget::for_inline();
+            (0..10).take_while(|_| budget.compile(pattern, Mode::Search).is_ok()).count()
+        };
+        for class in [r"\p{Any}", r"\P{Any}", r"[\x00-\x{10ffff}]", r"[\Dx]", "[[:^digit:]x]"] {
+            assert_eq!((fitting(class), fitting(&format!("(?i){class}"))), (10, 3), "{class}");
+        }
+        assert_eq!(fitting(r"(?i)error [a-z]+ \S+ [^,]* \p{Greek}"), 10);
+        let descending: String = ('\u{4e00}'..'\u{5e00}').rev().collect();
+        assert_eq!(fitting(&format!("[{descending}]")), 0);
     }
 
     #[test]

@@ -6,14 +6,21 @@
 
 use std::fmt::Write as _;
 
+use regex_syntax::hir::{Class, HirKind};
+
 /// A validated pattern in the syntax of the `regex` crates.
 #[derive(Debug)]
 pub(super) struct Translation {
     pub text: String,
     /// Capture group names, starting with group 1.
     pub groups: Vec<Option<String>>,
+    /// An upper bound on the steps, of a few nanoseconds each, that parsing the character classes of `text` takes.
+    /// Case folding visits every code point of a class, and adding an item to a class visits the earlier ones.
+    pub class_steps: usize,
 }
 
+/// The number of Unicode code points, which bounds the size of a negated class.
+const CODE_POINTS: usize = char::MAX as usize + 1;
 /// Maximum count in `{min,max}`, as in Go.
 const MAX_REPEAT: u32 = 1000;
 /// Maximum nesting depth of groups.
@@ -44,6 +51,9 @@ pub(super) fn translate(pattern: &str) -> Result<Translation, String> {
         groups: vec![],
         depth: 0,
         unicode_classes: 0,
+        may_fold_case: false,
+        class_items: 0,
+        class_steps: 0,
     }
     .run()
 }
@@ -55,6 +65,10 @@ struct Translator<'a> {
     groups: Vec<Option<String>>,
     depth: usize,
     unicode_classes: usize,
+    /// Whether any group so far has set the flag `i`.
+    may_fold_case: bool,
+    class_items: usize,
+    class_steps: usize,
 }
 
 fn error(code: &str, snippet: &str) -> String {
@@ -136,7 +150,7 @@ impl<'a> Translator<'a> {
         if self.depth > 0 {
             return Err(error(MISSING_PAREN, self.pattern));
         }
-        Ok(Translation { text: self.out, groups: self.groups })
+        Ok(Translation { text: self.out, groups: self.groups, class_steps: self.class_steps })
     }
 
     fn count_unicode_class(&mut self) -> Result<(), String> {
@@ -145,6 +159,12 @@ impl<'a> Translator<'a> {
             return Err(error(TOO_LARGE, self.pattern));
         }
         Ok(())
+    }
+
+    fn count_class_item(&mut self, code_points: usize) {
+        self.class_items += 1;
+        let folded = if self.may_fold_case { code_points } else { 0 };
+        self.class_steps = self.class_steps.saturating_add(self.class_items + folded);
     }
 
     fn copy(&mut self, len: usize) {
@@ -218,7 +238,10 @@ impl<'a> Translator<'a> {
         for (at, c) in group.char_indices().skip(2) {
             let end = at + c.len_utf8();
             match c {
-                'i' | 'm' | 's' | 'U' => saw_flag = true,
+                'i' | 'm' | 's' | 'U' => {
+                    self.may_fold_case |= c == 'i' && !negative;
+                    saw_flag = true;
+                }
                 '-' if !negative => {
                     negative = true;
                     saw_flag = false;
@@ -270,7 +293,8 @@ impl<'a> Translator<'a> {
             }
             Some('p' | 'P') => {
                 self.count_unicode_class()?;
-                let (class, len) = unicode_class(rest)?;
+                let (class, len, code_points) = unicode_class(rest)?;
+                self.count_class_item(code_points);
                 self.replace(len, &class);
             }
             Some(c) if perl_class(c).is_some() => {
@@ -312,13 +336,15 @@ impl<'a> Translator<'a> {
                 if !POSIX_CLASSES.contains(&name[2..end - 2].trim_start_matches('^')) {
                     return Err(error(CLASS_RANGE, name));
                 }
+                self.count_class_item(if name.starts_with("[:^") { CODE_POINTS } else { 0 });
                 self.out.push_str(name);
                 rest = &rest[end..];
                 continue;
             }
             if rest.starts_with("\\p") || rest.starts_with("\\P") {
                 self.count_unicode_class()?;
-                let (text, len) = unicode_class(rest)?;
+                let (text, len, code_points) = unicode_class(rest)?;
+                self.count_class_item(code_points);
                 self.out.push_str(&text);
                 rest = &rest[len..];
                 continue;
@@ -326,6 +352,7 @@ impl<'a> Translator<'a> {
             if rest.starts_with('\\')
                 && let Some((negative, set)) = rest[1..].chars().next().and_then(perl_class)
             {
+                self.count_class_item(if negative { CODE_POINTS } else { 0 });
                 let _ = write!(self.out, "[{}{set}]", if negative { "^" } else { "" });
                 rest = &rest[2..];
                 continue;
@@ -342,6 +369,7 @@ impl<'a> Translator<'a> {
                     return Err(error(CLASS_RANGE, &range[..range.len() - rest.len()]));
                 }
             }
+            self.count_class_item(high as usize - low as usize);
             write_literal(&mut self.out, low);
             if high != low {
                 self.out.push('-');
@@ -411,8 +439,9 @@ fn perl_class(c: char) -> Option<(bool, &'static str)> {
     })
 }
 
-/// Translates `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`. Also returns the number of bytes consumed.
-fn unicode_class(text: &str) -> Result<(String, usize), String> {
+/// Translates `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`. Also returns the number of bytes consumed, and an upper
+/// bound on the code points that case folding visits.
+fn unicode_class(text: &str) -> Result<(String, usize, usize), String> {
     let mut negative = text.starts_with("\\P");
     let Some(c) = text[2..].chars().next() else { return Err(error(CLASS_RANGE, text)) };
     let (name, len) = if c == '{' {
@@ -429,10 +458,12 @@ fn unicode_class(text: &str) -> Result<(String, usize), String> {
         None => name,
     };
     let class = format!("\\{}{{{bare}}}", if negative { 'P' } else { 'p' });
-    if regex_syntax::parse(&class).is_err() {
-        return Err(error(CLASS_RANGE, &text[..len]));
-    }
-    Ok((class, len))
+    let hir = regex_syntax::parse(&class).map_err(|_| error(CLASS_RANGE, &text[..len]))?;
+    let code_points = match hir.kind() {
+        HirKind::Class(Class::Unicode(set)) if !negative => set.iter().map(|range| range.len()).sum(),
+        _ => CODE_POINTS,
+    };
+    Ok((class, len, code_points))
 }
 
 fn class_char(text: &str, class: &str) -> Result<(char, usize), String> {

@@ -133,6 +133,7 @@ fn expressions(target: &Target) -> Result<()> {
         format!(r#"{{app="x"}} {filters}"#),
         format!(r#"{{app="x", {matchers}}}"#),
         format!(r#"{{app="x"}} {labels}"#),
+        format!("{{app=~`(?i){}`}}", r"[\x00-\x{10ffff}]".repeat(1500)),
         format!(r#"count_over_time({{app="x"}} {filters} [1h])"#),
         format!(r#"{{app="x"}} | regexp "{groups}{groups}{groups}{groups}""#),
     ] {
