@@ -1,8 +1,9 @@
 //! JSON responses of the Prometheus-compatible rules and alerts API.
 
 use serde::Serialize;
-use skald_model::label_text::parse_selector;
-use skald_model::{Labels, Timestamp};
+use skald_logql::{ParseOptions, parse_selector_with_budget};
+use skald_model::regex::RegexBudget;
+use skald_model::{Error, Labels, Result, Selector, Timestamp};
 use skald_rpc::rules::{RuleFilter, RuleKind};
 
 use crate::alerts::{Alert, Alerts};
@@ -85,11 +86,28 @@ fn is_zero(number: &f64) -> bool {
     *number == 0.0
 }
 
-/// Renders a group with the rules that match `filter`; `None` if no rule matches.
+/// Parses the selectors of a [`RuleFilter`]. An invalid one is `None`, and matches no rule.
+///
+/// # Errors
+/// `InvalidArgument` if their regular expressions together exceed the budget.
+pub(crate) fn parse_selectors(texts: &[String]) -> Result<Vec<Option<Selector>>> {
+    let mut budget = RegexBudget::for_inline();
+    let mut selectors = Vec::new();
+    for text in texts {
+        match parse_selector_with_budget(text, ParseOptions::default(), true, &mut budget) {
+            Err(e) if budget.is_exceeded() => return Err(Error::invalid(format!("invalid match[]: {e}"))),
+            parsed => selectors.push(parsed.ok()),
+        }
+    }
+    Ok(selectors)
+}
+
+/// Renders a group with the rules that match `filter` and its parsed `selectors`; `None` if no rule matches.
 pub(crate) fn group_response<'g>(
     group: &'g Group,
     state: &'g GroupState,
     filter: &RuleFilter,
+    selectors: &[Option<Selector>],
 ) -> Option<GroupResponse<'g>> {
     let is_allowed = |allowed: &[String], name: &str| allowed.is_empty() || allowed.iter().any(|a| a == name);
     if !is_allowed(&filter.groups, &group.id.name) || !is_allowed(&filter.namespaces, &group.id.namespace) {
@@ -99,7 +117,7 @@ pub(crate) fn group_response<'g>(
         let kind = if rule.rule.is_alerting() { RuleKind::Alerting } else { RuleKind::Recording };
         filter.kind.is_none_or(|expected| expected == kind)
             && is_allowed(&filter.names, rule.rule.name())
-            && matches_selectors(&filter.selectors, &rule.rule.labels)
+            && matches_selectors(selectors, &rule.rule.labels)
     });
     let rules: Vec<_> =
         rules.map(|(rule, state)| rule_response(rule, state, filter.exclude_alerts)).collect();
@@ -166,11 +184,9 @@ fn alert_response<'g>(labels: &Labels, alert: &'g Alert) -> AlertResponse<'g> {
 }
 
 /// Returns `true` if `selectors` is empty or any selector matches `labels`.
-fn matches_selectors(selectors: &[String], labels: &Pairs) -> bool {
+fn matches_selectors(selectors: &[Option<Selector>], labels: &Pairs) -> bool {
     let labels = pairs_to_labels(labels);
-    let matches =
-        |text: &String| parse_selector(text).is_ok_and(|selector| selector.matches(labels.as_ref()));
-    selectors.is_empty() || selectors.iter().any(matches)
+    selectors.is_empty() || selectors.iter().flatten().any(|selector| selector.matches(labels.as_ref()))
 }
 
 fn time_or_never(time: Option<Timestamp>) -> String {
@@ -206,9 +222,17 @@ mod tests {
     fn selectors_match_rule_labels() {
         let labels = Pairs::from([("team".to_owned(), "a".to_owned())]);
         let check = |selectors: &[&str]| {
-            matches_selectors(&selectors.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>(), &labels)
+            let texts: Vec<_> = selectors.iter().map(|s| (*s).to_owned()).collect();
+            matches_selectors(&parse_selectors(&texts).unwrap(), &labels)
         };
         assert!(check(&[]) && check(&["{team=\"a\"}"]) && check(&["{team=\"b\"}", "{team=~\".+\", x=\"\"}"]));
         assert!(!check(&["{team=\"b\"}"]) && !check(&["nonsense"]));
+    }
+
+    #[test]
+    fn selectors_share_a_regex_budget() {
+        let texts = vec![r"{team=~`\pL`}".to_owned(); 1000];
+        assert!(parse_selectors(&texts[..1]).unwrap()[0].is_some());
+        assert!(parse_selectors(&texts).is_err());
     }
 }

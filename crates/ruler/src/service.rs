@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::group::Group;
 use crate::memory::{Reservation, TenantMemory};
-use crate::response::{alert_responses, group_response};
+use crate::response::{alert_responses, group_response, parse_selectors};
 use crate::ruler::Ruler;
 use crate::rules::{
     RuleGroup, group_to_yaml, groups_to_yaml, parse_memory_bytes, parse_unvalidated_group, validate_groups,
@@ -146,7 +146,10 @@ impl Rules for Ruler {
         let request = self.begin_request(tenant).await?;
         let (groups, filter) = (self.groups_with_state(tenant, policy, &request).await?, filter.clone());
         let render = move |_: &Request| {
-            to_json_array(groups.iter().filter_map(|(group, state)| group_response(group, state, &filter)))
+            let selectors = parse_selectors(&filter.selectors)?;
+            to_json_array(
+                groups.iter().filter_map(|(group, state)| group_response(group, state, &filter, &selectors)),
+            )
         };
         request.run(render).await
     }
