@@ -41,7 +41,11 @@ async fn analyze_entries<T: Send + 'static>(
     analyze: impl FnOnce(Vec<LogEntry>) -> T + Send + 'static,
 ) -> Result<T> {
     // Reject metric queries before planning: with a step of 1 ns they could exceed the step limit.
-    if let Ok(Expr::Metric(_)) = skald_logql::parse(&query.query) {
+    let limits = frontend.limits.for_query(&query.tenant);
+    if matches!(
+        frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.expr,
+        Expr::Metric(_)
+    ) {
         return Err(not_a_log_query());
     }
     let query = RangeQuery {
