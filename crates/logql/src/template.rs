@@ -203,12 +203,12 @@ const REGEX_AST_BYTES_PER_BYTE: usize = 128;
 /// Maximum memory for one regex in a template. The regex is recompiled for every entry.
 const MAX_REGEX_BYTES: usize = 4 << 20;
 
-/// Compiles a regex and charges its compiled size as work, since pattern length is a poor measure of cost.
+/// Compiles a regex and charges the time for that as work, since pattern length is a poor measure of cost.
 fn compile_regex(call: &mut Call<'_>, pattern: &str) -> Result<Regex, String> {
     call.charge_bytes(pattern.len().saturating_mul(REGEX_AST_BYTES_PER_BYTE))?;
     let mut budget = RegexBudget::new(MAX_REGEX_BYTES);
     let regex = budget.compile(pattern, Mode::Search);
-    call.charge_work(budget.used())?;
+    call.charge_work(budget.work_bytes())?;
     regex
 }
 

@@ -62,6 +62,11 @@ impl RegexBudget {
         self.used
     }
 
+    /// Returns the time spent so far, as the bytes of automata that take as long to build.
+    pub fn work_bytes(&self) -> usize {
+        (self.steps / STEPS_PER_BYTE).max(self.used).min(self.max)
+    }
+
     /// Returns `true` if an expression exceeded the budget. All later compilations then fail.
     pub fn is_exceeded(&self) -> bool {
         self.is_exceeded
@@ -161,6 +166,13 @@ mod tests {
         assert_eq!(fitting(r"(?i)error [a-z]+ \S+ [^,]* \p{Greek}"), 10);
         let descending: String = ('\u{4e00}'..'\u{5e00}').rev().collect();
         assert_eq!(fitting(&format!("[{descending}]")), 0);
+    }
+
+    #[test]
+    fn case_folding_counts_as_work() {
+        let mut budget = RegexBudget::for_inline();
+        budget.compile(r"(?i)\p{Any}", Mode::Search).unwrap();
+        assert!(budget.work_bytes() > 256 << 10);
     }
 
     #[test]
