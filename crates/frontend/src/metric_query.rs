@@ -83,17 +83,20 @@ pub(crate) async fn summarize(
     let range =
         apply_range_limits(query.range, limits, frontend.clock.now())?.filter(|range| !range.is_empty());
     let interval = range.map_or(1, |range| range.end.saturating_sub(range.start));
-    let plan = |log: LogExpr| {
-        let summary = SummaryTask { spec: query.spec.clone(), interval };
+    let (log, summary) = (Arc::new(log.clone()), SummaryTask { spec: query.spec.clone(), interval });
+    let plan = move |tenant: Option<&TenantId>| {
+        let log = tenant.map_or_else(|| LogExpr::clone(&log), |tenant| log_for_tenant(&log, tenant));
         let query = Arc::new(MetricQuery::summary(&log, &summary.spec, interval));
-        TenantQuery { query, text: canonical(&Expr::Log(log)).into(), summary: Some(summary) }
+        Ok(TenantQuery { query, text: canonical(&Expr::Log(log)).into(), summary: Some(summary.clone()) })
     };
-    let (whole, warnings) = (plan(log.clone()), Warnings::default());
+    let for_all = plan.clone();
+    let (whole, _) = frontend.pool.run_for(&query.tenant, move |_| for_all(None)).await?;
+    let warnings = Warnings::default();
     let (partials, stats, mut reservation) = match range {
         Some(range) => {
-            let for_tenant = |tenant: &TenantId| Ok(plan(log_for_tenant(log, tenant)));
+            let for_tenant = move |tenant: &TenantId| plan(Some(tenant));
             let steps = Steps::instant(range.end - 1);
-            aggregate(frontend, &query.tenant, whole, &for_tenant, steps, limits, &warnings).await?
+            aggregate(frontend, &query.tenant, whole, for_tenant, steps, limits, &warnings).await?
         }
         None => {
             let empty = whole.query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect();
@@ -119,7 +122,10 @@ async fn run(
     steps: Steps,
     limits: &Limits,
 ) -> Result<QueryResponse> {
-    let query = Arc::new(MetricQuery::compile(expr)?);
+    // Compiling parses the regular expressions again, which can take too long for an async worker.
+    let expr = expr.clone();
+    let compile = move |_: &Cancellation| Ok((Arc::new(MetricQuery::compile(&expr)?), Arc::new(expr)));
+    let ((query, expr), _) = frontend.pool.run_for(tenant, compile).await?;
     // A range selector reads before the start of the query, so `max_query_length` applies to it as well.
     for leaf in query.leaves() {
         apply_range_limits(leaf.time_range(Steps::instant(steps.end())), limits, frontend.clock.now())?;
@@ -150,14 +156,14 @@ async fn run(
         return finish(Vec::new(), QueryStats::default(), frontend.memory.new_tenant_reservation(tenant))
             .await;
     }
-    let for_tenant = |tenant: &TenantId| {
-        let expr = metric_for_tenant(expr, tenant);
+    let for_tenant = move |tenant: &TenantId| {
+        let expr = metric_for_tenant(&expr, tenant);
         let query = Arc::new(MetricQuery::compile(&expr)?);
         Ok(TenantQuery { query, text: canonical(&Expr::Metric(expr)).into(), summary: None })
     };
     let whole = TenantQuery { query: query.clone(), text: text.into(), summary: None };
     let (partials, stats, reservation) =
-        aggregate(frontend, tenant, whole, &for_tenant, steps, limits, &warnings).await?;
+        aggregate(frontend, tenant, whole, for_tenant, steps, limits, &warnings).await?;
     finish(partials, stats, reservation).await
 }
 
@@ -174,7 +180,7 @@ async fn aggregate(
     frontend: &Frontend,
     tenant: &TenantId,
     whole: TenantQuery,
-    for_tenant: &(dyn Fn(&TenantId) -> Result<TenantQuery> + Sync),
+    for_tenant: impl Fn(&TenantId) -> Result<TenantQuery> + Clone + Send + 'static,
     steps: Steps,
     limits: &Limits,
     warnings: &Warnings,
@@ -185,8 +191,10 @@ async fn aggregate(
     let (mut merged, mut stats) = (Vec::<PartialAggregate>::new(), QueryStats::default());
     let mut reservation = frontend.memory.new_tenant_reservation(tenant);
     for tenant in tenant.tenants() {
+        let (for_tenant, id) = (for_tenant.clone(), tenant.clone());
+        let (query, _) = frontend.pool.run_for(&tenant, move |_| for_tenant(&id)).await?;
         let (partials, tenant_stats, tenant_reservation) =
-            aggregate_tenant(frontend, &tenant, for_tenant(&tenant)?, steps, limits, warnings).await?;
+            aggregate_tenant(frontend, &tenant, query, steps, limits, warnings).await?;
         stats.merge(&tenant_stats);
         if merged.is_empty() {
             merged = partials;
