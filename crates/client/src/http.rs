@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use rustls::ClientConfig;
 use skald_push::{
     EncodedBatch, Error, HttpClient, HttpSettings, PUSH_PATH, PushClient, PushOutcome, Request, RetryPolicy,
@@ -26,6 +26,8 @@ pub(crate) enum RetryMode {
     Never,
     /// Fail on the first connection error. Used by interactive commands.
     FailFast,
+    /// Like [`RetryMode::FailFast`], but also fail on the first timeout, so that the caller can ask for less.
+    ExceptTimeouts,
     /// Retry connection errors, so that a long-running command survives a server restart.
     WaitForServer,
 }
@@ -89,7 +91,11 @@ impl Client {
     /// # Errors
     /// Returns `error` if it is permanent or the retries are exhausted.
     pub(crate) async fn back_off(&self, failures: u32, error: Error) -> Result<(), Error> {
-        let Some(delay) = self.retry_policy(RetryMode::WaitForServer).next_delay(failures, &error) else {
+        self.wait_to_retry(RetryMode::WaitForServer, failures, error).await
+    }
+
+    async fn wait_to_retry(&self, mode: RetryMode, failures: u32, error: Error) -> Result<(), Error> {
+        let Some(delay) = self.retry_policy(mode).next_delay(failures, &error) else {
             return Err(error);
         };
         self.reporter.on_retry(&error, delay);
@@ -143,8 +149,26 @@ impl Client {
             url.query_pairs_mut().extend_pairs(parameters);
         }
         let request = Request { method, url, headers, body };
+        if mode == RetryMode::ExceptTimeouts {
+            return self.fetch_until_timeout(&request).await;
+        }
+
         let on_retry = |error: &Error, delay| self.reporter.on_retry(error, delay);
         self.http.fetch(&request, &self.retry_policy(mode), on_retry).await
+    }
+
+    /// Sends `request`, and retries transient failures other than timeouts and connection errors.
+    async fn fetch_until_timeout(&self, request: &Request) -> Result<Bytes, Error> {
+        let mut failures = 0;
+        loop {
+            let error = match self.http.fetch(request, &RetryPolicy::NO_RETRY, |_, _| {}).await {
+                Err(error) if !is_timeout(&error) => error,
+                result => return result,
+            };
+
+            failures += 1;
+            self.wait_to_retry(RetryMode::FailFast, failures, error).await?;
+        }
     }
 
     /// Returns a client for the push endpoint. It retries if the server is unreachable.
@@ -190,6 +214,15 @@ impl Client {
     /// Returns the TLS configuration, for WebSocket connections.
     pub(crate) fn tls(&self) -> &ClientConfig {
         &self.tls
+    }
+}
+
+/// Returns `true` if the server, a proxy or `--timeout` ended the request because it took too long.
+pub(crate) fn is_timeout(error: &Error) -> bool {
+    match error {
+        Error::Status { status, .. } => *status == StatusCode::GATEWAY_TIMEOUT,
+        Error::IncompleteResponse { source, .. } => source.is_timeout(),
+        Error::Connect { .. } | Error::InvalidResponse { .. } => false,
     }
 }
 

@@ -151,7 +151,6 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
     let interrupt = session.interrupt.clone();
     let work = async {
         match command {
-            Command::Query(args) => query::run(args, session).await,
             Command::Tail(args) => tail::run(args, session).await,
             Command::Labels(args) => labels::run(args, session).await,
             Command::Series(args) => series::run(args, session).await,
@@ -160,13 +159,14 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
             Command::Compare(args) => compare::run(args, session).await,
             Command::Cost(args) => cost::run(args, session).await,
             Command::Runs(args) => runs::run(args, session).await,
-            // These handle Ctrl-C themselves: `push` sends or spools its input, and `import` reports how to resume.
+            // These handle Ctrl-C themselves: `push` sends or spools its input, and the others report how to resume.
+            Command::Query(args) => return query::run(args, session).await,
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,
         }
         .map(|()| Outcome::Success)
     };
-    if matches!(command, Command::Push(_) | Command::Import(_)) {
+    if matches!(command, Command::Query(_) | Command::Push(_) | Command::Import(_)) {
         return work.await;
     }
     tokio::select! {

@@ -4,11 +4,19 @@
 //! ties. The next page therefore starts at that timestamp again, and entries that were already emitted are
 //! recognized by a hash of their content (fingerprint). Identical entries can occur, so each fingerprint is
 //! counted.
+//!
+//! With [`Pager::enable_windows`], a request covers only a window at the front of the remaining range. A page
+//! that is not full completes its window, and the next window is adjacent to it.
+
+mod window;
 
 use std::collections::HashMap;
+use std::time::Duration;
 
-use skald_model::{Timestamp, time::Direction};
+use skald_model::Timestamp;
+use skald_model::time::{Direction, TimeRange};
 
+use self::window::WindowSizer;
 use crate::response::Entry;
 
 /// The time range and entry limit of one request.
@@ -54,6 +62,8 @@ pub(crate) struct Pager {
     boundary: Boundary,
     /// The server's `max_entries_limit_per_query`, or `u64::MAX` until the server reports it.
     server_limit: u64,
+    /// If `None`, each request covers the whole remaining range.
+    windows: Option<WindowSizer>,
     exhausted: bool,
 }
 
@@ -87,7 +97,27 @@ impl Pager {
             remaining,
             boundary: Boundary::default(),
             server_limit: u64::MAX,
+            windows: None,
             exhausted: start >= end,
+        }
+    }
+
+    /// Limits each request to a time window. Only a log query can be split this way.
+    pub(crate) fn enable_windows(&mut self) {
+        self.windows = Some(WindowSizer::new());
+    }
+
+    pub(crate) fn has_windows(&self) -> bool {
+        self.windows.is_some()
+    }
+
+    /// Returns the range in which later pages may have entries. It is empty after the last page.
+    pub(crate) fn unsearched(&self) -> TimeRange {
+        let is_done = self.exhausted || self.remaining == 0;
+        match self.direction {
+            Direction::Forward if is_done => TimeRange::new(self.end, self.end),
+            Direction::Backward if is_done => TimeRange::new(self.start, self.start),
+            Direction::Forward | Direction::Backward => TimeRange::new(self.start, self.end),
         }
     }
 
@@ -111,7 +141,37 @@ impl Pager {
             return Err(TimestampOverflow { entries: seen, timestamp });
         }
         let limit = self.page_size.max(seen.saturating_mul(2)).min(self.remaining.saturating_add(seen));
-        Ok(Some(PageRequest { start: self.start, end: self.end, limit: limit.min(max_limit) }))
+        let TimeRange { start, end } = self.next_window();
+        Ok(Some(PageRequest { start, end, limit: limit.min(max_limit) }))
+    }
+
+    fn next_window(&self) -> TimeRange {
+        let Some(windows) = &self.windows else { return TimeRange::new(self.start, self.end) };
+        let remaining = Duration::from_nanos(self.end.abs_diff(self.start));
+        let length_nanos = windows.next_length(remaining).as_nanos() as i64;
+        match self.direction {
+            Direction::Forward => TimeRange::new(self.start, self.start + length_nanos),
+            Direction::Backward => TimeRange::new(self.end - length_nanos, self.end),
+        }
+    }
+
+    /// Sizes later windows, given that the server took `elapsed` to return `entries` entries for `page`.
+    pub(crate) fn adapt_window(&mut self, page: PageRequest, entries: usize, elapsed: Duration) {
+        // The server stops at the limit, so the time of a full page does not depend on the window.
+        let is_full = entries as u64 >= page.limit;
+        if let Some(windows) = &mut self.windows
+            && !is_full
+        {
+            windows.record_response(elapsed);
+        }
+    }
+
+    /// Shortens the window of the next request, after that request timed out.
+    pub(crate) fn shrink_window(&mut self) {
+        let window = self.next_window();
+        if let Some(windows) = &mut self.windows {
+            windows.record_timeout(Duration::from_nanos(window.end.abs_diff(window.start)));
+        }
     }
 
     /// Caps later requests at the server's `limit`. Returns `false` if the cap was already that low.
@@ -139,15 +199,33 @@ impl Pager {
         let mut new = self.boundary.deduplicate(entries);
         new.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
         self.remaining -= new.len() as u64;
-        self.boundary.advance(&new);
-        self.exhausted = !is_full;
-        if let Some(boundary) = self.boundary.timestamp {
-            match self.direction {
-                Direction::Forward => self.start = boundary,
-                Direction::Backward => self.end = boundary.saturating_add(1),
-            }
+
+        if is_full {
+            self.advance_to_boundary(&new);
+        } else {
+            self.advance_past_window(page);
         }
         new
+    }
+
+    /// Continues at the timestamp of the last `emitted` entry, which may have more entries.
+    fn advance_to_boundary(&mut self, emitted: &[Entry]) {
+        self.boundary.advance(emitted);
+        let Some(boundary) = self.boundary.timestamp else { return };
+        match self.direction {
+            Direction::Forward => self.start = boundary,
+            Direction::Backward => self.end = boundary.saturating_add(1),
+        }
+    }
+
+    /// Continues after the range of `page`, all of whose entries were emitted.
+    fn advance_past_window(&mut self, page: PageRequest) {
+        self.boundary = Boundary::default();
+        match self.direction {
+            Direction::Forward => self.start = page.end,
+            Direction::Backward => self.end = page.start,
+        }
+        self.exhausted = self.start >= self.end;
     }
 }
 
@@ -207,9 +285,13 @@ pub(crate) fn parse_entry_limit(message: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use skald_model::time::MINUTE;
 
     use super::*;
     use crate::response::tests::entry;
+
+    /// The distance between timestamps. The first window spans two, so entries lie on its edge.
+    const TICK: i64 = 30 * MINUTE;
 
     /// Provides only the guarantees of the API: the order of ties changes with every request.
     struct FakeServer {
@@ -239,11 +321,23 @@ mod tests {
         }
     }
 
-    fn fetch_all(server: &mut FakeServer, mut pager: Pager) -> Vec<Entry> {
+    /// The first requests take `response_times`, where `None` is a timeout. Later ones take no time.
+    fn fetch_all(
+        server: &mut FakeServer,
+        mut pager: Pager,
+        response_times: Vec<Option<Duration>>,
+    ) -> Vec<Entry> {
+        let mut response_times = response_times.into_iter();
         let mut all = Vec::new();
         while let Some(page) = pager.next_request().unwrap() {
-            let new = pager.accept(page, server.query(page, pager.direction));
-            all.extend(new);
+            let Some(elapsed) = response_times.next().unwrap_or(Some(Duration::ZERO)) else {
+                pager.shrink_window();
+                continue;
+            };
+
+            let entries = server.query(page, pager.direction);
+            pager.adapt_window(page, entries.len(), elapsed);
+            all.extend(pager.accept(page, entries));
             assert!(server.requests < 1000, "no progress");
         }
         all
@@ -264,13 +358,20 @@ mod tests {
             page_size in 1u64..12,
             forward in any::<bool>(),
             limit in prop_oneof![Just(0u64), 1u64..70],
+            has_windows in any::<bool>(),
+            response_times in prop::collection::vec(prop::option::of((0u64..5).prop_map(Duration::from_secs)), 0..8),
         ) {
-            let entries: Vec<_> = entries.into_iter().map(|(t, line)| entry(t, line)).collect();
+            let entries: Vec<_> = entries.into_iter().map(|(t, line)| entry(t * TICK, line)).collect();
             let direction = if forward { Direction::Forward } else { Direction::Backward };
             let mut server = FakeServer { entries: entries.clone(), requests: 0 };
-            let actual = fetch_all(&mut server, Pager::new(direction, 1, 7, page_size, limit));
+            let range = TimeRange::new(TICK, 7 * TICK);
+            let mut pager = Pager::new(direction, range.start, range.end, page_size, limit);
+            if has_windows {
+                pager.enable_windows();
+            }
+            let actual = fetch_all(&mut server, pager, response_times);
 
-            let in_range: Vec<_> = entries.into_iter().filter(|e| (1..7).contains(&e.timestamp)).collect();
+            let in_range: Vec<_> = entries.into_iter().filter(|e| range.contains(e.timestamp)).collect();
             let times: Vec<_> = actual.iter().map(|e| e.timestamp).collect();
             let mut ordered = times.clone();
             ordered.sort_unstable();

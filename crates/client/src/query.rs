@@ -1,22 +1,29 @@
 //! `skald query`: runs an instant query or a paginated range query.
 
+mod progress;
+mod range;
+
+use std::collections::HashSet;
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result, ensure};
 use http::{HeaderMap, HeaderValue};
 use skald_logql::units::format_bytes;
-use skald_model::Timestamp;
-use skald_model::time::{Direction, TimeRange};
+use skald_model::time::TimeRange;
 use skald_push::Error;
+use skald_runtime::CancellationToken;
 
+use self::progress::Progress;
+use self::range::RangeQuery;
+use crate::Outcome;
 use crate::connection::Connection;
 use crate::context::{self, ContextFlags};
 use crate::flags::{OutputFormat, TimeFlags};
-use crate::http::{Client, RetryMode};
+use crate::http::{Client, RetryMode, is_timeout};
 use crate::metric;
 use crate::output::{DisplayFlags, Printer};
-use crate::pagination::{PageRequest, Pager, parse_entry_limit};
-use crate::reporter::{format_count, format_quantity};
+use crate::pagination::{PageRequest, Pager, TimestampOverflow, parse_entry_limit};
+use crate::reporter::format_quantity;
 use crate::response::{self, Entry, QueryResponse, QueryResult, QueryStats};
 use crate::search;
 use crate::session::Session;
@@ -69,17 +76,38 @@ impl Args {
     }
 }
 
+/// What the responses to one query report besides its result.
+#[derive(Debug, Default)]
+struct Diagnostics {
+    stats: QueryStats,
+    /// The warnings printed so far. Every page may repeat them.
+    warnings: HashSet<String>,
+}
+
+/// Why a range query sends no more requests.
+#[derive(Debug)]
+enum Ending {
+    Complete,
+    Interrupted,
+    Failed(anyhow::Error),
+}
+
 /// Runs the query and prints the results.
-pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let (mut stats, mut args) = (QueryStats::default(), args.clone());
-    if args.instant {
-        run_instant(&args, &mut session, &mut stats).await?;
+pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
+    let mut diagnostics = Diagnostics::default();
+    let result = if args.instant {
+        let interrupt = session.interrupt.clone();
+        until_interrupted(&interrupt, run_instant(args, &mut session, &mut diagnostics)).await
     } else {
-        args.query = search::to_logql(&session, &args.query, RetryMode::FailFast).await?;
-        run_range(&args, &mut session, &mut stats).await?;
-    }
-    session.out.flush().context("failed to write")?;
+        run_range(args, &mut session, &mut diagnostics).await
+    };
     session.reporter.clear_progress();
+    if result? == Outcome::Interrupted {
+        return Ok(Outcome::Interrupted);
+    }
+
+    session.out.flush().context("failed to write")?;
+    let stats = diagnostics.stats;
     if args.stats {
         print_stats(&session, &stats);
     }
@@ -89,16 +117,27 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
             None => session.reporter.warn("the server returned no query plan; --explain requires Skald"),
         }
     }
-    Ok(())
+    Ok(Outcome::Success)
 }
 
-async fn run_instant(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
+/// Runs `work`, unless Ctrl-C comes first.
+async fn until_interrupted(
+    interrupt: &CancellationToken,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Outcome> {
+    match interrupt.run_until_cancelled(work).await {
+        Some(result) => result.map(|()| Outcome::Success),
+        None => Ok(Outcome::Interrupted),
+    }
+}
+
+async fn run_instant(args: &Args, session: &mut Session, diagnostics: &mut Diagnostics) -> Result<()> {
     let time = args.times.range(session.now)?.end;
     let mut parameters =
         vec![("query", args.query.clone()), ("time", time.to_string()), ("limit", args.limit.to_string())];
     parameters.extend(args.optional_parameters());
     let body = session.client.get("/loki/api/v1/query", &parameters).await?;
-    let response = parse_response(session, stats, &body)?;
+    let response = parse_response(session, diagnostics, &body)?;
     if response.data.is_empty() {
         session.reporter.info(&format!("no results at {}", time::format_millis(time, args.display.zone())));
     }
@@ -106,52 +145,120 @@ async fn run_instant(args: &Args, session: &mut Session, stats: &mut QueryStats)
         .context("failed to write")
 }
 
-async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
-    let TimeRange { start, end } = args.times.range(session.now)?;
-    let direction = if args.forward { Direction::Forward } else { Direction::Backward };
-    let mut pager = Pager::new(direction, start, end, args.batch, args.limit);
-    let mut printer = Printer::new(args.output, args.display.clone(), session.use_color);
+async fn run_range(args: &Args, session: &mut Session, diagnostics: &mut Diagnostics) -> Result<Outcome> {
+    let interrupt = session.interrupt.clone();
+    let translation = search::to_logql(session, &args.query, RetryMode::FailFast);
+    let Some(logql) = interrupt.run_until_cancelled(translation).await else {
+        return Ok(Outcome::Interrupted);
+    };
+    let args = &Args { query: logql?, ..args.clone() };
+
+    let range = args.times.range(session.now)?;
     let with_context = args.context.is_enabled();
     ensure!(!with_context || args.limit > 0, "context lines (-A, -B, -C) require a --limit greater than 0");
+
+    let mut query = RangeQuery::new(args, range);
+    let mut printer = Printer::new(args.output, args.display.clone(), session.use_color);
     let mut matches = Vec::new();
-    let (mut lines, mut pages) = (0, 0);
-    let parameters = args.optional_parameters();
-    while let Some((page, body)) =
-        fetch_next_page(&session.client, &mut pager, &args.query, &parameters, RetryMode::FailFast).await?
-    {
-        let response = parse_response(session, stats, &body)?;
-        let QueryResult::Streams(streams) = response.data else {
-            if response.data.is_empty() {
-                report_no_results(session, args, start, end);
+    let ending = loop {
+        if let Some(progress) = query.progress() {
+            session.reporter.draw_progress(Some(progress.fraction()), || progress.line(args.display.zone()));
+        }
+        let fetched = interrupt.run_until_cancelled(query.fetch(&session.client)).await;
+        session.reporter.clear_progress();
+        let page = match fetched {
+            Some(Ok(Some(page))) => page,
+            Some(Ok(None)) => break Ending::Complete,
+            Some(Err(error)) if error.is::<TimestampOverflow>() => {
+                // A continuation would fail at the same timestamp.
+                if !with_context {
+                    print_entries(session, &mut printer, &query.into_held_back())?;
+                }
+                return Err(error);
             }
-            return metric::write(&mut session.out, args.output, args.display.zone(), &response.data)
-                .context("failed to write");
+            Some(Err(error)) => break Ending::Failed(error),
+            None if query.is_complete() => break Ending::Complete,
+            None => break Ending::Interrupted,
         };
-        let entries = pager.accept(page, response::flatten_streams(streams));
-        lines += entries.len() as u64;
+
+        let streams = match parse_response(session, diagnostics, &page.body)?.data {
+            QueryResult::Streams(streams) => streams,
+            samples => return print_samples(session, args, range, &samples).map(|()| Outcome::Success),
+        };
+        let entries = query.accept(&page, response::flatten_streams(streams));
         if with_context {
             matches.extend(entries);
         } else {
             print_entries(session, &mut printer, &entries)?;
         }
-        pages += 1;
-        session
-            .reporter
-            .draw_progress(None, || format!("{} lines, {} pages", format_count(lines), format_count(pages)));
+    };
+
+    // An unfinished search prints its matches too, because its continuation will not find them again.
+    if !matches.is_empty() {
+        let write = context::write(session, &mut printer, args.output, args.context, matches);
+        if interrupt.is_cancelled() {
+            write.await?;
+        } else if until_interrupted(&interrupt, write).await? == Outcome::Interrupted {
+            return Ok(Outcome::Interrupted);
+        }
     }
-    if lines == 0 {
-        report_no_results(session, args, start, end);
-    }
-    if with_context {
-        session.reporter.clear_progress();
-        context::write(session, &mut printer, args.output, args.context, matches).await?;
-    }
-    Ok(())
+    report_ending(session, args, range, &query, ending)
 }
 
-fn report_no_results(session: &Session, args: &Args, start: Timestamp, end: Timestamp) {
+fn print_samples(session: &mut Session, args: &Args, range: TimeRange, samples: &QueryResult) -> Result<()> {
+    if samples.is_empty() {
+        report_no_results(session, args, range);
+    }
+    metric::write(&mut session.out, args.output, args.display.zone(), samples).context("failed to write")
+}
+
+/// Says if the result is empty or incomplete.
+fn report_ending(
+    session: &Session,
+    args: &Args,
+    range: TimeRange,
+    query: &RangeQuery<'_>,
+    ending: Ending,
+) -> Result<Outcome> {
+    match ending {
+        Ending::Complete => {
+            if query.matches() == 0 {
+                report_no_results(session, args, range);
+            }
+            Ok(Outcome::Success)
+        }
+        Ending::Interrupted => {
+            if let Some(progress) = query.progress() {
+                report_unfinished(session, args, "interrupted", progress);
+            }
+            Ok(Outcome::Interrupted)
+        }
+        Ending::Failed(error) => {
+            if let Some(progress) = query.progress() {
+                if error.downcast_ref().is_some_and(is_timeout) {
+                    report_unfinished(session, args, "timed out", progress);
+                } else if !progress.searched().is_empty() {
+                    report_unfinished(session, args, "failed", progress);
+                }
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Says how far a search got and how to continue it. `--quiet` does not hide this, since the result is incomplete.
+fn report_unfinished(session: &Session, args: &Args, reason: &str, progress: Progress) {
+    let summary = progress.summary(args.display.zone());
+    let flags = progress.continuation_flags(args.limit);
+    session.reporter.warn(&format!(
+        "{reason}: {summary}\nto continue, repeat the command with this time range and limit:\n{flags}"
+    ));
+}
+
+fn report_no_results(session: &Session, args: &Args, range: TimeRange) {
     let zone = args.display.zone();
-    let (start, end) = (time::format_millis(start, zone), time::format_millis(end, zone));
+    let start = time::format_millis(range.start, zone);
+    let end = time::format_millis(range.end, zone);
     session
         .reporter
         .info(&format!("no results from {start} to {end} (change the range with --since or --from)"));
@@ -201,12 +308,14 @@ fn categorize_labels_header() -> HeaderMap {
     )])
 }
 
-fn parse_response(session: &Session, stats: &mut QueryStats, body: &[u8]) -> Result<QueryResponse> {
+fn parse_response(session: &Session, diagnostics: &mut Diagnostics, body: &[u8]) -> Result<QueryResponse> {
     let response = response::parse(body)?;
     for warning in &response.warnings {
-        session.reporter.info(&format!("warning: {warning}"));
+        if diagnostics.warnings.insert(warning.clone()) {
+            session.reporter.info(&format!("warning: {warning}"));
+        }
     }
-    stats.add(QueryStats::from_response(body));
+    diagnostics.stats.add(QueryStats::from_response(body));
     Ok(response)
 }
 

@@ -152,6 +152,16 @@ pub(crate) fn format_millis(timestamp: Timestamp, zone: Zone) -> String {
     }
 }
 
+/// Formats a timestamp as `2026-03-01 14:30`.
+pub(crate) fn format_minutes(timestamp: Timestamp, zone: Zone) -> String {
+    let time = DateTime::from_timestamp_nanos(timestamp);
+    let time = match zone {
+        Zone::Local => time.with_timezone(&Local).naive_local(),
+        Zone::Utc => time.naive_utc(),
+    };
+    time.format("%Y-%m-%d %H:%M").to_string()
+}
+
 /// Formats a Unix nanosecond timestamp losslessly, as RFC 3339 in UTC with nine fractional digits.
 pub fn format_exact(timestamp: Timestamp) -> String {
     DateTime::<Utc>::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, true)
