@@ -154,6 +154,8 @@ export async function request(path: string, params: QueryParams, options: Reques
 
 export const isAbort = (error: unknown) => error instanceof DOMException && error.name === 'AbortError'
 
+export const isTimeout = (error: unknown) => error instanceof ApiError && error.status === 504
+
 export interface LogQuery {
   query: string
   start: bigint

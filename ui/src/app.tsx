@@ -18,7 +18,7 @@ import {
 } from './api'
 import { Compare } from './compare'
 import { Cost } from './cost'
-import { Feed } from './feed'
+import { Feed, type FeedState } from './feed'
 import { Fields, detectedFieldNames } from './fields'
 import { Histogram } from './histogram'
 import { Icon } from './icons'
@@ -27,6 +27,7 @@ import { Help, ShareMenu, TenantForm, TimeMenu, ViewMenu } from './menus'
 import { MetricChart } from './metric'
 import { Patterns } from './patterns'
 import { LogPlan, PlanDisclosure } from './plan'
+import { SearchProgress } from './progress'
 import { Rows, isTyping } from './rows'
 import { Runs } from './runs'
 import { SearchField } from './search'
@@ -117,7 +118,8 @@ function App() {
   const feed = useSignal<Feed | undefined>(
     initialSearch?.feed.state.value.entries.length ? initialSearch.feed : undefined,
   )
-  const isSearching = useSignal(!feed.value)
+  /** The search that will replace `feed` as soon as it has something to display. */
+  const nextFeed = useSignal<Feed | undefined>(undefined)
   const error = useSignal('')
   const isEmptyStore = useSignal(false)
   const isHelpOpen = useSignal(false)
@@ -133,18 +135,18 @@ function App() {
     const { feed: next, started } = initialSearch ?? startSearch()
     initialSearch = undefined
     let cancelled = false
-    isSearching.value = feed.value !== next
+    nextFeed.value = feed.value === next ? undefined : next
     const search = async () => {
       await started
-      const { entries, error: queryError } = next.state.value
+      const { entries, hasOldest, error: queryError } = next.state.value
       // An empty result may mean an empty store, which gets the welcome screen instead of "no results".
       if (!cancelled && !entries.length && !queryError) await loadLabelNames()
       if (cancelled) return
-      isSearching.value = false
+      nextFeed.value = undefined
       if (offline.value && feed.value) return
       error.value = queryError
       if (queryError && feed.value) return
-      isEmptyStore.value = !streamLabels.size && !entries.length && !queryError && may('write')
+      isEmptyStore.value = !streamLabels.size && !entries.length && hasOldest && may('write')
       if (feed.value !== next) feed.value?.close()
       feed.value = next
       if (!streamLabels.size) {
@@ -164,8 +166,9 @@ function App() {
     return () => {
       cancelled = true
       // The displayed feed stays usable until its successor has loaded.
-      if (feed.value === next) next.stopFollowing()
-      else next.close()
+      if (feed.value !== next) return next.close()
+      next.stopFollowing()
+      next.stop()
     }
   }, [showsLines, query.value, range.from, range.to, at, refreshCount.value, tenant.value])
 
@@ -221,6 +224,7 @@ function App() {
     )
   const isFollowing = following.value && isLive(range) && !at
   const feedState = feed.value?.state.value
+  const latestFeed = nextFeed.value ?? feed.value
   const { Content, hidesFields } = TABS[tab] ?? {}
   const hasFields = showFields.value && !hidesFields
   return (
@@ -314,7 +318,8 @@ function App() {
               </button>
             </nav>
             {hasFields && isInitialLoadDone && <Fields />}
-            <div class={`content${isSearching.value && showsLines ? ' searching' : ''}`}>
+            <div class={`content${nextFeed.value && showsLines ? ' searching' : ''}`}>
+              {showsLines && latestFeed && <SearchProgress key={latestFeed} feed={latestFeed} />}
               {Content ? (
                 <Content />
               ) : !feed.value || !feedState ? (
@@ -322,7 +327,7 @@ function App() {
               ) : feedState.entries.length ? (
                 <Rows feed={feed.value} onJumpToNewest={jumpToNewest} />
               ) : (
-                <NoResults error={feedState.error} />
+                <NoResults state={feedState} />
               )}
             </div>
           </main>
@@ -402,8 +407,10 @@ function FilterChips() {
   )
 }
 
-function NoResults({ error }: { error: string }) {
-  if (error) return <p class="empty">The query failed. See the error below the search field.</p>
+function NoResults({ state }: { state: FeedState }) {
+  if (state.error) return <p class="empty">The query failed. See the error below the search field.</p>
+  if (state.loading || state.interruption) return <p class="empty muted">No matching lines so far.</p>
+
   const { range, query: searchText } = view.value
   return (
     <div class="empty">

@@ -378,7 +378,8 @@ function DistinctiveLines({ span, params }: { span: TimeSpan; params: QueryParam
     void feed.start()
     return () => feed.close()
   }, [feed])
-  const { entries, loading, error } = feed.state.value
+  const { entries, loading, interruption } = feed.state.value
+  const error = interruption?.message ?? feed.state.value.error
   if (error || loading === 'first') return <Pending error={error} />
   return (
     <>

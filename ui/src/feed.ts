@@ -5,7 +5,8 @@
  */
 
 import { signal } from '@preact/signals'
-import { type Entry, type QueryParams, fetchEntries, isAbort, queryLogs, tail, toLabels } from './api'
+import { type Entry, type QueryParams, isAbort, isTimeout, queryLogs, tail, toLabels } from './api'
+import { type Direction, type FetchedPage, type Page, Pager, cursorAfter } from './pager'
 import { SECOND, type TimeSpan, now } from './time'
 
 const PAGE_SIZE = 300
@@ -16,6 +17,18 @@ const MAX_ENTRIES = 1800
 const POLL_LIMIT = 5000
 /** How often tailed entries are rendered. */
 const FLUSH_INTERVAL_MS = 250
+/** How long `start` waits for an entry if the first time window has none. */
+const FIRST_ENTRY_TIMEOUT_MS = 500
+
+type Load = 'first' | 'older' | 'newer'
+
+/** Why a search ended before the end of its range. Nothing more is loaded until `resume`. */
+export interface Interruption {
+  reason: 'stopped' | 'timeout' | 'error'
+  /** The error message, or empty. */
+  message: string
+  load: Load
+}
 
 export interface FeedState {
   /** Newest first. */
@@ -23,8 +36,12 @@ export interface FeedState {
   /** True if the window includes the oldest entry of the range. Likewise `hasNewest` for the newest. */
   hasOldest: boolean
   hasNewest: boolean
-  loading: '' | 'first' | 'older' | 'newer'
+  loading: Load | ''
+  /** Why the query was rejected, or empty. */
   error: string
+  /** The time that has been searched, including evicted pages. Undefined before the first response. */
+  searched?: TimeSpan
+  interruption?: Interruption
   /** Number of entries that arrived while the user was scrolled away from the newest ones. */
   unseen: number
   /** Number of entries that the server dropped from the tail because their rate was too high. */
@@ -37,22 +54,22 @@ const INITIAL_STATE: FeedState = {
   hasNewest: false,
   loading: 'first',
   error: '',
+  searched: undefined,
+  interruption: undefined,
   unseen: 0,
   dropped: 0,
-}
-
-/** The entries between two cursors, newest first. */
-interface Page {
-  entries: Entry[]
-  newerCursor: string
-  olderCursor: string
 }
 
 const dedupKey = ({ ts, line, stream, fields }: Entry) =>
   `${ts} ${line} ${JSON.stringify(Object.entries({ ...stream, ...fields }).sort())}`
 
-/** Returns the cursor just after all entries with timestamp `ts`. */
-const cursorAfter = (ts: string) => String(BigInt(ts) + 1n)
+const errorMessage = (error: unknown) => (error instanceof Error ? error.message : String(error))
+
+/** Returns the shortest span that contains both spans. */
+const hull = (a: TimeSpan, b: TimeSpan = a): TimeSpan => ({
+  start: a.start < b.start ? a.start : b.start,
+  end: a.end > b.end ? a.end : b.end,
+})
 
 const countEntries = (pages: Page[]) => pages.reduce((sum, page) => sum + page.entries.length, 0)
 
@@ -79,7 +96,13 @@ export class Feed {
   warning = ''
   /** Newest first. */
   private pages: Page[] = []
+  private readonly pager: Pager
+  /** The timestamp that `start` was called with. */
+  private at?: bigint
+  /** Aborted when the feed is closed. */
   private abort = new AbortController()
+  /** Aborts only the current load. */
+  private loadAbort = new AbortController()
   private socket?: WebSocket
   private timer = 0
   private pending: Entry[] = []
@@ -92,76 +115,60 @@ export class Feed {
    */
   constructor(
     readonly query: string,
-    private readonly span: TimeSpan,
-    private readonly live: boolean,
+    readonly span: TimeSpan,
+    live: boolean,
     private readonly labels: () => Set<string>,
     /** Further parameters of `/api/v1/entries`, such as a baseline. */
-    private readonly params: QueryParams = {},
-  ) {}
+    params: QueryParams = {},
+  ) {
+    this.pager = new Pager(query, span, live, params)
+  }
 
-  /** Loads the newest entries, or the entries around the timestamp `at`. */
+  /**
+   * Loads the newest entries, or the entries around the timestamp `at`. Resolves when there is something to display.
+   * A slow search continues after that.
+   */
   async start(at?: bigint) {
-    try {
-      if (at === undefined) {
-        const page = await this.fetchPage('backward', '', FIRST_PAGE_SIZE)
-        this.pages = [page]
-        this.publish({ ...INITIAL_STATE, loading: '', hasOldest: !page.olderCursor, hasNewest: true })
-        return
-      }
-      const cursor = String(at + 1n)
-      const [older, newer] = await Promise.all([
-        this.fetchPage('backward', cursor),
-        this.fetchPage('forward', cursor),
-      ])
-      const hasNewest = !newer.newerCursor
-      if (hasNewest) newer.newerCursor = cursorAfter(newer.entries[0]?.ts ?? String(at))
-      this.pages = [newer, older]
-      this.publish({ ...INITIAL_STATE, loading: '', hasOldest: !older.olderCursor, hasNewest })
-    } catch (error) {
-      this.fail(error)
-    }
+    this.at = at
+    await this.load('first', (abort) => (at === undefined ? this.loadNewest(abort) : this.loadAround(at, abort)))
+
+    const count = this.state.value.entries.length
+    if (count >= FIRST_PAGE_SIZE) return
+    const filled = this.fillViewport()
+    if (!count) await Promise.race([filled, new Promise((resolve) => setTimeout(resolve, FIRST_ENTRY_TIMEOUT_MS))])
   }
 
   async loadOlder() {
-    const { loading, hasOldest } = this.state.value
-    const last = this.pages.at(-1)
-    if (loading || hasOldest || !last) return
-    this.update({ loading: 'older' })
-    try {
-      const page = await this.fetchPage('backward', last.olderCursor)
-      this.pages.push(page)
-      let { hasNewest } = this.state.value
-      while (countEntries(this.pages) - this.pages[0].entries.length > MAX_ENTRIES - PAGE_SIZE) {
-        this.pages.shift()
-        hasNewest = false
-      }
-      this.publish({ loading: '', hasOldest: !page.olderCursor, hasNewest })
-    } catch (error) {
-      this.fail(error)
-    }
+    if (this.canLoad() && !this.state.value.hasOldest)
+      await this.load('older', (abort) => this.search('backward', abort))
   }
 
   async loadNewer() {
-    const { loading, hasNewest } = this.state.value
-    const first = this.pages[0]
-    if (loading || hasNewest || !first) return
-    this.update({ loading: 'newer' })
-    try {
-      const page = await this.fetchPage('forward', first.newerCursor)
-      const isNewest = !page.newerCursor
-      // Keep a valid cursor, because newer entries may arrive later.
-      if (isNewest) page.newerCursor = page.entries.length ? cursorAfter(page.entries[0].ts) : first.newerCursor
-      this.pages.unshift(page)
-      this.publish({ loading: '', hasNewest: isNewest, ...(isNewest && { unseen: 0 }), ...this.evictOldest() })
-    } catch (error) {
-      this.fail(error)
-    }
+    if (this.canLoad() && !this.state.value.hasNewest)
+      await this.load('newer', (abort) => this.search('forward', abort))
+  }
+
+  /** Aborts the current load, if there is one. The entries found so far remain. */
+  stop() {
+    const { loading } = this.state.value
+    if (!loading) return
+    this.loadAbort.abort()
+    this.update({ loading: '', interruption: { reason: 'stopped', message: '', load: loading } })
+  }
+
+  /** Continues an interrupted search where it ended. */
+  resume() {
+    const load = this.state.value.interruption?.load
+    this.update({ interruption: undefined })
+    if (load === 'first') void this.start(this.at)
+    else if (load === 'older') void this.fillViewport()
+    else if (load === 'newer') void this.loadNewer()
   }
 
   /** Tails the query until `stopFollowing`. Calls `onDisconnect` if an established connection closes. */
   follow(onDisconnect: () => void) {
     const newest = this.state.value.entries[0]
-    const start = newest ? BigInt(newest.ts) : now() - SECOND
+    const start = newest ? BigInt(newest.ts) : this.span.end - SECOND
     const socket = tail(this.query, start)
     const startPolling = () => {
       clearInterval(this.timer)
@@ -197,6 +204,110 @@ export class Feed {
   close() {
     this.stopFollowing()
     this.abort.abort()
+    this.loadAbort.abort()
+  }
+
+  private canLoad(): boolean {
+    const { loading, interruption } = this.state.value
+    return !loading && !interruption && this.pages.length > 0 && !this.abort.signal.aborted
+  }
+
+  /** Runs `work` in place of the current load, and publishes how it ended. */
+  private async load(load: Load, work: (abort: AbortSignal) => Promise<void>) {
+    this.loadAbort.abort()
+    this.loadAbort = new AbortController()
+    const abort = this.loadAbort.signal
+
+    this.update({ loading: load, interruption: undefined })
+    try {
+      await work(abort)
+      if (!abort.aborted) this.update({ loading: '' })
+    } catch (error) {
+      if (abort.aborted) return
+      // The request for the other direction may still be running.
+      this.loadAbort.abort()
+
+      const message = errorMessage(error)
+      if (isTimeout(error)) this.update({ loading: '', interruption: { reason: 'timeout', message, load } })
+      else if (this.pages.length) this.update({ loading: '', interruption: { reason: 'error', message, load } })
+      else this.update({ loading: '', error: message })
+    }
+  }
+
+  private async loadNewest(abort: AbortSignal) {
+    const { page, searched } = await this.fetchPage('backward', '', FIRST_PAGE_SIZE, abort)
+    this.pages = [page]
+    this.publish({ ...INITIAL_STATE, loading: '', searched, hasOldest: !page.olderCursor, hasNewest: true })
+  }
+
+  private async loadAround(at: bigint, abort: AbortSignal) {
+    const cursor = String(at + 1n)
+    const [older, newer] = await Promise.all([
+      this.fetchPage('backward', cursor, PAGE_SIZE, abort),
+      this.fetchPage('forward', cursor, PAGE_SIZE, abort),
+    ])
+
+    const hasOldest = !older.page.olderCursor
+    const hasNewest = !newer.page.newerCursor
+    if (hasNewest) newer.page.newerCursor = cursorAfter(newer.page.entries[0]?.ts ?? String(at))
+    this.pages = [newer.page, older.page]
+    this.publish({
+      ...INITIAL_STATE,
+      loading: '',
+      searched: hull(older.searched, newer.searched),
+      hasOldest,
+      hasNewest,
+    })
+  }
+
+  /** Searches for older entries, and for newer ones if those are too few to scroll. */
+  private async fillViewport() {
+    await this.loadOlder()
+    if (this.state.value.entries.length < FIRST_PAGE_SIZE) await this.loadNewer()
+  }
+
+  /** Searches window by window until it has found `PAGE_SIZE` entries or the range ends. Publishes each page. */
+  private async search(direction: Direction, abort: AbortSignal) {
+    let found = 0
+    while (found < PAGE_SIZE) {
+      const cursor = this.edgeCursor(direction)
+      const { page, isFull, searched } = await this.fetchPage(direction, cursor, PAGE_SIZE, abort)
+      // The live tail has evicted the adjacent page meanwhile, so this one would leave a gap.
+      if (cursor !== this.edgeCursor(direction)) return
+
+      const isLast = !(direction === 'forward' ? page.newerCursor : page.olderCursor)
+      const change = direction === 'forward' ? this.addNewer(page) : this.addOlder(page)
+      this.publish({ ...change, searched: hull(searched, this.state.value.searched) })
+
+      if (isFull || isLast) return
+      found += page.entries.length
+    }
+  }
+
+  private edgeCursor(direction: Direction): string {
+    return direction === 'forward' ? this.pages[0].newerCursor : this.pages.at(-1)!.olderCursor
+  }
+
+  private addOlder(page: Page): Partial<FeedState> {
+    if (page.entries.length) this.pages.push(page)
+    else this.pages.at(-1)!.olderCursor = page.olderCursor
+
+    let { hasNewest } = this.state.value
+    while (countEntries(this.pages) - this.pages[0].entries.length > MAX_ENTRIES - PAGE_SIZE) {
+      this.pages.shift()
+      hasNewest = false
+    }
+    return { hasOldest: !page.olderCursor, hasNewest }
+  }
+
+  private addNewer(page: Page): Partial<FeedState> {
+    const isNewest = !page.newerCursor
+    // Keep a valid cursor, because newer entries may arrive later.
+    if (isNewest) page.newerCursor = page.entries.length ? cursorAfter(page.entries[0].ts) : page.olderCursor
+
+    if (page.entries.length) this.pages.unshift(page)
+    else this.pages[0].newerCursor = page.newerCursor
+    return { hasNewest: isNewest, ...(isNewest && { unseen: 0 }), ...this.evictOldest() }
   }
 
   private onFrame(frame: {
@@ -284,30 +395,19 @@ export class Feed {
       )
       this.flushPending()
     } catch (error) {
-      if (!isAbort(error)) this.fail(error)
+      if (!isAbort(error)) this.update({ error: errorMessage(error) })
     }
   }
 
-  /**
-   * Fetches the page after `cursor`, or the first page if `cursor` is empty. The page's cursor in `direction` is
-   * empty if there are no more entries.
-   */
-  private async fetchPage(direction: 'forward' | 'backward', cursor: string, limit = PAGE_SIZE): Promise<Page> {
-    const end = this.live ? now() + SECOND : this.span.end
-    const { start } = this.span
-    const response = await fetchEntries(
-      { ...this.params, query: this.query, start, end, limit, direction, cursor },
-      this.abort.signal,
-    )
-    const { entries } = response
-    this.warning = response.warning
-    if (direction === 'forward')
-      return { entries: entries.reverse(), newerCursor: response.next, olderCursor: cursor }
-    return {
-      entries,
-      newerCursor: cursor || (entries.length ? cursorAfter(entries[0].ts) : String(start)),
-      olderCursor: response.next,
-    }
+  private async fetchPage(
+    direction: Direction,
+    cursor: string,
+    limit: number,
+    abort: AbortSignal,
+  ): Promise<FetchedPage> {
+    const fetched = await this.pager.fetch(direction, cursor, limit, abort)
+    this.warning = fetched.warning
+    return fetched
   }
 
   /** Applies `change` and publishes the entries of all pages. */
@@ -317,10 +417,5 @@ export class Feed {
 
   private update(change: Partial<FeedState>) {
     if (!this.abort.signal.aborted) this.state.value = { ...this.state.value, ...change }
-  }
-
-  private fail(error: unknown) {
-    if (isAbort(error)) return
-    this.update({ loading: '', error: error instanceof Error ? error.message : String(error) })
   }
 }

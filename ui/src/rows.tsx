@@ -103,7 +103,7 @@ export function Rows({ feed, onJumpToNewest }: { feed: Feed; onJumpToNewest: () 
     if (above < PREFETCH_DISTANCE_PX) void (isReversed ? feed.loadOlder() : feed.loadNewer())
     if (below < PREFETCH_DISTANCE_PX) void (isReversed ? feed.loadNewer() : feed.loadOlder())
   }
-  useEffect(() => void nextPaint().then(prefetch), [entries.length, loading])
+  useEffect(() => void nextPaint().then(prefetch), [feed, entries.length, loading])
 
   // Scroll to the linked entry if there is one, and otherwise to the newest entry.
   useLayoutEffect(() => {
