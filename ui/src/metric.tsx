@@ -73,8 +73,10 @@ export function MetricChart({ onError }: { onError: (message: string) => void })
       isLoading = true
       const span = resolveRange({ from, to })
       const step = niceStep(span, 240)
+      // Points at multiples of the step stay in place, so a refresh can use cached results.
+      const start = span.start - (span.start % (BigInt(step) * SECOND))
       api
-        .queryRange(text, span.start, span.end, step, abort.signal, (executed) => (plan.value ??= executed))
+        .queryRange(text, start, span.end, step, abort.signal, (executed) => (plan.value ??= executed))
         .then((series) => (result.value = { series: toSeries(series), span, step }))
         .catch((error) => {
           // If a refresh fails, keep the previous result.

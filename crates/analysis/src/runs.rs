@@ -24,6 +24,8 @@ use crate::{Analyzer, Rfc3339, Selection};
 
 /// The number of runs in a list that are diagnosed. Each takes a few small queries.
 const MAX_DIAGNOSED_RUNS: usize = 200;
+/// The same limit for a selection that is too large to read. Its blocks are large, so a diagnosis takes more requests.
+const MAX_DIAGNOSED_RUNS_OF_LARGE_SELECTION: usize = 20;
 const MAX_CONCURRENT_DIAGNOSES: usize = 4;
 
 /// The response of `/api/v1/runs`.
@@ -172,9 +174,17 @@ pub async fn list(
     limit: usize,
     now: Timestamp,
 ) -> Result<RunList> {
-    let Discovery { keys, runs: candidates, mut warnings } = discovery::run(analyzer, selection, by).await?;
+    let Discovery { keys, runs: candidates, is_from_labels, mut warnings } =
+        discovery::run(analyzer, selection, by).await?;
+    let mut max_diagnosed = MAX_DIAGNOSED_RUNS;
+    if is_from_labels {
+        max_diagnosed = MAX_DIAGNOSED_RUNS_OF_LARGE_SELECTION;
+        warnings.push("the selection is too large to read, so only runs with a stream label are listed, and errors are counted \
+             only for those with a status; narrow the query or the time range to find the others".to_owned());
+    }
+
     let listed = &candidates[..candidates.len().min(limit)];
-    let (newest, older) = listed.split_at(listed.len().min(MAX_DIAGNOSED_RUNS));
+    let (newest, older) = listed.split_at(listed.len().min(max_diagnosed));
     let reports: Vec<_> =
         newest.iter().map(|run| report(analyzer, selection, run, &candidates, Depth::List, now)).collect();
     let mut reports = futures::stream::iter(reports).buffered(MAX_CONCURRENT_DIAGNOSES);
@@ -195,7 +205,7 @@ pub async fn list(
     runs.extend(older.iter().map(|candidate| undiagnosed(candidate, selection)));
     if !older.is_empty() {
         warnings.push(format!(
-            "only the latest {MAX_DIAGNOSED_RUNS} runs have a status; open an older run to diagnose it"
+            "only the latest {max_diagnosed} runs have a status; open an older run to diagnose it"
         ));
     }
     if candidates.len() > limit {
@@ -220,8 +230,17 @@ pub async fn diagnose(
     id: &str,
     now: Timestamp,
 ) -> Result<Option<RunReport>> {
-    let Discovery { runs, warnings, .. } = discovery::run(analyzer, selection, by).await?;
-    let Some(run) = runs.iter().find(|run| run.id == id) else { return Ok(None) };
+    let Discovery { runs, is_from_labels, warnings, .. } = discovery::run(analyzer, selection, by).await?;
+    let run = match runs.iter().find(|run| run.id == id) {
+        Some(run) => run,
+        None if is_from_labels => {
+            return Err(skald_model::Error::invalid(
+                "no stream label has this run ID, and the selection is too large to search its lines; narrow the \
+                 query or the time range",
+            ));
+        }
+        None => return Ok(None),
+    };
     let mut report = report(analyzer, selection, run, &runs, Depth::Full, now).await?;
     report.warnings.extend(warnings);
     report.warnings.sort();

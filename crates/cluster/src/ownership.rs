@@ -39,6 +39,13 @@ impl Ownership {
         self.topology.subscribe()
     }
 
+    /// Returns the number of other active members, or 0 if this member is not active itself.
+    pub fn peers(&self) -> usize {
+        let view = self.topology.view();
+        let members = view.active(self.role);
+        if members.contains(&self.name) { members.len() - 1 } else { 0 }
+    }
+
     /// Returns `true` if this member owns `key`, for example a tenant ID.
     pub fn owns(&self, key: &str) -> bool {
         let view = self.topology.view();

@@ -27,7 +27,7 @@ use skald_storage::block::{BlockOptions, BlockWriter};
 use skald_storage::rewrite::{Removal, RewriteOptions, RowFilter, rewrite};
 use skald_storage::store::{self, FilesystemConfig, StoreConfig};
 use skald_storage::table::{
-    BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, Snapshot, block_path,
+    BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, Snapshot, TableView, block_path,
 };
 
 type BenchResult<T> = Result<T, Box<dyn std::error::Error>>;
@@ -163,7 +163,8 @@ struct DropOneStream;
 
 #[async_trait]
 impl RemovalPolicy for DropOneStream {
-    async fn plan(&self, _: &TenantId, snapshot: &Snapshot) -> skald_model::Result<RemovalPlan> {
+    async fn plan(&self, _: &TenantId, table: &TableView) -> skald_model::Result<RemovalPlan> {
+        let snapshot = table.load_all().await?;
         // A block records the version (generation) of the list of delete requests that was last applied to
         // it. It is 0 at first, and a rewrite sets it to the 1 that `generation` returns below. The filter
         // therefore selects each block only once.

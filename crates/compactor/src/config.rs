@@ -1,6 +1,6 @@
 //! Compactor configuration.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,8 @@ pub struct Config {
     /// check costs one small object store request per tenant.
     #[serde(with = "skald_runtime::units::duration")]
     pub compaction_interval: Duration,
-    /// The number of tenants with long jobs that are compacted concurrently. As many others may run beside
-    /// them. Each uses one core and an equal fraction of `memory_budget`.
+    /// The number of large merges that run concurrently, for one tenant or several. Each uses one core and an equal
+    /// share of `memory_budget`. 0 means one per core, but at most one per 128 MB of the budget.
     pub max_compaction_parallelism: usize,
     /// Memory for all rewrites of this process. A larger budget merges more blocks at a time and makes fewer,
     /// larger requests.
@@ -66,6 +66,11 @@ pub struct Config {
 
 /// A rewrite needs this much memory for its upload parts and a useful fan-in.
 const MIN_REWRITE_BUDGET: u64 = 32 << 20;
+/// With this much memory, a rewrite merges an entire slice into blocks of the largest size.
+const FULL_REWRITE_BUDGET: u64 = 128 << 20;
+
+/// Reading this takes several system calls.
+static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
 /// Commonly queried fields.
 const DEFAULT_PREFERRED_FIELDS: [&str; 12] = [
@@ -88,7 +93,7 @@ impl Default for Config {
         const MINUTE: Duration = Duration::from_secs(60);
         Self {
             compaction_interval: 5 * MINUTE,
-            max_compaction_parallelism: 1,
+            max_compaction_parallelism: 0,
             memory_budget: 256 << 20,
             target_block_bytes: 128 << 20,
             slice_duration: 120 * MINUTE,
@@ -127,15 +132,13 @@ impl Config {
         if self.compaction_interval.is_zero() {
             return Err("compactor.compaction_interval is 0; it must be greater than 0".into());
         }
-        if self.max_compaction_parallelism == 0 {
-            return Err("compactor.max_compaction_parallelism is 0; it must be at least 1".into());
-        }
-        let budget_per_rewrite = self.memory_budget / self.max_compaction_parallelism as u64;
+        let budget_per_rewrite = self.memory_budget / self.parallelism() as u64;
         if budget_per_rewrite < MIN_REWRITE_BUDGET {
             return Err(format!(
                 "compactor.memory_budget is {} bytes with compactor.max_compaction_parallelism of {}; it must be at least \
                  32MB per concurrent compaction",
-                self.memory_budget, self.max_compaction_parallelism
+                self.memory_budget,
+                self.parallelism()
             ));
         }
         if self.target_block_bytes < 1 << 20 {
@@ -165,17 +168,23 @@ impl Config {
         self.retention_delete_delay / 4
     }
 
-    /// Returns the maximum number of concurrent [turns](crate::turns).
-    pub(crate) fn max_turns(&self) -> usize {
-        self.max_compaction_parallelism.max(1).saturating_mul(2)
+    /// Returns the time between two passes over a table with large merges, whose flushed blocks pile up quickly.
+    pub(crate) fn busy_interval(&self) -> Duration {
+        (self.compaction_interval / 8).max(Duration::from_millis(100))
     }
 
-    /// Returns the memory budget of one rewrite on a compactor that owns `tenants` tables. An eighth of
-    /// `memory_budget` is headroom for untracked memory: with 1 GB blocks, the allocator and the object store
-    /// client used another 5%.
-    pub(crate) fn rewrite_memory_bytes(&self, tenants: usize) -> u64 {
-        let rewrites = tenants.clamp(self.max_compaction_parallelism.max(1), self.max_turns());
-        (self.memory_budget / rewrites as u64).max(MIN_REWRITE_BUDGET) / 8 * 7
+    /// Returns the number of large tasks that run concurrently.
+    pub(crate) fn parallelism(&self) -> usize {
+        match self.max_compaction_parallelism {
+            0 => ((self.memory_budget / FULL_REWRITE_BUDGET) as usize).clamp(1, *CORES),
+            configured => configured,
+        }
+    }
+
+    /// Returns the memory budget of one large task, regardless of the number of tenants. The remaining quarter is
+    /// for the small tasks beside it, and for what the allocator and the object store client hold.
+    pub(crate) fn rewrite_memory_bytes(&self) -> u64 {
+        self.memory_budget / self.parallelism() as u64 / 4 * 3
     }
 }
 
@@ -186,8 +195,8 @@ mod tests {
     #[test]
     fn concurrent_rewrites_share_the_budget() {
         let config = Config { memory_budget: 512 << 20, max_compaction_parallelism: 2, ..Config::default() };
-        let mebibytes = [1, 2, 4, 1000].map(|tenants| config.rewrite_memory_bytes(tenants) >> 20);
-        assert_eq!(mebibytes, [224, 224, 112, 112]);
+        assert_eq!(config.rewrite_memory_bytes() >> 20, 192);
+        assert_eq!(Config { memory_budget: 255 << 20, ..Config::default() }.parallelism(), 1);
     }
 
     #[test]
@@ -200,7 +209,7 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         };
         check("compactor.compaction_interval", |c| c.compaction_interval = Duration::ZERO);
-        check("compactor.max_compaction_parallelism is 0", |c| c.max_compaction_parallelism = 0);
+
         check("compactor.memory_budget is 1 bytes", |c| c.memory_budget = 1);
         check("compactor.target_block_bytes", |c| c.target_block_bytes = 0);
         check("compactor.slice_duration is 25200s", |c| c.slice_duration = Duration::from_secs(7 * 3600));

@@ -1,102 +1,294 @@
-//! Maintenance of day indexes, which let series queries avoid opening every block of a day.
+//! Decides which [day indexes](skald_storage::day_index) to write and to delete.
 //!
-//! A day index lists the streams of all compacted blocks of one day. It is written once the day has been over
-//! for `close_after`.
+//! New blocks get a new index, which absorbs the day's indexes of similar size. An open day therefore has a
+//! logarithmic number of indexes, and a closed one usually has one, or two after late entries.
+//!
+//! An index is *stale* if it covers blocks that have left the table. It still serves the others, but it holds label
+//! values and terms that may have been deleted. It is rewritten before vacuum deletes those blocks, or else deleted
+//! along with them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
-use parking_lot::Mutex;
-use skald_model::TenantId;
-use skald_model::time::{DAY, SECOND};
-use skald_storage::day_index::{DayIndexName, DayIndexes};
-use skald_storage::rewrite::slices;
-use skald_storage::table::{self, Snapshot};
-use tokio::time::Instant;
+use skald_model::time::SECOND;
+use skald_model::{TenantId, TimeRange};
+use skald_storage::day_index::{DayIndex, DayIndexes, Listing, MIN_BLOCKS, filter_bytes, is_indexable};
+use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, DaySummary, partition_date};
 
 use crate::Compactor;
 
-/// The day indexes of each tenant that this compactor has listed or written.
-#[derive(Default)]
-pub(crate) struct DayIndexRegistry(Mutex<HashMap<TenantId, BTreeSet<DayIndexName>>>);
+/// Bounds the header, the rows and the bitmaps of an index.
+const MAX_BLOCKS: usize = 1024;
+/// An open day gets a new index once this many blocks have none.
+const MIN_NEW_BLOCKS: usize = 8;
+/// A new index absorbs an index with up to this many times as many blocks.
+const OPEN_DAY_RATIO: usize = 2;
+const CLOSED_DAY_RATIO: usize = 32;
+/// The indexes that another process has deleted are noticed after this many compaction intervals.
+const LISTING_INTERVALS: u32 = 6;
 
-impl DayIndexRegistry {
-    pub(crate) fn retain(&self, keep: impl Fn(&TenantId) -> bool) {
-        self.0.lock().retain(|tenant, _| keep(tenant));
-    }
+/// Writes one index, and deletes those that it replaces.
+pub(crate) struct IndexTask {
+    pub(crate) date: i32,
+    /// Sorted by path.
+    pub(crate) blocks: Vec<Arc<BlockEntry>>,
+    replaced: Vec<Arc<DayIndex>>,
+}
+
+/// What the indexes of a day need.
+pub(crate) enum IndexWork {
+    Due(IndexTask),
+    /// Work may become due as time passes.
+    Later,
+    None,
+}
+
+/// An index, and the blocks of the table that no newer index covers.
+struct Coverage {
+    index: Arc<DayIndex>,
+    blocks: Vec<Arc<BlockEntry>>,
+}
+
+/// An existing index, as [`select_absorbed`] sees it.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    blocks: usize,
+    must_rewrite: bool,
 }
 
 impl Compactor {
-    /// Writes missing day indexes, newest first, and deletes stale ones. Returns `false` if it stopped at
-    /// `deadline`, after at least one index. Errors are only logged, because a missing index only slows down
-    /// series queries.
-    pub(crate) async fn update_day_indexes(
+    /// Lists a tenant's indexes, and deletes those of the days that are not in `days`. Errors are only logged.
+    pub(crate) async fn list_day_indexes(
         &self,
         tenant: &TenantId,
-        snapshot: &Snapshot,
-        deadline: Instant,
-    ) -> bool {
-        let existing = self.day_indexes.0.lock().remove(tenant);
-        match self.try_update_day_indexes(tenant, snapshot, existing, deadline).await {
-            Ok((existing, is_done)) => {
-                self.day_indexes.0.lock().insert(tenant.clone(), existing);
-                is_done
+        days: &BTreeMap<i32, DaySummary>,
+    ) -> Option<Arc<Listing>> {
+        let indexes = DayIndexes::new(&self.deps.catalog, tenant);
+        let listed = async {
+            let listing =
+                indexes.list(self.config.compaction_interval.saturating_mul(LISTING_INTERVALS)).await?;
+            indexes.remove_legacy(&listing).await?;
+            let obsolete: Vec<_> = listing.names().filter(|name| !days.contains_key(&name.date)).collect();
+            for name in obsolete {
+                indexes.remove(name).await?;
             }
+            Ok(listing)
+        };
+        listed.await.inspect_err(|error| self.report_index_failure(tenant, error)).ok()
+    }
+
+    /// Plans the indexes for the `blocks` of a day, and deletes those that cover none. Errors are only logged.
+    pub(crate) async fn plan_day_index(
+        &self,
+        tenant: &TenantId,
+        listing: &Listing,
+        date: i32,
+        blocks: &[Arc<BlockEntry>],
+    ) -> IndexWork {
+        let mut uncovered: Vec<_> = blocks.iter().filter(|block| is_indexable(block)).cloned().collect();
+        if uncovered.len() < MIN_BLOCKS {
+            uncovered.clear();
+        }
+
+        match self.take_covered(tenant, listing, date, &mut uncovered).await {
+            Ok(existing) => self.plan_index(date, existing, uncovered),
             Err(error) => {
-                tracing::warn!(%tenant, %error, "failed to update day indexes");
-                true
+                self.report_index_failure(tenant, &error);
+                IndexWork::Later
             }
         }
     }
 
-    /// Returns the indexes that exist afterwards, and whether all are written.
-    async fn try_update_day_indexes(
+    /// Moves each of `blocks` to the newest index that covers it. Deletes the indexes that get none.
+    async fn take_covered(
         &self,
         tenant: &TenantId,
-        snapshot: &Snapshot,
-        existing: Option<BTreeSet<DayIndexName>>,
-        deadline: Instant,
-    ) -> table::Result<(BTreeSet<DayIndexName>, bool)> {
+        listing: &Listing,
+        date: i32,
+        blocks: &mut Vec<Arc<BlockEntry>>,
+    ) -> table::Result<Vec<Coverage>> {
         let indexes = DayIndexes::new(&self.deps.catalog, tenant);
-        let mut existing = match existing {
-            Some(existing) => existing,
-            None => indexes.list().await?.into_iter().collect(),
-        };
-        let now = self.deps.clock.now();
-        let close_after_secs = i64::try_from(self.config.close_after.as_secs()).unwrap_or(i64::MAX / 4);
-        let is_closed = |date| {
-            let day = slices(date, DAY).last();
-            day.is_some_and(|day| now.saturating_sub(day.end).div_euclid(SECOND) >= close_after_secs)
-        };
-        let mut required = BTreeSet::new();
-        let (mut has_written, mut is_done) = (false, true);
-        for day in
-            snapshot.blocks.chunk_by(|a, b| a.date == b.date).rev().filter(|day| is_closed(day[0].date))
-        {
-            // The name contains a hash of the day's compacted blocks. When they change, the day needs an
-            // index with a new name, and the old one is deleted below. A day with too few compacted blocks
-            // gets no index.
-            let Some(name) = DayIndexName::for_blocks(day) else { continue };
-            let is_missing = !existing.contains(&name);
-            if is_missing && has_written && Instant::now() >= deadline {
-                is_done = false;
-            } else if is_missing {
-                match indexes.write(&name, day).await {
-                    Err(error @ table::Error::Unreadable { .. }) => {
-                        tracing::warn!(%tenant, %error, "skipping day index because a block is unreadable")
-                    }
-                    result => {
-                        result?;
-                        existing.insert(name.clone());
-                        has_written = true;
-                    }
-                }
+        let mut existing = Vec::new();
+        for index in indexes.open_day(listing, date).await?.into_iter().flatten() {
+            let covered: Vec<_> =
+                blocks.extract_if(.., |block| index.ordinal(&block.path).is_some()).collect();
+            if covered.is_empty() {
+                indexes.remove(index.name()).await?;
+            } else {
+                existing.push(Coverage { index, blocks: covered });
             }
-            required.insert(name);
         }
-        for name in existing.difference(&required) {
-            indexes.remove(name).await?;
+        Ok(existing)
+    }
+
+    fn plan_index(
+        &self,
+        date: i32,
+        mut existing: Vec<Coverage>,
+        mut blocks: Vec<Arc<BlockEntry>>,
+    ) -> IndexWork {
+        let day_end = TimeRange::for_day(date).end.div_euclid(SECOND);
+        let is_closed =
+            day_end.saturating_add_unsigned(self.config.close_after.as_secs()) <= self.now_seconds();
+        let is_deferred = self.has_disk_pressure() || (!is_closed && blocks.len() < MIN_NEW_BLOCKS);
+        let new_blocks =
+            if is_deferred { 0 } else { count_within_memory(&blocks, self.rewrite_memory_bytes() / 2) };
+        let is_complete = is_closed && new_blocks == blocks.len();
+        blocks.truncate(new_blocks);
+
+        existing.sort_by_key(|coverage| coverage.blocks.len());
+        let candidates: Vec<_> = existing
+            .iter()
+            .map(|coverage| Candidate {
+                blocks: coverage.blocks.len(),
+                must_rewrite: self.must_rewrite(coverage),
+            })
+            .collect();
+        let ratio = if is_complete { CLOSED_DAY_RATIO } else { OPEN_DAY_RATIO };
+        let mut replaced = Vec::new();
+        for position in select_absorbed(&candidates, new_blocks, ratio) {
+            blocks.extend_from_slice(&existing[position].blocks);
+            replaced.push(existing[position].index.clone());
         }
-        existing.retain(|name| required.contains(name));
-        Ok((existing, is_done))
+
+        if blocks.is_empty() {
+            let has_stale =
+                existing.iter().any(|coverage| coverage.blocks.len() < coverage.index.block_count());
+            return if is_complete && !has_stale { IndexWork::None } else { IndexWork::Later };
+        }
+        blocks.sort_by(|a, b| a.path.cmp(&b.path));
+        IndexWork::Due(IndexTask { date, blocks, replaced })
+    }
+
+    /// Returns `true` if an index is stale, and either old or largely useless.
+    fn must_rewrite(&self, Coverage { index, blocks }: &Coverage) -> bool {
+        let dead = index.block_count() - blocks.len();
+        // An index from the future counts as old, so that a faulty clock does not delay erasure.
+        let is_old = self.now_seconds().abs_diff(index.name().created)
+            >= self.config.retention_delete_delay.as_secs() / 4 * 3;
+        dead > 0 && (is_old || 4 * dead >= index.block_count())
+    }
+
+    pub(crate) async fn write_day_index(&self, tenant: &TenantId, task: &IndexTask) -> table::Result<()> {
+        let IndexTask { date, blocks, replaced } = task;
+        let indexes = DayIndexes::new(&self.deps.catalog, tenant);
+        // A new index must sort after those that it replaces, also within one second.
+        let created =
+            replaced.iter().map(|index| index.name().created + 1).fold(self.now_seconds(), i64::max);
+        let name = indexes.write(*date, blocks, replaced, self.rewrite_memory_bytes(), created).await?;
+        tracing::info!(%tenant, index = %name, blocks = blocks.len(), replaced = replaced.len(), "wrote day index");
+
+        for index in replaced {
+            indexes.remove(index.name()).await?;
+        }
+        Ok(())
+    }
+
+    fn report_index_failure(&self, tenant: &TenantId, error: &table::Error) {
+        self.metrics.failures.inc();
+        tracing::warn!(%tenant, %error, "failed to check the day indexes");
+    }
+}
+
+/// Deletes the indexes that cover one of the blocks at `paths`, so that nothing of those blocks outlives their files.
+pub(crate) async fn erase_covering(
+    catalog: &Catalog,
+    tenant: &TenantId,
+    mut paths: Vec<&String>,
+) -> table::Result<()> {
+    paths.retain(|path| BlockOrigin::from_path(path).is_some_and(|origin| origin.level > 0));
+    let dates: BTreeSet<i32> = paths.iter().filter_map(|path| partition_date(path)).collect();
+    if dates.is_empty() {
+        return Ok(());
+    }
+
+    let indexes = DayIndexes::new(catalog, tenant);
+    let listing = indexes.list(Duration::ZERO).await?;
+    for date in dates {
+        for index in indexes.open_day(&listing, date).await?.into_iter().flatten() {
+            if paths.iter().any(|path| index.ordinal(path).is_some()) {
+                indexes.remove(index.name()).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns how many of `blocks` one index can scan within `memory_bytes`. The first always counts.
+fn count_within_memory(blocks: &[Arc<BlockEntry>], memory_bytes: u64) -> usize {
+    let mut bytes = 0;
+    for (count, block) in blocks.iter().enumerate() {
+        bytes += filter_bytes(block);
+        if count == MAX_BLOCKS || (count > 0 && bytes > memory_bytes) {
+            return count;
+        }
+    }
+    blocks.len()
+}
+
+/// Returns the positions of the indexes that an index of `new_blocks` absorbs. `existing` is sorted by size.
+fn select_absorbed(existing: &[Candidate], new_blocks: usize, ratio: usize) -> Vec<usize> {
+    let mut smaller = new_blocks;
+    let mut absorbed = 0;
+    for (position, candidate) in existing.iter().enumerate() {
+        if smaller + candidate.blocks > MAX_BLOCKS {
+            break;
+        }
+        if candidate.must_rewrite || candidate.blocks <= ratio * smaller {
+            absorbed = position + 1;
+        }
+        smaller += candidate.blocks;
+    }
+
+    if absorbed == 0 && new_blocks == 0 {
+        // This one is too large to share an index with the smaller ones.
+        return existing.iter().position(|candidate| candidate.must_rewrite).into_iter().collect();
+    }
+    (0..absorbed).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds `new_blocks`, and merges until nothing is due. Returns the number of blocks in all written indexes.
+    fn settle(indexes: &mut Vec<Candidate>, mut new_blocks: usize, ratio: usize) -> usize {
+        let mut written = 0;
+        loop {
+            indexes.sort_by_key(|index| index.blocks);
+            let absorbed = select_absorbed(indexes, new_blocks, ratio).into_iter().rev();
+            let blocks = std::mem::take(&mut new_blocks)
+                + absorbed.map(|position| indexes.remove(position).blocks).sum::<usize>();
+            if blocks == 0 {
+                return written;
+            }
+            written += blocks;
+            indexes.push(Candidate { blocks, must_rewrite: false });
+        }
+    }
+
+    #[test]
+    fn day_has_few_indexes_that_are_rewritten_a_few_times() {
+        let mut indexes = Vec::new();
+        let mut written = 0;
+        for _ in 0..48 {
+            written += settle(&mut indexes, MIN_NEW_BLOCKS, OPEN_DAY_RATIO);
+            assert!(indexes.len() <= 4, "{indexes:?}");
+        }
+        written += settle(&mut indexes, 0, CLOSED_DAY_RATIO);
+        assert_eq!(indexes.len(), 1);
+        assert!(written <= 7 * 384, "{written}");
+
+        assert_eq!(settle(&mut indexes, 1, CLOSED_DAY_RATIO), 1, "a late block leaves the large index alone");
+    }
+
+    #[test]
+    fn rewrites_full_stale_index() {
+        let mut indexes = vec![
+            Candidate { blocks: 900, must_rewrite: false },
+            Candidate { blocks: 1000, must_rewrite: true },
+        ];
+        assert_eq!(settle(&mut indexes, 0, CLOSED_DAY_RATIO), 1000);
     }
 }

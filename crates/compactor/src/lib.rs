@@ -5,8 +5,8 @@
 //! deletes files that are provably obsolete ([`vacuum`]). [`restore()`] undoes rewrites.
 //!
 //! Any number of compactors may run. Each tenant is assigned to one live compactor
-//! ([`skald_cluster::ownership`]). If two compactors briefly both own a tenant, their commits conflict and
-//! only one succeeds.
+//! ([`skald_cluster::ownership`]). Large merges are spread over all of them. If two compactors rewrite the
+//! same block, their commits conflict and only one succeeds.
 //!
 //! # Guarantees
 //!
@@ -47,7 +47,7 @@ pub mod vacuum;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -58,18 +58,20 @@ use skald_rpc::Compaction;
 use skald_rpc::compaction::TableStatus;
 use skald_runtime::{Clock, Tasks};
 use skald_storage::table::Catalog;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 pub use config::Config;
-use day_indexes::DayIndexRegistry;
 use metrics::Metrics;
+use pass::{Duty, SettledDays};
 pub use policy::RetentionAndDeletes;
 use queried_fields::QueriedFieldsCache;
 pub use removal::{KeepAllPolicy, RemovalPlan, RemovalPolicy};
 pub use restore::{RestoreOutcome, restore};
 use status::StatusRegistry;
 use turns::Turns;
+
+const MAX_AWAITED_MERGES: u64 = 4096;
 
 /// The dependencies of a [`Compactor`].
 pub struct Dependencies {
@@ -85,7 +87,7 @@ pub struct Dependencies {
     pub removal_policy: Arc<dyn RemovalPolicy>,
     /// The tables that receive expired entries; `None` if archiving is disabled.
     pub archive: Option<Arc<Catalog>>,
-    /// How long the compactor waits before it merges a flushed block, counted from when the block's last
+    /// How long merges carry over the push list of a block, counted from when the block's last
     /// entry was received; see [`push_list_retention`].
     pub push_list_retention: Duration,
 }
@@ -104,12 +106,14 @@ pub struct Compactor {
     /// Set while the disk that stores the tables is nearly full.
     pub(crate) disk_pressure: AtomicBool,
     pub(crate) turns: Turns,
-    /// The number of tenants in the last listing.
-    pub(crate) owned_tenants: AtomicUsize,
+    /// One permit per share of the memory budget.
+    pub(crate) large_tasks: Semaphore,
+    /// Since when the merges that are assigned to peers have been due, by the path of their first input.
+    pub(crate) awaited_merges: moka::sync::Cache<String, Instant>,
     /// Starts the next passes early.
     pub(crate) wakeup: Notify,
     pub(crate) queried_fields: QueriedFieldsCache,
-    pub(crate) day_indexes: DayIndexRegistry,
+    pub(crate) settled_days: SettledDays,
 }
 
 impl Compactor {
@@ -128,10 +132,14 @@ impl Compactor {
             last_vacuum: Mutex::default(),
             disk_pressure: AtomicBool::new(false),
             turns: Turns::new(config),
-            owned_tenants: AtomicUsize::new(0),
+            large_tasks: Semaphore::new(config.parallelism()),
+            awaited_merges: moka::sync::Cache::builder()
+                .max_capacity(MAX_AWAITED_MERGES)
+                .eviction_policy(moka::policy::EvictionPolicy::lru())
+                .build(),
             wakeup: Notify::new(),
             queried_fields: QueriedFieldsCache::default(),
-            day_indexes: DayIndexRegistry::default(),
+            settled_days: SettledDays::default(),
         }))
     }
 
@@ -154,7 +162,17 @@ impl Compactor {
     }
 
     pub(crate) fn rewrite_memory_bytes(&self) -> u64 {
-        self.config.rewrite_memory_bytes(self.owned_tenants.load(Ordering::Relaxed))
+        self.config.rewrite_memory_bytes()
+    }
+
+    /// Returns what this compactor does for a tenant's table, if anything.
+    pub(crate) fn duty(&self, tenant: &TenantId) -> Option<Duty> {
+        let ownership = &self.deps.ownership;
+        if ownership.owns(tenant.as_str()) {
+            Some(Duty::Owner)
+        } else {
+            (ownership.peers() > 0).then_some(Duty::Assistant)
+        }
     }
 
     /// Spawns the compaction loop. It runs until `tasks` are cancelled.
@@ -166,15 +184,18 @@ impl Compactor {
 
 impl Compaction for Compactor {
     fn tables(&self) -> Vec<TableStatus> {
-        self.status.all()
+        // Assisting with another compactor's table leaves a partial status.
+        let mut tables = self.status.all();
+        tables.retain(|table| self.deps.ownership.owns(&table.tenant));
+        tables
     }
 }
 
-/// Returns how long the compactor must wait before it merges a flushed block.
+/// Returns how long merges must carry over the push list of a block.
 ///
 /// Several ingesters hold replicas of each push, and they take turns to flush it. A flushed block has a *push
 /// list*, which names the pushes that it contains. The other ingesters read that list and skip those pushes.
-/// A merge discards the list, so it must wait until every running ingester has had its turn.
+/// The list is therefore needed until every running ingester has had its turn.
 ///
 /// An ingester that flushes even later writes duplicates, which the next merge removes.
 pub fn push_list_retention(

@@ -17,7 +17,9 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use skald_model::TenantId;
 use skald_storage::store::{delete_if_exists, read_if_exists};
-use skald_storage::table::{ARCHIVE_APP_ID as APP, AppendCommit, Catalog, Error, NewBlock, Result, Snapshot};
+use skald_storage::table::{
+    ARCHIVE_APP_ID as APP, AppendCommit, Catalog, Error, NewBlock, Result, TableHeader,
+};
 
 use crate::Compactor;
 
@@ -39,7 +41,7 @@ impl<'a> Outbox<'a> {
 
     /// Writes a manifest for `blocks`, which are already uploaded to the archive. Returns the `txn` action
     /// for the commit on top of `base`.
-    pub(crate) async fn put(&self, base: &Snapshot, blocks: &[NewBlock]) -> Result<(String, i64)> {
+    pub(crate) async fn put(&self, base: &TableHeader, blocks: &[NewBlock]) -> Result<(String, i64)> {
         let step = 1 + skald_runtime::random() % MAX_ID_STEP;
         let id = base.txn(APP).unwrap_or(0).saturating_add_unsigned(step);
         let json = serde_json::to_vec(blocks).map_err(|e| self.corruption_error(id, &e.to_string()))?;
@@ -70,7 +72,7 @@ impl<'a> Outbox<'a> {
 
     /// Deletes orphaned manifests: those older than the one that `snapshot` records, and those with no file
     /// left to commit.
-    pub(crate) async fn sweep(&self, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) async fn sweep(&self, snapshot: &TableHeader) -> Result<()> {
         let manifests = self.store().list(Some(&self.directory())).try_collect::<Vec<_>>().await;
         let manifests = manifests.map_err(|e| self.store_error("list the archive manifests", e))?;
         if manifests.is_empty() {
@@ -78,15 +80,16 @@ impl<'a> Outbox<'a> {
         }
         // List the files after the manifests. A compactor uploads its files before it writes their manifest,
         // so the listing includes every remaining file of the manifests found above.
-        let mut unreferenced = self.archive.data_files(self.tenant).await?;
-        let archived = self.archive.snapshot(self.tenant).await?;
-        unreferenced.retain(|file| archived.block(&file.path).is_none());
+        let files = self.archive.data_files(self.tenant).await?;
+        let archived = self.archive.view(self.tenant).await?;
         for manifest in manifests {
             let stem = manifest.location.filename().and_then(|name| name.strip_suffix(".json"));
             let Some(id) = stem.and_then(|stem| i64::from_str_radix(stem, 16).ok()) else { continue };
             let blocks = self.get(id).await?.unwrap_or_default();
-            let has_files =
-                blocks.iter().any(|block| unreferenced.iter().any(|file| file.path == block.path));
+            let committed = archived.load(blocks.iter().map(|block| block.date)).await?;
+            let has_files = blocks.iter().any(|block| {
+                committed.block(&block.path).is_none() && files.iter().any(|file| file.path == block.path)
+            });
             if Some(id) < snapshot.txn(APP) || !has_files {
                 self.remove(&self.path(id)).await?;
             }
@@ -117,7 +120,7 @@ impl<'a> Outbox<'a> {
 
 impl Compactor {
     /// Commits the files of the manifest that `snapshot` records to the archive table. Idempotent.
-    pub(crate) async fn publish_to_archive(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) async fn publish_to_archive(&self, tenant: &TenantId, snapshot: &TableHeader) -> Result<()> {
         let (Some(archive), Some(id)) = (&self.deps.archive, snapshot.txn(APP)) else { return Ok(()) };
         if self.published_manifests.lock().get(tenant) == Some(&id) {
             return Ok(());

@@ -12,7 +12,7 @@
 //!
 //! After a day has ended, small adjacent slices are coalesced, up to the whole day. Large slices get larger
 //! blocks. So the number of blocks grows more slowly than the data volume. A merge takes time in proportion to
-//! its slice, and delays all others of the tenant, so the slices of a day with very large ones are halved.
+//! its slice, and runs on one core, so the slices of a day with very large ones are halved.
 //!
 //! The inputs of a merge are sorted [runs](Run). *Arrival order* is the order in which ingesters received the
 //! entries, which may differ from the order of their timestamps.
@@ -64,10 +64,7 @@ pub struct PlanSettings {
     pub min_blocks: usize,
     /// The maximum number of runs in one merge (the fan-in).
     pub max_runs: usize,
-    /// Seconds for which a block with a *push list* must not be merged, counted from when its last entry was
-    /// received. The list names the pushes in a flushed block, so that the ingesters with other replicas of
-    /// those pushes do not flush them again.
-    pub push_list_retention: i64,
+
     /// Seconds after the end of a slice, and after its last entry arrived, until it closes.
     pub close_after: i64,
     /// Seconds for which a small amount of late entries may stay outside the final blocks.
@@ -127,7 +124,7 @@ struct DayPlanner<'a> {
     settings: &'a PlanSettings,
     /// The slice length for this day.
     slice_nanos: i64,
-    /// The flushed blocks that may be merged, in arrival order.
+    /// The flushed blocks, in arrival order.
     flushed: Vec<Arc<BlockEntry>>,
     /// The slices that a recently flushed block overlaps.
     active_slices: BTreeSet<i64>,
@@ -155,15 +152,10 @@ impl<'a> DayPlanner<'a> {
         for block in blocks {
             let origin = &block.origin;
             if origin.level == 0 {
-                // A merge drops the push list, so it must wait until no replica needs it.
-                let is_mergeable =
-                    origin.pushes.is_none() || origin.max_received + settings.push_list_retention <= now;
-                if !is_mergeable || origin.max_received + settings.close_after > now {
+                if origin.max_received + settings.close_after > now {
                     active_slices.extend(slice_range(block, slice_nanos));
                 }
-                if is_mergeable {
-                    flushed.push(block.clone());
-                }
+                flushed.push(block.clone());
                 continue;
             }
             if slice_nanos < settings.slice_nanos && slice_range(block, slice_nanos).count() > 1 {

@@ -3,6 +3,7 @@
 //! The rules give a `Verdict` for each block: keep all of its entries, drop all of them, or check them
 //! individually.
 
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use skald_removal::{ClockGuard, EntrySource, Resolver, RewriteReason, RewriteRul
 use skald_runtime::Clock;
 use skald_storage::block::BlockSummary;
 use skald_storage::rewrite::Removal;
-use skald_storage::table::{BlockEntry, Catalog, Snapshot};
+use skald_storage::table::{BlockEntry, Catalog, TableView};
 
 use crate::archive::ExpiredRows;
 use crate::removal::{ArchiveSelector, RemovalPlan, RemovalPolicy};
@@ -29,6 +30,21 @@ pub struct RetentionAndDeletes {
     flush_drain_time: Duration,
     /// Per block path, the time at which its streams are next checked for expiry.
     next_expiry_check: moka::sync::Cache<(TenantId, String), Timestamp>,
+    /// Per hash of a day's blocks and rules, the time until which the day is assumed to have nothing to remove.
+    clean_days: moka::sync::Cache<(TenantId, u64), Timestamp>,
+}
+
+/// The paths of the blocks that have entries to remove.
+#[derive(Default)]
+struct DueBlocks {
+    drop: Vec<String>,
+    rewrite: Vec<String>,
+}
+
+impl DueBlocks {
+    fn count(&self) -> usize {
+        self.drop.len() + self.rewrite.len()
+    }
 }
 
 impl RetentionAndDeletes {
@@ -51,6 +67,10 @@ impl RetentionAndDeletes {
             cancel_period: config.delete_request_cancel_period,
             flush_drain_time,
             next_expiry_check: moka::sync::Cache::new(EXPIRY_CACHE_CAPACITY),
+            clean_days: moka::sync::Cache::builder()
+                .max_capacity(EXPIRY_CACHE_CAPACITY)
+                .time_to_live(Duration::from_nanos(EXPIRY_CHECK_INTERVAL.unsigned_abs()))
+                .build(),
         }
     }
 
@@ -59,6 +79,59 @@ impl RetentionAndDeletes {
     #[must_use]
     pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
         Self { resolver: self.resolver.with_clock_guard(guard), ..self }
+    }
+
+    /// Checks the days that a rule may affect, except for those that were recently found to be clean.
+    async fn find_due_blocks(
+        &self,
+        tenant: &TenantId,
+        table: &TableView,
+        rules: &RewriteRules,
+    ) -> Result<DueBlocks> {
+        let now = self.clock.now();
+        let mut due = DueBlocks::default();
+        for (date, summary) in table.day_summaries().await? {
+            if !rules.applied.may_affect_day(date) {
+                continue;
+            }
+
+            let mut hasher = DefaultHasher::new();
+            hasher.write_u64(summary.fingerprint);
+            rules.applied.hash_for_day(date, &mut hasher);
+            let key = (tenant.clone(), hasher.finish());
+            if self.clean_days.get(&key).is_some_and(|until| now < until) {
+                continue;
+            }
+
+            let due_before = due.count();
+            for block in table.day(date).await?.iter() {
+                self.check_block(tenant, block, rules, &mut due).await;
+            }
+            if due.count() == due_before {
+                self.clean_days.insert(key, now.saturating_add(EXPIRY_CHECK_INTERVAL));
+            }
+        }
+        Ok(due)
+    }
+
+    async fn check_block(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        rules: &RewriteRules,
+        due: &mut DueBlocks,
+    ) {
+        match rules.block_verdict(block) {
+            Verdict::Keep => {}
+            Verdict::Drop => due.drop.push(block.path.clone()),
+            Verdict::Check(RewriteReason::Deletes) => due.rewrite.push(block.path.clone()),
+            // If the block is unreadable, its rewrite reports the error without blocking other rewrites.
+            Verdict::Check(RewriteReason::Expiry) => {
+                if self.has_expired_stream(tenant, block, rules).await.unwrap_or(true) {
+                    due.rewrite.push(block.path.clone());
+                }
+            }
+        }
     }
 
     /// Returns whether at least one stream in the block has expired entirely.
@@ -91,11 +164,11 @@ impl RemovalPolicy for RetentionAndDeletes {
         self.resolver.retention_time(now)
     }
 
-    async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan> {
+    async fn plan(&self, tenant: &TenantId, table: &TableView) -> Result<RemovalPlan> {
         let now = self.clock.now();
         let rules = self
             .resolver
-            .rewrite_rules(tenant, snapshot, now, self.cancel_period, self.flush_drain_time)
+            .rewrite_rules(tenant, table, now, self.cancel_period, self.flush_drain_time)
             .await?;
         if !rules.completed.is_empty() {
             self.resolver.lists().mark_processed(tenant, &rules.completed, now).await?;
@@ -106,26 +179,14 @@ impl RemovalPolicy for RetentionAndDeletes {
         // Requests that were processed long ago are removed from the tenant's list, unless vacuum has
         // quarantined a block. Such a block is not in the table, but may hold entries that the table lacks. A
         // repair may add it to the table later, and the old requests must then still apply to it.
-        let loaded = lists.for_snapshot(tenant, snapshot).await?;
+        let loaded = lists.for_snapshot(tenant, table).await?;
         if loaded.is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
             && !crate::vacuum::load_state(&self.catalog, tenant).await?.has_quarantined()
         {
             lists.expire(tenant, trusted_now).await?;
         }
-        let (mut drop, mut rewrite) = (Vec::new(), Vec::new());
-        for block in snapshot.blocks.iter() {
-            match rules.block_verdict(block) {
-                Verdict::Keep => {}
-                Verdict::Drop => drop.push(block.path.clone()),
-                Verdict::Check(RewriteReason::Deletes) => rewrite.push(block.path.clone()),
-                // If the block is unreadable, its rewrite reports the error without blocking other rewrites.
-                Verdict::Check(RewriteReason::Expiry) => {
-                    if self.has_expired_stream(tenant, block, &rules).await.unwrap_or(true) {
-                        rewrite.push(block.path.clone());
-                    }
-                }
-            }
-        }
+
+        let DueBlocks { drop, rewrite } = self.find_due_blocks(tenant, table, &rules).await?;
         let removal: Arc<dyn Removal> = Arc::new(rules.applied.clone());
         let rules = Arc::new(rules);
         Ok(RemovalPlan {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skald_model::{Result, TenantId, Timestamp, Verdict};
 use skald_storage::rewrite::{KeepAll, Removal};
-use skald_storage::table::{BlockEntry, Snapshot};
+use skald_storage::table::{BlockEntry, TableView};
 
 /// The entries to remove, by retention or by delete requests, during one pass over a tenant's table.
 #[derive(Clone)]
@@ -60,11 +60,11 @@ impl std::fmt::Debug for RemovalPlan {
 /// Selects the entries to remove from tables.
 #[async_trait]
 pub trait RemovalPolicy: Send + Sync + 'static {
-    /// Plans the removals for the tenant's table at `snapshot`. Called before every pass.
+    /// Plans the removals for a version of the tenant's table. Called before every pass.
     ///
     /// # Errors
     /// After an error the compactor rewrites nothing in this pass: it cannot tell which entries to keep.
-    async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan>;
+    async fn plan(&self, tenant: &TenantId, table: &TableView) -> Result<RemovalPlan>;
 
     /// Returns the time at which to evaluate expiry when the wall clock reads `now`.
     fn trusted_time(&self, now: Timestamp) -> Timestamp {
@@ -78,7 +78,7 @@ pub struct KeepAllPolicy;
 
 #[async_trait]
 impl RemovalPolicy for KeepAllPolicy {
-    async fn plan(&self, _: &TenantId, _: &Snapshot) -> Result<RemovalPlan> {
+    async fn plan(&self, _: &TenantId, _: &TableView) -> Result<RemovalPlan> {
         Ok(RemovalPlan::default())
     }
 }

@@ -1,21 +1,22 @@
-//! The compaction loop. Every `compaction_interval`, it starts a *pass* over each owned table that has none
+//! The compaction loop. Every `compaction_interval`, it starts a *pass* over each table that has none
 //! running. Passes are independent of each other, and share the compactor by taking [turns](crate::turns).
 
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+
 use std::time::Duration;
 
 use futures::stream::{self, FuturesUnordered};
 use futures::{Stream, StreamExt as _};
 use skald_model::TenantId;
+use skald_rpc::Compaction as _;
 use skald_runtime::CancellationToken;
 use tokio::time::Instant;
 
 use crate::Compactor;
 use crate::metrics::Action;
-use crate::pass::PassOutcome;
+use crate::pass::{Duty, PassOutcome};
 
 /// The minimum time between two listings of the tenants.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,9 +42,12 @@ impl Compactor {
         let mut passes = FuturesUnordered::new();
         let mut running = HashSet::new();
         let mut round: Option<Round> = None;
-        let new_pass = |tenant: TenantId| {
-            let started = Instant::now();
-            async move { (self.run_and_record_pass(&tenant).await, tenant, started) }
+        let new_pass = |tenant: TenantId, delay: Duration| {
+            let started = Instant::now() + delay;
+            async move {
+                tokio::time::sleep_until(started).await;
+                (self.run_and_record_pass(&tenant).await, tenant, started)
+            }
         };
         loop {
             tokio::select! {
@@ -54,7 +58,8 @@ impl Compactor {
                     });
                     let owned: HashSet<&TenantId> = tenants.iter().collect();
                     round.remaining.retain(|tenant| owned.contains(tenant));
-                    passes.extend(tenants.into_iter().filter(|t| running.insert(t.clone())).map(new_pass));
+                    let idle = tenants.into_iter().filter(|tenant| running.insert(tenant.clone()));
+                    passes.extend(idle.map(|tenant| new_pass(tenant, Duration::ZERO)));
                     self.update_gauges();
                 }
                 Some((outcome, tenant, started)) = passes.next() => {
@@ -62,10 +67,12 @@ impl Compactor {
                         round.remaining.remove(&tenant);
                         round.is_success &= outcome.is_some();
                     }
-                    if outcome == Some(PassOutcome::OutOfTime) {
-                        passes.push(new_pass(tenant));
-                    } else {
-                        running.remove(&tenant);
+                    match outcome {
+                        Some(PassOutcome::OutOfTime) => passes.push(new_pass(tenant, Duration::ZERO)),
+                        Some(PassOutcome::Busy) => passes.push(new_pass(tenant, self.config.busy_interval())),
+                        _ => {
+                            running.remove(&tenant);
+                        }
                     }
                 }
             }
@@ -77,7 +84,7 @@ impl Compactor {
         }
     }
 
-    /// Yields the owned tenants every `compaction_interval`, and early on disk pressure.
+    /// Yields the tenants every `compaction_interval`, and early on disk pressure.
     fn listings(&self) -> impl Stream<Item = Vec<TenantId>> {
         let interval = self.config.compaction_interval;
         // Jitter keeps compactors that start together from working at the same time.
@@ -98,7 +105,7 @@ impl Compactor {
         !futures::future::join_all(passes).await.contains(&Some(PassOutcome::OutOfTime))
     }
 
-    /// Returns the owned tenants and evicts the state of all others. Returns `None` if the listing failed.
+    /// Returns the tenants to work on, and evicts the state of all others. Returns `None` if the listing failed.
     async fn list_tenants(&self) -> Option<Vec<TenantId>> {
         let started = Instant::now();
         let mut tenants = match self.deps.catalog.tenants().await {
@@ -109,14 +116,15 @@ impl Compactor {
                 return None;
             }
         };
-        tenants.retain(|tenant| self.deps.ownership.owns(tenant.as_str()));
-        self.owned_tenants.store(tenants.len(), Ordering::Relaxed);
-        let owned: HashSet<&TenantId> = tenants.iter().collect();
+        tenants.retain(|tenant| self.duty(tenant).is_some());
+        let listed: HashSet<&TenantId> = tenants.iter().collect();
+        let owned: HashSet<&TenantId> =
+            tenants.iter().filter(|tenant| self.duty(tenant) == Some(Duty::Owner)).collect();
         self.status.retain(|tenant| owned.contains(tenant));
         self.published_manifests.lock().retain(|tenant, _| owned.contains(tenant));
         self.last_vacuum.lock().retain(|tenant, _| owned.contains(tenant));
-        self.queried_fields.retain(|tenant| owned.contains(tenant));
-        self.day_indexes.retain(|tenant| owned.contains(tenant));
+        self.queried_fields.retain(|tenant| listed.contains(tenant));
+        self.settled_days.retain(|tenant| listed.contains(tenant));
         Some(tenants)
     }
 
@@ -127,7 +135,7 @@ impl Compactor {
 
     /// Updates the gauges that aggregate over all tables.
     fn update_gauges(&self) {
-        let tables = self.status.all();
+        let tables = self.tables();
         let metrics = &self.metrics;
         metrics.pending_merges.set(tables.iter().map(|s| s.pending_merges as i64).sum());
         metrics.tenants.set(tables.len() as i64);
@@ -145,9 +153,18 @@ impl Compactor {
 
     /// Makes a pass over one table and records its status and metrics. Returns `None` if the pass failed.
     async fn run_and_record_pass(&self, tenant: &TenantId) -> Option<PassOutcome> {
+        if self.duty(tenant) != Some(Duty::Owner) {
+            // The owner reports the state of the table.
+            let result = self.run_pass(tenant, Duty::Assistant).await;
+            let result = result.inspect_err(
+                |error| tracing::warn!(%tenant, %error, "failed to assist in compacting a table"),
+            );
+            return Some(result.unwrap_or(PassOutcome::NotOwned));
+        }
+
         let started = Instant::now();
         let removed_before = self.status.get(tenant).rows_removed;
-        let result = self.run_pass(tenant).await;
+        let result = self.run_pass(tenant, Duty::Owner).await;
         if matches!(result, Ok(PassOutcome::NoTable)) {
             return Some(PassOutcome::NoTable);
         }

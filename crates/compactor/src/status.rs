@@ -5,18 +5,16 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use skald_model::TenantId;
 use skald_rpc::compaction::TableStatus;
-use skald_storage::table::Snapshot;
+use skald_storage::table::DaySummary;
 
-/// Updates the version and the size statistics of `status`.
-pub(crate) fn update_from_snapshot(status: &mut TableStatus, snapshot: &Snapshot) {
-    let blocks = || snapshot.blocks.iter();
-    status.version = snapshot.version;
-    status.blocks = blocks().count() as u64;
-    status.blocks_flushed = blocks().filter(|b| b.origin.level == 0).count() as u64;
-    status.bytes = blocks().map(|b| b.size()).sum();
-    status.raw_bytes = blocks().map(|b| b.summary.raw_bytes).sum();
-    status.rows = blocks().map(|b| b.summary.rows).sum();
-    status.oldest_entry = blocks().map(|b| b.summary.min_ts).min();
+/// Updates the size statistics of `status`.
+pub(crate) fn update_totals(status: &mut TableStatus, days: &BTreeMap<i32, DaySummary>) {
+    status.blocks = days.values().map(|day| day.blocks).sum();
+    status.blocks_flushed = days.values().map(|day| day.flushed_blocks).sum();
+    status.bytes = days.values().map(|day| day.bytes).sum();
+    status.raw_bytes = days.values().map(|day| day.raw_bytes).sum();
+    status.rows = days.values().map(|day| day.rows).sum();
+    status.oldest_entry = days.values().map(|day| day.min_ts).min();
 }
 
 /// The status of each owned table.

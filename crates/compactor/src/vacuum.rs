@@ -14,6 +14,7 @@
 //! disk is nearly full, files with a tombstone are deleted without the delay.
 //!
 //! Files are listed before the snapshot is read, so a file that is committed in between counts as referenced.
+//! A day whose files are exactly its blocks is recognized by their fingerprint, and is not loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,9 @@ use skald_model::{Error, Result, TenantId};
 use skald_storage::checksum;
 use skald_storage::rewrite::{KeepAll, Removal};
 use skald_storage::store::read_if_exists;
-use skald_storage::table::{self, BlockOrigin, Catalog, DataFile, ObjectKind, Snapshot, partition_date};
+use skald_storage::table::{
+    self, BlockOrigin, Catalog, DataFile, DaySummary, ObjectKind, TableView, partition_date,
+};
 use tokio::time::Instant;
 
 use crate::Compactor;
@@ -43,6 +46,13 @@ pub struct VacuumState {
     /// The marked orphans that could not be proven obsolete. They are checked again after each delay.
     #[serde(default)]
     quarantined: BTreeSet<String>,
+}
+
+/// How the files of a table differ from its blocks.
+struct Differences {
+    unreferenced: Vec<DataFile>,
+    /// The days with a block that is missing or has the wrong size.
+    incomplete_days: BTreeSet<i32>,
 }
 
 impl VacuumState {
@@ -118,7 +128,7 @@ impl Compactor {
             status.files_pending_vacuum = pending.clone().count() as u64;
             status.vacuum_pending_since = pending.map(|(_, second)| second.saturating_mul(SECOND)).min();
         });
-        let snapshot = catalog.snapshot(tenant).await?;
+        let snapshot = catalog.view(tenant).await?;
         let cutoff = self.now_seconds() - self.delay_seconds();
         // A repair moves corrupt files to the directory `_skald/quarantine`, and this step deletes the old
         // ones. Despite the name, they are unrelated to quarantined orphans, which stay in place. Their age
@@ -148,18 +158,24 @@ impl Compactor {
     ) -> Result<VacuumState> {
         let now = self.now_seconds();
         let previous = load_state(catalog, tenant).await?;
-        let snapshot_before_listing = catalog.snapshot(tenant).await?;
-        let mut files = catalog.data_files(tenant).await?;
-        let incomplete_days = self.days_with_lost_blocks(tenant, &snapshot_before_listing, &files);
-        let tombstones = catalog.vacuum_log(tenant).await?;
-        let snapshot = catalog.snapshot(tenant).await?;
+        let before_listing = catalog.view(tenant).await?;
+        let listed = catalog.data_files(tenant).await?;
+        let Differences { unreferenced, incomplete_days } =
+            self.compare_files(tenant, &before_listing, listed).await?;
+
+        let dates = unreferenced.iter().filter_map(|file| partition_date(&file.path)).collect();
+        let tombstones = catalog.vacuum_log(tenant, &dates).await?;
+        let table = catalog.view(tenant).await?;
+        let referenced =
+            referenced_paths(&table, unreferenced.iter().map(|file| &file.path).collect()).await?;
+        let mut files = unreferenced;
         // Ignore the files of other writers.
         files.retain(|file| {
             tombstones.contains_key(&file.path) || BlockOrigin::from_path(&file.path).is_some()
         });
 
         let mut state = previous.clone();
-        let mut due = state.mark(&files, |path| snapshot.block(path).is_some(), now, self.delay_seconds());
+        let mut due = state.mark(&files, |path| referenced.contains(path), now, self.delay_seconds());
         if self.has_disk_pressure() {
             // Skip the delay for files with a tombstone. The exception is a file that was modified after its
             // tombstone was written: a writer has uploaded it again, and may be about to commit it.
@@ -174,7 +190,7 @@ impl Compactor {
             // hold the last copy of that block's entries.
             let is_obsolete =
                 has_tombstone && partition_date(&file.path).is_none_or(|day| !incomplete_days.contains(&day));
-            if is_obsolete || Box::pin(is_redundant(catalog, tenant, file, &snapshot, removal)).await? {
+            if is_obsolete || Box::pin(is_redundant(catalog, tenant, file, &table, removal)).await? {
                 obsolete.insert(&file.path, file.size);
                 continue;
             }
@@ -193,21 +209,42 @@ impl Compactor {
         deleted.map(|()| state)
     }
 
-    /// Returns the days with a block that is missing or has the wrong size. `snapshot` must predate the
-    /// listing of `files`.
-    fn days_with_lost_blocks(
+    /// Compares `table` with a later listing of its `files`.
+    async fn compare_files(
         &self,
         tenant: &TenantId,
-        snapshot: &Snapshot,
-        files: &[DataFile],
-    ) -> BTreeSet<i32> {
-        let sizes: BTreeMap<_, _> = files.iter().map(|file| (&file.path, file.size)).collect();
-        let lost: Vec<_> = snapshot.blocks.iter().filter(|b| sizes.get(&b.path) != Some(&b.size())).collect();
+        table: &TableView,
+        files: Vec<DataFile>,
+    ) -> Result<Differences> {
+        let mut by_date: BTreeMap<Option<i32>, BTreeMap<String, DataFile>> = BTreeMap::new();
+        for file in files {
+            by_date.entry(partition_date(&file.path)).or_default().insert(file.path.clone(), file);
+        }
+
+        let mut lost = Vec::new();
+        for (date, summary) in table.day_summaries().await? {
+            let files = by_date.entry(Some(date)).or_default();
+            if DaySummary::fingerprint(files.values().map(|file| (&*file.path, file.size)))
+                == summary.fingerprint
+            {
+                files.clear();
+                continue;
+            }
+            for block in table.day(date).await?.iter() {
+                if files.remove(&block.path).is_none_or(|file| file.size != block.size()) {
+                    lost.push(block.path.clone());
+                }
+            }
+        }
+
         if let Some(first) = lost.first() {
             self.deps.catalog.count_corruption(ObjectKind::Block);
-            tracing::error!(%tenant, blocks = lost.len(), first = first.path, "blocks are missing or truncated; see `skald table check`");
+            tracing::error!(%tenant, blocks = lost.len(), first, "blocks are missing or truncated; see `skald table check`");
         }
-        lost.iter().map(|block| block.date).collect()
+        Ok(Differences {
+            unreferenced: by_date.into_values().flat_map(BTreeMap::into_values).collect(),
+            incomplete_days: lost.iter().filter_map(|path| partition_date(path)).collect(),
+        })
     }
 
     /// Deletes and unmarks `files` (path to size). Continues after a failure and returns the first error.
@@ -215,18 +252,22 @@ impl Compactor {
         &self,
         catalog: &Catalog,
         tenant: &TenantId,
-        files: BTreeMap<&String, u64>,
+        mut files: BTreeMap<&String, u64>,
         state: &mut VacuumState,
     ) -> Result<()> {
         if files.is_empty() {
             return Ok(());
         }
         // A restore or a repair may have added some of them again.
-        let snapshot = catalog.snapshot(tenant).await?;
+        let referenced =
+            referenced_paths(&catalog.view(tenant).await?, files.keys().copied().collect()).await?;
+        files.retain(|path, _| !referenced.contains(*path));
+        crate::day_indexes::erase_covering(catalog, tenant, files.keys().copied().collect()).await?;
+
         let mut count = 0;
         let mut bytes = 0;
         let mut result = Ok(());
-        for (path, size) in files.into_iter().filter(|(path, _)| snapshot.block(path).is_none()) {
+        for (path, size) in files {
             let started = Instant::now();
             let removed = catalog.remove_file(tenant, path).await;
             self.metrics.removal.record_file_deletion(started.elapsed(), removed.is_ok());
@@ -245,7 +286,7 @@ impl Compactor {
         Ok(result?)
     }
 
-    fn now_seconds(&self) -> i64 {
+    pub(crate) fn now_seconds(&self) -> i64 {
         self.deps.clock.now().div_euclid(SECOND)
     }
 
@@ -255,17 +296,29 @@ impl Compactor {
     }
 }
 
-/// Returns whether `file` is a block whose entries are all in `snapshot` or dropped by `removal`.
+/// Returns those of `paths` that are blocks of `table`. Holds one day at a time.
+async fn referenced_paths(table: &TableView, paths: BTreeSet<&String>) -> Result<BTreeSet<String>> {
+    let dates: BTreeSet<i32> = paths.iter().filter_map(|path| partition_date(path)).collect();
+    let mut referenced = BTreeSet::new();
+    for date in dates {
+        let blocks = table.day(date).await?;
+        referenced
+            .extend(blocks.iter().map(|block| &block.path).filter(|path| paths.contains(path)).cloned());
+    }
+    Ok(referenced)
+}
+
+/// Returns whether `file` is a block whose entries are all in `table` or dropped by `removal`.
 async fn is_redundant(
     catalog: &Catalog,
     tenant: &TenantId,
     file: &DataFile,
-    snapshot: &Snapshot,
+    table: &TableView,
     removal: &dyn Removal,
 ) -> Result<bool> {
     let proof = async {
         let orphan = catalog.describe_file(tenant, file).await?;
-        catalog.is_redundant(tenant, &orphan, snapshot.blocks_for_date(orphan.date), removal).await
+        catalog.is_redundant(tenant, &orphan, &table.day(orphan.date).await?, removal).await
     };
     match proof.await {
         Err(table::Error::Unreadable { .. }) => Ok(false),

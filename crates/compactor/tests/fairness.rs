@@ -17,7 +17,7 @@ use skald_runtime::{Clock, Deterministic, Tasks};
 use skald_storage::block::{BlockOptions, BlockWriter};
 use skald_storage::store::fault::{FaultConfig, FaultStore};
 use skald_storage::table::{
-    BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, Snapshot, block_path,
+    BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, TableView, block_path,
 };
 
 const TODAY: i32 = 20_000;
@@ -38,7 +38,8 @@ struct PolicyByName;
 
 #[async_trait]
 impl RemovalPolicy for PolicyByName {
-    async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan> {
+    async fn plan(&self, tenant: &TenantId, table: &TableView) -> Result<RemovalPlan> {
+        let snapshot = table.load_all().await?;
         match tenant.as_str() {
             "hangs" => std::future::pending().await,
             "fails" => Err(Error::internal("corrupt")),

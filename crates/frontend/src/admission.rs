@@ -1,12 +1,13 @@
-//! Admission control: rejects queries that exceed a limit before any entries are read.
+//! Admission control: rejects queries that exceed a limit before any entries are read, and limits the bytes that they read.
 
+use skald_cluster::View;
 use skald_logql::ast::{Expr, Stage};
 use skald_model::limits::BlockedQuery;
 use skald_model::regex::{Mode, Regex};
-use skald_model::{Error, Limits, Result, Selector, TenantId, TimeRange};
+use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
-use skald_storage::table::Snapshot;
+use skald_storage::table::TableView;
 use std::sync::Arc;
 
 use crate::replicas::Replicas;
@@ -23,7 +24,9 @@ impl Frontend {
         Ok(())
     }
 
-    /// Checks an upper bound on the bytes that a log query reads. The first estimate is the total size of the
+    /// With `loki_strict`, checks an upper bound on the bytes that a log query reads.
+    ///
+    /// The first estimate is the total size of the
     /// candidate blocks. Only if that exceeds a limit are the blocks' stream indexes read, for the size of
     /// the matching streams.
     pub(crate) async fn check_log_bytes(
@@ -32,13 +35,25 @@ impl Frontend {
         selector: &Selector,
         range: TimeRange,
         replicas: &Arc<Replicas>,
-        snapshot: &Arc<Snapshot>,
+        snapshot: &TableView,
         rules: &RemovalRules,
     ) -> Result<()> {
         let limits = self.limits.for_tenant(tenant);
+        if !limits.loki_strict {
+            return Ok(());
+        }
+
         let selectors = Arc::from([selector.clone()]);
-        let bytes = snapshot.select(range, &selectors).map(|b| b.summary.raw_bytes);
-        if check_bytes(bytes.sum(), &limits).is_ok() {
+        let mut bytes = 0;
+        for dates in crate::batches::largest(snapshot, range) {
+            bytes += snapshot
+                .load(dates)
+                .await?
+                .select(range, &selectors)
+                .map(|block| block.summary.raw_bytes)
+                .sum::<u64>();
+        }
+        if check_bytes(bytes, &limits).is_ok() {
             return Ok(());
         }
         let task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: None };
@@ -67,8 +82,53 @@ pub(crate) fn check_cardinality(selector: &Selector, streams: usize, limits: &Li
     Ok(())
 }
 
-/// Checks the bytes that a query would read against `max_query_bytes_read` and `max_querier_bytes_read`.
+/// The uncompressed bytes of lines that a query may read.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadLimit {
+    bytes: u64,
+    setting: &'static str,
+    /// What one task may read, because it runs on one querier.
+    task_bytes: u64,
+}
+
+impl ReadLimit {
+    /// Returns the lower of the limit per query and the combined limit of the queriers in `view`.
+    pub(crate) fn new(limits: &Limits, view: &View) -> Self {
+        let all_queriers = limits.max_querier_bytes_read.saturating_mul(view.queriers().len().max(1) as u64);
+        let task_bytes =
+            if limits.max_querier_bytes_read == 0 { u64::MAX } else { limits.max_querier_bytes_read };
+        let per_query =
+            Self { bytes: limits.max_query_bytes_read, setting: "max_query_bytes_read", task_bytes };
+        let per_querier = Self { bytes: all_queriers, setting: "max_querier_bytes_read", task_bytes };
+        let lowest = [per_query, per_querier]
+            .into_iter()
+            .filter(|limit| limit.bytes > 0)
+            .min_by_key(|limit| limit.bytes);
+        lowest.unwrap_or(Self { bytes: u64::MAX, ..per_query })
+    }
+
+    /// Returns what the first tasks may read.
+    pub(crate) fn bytes(self) -> u64 {
+        self.bytes.min(self.task_bytes)
+    }
+
+    /// Returns what a task may read after the work in `stats`. Fails if that has exceeded the limit.
+    pub(crate) fn remaining(self, stats: &QueryStats) -> Result<u64> {
+        let Self { bytes, setting, task_bytes } = self;
+        let read = stats.block_bytes + stats.head_bytes;
+        bytes.checked_sub(read).map(|left| left.min(task_bytes)).ok_or_else(|| {
+Error::invalid(format!("query read {read} bytes of lines, exceeding limits_config.{setting}; narrow the time range or the selector"))
+})
+    }
+}
+
+/// With `loki_strict`, checks the size of the selected streams against `max_query_bytes_read` and
+/// `max_querier_bytes_read`. Otherwise only the bytes that a query does read count; see [`ReadLimit`].
 pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
+    if !limits.loki_strict {
+        return Ok(());
+    }
+
     let format_bytes = skald_logql::units::format_bytes;
     let (max_query, max_querier) = (limits.max_query_bytes_read, limits.max_querier_bytes_read);
     if max_query > 0 && bytes > max_query {

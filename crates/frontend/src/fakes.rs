@@ -426,7 +426,7 @@ pub(crate) async fn create_table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec
             max_ts,
             file_size: 10,
             raw_bytes: entries.iter().map(|e| e.line().len() as u64).sum(),
-            label_values: BTreeMap::from([("app".to_owned(), Some(apps.collect()))]),
+            label_values: BTreeMap::from([("app".to_owned(), Some(apps.collect()))]).into(),
             ..BlockSummary::default()
         };
         committed.push((commit_block(&catalog, n, summary).await, entries.clone()));

@@ -89,7 +89,12 @@ impl Frontend {
     }
 
     async fn save_counts(&self, name: &str, tenant: &TenantId, mut counts: Counts) -> Result<(), String> {
-        let snapshot = self.catalog.snapshot_for_query(tenant).await.map_err(|e| e.to_string())?;
+        let table = self.catalog.view_for_query(tenant).await.map_err(|e| e.to_string())?;
+        let recent_dates =
+            crate::batches::growing(&table, skald_model::TimeRange::ALL, skald_model::Direction::Backward)
+                .into_iter()
+                .next();
+        let snapshot = table.load(recent_dates.unwrap_or_default()).await.map_err(|e| e.to_string())?;
         // Clients can query arbitrary tenant IDs. Do not create objects for tenants without data.
         if snapshot.blocks.is_empty() {
             return Ok(());
@@ -108,12 +113,9 @@ impl Frontend {
 /// label, not to a field.
 fn is_label(snapshot: &Snapshot, name: &str) -> bool {
     let mut newest = snapshot.blocks.iter().rev().take(LABEL_SAMPLE_BLOCKS);
-    newest.all(|block| match block.summary.label_values.get(name) {
-        // The empty value represents streams without the label.
-        Some(Some(values)) => !values.contains(""),
-        // The summary omits the values of a high-cardinality label.
-        Some(None) => true,
-        None => false,
+    // The empty value represents streams without the label. The values of a high-cardinality label are omitted.
+    newest.all(|block| {
+        block.summary.label_values.values(name).is_none_or(|mut values| !values.any(str::is_empty))
     })
 }
 

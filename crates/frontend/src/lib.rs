@@ -1,7 +1,8 @@
 //! Query frontend: splits queries into tasks for queriers and ingesters, and merges the results.
 //!
 //! Queriers read blocks, and ingesters read the entries in their memory. The frontend plans from the table
-//! snapshot and never reads a block itself. The entry point is [`Frontend`], which implements
+//! snapshot and its day indexes, and never reads a block itself.
+//! The entry point is [`Frontend`], which implements
 //! [`skald_rpc::QueryFrontend`] and is configured by [`Config`]. The HTTP API is in `skald_api`. A *block* is
 //! one Parquet file of a tenant's Delta table, and a *task* is the part of a query that one querier or
 //! ingester executes.
@@ -35,7 +36,9 @@
 //! ```
 
 mod admission;
+mod batches;
 mod config;
+mod day_index;
 #[cfg(test)]
 mod fakes;
 mod field_usage;
@@ -73,7 +76,7 @@ use skald_rpc::tail::{TailQuery, TailStream};
 use skald_rpc::tasks::{FieldColumnStats, StreamStats};
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, FairQueue};
-use skald_storage::table::{Catalog, ObjectKind, Snapshot};
+use skald_storage::table::{Catalog, ObjectKind, TableView};
 use tokio::time::Instant;
 
 pub use crate::config::Config;
@@ -100,6 +103,7 @@ pub struct Frontend {
     clock: Arc<dyn Clock>,
     memory: QueryMemory,
     table_cache: TableCache,
+    uses_day_indexes: bool,
     field_usage: Arc<FieldUsage>,
     resolver: Arc<Resolver>,
     metrics: Metrics,
@@ -140,6 +144,7 @@ impl Frontend {
             clock,
             memory,
             table_cache: TableCache::new(config.metadata_cache_bytes),
+            uses_day_indexes: true,
             field_usage: Arc::default(),
             metrics,
             queriers: QuerierPool::new(queue, config.max_tasks_per_querier),
@@ -159,16 +164,22 @@ impl Frontend {
         Self { resolver: Arc::new(Resolver::clone(&self.resolver).with_clock_guard(guard)), ..self }
     }
 
+    /// Returns a frontend that ignores day indexes and caches nothing. Tests verify with it that they change no result.
+    #[must_use]
+    pub fn without_day_indexes(self) -> Self {
+        Self { uses_day_indexes: false, table_cache: TableCache::new(0), ..self }
+    }
+
     /// Returns the latest snapshot of the tenant's table. `force_refresh` always checks the object store for
     /// new commits.
-    async fn snapshot(&self, tenant: &TenantId, force_refresh: bool) -> Result<Arc<Snapshot>> {
+    async fn snapshot(&self, tenant: &TenantId, force_refresh: bool) -> Result<TableView> {
         if tenant.is_multi_tenant() {
             return Err(Error::invalid(format!("this request supports only one tenant, got {tenant}")));
         }
         let snapshot = if force_refresh {
-            self.catalog.snapshot(tenant).await
+            self.catalog.view(tenant).await
         } else {
-            self.catalog.snapshot_for_query(tenant).await
+            self.catalog.view_for_query(tenant).await
         };
         snapshot.map_err(|e| Error::unavailable(e.to_string()))
     }
@@ -187,7 +198,7 @@ impl Frontend {
         &self,
         tenant: &TenantId,
         warnings: &Warnings,
-        mut attempt: impl FnMut(Arc<Replicas>, Arc<Snapshot>, RemovalRules) -> F,
+        mut attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -199,7 +210,7 @@ impl Frontend {
             // Delete requests depend on the table version, so resolve the rules again on each attempt.
             let rules = self.query_rules(tenant, &snapshot).await?;
             if !skipped_blocks.is_empty() {
-                snapshot = Arc::new(snapshot.without_blocks(skipped_blocks.clone()));
+                snapshot = snapshot.without_blocks(skipped_blocks.clone());
             }
             let error = match attempt(replicas, snapshot, rules).await {
                 Ok(result) => return Ok(result),
@@ -207,7 +218,7 @@ impl Frontend {
             };
             match error.corrupt_block_path() {
                 // The corrupt block is still in the latest table version, so a plain retry would fail again.
-                Some(path) if self.snapshot(tenant, true).await?.block(path).is_some() => {
+                Some(path) if self.snapshot(tenant, true).await?.contains(path).await? => {
                     self.catalog.count_corruption(ObjectKind::Block);
                     let allows_partial = self.limits.for_tenant(tenant).query_partial_data;
                     if !allows_partial || skipped_blocks.len() == MAX_SKIPPED_BLOCKS {
@@ -268,7 +279,7 @@ impl skald_rpc::QueryFrontend for Frontend {
             Expr::Log(log) if query.tenant.is_multi_tenant() => {
                 with_timeout(&limits, multi_tenant::query_logs(self, &query, log, &limits)).await
             }
-            Expr::Log(log) => with_timeout(&limits, log_query::run(self, &query, log, &text, &limits)).await,
+            Expr::Log(log) => log_query::run(self, &query, log, &text, &limits).await,
             Expr::Metric(metric) => {
                 with_timeout(&limits, metric_query::run_range(self, &query, metric, &text, &limits)).await
             }

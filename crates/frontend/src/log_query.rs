@@ -2,39 +2,59 @@
 //! can change the result. Blocks are read in *waves*: sets that are read concurrently, and that grow in size.
 
 mod dedup;
+mod search;
 
 use std::sync::Arc;
 
-use futures::stream::{FuturesOrdered, TryStreamExt as _};
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
-use skald_model::{
-    Direction, Error, Limits, LogEntry, LogMerger, QueryStats, Result, Selector, Step, TimeRange, Timestamp,
-    Verdict,
-};
-use skald_removal::RemovalRules;
+use skald_model::{Direction, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange};
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::{Arrival, BlockRef};
 use skald_rpc::tasks::LogTask;
-use skald_rpc::{Ingester, Querier};
-use skald_storage::block::LineIndexKeys;
-use skald_storage::table::{BlockEntry, Snapshot};
+use skald_storage::table::BlockEntry;
 
-use crate::Frontend;
-use crate::metadata::group_by_querier;
-use crate::queriers::Route;
-use crate::removals::RemainingBlocks;
-use crate::replicas::{Replicas, Warnings};
+use self::search::{Plan, Search};
+use crate::admission::ReadLimit;
+use crate::day_index::Scan;
+use crate::replicas::Warnings;
+use crate::{Frontend, with_timeout};
 
 /// Runs a log query. Queriers and ingesters receive `canonical_query`, which parses identically for all
-/// tenants.
+/// tenants. A timeout reports how far the search got.
 pub(crate) async fn run(
     frontend: &Frontend,
     query: &RangeQuery,
     expr: &LogExpr,
     canonical_query: &str,
     limits: &Limits,
+) -> Result<QueryResponse> {
+    let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
+    let scan = Scan::new(&expr.selector, &predicate, &required_values);
+    let plan = Plan {
+        waves: WaveSchedule::new(&scan, limits.max_query_parallelism),
+        scan,
+        is_unfiltered: expr.stages.is_empty(),
+        range: TimeRange::new(query.start, query.end),
+        progress: Default::default(),
+    };
+
+    let result =
+        with_timeout(limits, Box::pin(run_plan(frontend, query, expr, canonical_query, limits, &plan))).await;
+    result.map_err(|error| match plan.progress.into_inner() {
+        Some(progress) if error.kind == Kind::Timeout => progress.explain(&error),
+        _ => error,
+    })
+}
+
+async fn run_plan(
+    frontend: &Frontend,
+    query: &RangeQuery,
+    expr: &LogExpr,
+    canonical_query: &str,
+    limits: &Limits,
+    plan: &Plan,
 ) -> Result<QueryResponse> {
     let max_entries = limits.max_entries_limit_per_query;
     if query.limit > max_entries && max_entries > 0 && !query.with_ties {
@@ -52,10 +72,10 @@ pub(crate) async fn run(
         range,
         direction: query.direction,
         limit: query.limit,
-        max_bytes: if limits.max_query_bytes_read == 0 { u64::MAX } else { limits.max_query_bytes_read },
+        // Each attempt sets these two.
+        max_bytes: 0,
         removals: None,
     };
-    let waves = WaveSchedule::new(expr, limits.max_query_parallelism);
     let warnings = Warnings::default();
     let fetch_page = |task: LogTask| {
         frontend.with_snapshot(&query.tenant, &warnings, move |replicas, snapshot, rules| {
@@ -65,12 +85,20 @@ pub(crate) async fn run(
                 let rules = rules.within(range);
                 frontend.check_log_bytes(&task.tenant, selector, range, &replicas, &snapshot, &rules).await?;
                 let task = LogTask { removals: rules.to_spec(), ..task };
-                let execute = |task| execute(frontend, &replicas, &snapshot, selector, &rules, task, waves);
-                let (mut page, ambiguous_cutoff) = execute(task.clone()).await?;
+                let read_limit = ReadLimit::new(limits, replicas.view());
+                let search = Search {
+                    frontend,
+                    plan,
+                    replicas: &replicas,
+                    table: &snapshot,
+                    rules: &rules,
+                    read_limit,
+                };
+                let (mut page, ambiguous_cutoff) = search.run(task.clone()).await?;
                 if let Some(timestamp) = ambiguous_cutoff {
                     let range = TimeRange::inclusive(timestamp, timestamp);
                     let limit = task.limit.saturating_add(MAX_EXTRA_TIES);
-                    let (tied, _) = Box::pin(execute(LogTask { range, limit, ..task })).await?;
+                    let (tied, _) = Box::pin(search.run(LogTask { range, limit, ..task })).await?;
                     page.replace_last_ties(tied).await?;
                 }
                 Ok(page)
@@ -117,7 +145,7 @@ impl LogPage {
     }
 }
 
-/// How many entries beyond the limit are read to resolve an [ambiguous cutoff](LogMerger::ambiguous_cutoff).
+/// How many entries beyond the limit are read to resolve an [ambiguous cutoff](skald_model::LogMerger::ambiguous_cutoff).
 const MAX_EXTRA_TIES: usize = 5000;
 
 /// Maximum number of blocks in a [grouped](WaveSchedule::is_grouped) wave, across all queriers.
@@ -231,89 +259,14 @@ pub(crate) fn apply_range_limits(
     }
     let length = range.end.saturating_sub(range.start);
     if limits.max_query_length > 0 && length > limits.max_query_length {
+        let setting = if limits.loki_strict { "" } else { " (limits_config.max_query_length)" };
         return Err(Error::invalid(format!(
-            "the query time range exceeds the limit (query length: {}, limit: {})",
+            "the query time range exceeds the limit (query length: {}, limit: {}){setting}",
             skald_logql::units::format_go_duration(length),
             skald_logql::units::format_prometheus_duration(limits.max_query_length)
         )));
     }
     Ok(Some(range))
-}
-
-/// Executes `task` against one table snapshot. Also returns the [`LogMerger::ambiguous_cutoff`].
-async fn execute(
-    frontend: &Frontend,
-    replicas: &Replicas,
-    snapshot: &Snapshot,
-    selector: &Selector,
-    rules: &RemovalRules,
-    task: LogTask,
-    mut waves: WaveSchedule,
-) -> Result<(LogPage, Option<Timestamp>)> {
-    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
-    let mut merger = LogMerger::new(task.direction, task.limit);
-    let mut stats = QueryStats::default();
-
-    let view = replicas.view();
-    let send = |ingester: Arc<dyn Ingester>| {
-        let (task, version) = (task.clone(), snapshot.version);
-        async move { ingester.query_logs(task, version).await }
-    };
-    for (_, result) in replicas.query_all(send).await? {
-        stats.ingesters += 1;
-        stats.merge(&result.stats);
-        merger.add(result.entries);
-        reservation.resize(merger.memory_bytes()).await?;
-    }
-
-    let mut queue = BlockQueue::new(snapshot, selector, rules, task.range, task.direction);
-    stats.blocks_pruned += queue.pruned;
-    stats.explain.step(Step::DeltaLog).blocks += queue.blocks.len() as u64;
-    loop {
-        let range = merger.remaining_range(task.range);
-        let wave = queue.take(range, waves.next_size());
-        if wave.is_empty() {
-            break;
-        }
-        let bytes_read = stats.block_bytes + stats.head_bytes;
-        let groups = if waves.is_grouped {
-            group_by_querier(view, &wave)
-        } else {
-            wave.iter().map(|b| vec![b]).collect()
-        };
-        let tasks = groups.into_iter().map(|blocks| {
-            // Delete and retention rules are sent only with blocks that they affect.
-            let is_unaffected = blocks.iter().all(|b| rules.block_verdict(b) == Verdict::Keep);
-            let task = LogTask {
-                range,
-                removals: if is_unaffected { None } else { task.removals.clone() },
-                max_bytes: task.max_bytes.saturating_sub(bytes_read),
-                ..task.clone()
-            };
-            let refs: Vec<_> = blocks.iter().map(|b| queue.order.block_ref(b)).collect();
-            async move {
-                let route = Route { tenant: &task.tenant, key: &blocks[0].path };
-                let run = |querier: Arc<dyn Querier>| {
-                    let (task, blocks) = (task.clone(), refs.clone());
-                    async move { querier.query_logs(task, blocks).await }
-                };
-                frontend.queriers.run(view, route, run).await
-            }
-        });
-        let mut tasks: FuturesOrdered<_> = tasks.collect();
-        while let Some((result, queue_seconds)) = tasks.try_next().await? {
-            stats.subqueries += 1;
-            stats.queue_seconds += queue_seconds;
-            stats.merge(&result.stats);
-            merger.add(result.entries);
-            reservation.resize(merger.memory_bytes()).await?;
-        }
-    }
-    stats.blocks_pruned += queue.blocks.len() as u64;
-    let ambiguous_cutoff = merger.ambiguous_cutoff();
-    let (entries, duplicates) = merger.finish();
-    stats.duplicates += duplicates;
-    Ok((LogPage { entries, stats, reservation }, ambiguous_cutoff))
 }
 
 /// The sizes of successive waves. A wave is a set of blocks that a query reads concurrently.
@@ -332,17 +285,12 @@ impl WaveSchedule {
     /// Chooses a schedule from the strings that a matching line must contain. Few lines contain a given ID,
     /// such as a trace ID, so an ID lookup starts with the largest wave. Other queries are often satisfied by
     /// the first block, so their waves start at one block and grow exponentially.
-    fn new(expr: &LogExpr, parallelism: usize) -> Self {
-        // `keys` holds what a querier can look up in a block's line indexes for this query. If there is
-        // nothing to look up, the indexes prune no blocks, so grouping blocks has no benefit.
-        let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
-        let values = required_values.iter().map(LineIndexKeys::for_value);
-        let keys: Vec<_> = values.chain([LineIndexKeys::new(&predicate)]).collect();
-        let has_ids = keys.iter().any(LineIndexKeys::requires_id);
-        if keys.iter().all(LineIndexKeys::is_empty) {
+    fn new(scan: &Scan, parallelism: usize) -> Self {
+        // If the line indexes prune no blocks, grouping blocks has no benefit.
+        if !scan.is_indexed() {
             return Self { size: 1, growth: 2, max_size: parallelism.max(1), is_grouped: false };
         }
-        let size = if has_ids { MAX_WAVE_BLOCKS } else { 1 };
+        let size = if scan.requires_id() { MAX_WAVE_BLOCKS } else { 1 };
         Self { size, growth: 4, max_size: MAX_WAVE_BLOCKS, is_grouped: true }
     }
 
@@ -378,26 +326,16 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
 struct BlockQueue {
     blocks: std::collections::VecDeque<Arc<BlockEntry>>,
     order: ArrivalOrder,
-    pruned: u64,
 }
 
 impl BlockQueue {
-    fn new(
-        snapshot: &Snapshot,
-        selector: &Selector,
-        rules: &RemovalRules,
-        range: TimeRange,
-        direction: Direction,
-    ) -> Self {
-        let remaining =
-            RemainingBlocks::new(snapshot.select(range, std::slice::from_ref(selector)), rules, range);
-        let mut blocks: Vec<_> = remaining.blocks.into_iter().cloned().collect();
-        let pruned = (snapshot.blocks.len() - blocks.len()) as u64;
+    fn new(blocks: &[&Arc<BlockEntry>], direction: Direction) -> Self {
+        let mut blocks: Vec<_> = blocks.iter().copied().cloned().collect();
         match direction {
             Direction::Backward => blocks.sort_by_key(|b| std::cmp::Reverse(b.summary.max_ts)),
             Direction::Forward => blocks.sort_by_key(|b| b.summary.min_ts),
         }
-        Self { order: ArrivalOrder::new(blocks.iter()), blocks: blocks.into(), pruned }
+        Self { order: ArrivalOrder::new(blocks.iter()), blocks: blocks.into() }
     }
 
     /// Removes and returns the next `count` blocks that overlap `range`, and prunes those that do not.
@@ -407,8 +345,6 @@ impl BlockQueue {
             let Some(block) = self.blocks.pop_front() else { break };
             if range.overlaps(block.summary.min_ts, block.summary.max_ts) {
                 taken.push(block);
-            } else {
-                self.pruned += 1;
             }
         }
         taken
@@ -433,7 +369,7 @@ impl ArrivalOrder {
 }
 
 /// Equals [`BlockRef::arrival`], without the allocations of a [`BlockRef`] for each candidate.
-fn arrival(block: &BlockEntry) -> Arrival<'_> {
+pub(crate) fn arrival(block: &BlockEntry) -> Arrival<'_> {
     let origin = &block.origin;
     Arrival { min_received: origin.min_received, max_received: origin.max_received, path: &block.path }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use futures::future::{try_join, try_join_all};
 use skald_cluster::View;
 use skald_logql::ParseOptions;
+use skald_model::time::epoch_day;
 use skald_model::{Error, Labels, Result, TenantId, TimeRange, Timestamp};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{DetectedLabel, MetadataRequest};
@@ -19,16 +20,15 @@ use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{FieldColumnStats, StreamStats, StreamsTask};
 use skald_rpc::{Ingester, Querier};
-use skald_storage::table::{BlockEntry, Snapshot};
+use skald_storage::table::{BlockEntry, TableView};
 
 use crate::log_query::block_ref;
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
 use crate::table_cache::{TableKey, TableResult};
-use crate::{Frontend, replicas, with_timeout};
+use crate::{Frontend, batches, replicas, with_timeout};
 
-use days::CoveredDays;
 pub(crate) use days::DayStreams;
 pub(crate) use labels::{label_names, label_values};
 
@@ -57,7 +57,7 @@ impl TableStreams {
 }
 
 /// Returns the approximate memory usage of `streams` in bytes.
-fn streams_memory_bytes(streams: &[StreamStats]) -> usize {
+pub(crate) fn streams_memory_bytes(streams: &[StreamStats]) -> usize {
     // 96 bytes approximate the fixed size of a `StreamStats`.
     streams.iter().map(|s| s.labels.packed().len() + 96).sum()
 }
@@ -137,6 +137,9 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
     let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
     let rules = frontend.query_rules(&task.tenant, &snapshot).await?;
     let limits = frontend.limits.for_tenant(&task.tenant);
+    let dates = snapshot.dates(task.range);
+    let stride = dates.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1);
+    let snapshot = snapshot.load(dates.into_iter().rev().step_by(stride)).await?;
     let mut blocks =
         RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range).blocks;
     if limits.max_query_lookback > 0 {
@@ -186,7 +189,7 @@ async fn streams_task(
 async fn with_snapshot_and_timeout<T, F>(
     frontend: &Frontend,
     task: &StreamsTask,
-    attempt: impl FnMut(Arc<Replicas>, Arc<Snapshot>, RemovalRules) -> F,
+    attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
 ) -> Result<T>
 where
     F: Future<Output = Result<T>>,
@@ -203,7 +206,7 @@ pub(crate) async fn find_streams_at(
     frontend: &Frontend,
     task: &StreamsTask,
     replicas: Arc<Replicas>,
-    snapshot: Arc<Snapshot>,
+    snapshot: TableView,
     rules: RemovalRules,
 ) -> Result<MatchedStreams> {
     let table = table_streams(frontend, task, replicas.view(), &snapshot, &rules);
@@ -218,7 +221,7 @@ pub(crate) async fn find_streams_at(
 async fn ingester_streams(
     task: &StreamsTask,
     replicas: &Replicas,
-    snapshot: &Snapshot,
+    snapshot: &TableView,
     rules: &RemovalRules,
 ) -> Result<Vec<StreamStats>> {
     let task = StreamsTask { removals: rules.within(task.range).to_spec(), ..task.clone() };
@@ -236,11 +239,23 @@ pub(crate) async fn table_streams(
     frontend: &Frontend,
     task: &StreamsTask,
     view: &View,
-    snapshot: &Snapshot,
+    snapshot: &TableView,
     rules: &RemovalRules,
 ) -> Result<Arc<TableStreams>> {
-    let remaining = RemainingBlocks::new(snapshot.select(task.range, &task.selectors), rules, task.range);
-    streams_in_blocks(frontend, task, view, snapshot, remaining).await
+    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+    let mut all = Arc::new(TableStreams(Vec::new()));
+    for dates in batches::largest(snapshot, task.range) {
+        reservation.resize(all.memory_bytes()).await?;
+        let batch = snapshot.load(dates).await?;
+        let remaining = RemainingBlocks::new(batch.select(task.range, &task.selectors), rules, task.range);
+        let found = streams_in_blocks(frontend, task, view, remaining).await?;
+        all = if all.0.is_empty() {
+            found
+        } else {
+            Arc::new(TableStreams(StreamStats::merge_all(all.0.iter().chain(&found.0).cloned())))
+        };
+    }
+    Ok(all)
 }
 
 /// Finds the matching streams in the `remaining` blocks, using the table cache. These are the candidate
@@ -249,7 +264,6 @@ async fn streams_in_blocks(
     frontend: &Frontend,
     task: &StreamsTask,
     view: &View,
-    snapshot: &Snapshot,
     remaining: RemainingBlocks<'_>,
 ) -> Result<Arc<TableStreams>> {
     let bounds = remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts));
@@ -258,11 +272,9 @@ async fn streams_in_blocks(
     if let Some(TableResult::Streams(table)) = frontend.table_cache.get(&key) {
         return Ok(table);
     }
-    let covered_days = CoveredDays::new(snapshot, &remaining, task.range);
-    let RemainingBlocks { blocks, removals, .. } = remaining;
+    let RemainingBlocks { blocks, removals, rules } = remaining;
     let task = StreamsTask { range, removals, ..task.clone() };
-    let table =
-        Arc::new(TableStreams(days::find_streams(frontend, &task, view, blocks, &covered_days).await?));
+    let table = Arc::new(TableStreams(days::find_streams(frontend, &task, view, blocks, &rules).await?));
     frontend.table_cache.insert(key, TableResult::Streams(table.clone()));
     Ok(table)
 }
@@ -299,6 +311,16 @@ where
         async move { frontend.queriers.run(view, route, |querier| send(querier, refs.clone())).await }
     });
     Ok(try_join_all(requests).await?.into_iter().map(|(response, _)| response).collect())
+}
+
+/// Extends `range` to day boundaries, unless it is reversed.
+pub(crate) fn whole_days(range: TimeRange) -> TimeRange {
+    if range.start > range.end {
+        return range;
+    }
+    let first = TimeRange::for_day(epoch_day(range.start));
+    let last = TimeRange::for_day(epoch_day(range.end.saturating_sub(1)));
+    TimeRange::new(first.start, last.end)
 }
 
 /// Clamps `range` to the time bounds of `blocks`. Requests that differ only outside these bounds then share a

@@ -7,10 +7,11 @@
 //! ingester. Where replicas *diverge* (their checksums differ) or overlap the table in time, single entries
 //! are compared by key, and the duplicates are excluded; see [`unflushed`].
 
+mod blocks;
 mod merge;
 mod unflushed;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::{try_join, try_join_all};
@@ -19,8 +20,9 @@ use skald_logql::ast::{Expr, LogExpr, MetricExpr};
 use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Sample, Steps};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{log_for_tenant, metric_for_tenant};
-use skald_model::{Limits, QueryStats, Result, Selector, Step, StreamId, TenantId, TimeRange};
+use skald_model::{Error, Limits, QueryStats, Result, Selector, StreamId, TenantId, TimeRange};
 use skald_removal::RemovalRules;
+use skald_rpc::Ingester;
 use skald_rpc::frontend::{
     InstantQuery, QueryData, QueryResponse, RangeQuery, Series, SummaryQuery, SummaryResponse,
     allows_partial_results,
@@ -28,18 +30,15 @@ use skald_rpc::frontend::{
 use skald_rpc::ingester::{IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{MetricResult, MetricTask, StreamStats, StreamsTask, SummaryTask};
-use skald_rpc::{Ingester, Querier};
 use skald_runtime::pool::Cancellation;
-use skald_storage::table::{BlockEntry, Snapshot};
+use skald_storage::table::TableView;
 
 use self::merge::Merged;
-use crate::admission::{check_bytes, check_cardinality, total_bytes};
-use crate::log_query::{ArrivalOrder, apply_range_limits, block_ref};
-use crate::metadata::{TableStreams, group_by_querier};
-use crate::queriers::Route;
-use crate::removals::RemainingBlocks;
+use crate::admission::{ReadLimit, check_bytes, check_cardinality, total_bytes};
+use crate::log_query::apply_range_limits;
+use crate::metadata::TableStreams;
 use crate::replicas::{Replicas, Warnings};
-use crate::{Frontend, metadata};
+use crate::{Frontend, batches, metadata};
 
 /// Runs a range metric query. Queriers and ingesters receive the canonical `text`, which parses identically
 /// for all tenants.
@@ -53,13 +52,27 @@ pub(crate) async fn run_range(
     if apply_range_limits(TimeRange::new(query.start, query.end), limits, frontend.clock.now())?.is_none() {
         return Ok(build_response(QueryValue::Matrix(Vec::new()), QueryStats::default()));
     }
-    // Loki aligns a range query to its step when it splits the query by time.
-    let steps = if limits.split_queries_by_interval > 0 {
+    check_representable(query)?;
+    let steps = if limits.split_queries_by_interval <= 0 {
+        Steps::range(query.start, query.end, query.step)
+    } else if limits.loki_strict {
+        // Loki aligns a range query to its step when it splits the query by time.
         Steps::aligned(query.start, query.end, query.step)
     } else {
-        Steps::range(query.start, query.end, query.step)
+        Steps::minute_aligned(query.start, query.end, query.step)
     };
     run(frontend, &query.tenant, text, &query.tags, expr, steps, limits).await
+}
+
+/// Checks that the time range and its length fit into nanoseconds, also when they are aligned to the step.
+fn check_representable(query: &RangeQuery) -> Result<()> {
+    let aligned = query.start.checked_sub(query.step).zip(query.end.checked_add(query.step));
+    if aligned.is_none_or(|(start, end)| end.checked_sub(start).is_none()) {
+        return Err(Error::invalid(
+            "the time range is too large: its steps must lie between the years 1678 and 2261, and span less than 292 years",
+        ));
+    }
+    Ok(())
 }
 
 /// Runs an instant metric query.
@@ -131,7 +144,9 @@ async fn run(
         apply_range_limits(leaf.time_range(Steps::instant(steps.end())), limits, frontend.clock.now())?;
     }
     let allows_partial = allows_partial_results(tags);
-    let query_limits = QueryLimits { max_series: if allows_partial { 0 } else { limits.max_query_series } };
+    // The evaluator's error is Loki's, which does not name the setting.
+    let fails_like_loki = limits.loki_strict && !allows_partial;
+    let query_limits = QueryLimits { max_series: if fails_like_loki { limits.max_query_series } else { 0 } };
     let warnings = Warnings::default();
     let finish = async |merged: Vec<PartialAggregate>, stats, mut reservation: QueryReservation| {
         reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&merged, steps)).await?;
@@ -146,6 +161,7 @@ async fn run(
         if allows_partial {
             truncate_series(&mut response, limits.max_query_series);
         }
+        check_series(&response.data, limits.max_query_series)?;
         reservation.resize(response.data.memory_bytes()).await?;
         response.memory = Some(Arc::new(reservation));
         Ok(response)
@@ -227,17 +243,32 @@ async fn aggregate_tenant(
         start: steps.start(),
         end: steps.end(),
         step: steps.step(),
-        max_bytes: if limits.max_query_bytes_read == 0 { u64::MAX } else { limits.max_query_bytes_read },
+        // Each attempt sets these two.
+        max_bytes: 0,
         removals: None,
     };
     let query = &*query;
-    let attempt = |replicas, snapshot, rules: RemovalRules| {
+    let attempt = |replicas: Arc<Replicas>, snapshot, rules: RemovalRules| {
         let range = read_range(query, steps);
         let rules = rules.within(range);
-        let task = MetricTask { removals: rules.to_spec(), ..task.clone() };
+        let max_bytes = ReadLimit::new(limits, replicas.view()).bytes();
+        let task = MetricTask { removals: rules.to_spec(), max_bytes, ..task.clone() };
         execute(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
     };
     frontend.with_snapshot(tenant, warnings, attempt).await
+}
+
+/// Fails if the result has more than `max` series. A `max` of 0 means unlimited.
+fn check_series(data: &QueryData, max: usize) -> Result<()> {
+    match data {
+        QueryData::Matrix(series) | QueryData::Vector(series) if max > 0 && series.len() > max => {
+            Err(Error::invalid(format!(
+                "maximum number of series ({max}) reached for a single query; the result has {} (limits_config.max_query_series)",
+                series.len()
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Truncates the result to `max` series and adds a warning if it had more. A `max` of 0 means unlimited.
@@ -307,6 +338,7 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
     };
     let mut merged = Merged::new(&attempt, stats);
     merged.add(results).await?;
+    ReadLimit::new(attempt.limits, attempt.replicas.view()).remaining(&merged.stats)?;
     Ok((merged.partials, merged.stats, merged.reservation))
 }
 
@@ -322,7 +354,7 @@ struct Attempt<'a> {
     steps: Steps,
     limits: &'a Limits,
     replicas: Arc<Replicas>,
-    snapshot: Arc<Snapshot>,
+    snapshot: TableView,
     rules: RemovalRules,
 }
 
@@ -388,17 +420,17 @@ impl Attempt<'_> {
         &self,
         listings: &StreamsByIngester,
     ) -> Result<Vec<Arc<TableStreams>>> {
-        if self.is_within_limits(listings) {
+        if self.is_within_limits(listings).await? {
             let streams = || listings.iter().flat_map(|(_, listing)| &listing.streams);
             let Some(start) = streams().map(|s| s.min_ts).min() else { return Ok(Vec::new()) };
             let end = streams().map(|s| s.max_ts).max().unwrap_or(start);
             let unflushed = TimeRange::inclusive(start, end);
             return self.table_streams_in(|leaf| leaf.time_range(self.steps).intersect(&unflushed)).await;
         }
-        // First list the streams of whole blocks. This overestimates what the query reads, but the result
+        // First list the streams of whole days. This overestimates what the query reads, but the result
         // stays cached while a dashboard's time range slides. The exact range is needed only if the
         // overestimate exceeds a limit.
-        let tables = self.table_streams_in(|leaf| self.block_aligned_range(leaf)).await?;
+        let tables = self.table_streams_in(|leaf| metadata::whole_days(leaf.time_range(self.steps))).await?;
         if self.check_limits(listings, &tables).is_ok() {
             return Ok(tables);
         }
@@ -425,36 +457,34 @@ impl Attempt<'_> {
         try_join_all(lookups).await
     }
 
-    /// Returns the blocks that may contain entries for a range aggregation.
-    fn candidate_blocks(&self, leaf: &RangeLeaf) -> impl Iterator<Item = &Arc<BlockEntry>> {
-        let range = leaf.time_range(self.steps);
-        self.snapshot.blocks.iter().filter(move |b| b.summary.may_contain(&leaf.selector, range))
-    }
-
-    /// Returns the time range of a range aggregation, extended to cover its candidate blocks completely.
-    fn block_aligned_range(&self, leaf: &RangeLeaf) -> TimeRange {
-        let ranges =
-            self.candidate_blocks(leaf).map(|b| TimeRange::inclusive(b.summary.min_ts, b.summary.max_ts));
-        ranges.fold(leaf.time_range(self.steps), |range, block| range.hull(&block))
-    }
-
     /// Returns `true` if the query is within the tenant's limits even if all streams of the candidate blocks
     /// match.
-    fn is_within_limits(&self, listings: &StreamsByIngester) -> bool {
+    async fn is_within_limits(&self, listings: &StreamsByIngester) -> Result<bool> {
+        if !self.limits.loki_strict && self.limits.cardinality_limit == 0 {
+            return Ok(true);
+        }
+
         let ingester_streams = listings.iter().flat_map(|(_, listing)| &listing.streams);
         let (stream_count, ingester_bytes) =
             ingester_streams.fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
         let mut bytes = 0;
-        self.query.leaves().iter().all(|leaf| {
+        for leaf in self.query.leaves() {
+            let range = leaf.time_range(self.steps);
             let mut streams = 0;
-            for summary in self.candidate_blocks(leaf).map(|b| &b.summary) {
-                streams += summary.streams as usize;
-                bytes += summary.raw_bytes;
+            for dates in batches::largest(&self.snapshot, range) {
+                for block in
+                    self.snapshot.load(dates).await?.select(range, std::slice::from_ref(&leaf.selector))
+                {
+                    streams += block.summary.streams as usize;
+                    bytes += block.summary.raw_bytes;
+                }
             }
             bytes += ingester_bytes;
-            check_cardinality(&leaf.selector, streams.max(stream_count), self.limits).is_ok()
-                && check_bytes(bytes, self.limits).is_ok()
-        })
+            if check_cardinality(&leaf.selector, streams.max(stream_count), self.limits).is_err() {
+                return Ok(false);
+            }
+        }
+        Ok(check_bytes(bytes, self.limits).is_ok())
     }
 
     /// Checks the streams and bytes that the query would read against the tenant's limits.
@@ -480,58 +510,6 @@ impl Attempt<'_> {
         }
         Ok(())
     }
-
-    /// Aggregates the table's entries. Each block goes whole to its preferred querier, which has it cached.
-    async fn aggregate_blocks(&self, stats: &mut QueryStats) -> Result<Vec<MetricResult>> {
-        let leaves = self.query.leaves();
-        let is_candidate = |b: &&Arc<BlockEntry>| {
-            leaves.iter().any(|l| b.summary.may_contain(&l.selector, l.time_range(self.steps)))
-        };
-        let candidates = self.snapshot.blocks.iter().filter(is_candidate);
-        let RemainingBlocks { blocks: candidates, removals, .. } =
-            RemainingBlocks::new(candidates, &self.rules, read_range(self.query, self.steps));
-        stats.blocks_pruned = (self.snapshot.blocks.len() - candidates.len()) as u64;
-        stats.explain.step(Step::DeltaLog).blocks = candidates.len() as u64;
-        let view = self.replicas.view();
-        let is_ordered = leaves.iter().any(|leaf| leaf.is_order_sensitive());
-        let order = ArrivalOrder::new(candidates.iter().filter(|_| is_ordered).copied());
-        let tasks = group_by_querier(view, candidates.iter().copied()).into_iter().map(|group| {
-            let task = MetricTask { removals: removals.clone(), ..self.task.clone() };
-            let route = Route { tenant: &self.task.tenant, key: &group[0].path };
-            // Blocks that overlap in time may share entries. The querier also receives the overlapping blocks
-            // of other groups, so that it counts a shared entry only in the earliest block that has it.
-            let others: Vec<_> = overlapping_others(&group, &candidates).map(block_ref).collect();
-            let blocks: Vec<_> = group.iter().map(|b| order.block_ref(b)).collect();
-            let run = move |querier: Arc<dyn Querier>| {
-                let (task, blocks, others) = (task.clone(), blocks.clone(), others.clone());
-                async move { querier.query_metric(task, blocks, others).await }
-            };
-            self.frontend.queriers.run(view, route, run)
-        });
-        let mut results = Vec::new();
-        for (result, queue_seconds) in try_join_all(tasks).await? {
-            stats.queue_seconds += queue_seconds;
-            results.push(result);
-        }
-        Ok(results)
-    }
-}
-
-/// Returns the blocks of `all` that are not in `group` and overlap one of its blocks in time.
-fn overlapping_others<'a>(
-    group: &[&'a Arc<BlockEntry>],
-    all: &'a [&Arc<BlockEntry>],
-) -> impl Iterator<Item = &'a BlockEntry> + use<'a> {
-    let paths: HashSet<&str> = group.iter().map(|block| &*block.path).collect();
-    // Sort the group's time spans by start, and replace each end with the running maximum. One binary search
-    // then tells whether any span overlaps a block.
-    let mut spans: Vec<_> = group.iter().map(|block| (block.summary.min_ts, block.summary.max_ts)).collect();
-    spans.sort_unstable();
-    (1..spans.len()).for_each(|i| spans[i].1 = spans[i].1.max(spans[i - 1].1));
-    all.iter().map(|block| &***block).filter(move |block| {
-        let started = &spans[..spans.partition_point(|(start, _)| *start <= block.summary.max_ts)];
-        started.last().is_some_and(|(_, end)| *end >= block.summary.min_ts) && !paths.contains(&*block.path)
-    })
 }
 
 #[cfg(test)]

@@ -1,19 +1,18 @@
 //! The removal rules of a read (delete requests, retention and `max_query_lookback`), block pruning by them,
 //! and the rules left for tasks to apply.
 
-use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use skald_model::{RemovalSpec, Result, TenantId, TimeRange, Verdict};
 use skald_removal::RemovalRules;
-use skald_storage::table::{BlockEntry, Snapshot};
+use skald_storage::table::{BlockEntry, TableView};
 
 use crate::Frontend;
 
 impl Frontend {
     /// Returns the rules for a read of `snapshot`.
-    pub(crate) async fn query_rules(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalRules> {
+    pub(crate) async fn query_rules(&self, tenant: &TenantId, snapshot: &TableView) -> Result<RemovalRules> {
         let rules = self.resolver.query_rules(tenant, snapshot, self.clock.now()).await?;
         Ok(self.limit_lookback(tenant, rules))
     }
@@ -33,8 +32,8 @@ pub(crate) struct RemainingBlocks<'a> {
     pub(crate) blocks: Vec<&'a Arc<BlockEntry>>,
     /// The rules that tasks must apply to these blocks. `None` if no rule affects any of them.
     pub(crate) removals: Option<Arc<RemovalSpec>>,
-    /// The days, counted from the Unix epoch, from which at least one block was pruned.
-    pub(crate) pruned_days: BTreeSet<i32>,
+    /// The rules that apply within the time range.
+    pub(crate) rules: RemovalRules,
 }
 
 impl<'a> RemainingBlocks<'a> {
@@ -45,11 +44,12 @@ impl<'a> RemainingBlocks<'a> {
         range: TimeRange,
     ) -> Self {
         let rules = rules.within(range);
-        let (mut remaining, mut needs_filter, mut pruned_days) = (Vec::new(), false, BTreeSet::new());
+        let mut remaining = Vec::new();
+        let mut needs_filter = false;
         for block in blocks {
             match rules.block_verdict(block) {
                 Verdict::Keep => remaining.push(block),
-                Verdict::Drop => drop(pruned_days.insert(block.date)),
+                Verdict::Drop => {}
                 Verdict::Check(()) => {
                     needs_filter = true;
                     remaining.push(block);
@@ -57,7 +57,7 @@ impl<'a> RemainingBlocks<'a> {
             }
         }
         let removals = if needs_filter { rules.to_spec() } else { None };
-        Self { blocks: remaining, removals, pruned_days }
+        Self { blocks: remaining, removals, rules }
     }
 
     /// Hashes the path of each block and the version of the delete requests already applied to it, for use in

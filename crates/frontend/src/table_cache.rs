@@ -3,6 +3,7 @@
 //! Entries are never invalidated, only evicted by size: blocks are immutable, and each entry records the
 //! blocks and removal rules (delete requests and retention) that it was computed from.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use skald_model::{GroupVolume, RemovalSpec, Selector, TenantId, TimeRange, VolumeSpec};
@@ -35,6 +36,8 @@ enum BlockSet {
     Fingerprint(u64),
     /// A subset of the blocks of this day. The cached [`DayStreams`] lists them.
     Day(i32),
+    /// Some blocks of a day index. The hash also covers the query and the removal rules.
+    DayIndex(u128),
 }
 
 impl TableKey {
@@ -53,6 +56,18 @@ impl TableKey {
             selectors: selectors.clone(),
             volume_spec: volume_spec.cloned(),
             removals: remaining.removals.clone(),
+        }
+    }
+
+    /// Returns the key for the result of a day index, whose inputs have this `hash`.
+    pub(crate) fn for_day_index(tenant: &TenantId, hash: u128) -> Self {
+        Self {
+            tenant: tenant.clone(),
+            blocks: BlockSet::DayIndex(hash),
+            range: TimeRange::ALL,
+            selectors: Arc::default(),
+            volume_spec: None,
+            removals: None,
         }
     }
 
@@ -78,22 +93,25 @@ pub(crate) enum TableResult {
     Day(Arc<DayStreams>),
     /// The volumes of the matching streams.
     Volumes(Arc<Vec<GroupVolume>>),
+    /// The result of a [`crate::day_index::Operator`], and its size.
+    DayIndex { result: Arc<dyn Any + Send + Sync>, bytes: usize },
 }
 
 impl TableResult {
-    /// Estimates the size in bytes. The constant stands for the fixed size of a group.
+    /// Estimates the size in bytes.
     fn memory_bytes(&self) -> usize {
         match self {
             Self::Streams(table) => table.memory_bytes(),
             Self::Day(day) => day.memory_bytes(),
-            Self::Volumes(groups) => {
-                let group_bytes = |g: &GroupVolume| {
-                    g.labels.packed().len() + 64 + g.steps.len() * size_of::<skald_model::StepVolume>()
-                };
-                groups.iter().map(group_bytes).sum()
-            }
+            Self::Volumes(groups) => volumes_memory_bytes(groups),
+            Self::DayIndex { bytes, .. } => *bytes,
         }
     }
+}
+
+/// Estimates the size of `groups` in bytes. The constant stands for the fixed size of a group.
+pub(crate) fn volumes_memory_bytes(groups: &[GroupVolume]) -> usize {
+    groups.iter().map(|group| group.labels.packed().len() + 64 + size_of_val(&group.steps[..])).sum()
 }
 
 impl TableCache {

@@ -185,7 +185,7 @@ async fn setup(blocks: &[Vec<Row>], ingester: FakeIngester, limits: Limits) -> (
             min_ts,
             max_ts,
             file_size: 10,
-            label_values,
+            label_values: label_values.into(),
             ..BlockSummary::default()
         };
         querier.blocks.push((commit_block(&catalog, n, summary).await, rows.clone()));

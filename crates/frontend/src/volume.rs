@@ -21,14 +21,15 @@ use skald_rpc::ingester::IngesterStreams;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{StreamsTask, VolumesTask};
 use skald_rpc::{Ingester, Querier};
-use skald_storage::table::Snapshot;
+use skald_storage::table::TableView;
 
+use crate::day_index::{self, SumVolumes};
 use crate::log_query::apply_range_limits;
 use crate::metadata::{clamp_to_blocks, fan_out_to_queriers};
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
 use crate::table_cache::{TableKey, TableResult};
-use crate::{Frontend, multi_tenant, replicas, with_timeout};
+use crate::{Frontend, batches, multi_tenant, replicas, with_timeout};
 
 /// Maximum number of series in a response if the request sets no limit.
 const DEFAULT_LIMIT: usize = 100;
@@ -234,28 +235,52 @@ async fn volumes_at(
     frontend: &Frontend,
     task: &VolumesTask,
     replicas: Arc<Replicas>,
-    snapshot: Arc<Snapshot>,
+    snapshot: TableView,
     rules: RemovalRules,
     warnings: &Warnings,
 ) -> Result<Vec<GroupVolume>> {
     let VolumesTask { streams, spec } = task;
-    let task_for = |range, removals| VolumesTask {
-        streams: StreamsTask { range, removals, ..streams.clone() },
-        spec: spec.clone(),
-    };
+
     let mut collector = VolumeCollector::new(spec.clone(), streams.range);
-    let ingester_task = task_for(streams.range, rules.within(streams.range).to_spec());
+    let ingester_task = narrow_task(task, streams.range, rules.within(streams.range).to_spec());
     let attempt = || ingester_volumes(&replicas, &ingester_task, snapshot.version);
     for group in replicas.retry_on_ingester_loss(attempt).await? {
         collector.merge(group)?;
     }
 
-    let remaining =
-        RemainingBlocks::new(snapshot.select(streams.range, &streams.selectors), &rules, streams.range);
+    for dates in batches::largest(&snapshot, streams.range) {
+        let batch = snapshot.load(dates).await?;
+        let remaining =
+            RemainingBlocks::new(batch.select(streams.range, &streams.selectors), &rules, streams.range);
+        for group in block_volumes(frontend, task, &replicas, remaining, warnings).await?.iter() {
+            collector.merge(group.clone())?;
+        }
+    }
+    Ok(collector.finish())
+}
+
+fn narrow_task(
+    task: &VolumesTask,
+    range: TimeRange,
+    removals: Option<Arc<skald_model::RemovalSpec>>,
+) -> VolumesTask {
+    VolumesTask { streams: StreamsTask { range, removals, ..task.streams.clone() }, spec: task.spec.clone() }
+}
+
+/// Computes the volumes of the `remaining` blocks, from the table cache, day indexes and queriers.
+async fn block_volumes(
+    frontend: &Frontend,
+    task: &VolumesTask,
+    replicas: &Replicas,
+    remaining: RemainingBlocks<'_>,
+    warnings: &Warnings,
+) -> Result<Arc<Vec<GroupVolume>>> {
+    let VolumesTask { streams, spec } = task;
     let range =
         clamp_to_blocks(streams.range, remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts)));
     let key = TableKey::new(&streams.tenant, range, &streams.selectors, Some(spec), &remaining);
-    let RemainingBlocks { blocks, removals, .. } = remaining;
+    let RemainingBlocks { blocks, removals, rules } = remaining;
+
     let mut deletes = removals.iter().flat_map(|removals| &removals.deletes);
     // The request may concern only hidden streams.
     let is_unrestricted = streams.selectors.iter().all(|selector| selector.policy.is_unrestricted());
@@ -263,29 +288,30 @@ async fn volumes_at(
     if spec.stored && is_unrestricted && deletes.any(|delete| !delete.query.trim_end().ends_with('}')) {
         warnings.add(PENDING_DELETE_WARNING.to_owned());
     }
-    let table = match frontend.table_cache.get(&key) {
-        Some(TableResult::Volumes(table)) => table,
-        _ => {
-            let table_task = task_for(range, removals);
-            let send = |querier: Arc<dyn Querier>, blocks| {
-                let task = table_task.clone();
-                async move { querier.volumes(task, blocks).await }
-            };
-            let responses =
-                fan_out_to_queriers(frontend, replicas.view(), &streams.tenant, blocks, send).await?;
-            let mut table = VolumeCollector::new(spec.clone(), range);
-            for group in responses.into_iter().flatten() {
-                table.merge(group)?;
-            }
-            let table = Arc::new(table.finish());
-            frontend.table_cache.insert(key, TableResult::Volumes(table.clone()));
-            table
-        }
-    };
-    for group in table.iter() {
-        collector.merge(group.clone())?;
+    if let Some(TableResult::Volumes(cached)) = frontend.table_cache.get(&key) {
+        return Ok(cached);
     }
-    Ok(collector.finish())
+
+    let task = narrow_task(task, range, removals);
+    let operator = SumVolumes(task.clone());
+    let indexed =
+        day_index::apply(frontend, &streams.tenant, operator, blocks, &rules, &mut QueryStats::default())
+            .await?;
+    let send = |querier: Arc<dyn Querier>, blocks| {
+        let task = task.clone();
+        async move { querier.volumes(task, blocks).await }
+    };
+    let responses =
+        fan_out_to_queriers(frontend, replicas.view(), &streams.tenant, indexed.remaining, send).await?;
+
+    let mut collector = VolumeCollector::new(spec.clone(), range);
+    let from_indexes = indexed.results.iter().flat_map(|result| &result.output).cloned();
+    for group in responses.into_iter().flatten().chain(from_indexes) {
+        collector.merge(group)?;
+    }
+    let volumes = Arc::new(collector.finish());
+    frontend.table_cache.insert(key, TableResult::Volumes(volumes.clone()));
+    Ok(volumes)
 }
 
 /// Computes the volumes of unflushed entries. Each stream is counted by the replica with the most entries.

@@ -156,9 +156,9 @@ impl Config {
     /// Returns the size at which an active segment is sealed early.
     ///
     /// The threshold is lower with replication. Segment boundaries differ between replicas, so a segment
-    /// stays in memory until the other replicas have sealed both the corresponding segment and the next one.
+    /// stays in memory until the primary has sealed both the corresponding segment and the next one.
     pub(crate) fn seal_threshold_bytes(&self, replicated: bool) -> usize {
-        let divisor = if replicated { 6 } else { 3 };
+        let divisor = if replicated { 4 } else { 3 };
         self.segment_target_bytes.min(self.memory_budget / divisor) as usize
     }
 

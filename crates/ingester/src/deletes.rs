@@ -58,7 +58,7 @@ impl FlushDeletes {
         let catalog = self.lists.catalog();
         let snapshot = match catalog.cached(tenant) {
             Some(cached) => cached,
-            None => catalog.snapshot(tenant).await?,
+            None => catalog.view(tenant).await?,
         };
         self.lists.for_snapshot(tenant, &snapshot).await
     }

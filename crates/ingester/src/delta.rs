@@ -21,7 +21,7 @@ use skald_storage::block::{
 };
 use skald_storage::table::{
     self, AppendCommit, BlockEntry, BlockOrigin, Catalog, FlushCommit, INGESTER_APP_PREFIX, NewBlock,
-    Snapshot, block_path,
+    TableHeader, block_path,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -116,7 +116,7 @@ impl DeltaTable {
         format!("{INGESTER_APP_PREFIX}{}-{incarnation}", self.writer)
     }
 
-    fn watermark_at(&self, snapshot: &Snapshot) -> TableWatermark {
+    fn watermark_at(&self, snapshot: &TableHeader) -> TableWatermark {
         let flushed_lsn = self.lineage.flushed_lsn(|id| Lsn::try_from(snapshot.txn(&self.app_id(id))?).ok());
         TableWatermark { version: snapshot.version, flushed_lsn }
     }
@@ -136,14 +136,14 @@ impl DeltaTable {
 #[async_trait]
 impl Table for DeltaTable {
     async fn watermark(&self, tenant: &TenantId) -> Result<TableWatermark> {
-        Ok(self.watermark_at(&*self.catalog.snapshot(tenant).await?))
+        Ok(self.watermark_at(&*self.catalog.view(tenant).await?))
     }
 
     async fn delete_requests(&self, tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
         let is_enabled =
             |d: &&FlushDeletes| d.limits.for_tenant(tenant).deletion_mode != DeletionMode::Disabled;
         let Some(deletes) = self.deletes.as_ref().filter(is_enabled) else { return Ok(Arc::default()) };
-        let snapshot = self.catalog.snapshot_for_query(tenant).await?;
+        let snapshot = self.catalog.view_for_query(tenant).await?;
         Ok(deletes.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default().deletes.clone())
     }
 
@@ -164,7 +164,8 @@ impl Table for DeltaTable {
         lists: &mut PushListCache,
         since: i64,
     ) -> Result<TableWatermark> {
-        let snapshot = self.catalog.snapshot(tenant).await?;
+        let table = self.catalog.view(tenant).await?;
+        let snapshot = table.load(table.dates_received_since(since)).await?;
         let is_unread = |b: &&Arc<BlockEntry>| {
             b.origin.pushes.is_some() && b.origin.max_received >= since && !lists.contains(&b.path)
         };
@@ -209,7 +210,7 @@ impl Table for DeltaTable {
             }
         };
         self.maintain(tenant).await;
-        Ok(PartCommit { version: committed.snapshot.version, block_bytes })
+        Ok(PartCommit { version: committed.table.version, block_bytes })
     }
 }
 

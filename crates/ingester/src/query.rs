@@ -46,8 +46,8 @@ impl ScanBudget<'_> {
         stats.structured_metadata_bytes += metadata.packed().len() as u64;
         if stats.head_bytes > self.max_bytes {
             return Err(Error::invalid(format!(
-                "query read {} bytes of lines, exceeding limits_config.max_query_bytes_read; narrow the time range \
-                 or the selector",
+                "query read {} bytes of lines, exceeding limits_config.max_query_bytes_read or \
+                 limits_config.max_querier_bytes_read; narrow the time range or the selector",
                 stats.head_bytes
             )));
         }

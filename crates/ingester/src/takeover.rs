@@ -1,6 +1,6 @@
 //! Replica ranking and takeover: decides which replica flushes a stream, and when.
 //!
-//! The replicas of a stream are ranked in ring order. The primary (rank 0) flushes the stream as soon as its
+//! The replicas of a stream are ranked; see [`RingRanker`]. The primary (rank 0) flushes the stream as soon as its
 //! segment is sealed. The replica of rank `n` waits `n` times the takeover delay, and then flushes the pushes
 //! that no block lists as flushed (see [`crate::push_lists`]). An unreplicated ingester has rank 0 for all
 //! streams, so never waits.
@@ -24,7 +24,10 @@ pub trait ReplicaRanker: Send + Sync + 'static {
 /// Maps a stream to this ingester's rank among its replicas.
 pub type RankFn = Box<dyn Fn(StreamId) -> usize + Send>;
 
-/// Ranks replicas in ring order.
+/// Ranks the replicas that the ring assigns, in an order that depends only on the tenant.
+///
+/// In ring order, every ingester would be the primary of a third of its streams, and would write a small block
+/// for each segment. With one order for all streams, a few ingesters write large blocks, and the others none.
 pub struct RingRanker {
     /// The cluster membership.
     pub topology: Arc<Topology>,
@@ -40,9 +43,18 @@ impl ReplicaRanker for RingRanker {
         let shuffle_shard =
             view.shuffle_shard(tenant, self.limits.for_tenant(tenant).ingestion_tenant_shard_size);
         let own_index = view.ingesters().iter().position(|m| m.name == self.name);
+        let mut priorities = vec![0; view.ingesters().len()];
+        let names = view.ingesters().iter().map(|member| member.name.as_str());
+        for (priority, index) in skald_model::rendezvous::rank(tenant.as_str(), names).enumerate() {
+            priorities[index] = priority;
+        }
+
         Box::new(move |stream| {
             let replicas = view.replicas(stream, shuffle_shard.as_ref());
-            replicas.iter().position(|r| Some(*r) == own_index).unwrap_or(replicas.len())
+            match own_index.filter(|own| replicas.contains(own)) {
+                Some(own) => replicas.iter().filter(|other| priorities[**other] < priorities[own]).count(),
+                None => replicas.len(),
+            }
         })
     }
 }

@@ -166,7 +166,7 @@ impl LabelProjection {
 
 /// A value that every result of a query has in a label. Unless it is a stream label, the value occurs in the
 /// entry's structured metadata or as a whole field of its line, so an index can locate it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RequiredValue {
     /// The name of the label. If `None`, the value is a substring of the line, of a structured metadata value or
     /// of a stream label value, after ASCII lowercasing.
@@ -176,6 +176,14 @@ pub struct RequiredValue {
 }
 
 impl RequiredValue {
+    /// Returns whether a stream's labels may satisfy the filter, so that its entries pass without containing the value.
+    pub fn may_be_label(&self, labels: crate::LabelsRef<'_>) -> bool {
+        match &self.name {
+            Some(name) => labels.get(name).is_some(),
+            None => labels.iter().any(|(_, label)| label.to_ascii_lowercase().contains(&self.value)),
+        }
+    }
+
     /// Returns `true` for the bytes that JSON and logfmt encoders do not normally escape.
     pub fn is_verbatim(byte: u8) -> bool {
         byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte)

@@ -13,6 +13,8 @@ pub enum Step {
     Ingester,
     /// Prunes blocks by the time ranges and labels in the Delta log.
     DeltaLog,
+    /// Prunes blocks, or aggregates their precomputed counts, with an index that covers many blocks of a day.
+    DayIndex,
     /// Takes the result for a block from the results cache.
     ResultsCache,
     /// Finds the rows of a block that an earlier block also has.
@@ -37,9 +39,10 @@ pub enum Step {
 
 impl Step {
     /// All steps, in order.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Ingester,
         Self::DeltaLog,
+        Self::DayIndex,
         Self::ResultsCache,
         Self::Deduplication,
         Self::Rollup,
@@ -56,6 +59,7 @@ impl Step {
         match self {
             Self::Ingester => "ingester",
             Self::DeltaLog => "delta_log",
+            Self::DayIndex => "day_index",
             Self::ResultsCache => "results_cache",
             Self::Deduplication => "deduplication",
             Self::Rollup => "rollup",

@@ -100,13 +100,13 @@ pub struct Limits {
     pub max_query_lookback: i64,
     /// Maximum `[range]` interval in nanoseconds. 0 means unlimited.
     pub max_query_range: i64,
-    /// Maximum number of series in a metric query result.
+    /// Maximum number of series in a metric query result. 0 means unlimited.
     pub max_query_series: usize,
     /// Maximum number of concurrent tasks of a log query that no line index serves.
     pub max_query_parallelism: usize,
     /// Maximum uncompressed bytes that a query may read. 0 means unlimited.
     pub max_query_bytes_read: u64,
-    /// Maximum uncompressed bytes that a single querier may read for one query. 0 means unlimited.
+    /// Maximum uncompressed bytes that a query may read per querier. 0 means unlimited.
     pub max_querier_bytes_read: u64,
     /// Maximum number of streams that a selector may match. 0 means unlimited.
     pub cardinality_limit: usize,
@@ -120,8 +120,8 @@ pub struct Limits {
     pub query_timeout: i64,
     /// Returns partial results with a warning, instead of an error, when too few ingesters respond.
     pub query_partial_data: bool,
-    /// Split interval for metric range queries, in nanoseconds. If positive, start and end are aligned to the
-    /// step, as in Loki.
+    /// Split interval for metric range queries, in nanoseconds. If positive, the start is aligned to the minute
+    /// at most, or with `loki_strict` to the step.
     pub split_queries_by_interval: i64,
     /// Maximum number of concurrent tail requests.
     pub max_concurrent_tail_requests: usize,
@@ -243,14 +243,14 @@ impl Default for Limits {
             otlp_config: OtlpConfig::default(),
             unordered_writes: true,
             max_entries_limit_per_query: 5000,
-            max_query_length: 721 * HOUR,
+            max_query_length: 0,
             max_query_lookback: 0,
             max_query_range: 0,
-            max_query_series: 500,
+            max_query_series: 0,
             max_query_parallelism: 32,
             max_query_bytes_read: 0,
             max_querier_bytes_read: 150 << 30,
-            cardinality_limit: 100_000,
+            cardinality_limit: 0,
             required_labels: Vec::new(),
             minimum_labels_number: 0,
             blocked_queries: Vec::new(),
@@ -305,6 +305,9 @@ impl Limits {
             max_label_value_length: 2048,
             max_structured_metadata_size: 64 << 10,
             max_structured_metadata_entries_count: 128,
+            max_query_length: 721 * HOUR,
+            max_query_series: 500,
+            cardinality_limit: 100_000,
             loki_strict: true,
             ..Self::default()
         }

@@ -37,6 +37,12 @@ impl TimeRange {
         Self { start: min, end: max.saturating_add(1) }
     }
 
+    /// Returns the range of a UTC day, given in days since the Unix epoch.
+    pub fn for_day(date: i32) -> Self {
+        let date = i64::from(date);
+        Self::new(date.saturating_mul(DAY), (date + 1).saturating_mul(DAY))
+    }
+
     /// Returns `true` if the range contains no timestamps.
     pub fn is_empty(&self) -> bool {
         self.start >= self.end

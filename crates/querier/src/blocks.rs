@@ -20,6 +20,7 @@ use skald_storage::cache::{ByteCache, CacheMetrics, Weigh};
 pub(crate) use skald_storage::reader::ReadPages as Pages;
 use skald_storage::table::Catalog;
 
+use crate::executor::total_bytes;
 use crate::streams::StreamCollector;
 use crate::{Config, removals};
 
@@ -27,6 +28,8 @@ use crate::{Config, removals};
 const MAX_CONVERTED_BYTES: u64 = 512 << 20;
 /// Maximum number of blocks that one task opens concurrently.
 const MAX_CONCURRENT_OPENS: u64 = 32;
+/// Larger sections take milliseconds to decode, which is too long for an async worker.
+const MAX_INLINE_SECTION_BYTES: u64 = 1 << 20;
 
 /// Opens blocks and fetches their pages.
 #[derive(Clone)]
@@ -96,16 +99,10 @@ impl BlockLoader {
         location: IndexLocation,
         stats: &mut QueryStats,
     ) -> Result<Option<Arc<LoadedIndex>>> {
+        let name = location.kind.header.name;
+        let ranges = location.initial_ranges(self.is_remote());
         let decode = move |fetched: &_| location.load(fetched).map(|index| (index.memory_bytes(), index));
-        self.section(
-            tenant,
-            block,
-            location.kind.header.name,
-            location.initial_range(self.is_remote()),
-            decode,
-            stats,
-        )
-        .await
+        self.section(tenant, block, name, ranges, decode, stats).await
     }
 
     /// Returns the rollup (pre-aggregated counts) of a block, or `None` if it is corrupt.
@@ -119,7 +116,7 @@ impl BlockLoader {
         let decode = move |fetched: &_| {
             Rollup::read(&section.read(ROLLUP, fetched)?).map(|rollup| (rollup.memory_bytes(), rollup))
         };
-        self.section(tenant, block, ROLLUP.name, section.byte_range(), decode, stats).await
+        self.section(tenant, block, ROLLUP.name, vec![section.byte_range()], decode, stats).await
     }
 
     /// Returns an optional section, or `None` if it is corrupt. `decode` also returns its size in memory.
@@ -128,16 +125,25 @@ impl BlockLoader {
         tenant: &TenantId,
         block: &BlockRef,
         name: &'static str,
-        range: Range<u64>,
+        ranges: Vec<Range<u64>>,
         decode: impl FnOnce(&FetchedBytes) -> block::Result<(usize, T)> + Send + 'static,
         stats: &mut QueryStats,
     ) -> Result<Option<Arc<T>>> {
-        let (loader, owned_tenant, path, length) =
-            (self.clone(), tenant.clone(), block.path.clone(), range.end - range.start);
+        let loader = self.clone();
+        let owned_tenant = tenant.clone();
+        let path = block.path.clone();
+        let length = total_bytes(ranges.iter().cloned());
         let load = async move {
             let pages =
-                Box::pin(loader.read(&owned_tenant, &path, vec![range], &mut QueryStats::default())).await?;
-            let (bytes, value) = decode(&pages.fetched).map_err(|e| block_error(&path, &e))?;
+                Box::pin(loader.read(&owned_tenant, &path, ranges, &mut QueryStats::default())).await?;
+            let decoded = if length <= MAX_INLINE_SECTION_BYTES {
+                decode(&pages.fetched)
+            } else {
+                let decoded = skald_runtime::blocking(move || decode(&pages.fetched)).await;
+                decoded
+                    .map_err(|e| Error::internal(format!("failed to decode an index of block {path}: {e}")))?
+            };
+            let (bytes, value) = decoded.map_err(|e| block_error(&path, &e))?;
             Ok(CachedSection { value: Arc::new(value), bytes })
         };
         match self.cached(tenant, block, name, length, load, stats).await {

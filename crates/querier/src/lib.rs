@@ -154,8 +154,8 @@ impl Querier {
 /// Returns the error for a query that has exceeded its limit after reading `bytes` bytes of lines.
 fn bytes_limit_error(bytes: u64) -> Error {
     Error::invalid(format!(
-        "query read {bytes} bytes of lines, exceeding limits_config.max_query_bytes_read; narrow the time range \
-         or the selector"
+        "query read {bytes} bytes of lines, exceeding limits_config.max_query_bytes_read or \
+         limits_config.max_querier_bytes_read; narrow the time range or the selector"
     ))
 }
 

@@ -18,6 +18,7 @@ use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{MetricResult, MetricTask, SummaryTask};
 use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::block::Rollup;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -83,6 +84,7 @@ async fn compute(
             steps: Steps::range(task.start, task.end, task.step),
             filter: Arc::new(RowFilter::new(&leaf.selector, &leaf.predicate, &leaf.required_values)),
             rules: rules.clone(),
+            row_scans: Semaphore::new(querier.max_scans()),
         };
         let merged = Box::pin(aggregation.run(blocks, others, &mut stats)).await?;
         // The aggregate's own reservation is held while it is encoded. The encoding is the smaller of the
@@ -123,6 +125,8 @@ struct Aggregation<'q> {
     steps: Steps,
     filter: Arc<RowFilter>,
     rules: RemovalRules,
+    /// Limits the blocks whose rows are read at a time.
+    row_scans: Semaphore,
 }
 
 /// A partial aggregate with a reservation for its memory, or `None` if no row matches.
@@ -132,7 +136,12 @@ impl Aggregation<'_> {
     async fn run(&self, blocks: &[BlockRef], others: &[BlockRef], stats: &mut QueryStats) -> Result<Partial> {
         let inputs = self.resolve_inputs(blocks, others, stats).await;
         stats.blocks_pruned += (blocks.len() - inputs.len()) as u64;
-        let concurrency = self.querier.blocks.max_concurrency(blocks).min(self.querier.max_scans());
+        // Counts mostly come from rollups, which take a request each but hardly any CPU time or memory.
+        let uses_rollups = self.querier.blocks.is_remote()
+            && self.leaf.predicate.is_trivial()
+            && self.leaf.is_line_independent();
+        let max_blocks = if uses_rollups { usize::MAX } else { self.querier.max_scans() };
+        let concurrency = self.querier.blocks.max_concurrency(blocks).min(max_blocks);
         let merged = match self.merge_blocks(&inputs, concurrency, stats.block_bytes).await {
             // To fill the cache, a block is sometimes scanned beyond the query's time range. An error in
             // those extra entries must not fail the query, so retry without scanning them.
@@ -239,6 +248,9 @@ impl Aggregation<'_> {
             }
             task.stats.explain.reject(Step::Rollup, "the block has duplicates of entries in another block");
         }
+
+        // The semaphore is never closed.
+        let _permit = self.row_scans.acquire().await.ok();
         let Some(mut selected) = task.select_rows(block, &self.filter, range, &self.rules).await? else {
             task.stats.blocks_pruned = 1;
             return Ok(None);

@@ -119,7 +119,7 @@ pub(crate) fn check_rollup_labels(leaf: &RangeLeaf, rollup: &Rollup) -> Decision
 /// Checks that an index is worth loading to prune pages with `page_bytes` of compressed lines.
 pub(crate) fn check_index_cost(index: &IndexLocation, page_bytes: u64) -> Decision {
     require(
-        index.header.length <= MAX_INDEX_TO_PAGES_RATIO * page_bytes,
+        index.header_bytes() <= MAX_INDEX_TO_PAGES_RATIO * page_bytes,
         "the selected pages are cheaper to read",
     )
 }

@@ -93,7 +93,7 @@ impl BlockTask<'_> {
                 // Opening a block reads its tail, the end of the file with the stream index and the Parquet
                 // footer. A line index that is no larger than the tail is consulted first, because it may
                 // rule out the whole block and save that read.
-                Ok(index) if can_prune_block && index.header.length <= tail_bytes(block) => {
+                Ok(index) if can_prune_block && index.header_bytes() <= tail_bytes(block) => {
                     probes = self.probe(block, index, filter, probes).await?;
                     let mut line_probes =
                         filter.searches.iter().zip(&probes).filter(|(s, _)| s.unless_label.is_none());
@@ -151,7 +151,8 @@ impl BlockTask<'_> {
     ) -> Result<Vec<PageProbe>> {
         let (started, bytes_before, blocks) =
             (Instant::now(), self.stats.compressed_bytes, &self.querier.blocks);
-        let Some(index) = blocks.line_index(self.tenant, block, location, &mut self.stats).await? else {
+        let Some(index) = blocks.line_index(self.tenant, block, location.clone(), &mut self.stats).await?
+        else {
             self.stats.explain.reject(location.kind.step, "the index is corrupt");
             return Ok(probes);
         };
@@ -185,11 +186,11 @@ impl SelectedRows {
         for (search, pages) in
             filter.searches.iter().zip(probes).filter_map(|(s, probe)| Some((s, probe.pages()?)))
         {
-            let lacks_label = |stream, RequiredValue { name, value }: &RequiredValue| match name {
+            let lacks_label = |stream, value: &RequiredValue| match &value.name {
                 Some(name) => matches!(meta.streams().label_value(stream, name), Ok(None)),
-                None => meta.streams().get(stream).is_ok_and(|info| {
-                    !info.labels.iter().any(|(_, label)| label.to_ascii_lowercase().contains(value))
-                }),
+                None => {
+                    meta.streams().get(stream).is_ok_and(|info| !value.may_be_label(info.labels.as_ref()))
+                }
             };
             self.rows.retain_pages(meta, &pages, |stream| {
                 search.unless_label.iter().all(|value| lacks_label(stream, value))

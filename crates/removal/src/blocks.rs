@@ -3,10 +3,12 @@
 //! A *summary* holds a block's time range and label values. A *verdict* says whether retention and delete
 //! requests keep all of the block's entries, drop all, or require a closer check.
 
+use std::hash::{Hash as _, Hasher};
+
 use skald_model::removal::NEVER;
-use skald_model::{MatchOp, Matcher, Selector, TimeRange, Timestamp, Verdict};
+use skald_model::{Result, TimeRange, Timestamp, Verdict};
 use skald_storage::block::BlockSummary;
-use skald_storage::table::BlockEntry;
+use skald_storage::table::{BlockEntry, TableView};
 
 use crate::delete::CompiledDelete;
 use crate::rules::RemovalRules;
@@ -25,7 +27,7 @@ impl RemovalRules {
         for delete in self.deletes.iter().filter(|d| d.is_due(block)) {
             let covers = delete.is_selector_only()
                 && delete.rule.range.covers(summary.min_ts, summary.max_ts)
-                && matches_all_streams(&delete.compiled.query.selector, summary);
+                && summary.matches_all(&delete.compiled.query.selector);
             if covers {
                 return Verdict::Drop;
             }
@@ -45,7 +47,7 @@ impl RemovalRules {
             if summary.may_contain(selector, TimeRange::ALL) {
                 include(*cutoff);
             }
-            if matches_all_streams(selector, summary) {
+            if summary.matches_all(selector) {
                 // This rule matches every stream, so rules of lower precedence never apply.
                 return (earliest, latest);
             }
@@ -64,6 +66,46 @@ impl RemovalRules {
     ) -> Self {
         self.size_cutoff = size_cutoff(blocks, max_bytes);
         self
+    }
+
+    /// Like [`Self::with_size_limit`] for all blocks of `table`. Loads only the days around the limit.
+    pub(crate) async fn with_table_size_limit(self, table: &TableView, max_bytes: u64) -> Result<Self> {
+        if max_bytes == 0 {
+            return Ok(self);
+        }
+
+        let mut remaining_bytes = max_bytes;
+        let mut days = table.day_summaries().await?.into_iter().rev();
+        while let Some((date, day)) = days.next() {
+            if day.bytes >= remaining_bytes {
+                // If the oldest block of this day reaches the limit, the newest block to drop is in the day before.
+                let previous = days.next().map(|(date, _)| date);
+                let around = table.load(previous.into_iter().chain([date])).await?;
+                return Ok(self.with_size_limit(around.blocks.iter().map(|block| &**block), remaining_bytes));
+            }
+            remaining_bytes -= day.bytes;
+        }
+        Ok(self)
+    }
+
+    /// Hashes all that the verdicts for the blocks of a day depend on. A cutoff that moves outside the day has no effect.
+    pub fn hash_for_day(&self, date: i32, hasher: &mut impl Hasher) {
+        let day = TimeRange::for_day(date);
+        let clamp = |cutoff: Timestamp| cutoff.clamp(day.start.saturating_sub(1), day.end);
+        [self.default_cutoff, self.size_cutoff].map(clamp).hash(hasher);
+        for (selector, cutoff) in &*self.cutoffs {
+            (selector, clamp(*cutoff)).hash(hasher);
+        }
+        for delete in &*self.deletes {
+            delete.rule.generation.hash(hasher);
+        }
+    }
+
+    /// Returns whether any rule may remove entries of a day, given in days since the Unix epoch.
+    pub fn may_affect_day(&self, date: i32) -> bool {
+        let day = TimeRange::for_day(date);
+        day.start <= self.latest_cutoff().max(self.size_cutoff)
+            || self.deletes.iter().any(|delete| !delete.rule.range.intersect(&day).is_empty())
     }
 }
 
@@ -100,17 +142,6 @@ impl CompiledDelete {
             && block.origin.min_received <= self.rule.accepted
             && block.summary.may_contain(&self.compiled.query.selector, self.rule.range)
     }
-}
-
-/// Returns whether the summary proves that `selector` matches every stream of the block.
-fn matches_all_streams(selector: &Selector, summary: &BlockSummary) -> bool {
-    let always_matches = |m: &Matcher| match summary.label_values.get(&*m.name) {
-        Some(Some(values)) => values.iter().all(|v| m.matches(v)),
-        // The summary omits the values of this label, so only a match-all regex is conclusive.
-        Some(None) => matches!(m.op, MatchOp::Match) && matches!(&*m.value, ".*"),
-        None => m.matches_empty(),
-    };
-    selector.evaluate(always_matches)
 }
 
 #[cfg(test)]

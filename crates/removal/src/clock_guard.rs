@@ -100,8 +100,8 @@ impl ClockGuard {
 async fn last_flush_time(catalog: &Catalog) -> Option<Timestamp> {
     let mut newest = 0;
     for tenant in catalog.tenants().await.ok()? {
-        let Ok(snapshot) = catalog.snapshot(&tenant).await else { continue };
-        newest = snapshot.blocks.iter().map(|block| block.origin.max_received).fold(newest, i64::max);
+        let Ok(table) = catalog.view(&tenant).await else { continue };
+        newest = newest.max(table.max_received());
     }
     (newest > 0).then(|| newest.saturating_mul(skald_model::time::SECOND))
 }

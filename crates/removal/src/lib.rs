@@ -16,13 +16,13 @@
 //! ```
 //! use skald_model::{Result, TenantId, Timestamp, Verdict};
 //! use skald_removal::Resolver;
-//! use skald_storage::table::Snapshot;
+//! use skald_storage::table::TableView;
 //!
 //! /// Counts the blocks that a query can prune because all their entries are deleted or expired.
 //! async fn count_pruned(
 //!     resolver: &Resolver,
 //!     tenant: &TenantId,
-//!     snapshot: &Snapshot,
+//!     snapshot: &TableView,
 //!     now: Timestamp,
 //! ) -> Result<usize> {
 //!     let rules = resolver.query_rules(tenant, snapshot, now).await?;

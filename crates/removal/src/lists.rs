@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use skald_model::{Error, Result, TenantId, Timestamp};
-use skald_storage::table::{self, Catalog, DeleteListCodec, Snapshot};
+use skald_storage::table::{self, Catalog, DeleteListCodec, TableHeader};
 
 use crate::delete::CompiledDelete;
 use crate::query_cache::CompiledQueryCache;
@@ -89,7 +89,7 @@ impl DeleteLists {
     pub async fn for_snapshot(
         &self,
         tenant: &TenantId,
-        snapshot: &Snapshot,
+        snapshot: &TableHeader,
     ) -> Result<Option<Arc<CompiledList>>> {
         match snapshot.delete_generation() {
             0 => Ok(None),
@@ -107,12 +107,12 @@ impl DeleteLists {
     pub async fn update<T>(
         &self,
         tenant: &TenantId,
-        mut change: impl FnMut(&CompiledList, &Snapshot) -> Result<(Option<DeleteList>, T)>,
+        mut change: impl FnMut(&CompiledList) -> Result<(Option<DeleteList>, T)>,
     ) -> Result<T> {
         for _ in 0..MAX_ATTEMPTS {
-            let snapshot = self.catalog.snapshot(tenant).await?;
+            let snapshot = self.catalog.view(tenant).await?;
             let loaded = self.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
-            let (next, value) = change(&loaded, &snapshot)?;
+            let (next, value) = change(&loaded)?;
             let Some(next) = next else { return Ok(value) };
             let Some(next) = self.create(tenant, next).await? else { continue };
             let (base, generation) = (loaded.list.generation, next.generation);
@@ -132,12 +132,12 @@ impl DeleteLists {
 
     /// Purges requests that were processed long ago, because their queries may quote the deleted text.
     pub async fn expire(&self, tenant: &TenantId, now: Timestamp) -> Result<()> {
-        self.update(tenant, |loaded, _| Ok((loaded.list.without_expired(now), ()))).await
+        self.update(tenant, |loaded| Ok((loaded.list.without_expired(now), ()))).await
     }
 
     /// Marks the requests with `ids` as processed.
     pub async fn mark_processed(&self, tenant: &TenantId, ids: &[String], now: Timestamp) -> Result<()> {
-        self.update(tenant, |loaded, _| Ok((loaded.list.with_processed(ids, now), ()))).await
+        self.update(tenant, |loaded| Ok((loaded.list.with_processed(ids, now), ()))).await
     }
 
     async fn load(&self, tenant: &TenantId, generation: u64) -> Result<Arc<CompiledList>> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skald_model::limits::DeletionMode;
 use skald_model::{Error, Limits, Result, Retention, TenantId, TenantLimits, Timestamp};
-use skald_storage::table::{Catalog, Snapshot};
+use skald_storage::table::{Catalog, TableView};
 
 use crate::clock_guard::ClockGuard;
 use crate::lists::{CompiledList, DeleteLists};
@@ -61,21 +61,21 @@ impl Resolver {
         &self.lists
     }
 
-    /// Returns the rules for queries of `snapshot` at `now`.
+    /// Returns the rules for queries of `table` at `now`.
     ///
     /// # Errors
     /// Fails if the delete list cannot be loaded, or if the retention rules are invalid.
     pub async fn query_rules(
         &self,
         tenant: &TenantId,
-        snapshot: &Snapshot,
+        table: &TableView,
         now: Timestamp,
     ) -> Result<RemovalRules> {
         let limits = self.limits.for_tenant(tenant);
         let loaded = match limits.deletion_mode {
             DeletionMode::Disabled => None,
             DeletionMode::FilterOnly | DeletionMode::FilterAndDelete => {
-                self.lists.for_snapshot(tenant, snapshot).await?
+                self.lists.for_snapshot(tenant, table).await?
             }
         };
         let retention = self.retention(tenant, &limits)?;
@@ -86,7 +86,7 @@ impl Resolver {
         let CompiledList { list, deletes } = &*loaded.unwrap_or_default();
         let rules = RemovalRules::new(list.generation, deletes.clone(), &retention, self.retention_time(now));
         if has_size_limit {
-            Ok(rules.with_size_limit(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes))
+            rules.with_table_size_limit(table, limits.retention_bytes).await
         } else {
             Ok(rules)
         }

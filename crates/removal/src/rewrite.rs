@@ -13,12 +13,12 @@ use skald_model::{LabelsRef, Result, TenantId, Timestamp, Verdict};
 use skald_rpc::deletes::DeleteProgress;
 use skald_storage::block::LineIndexKeys;
 use skald_storage::rewrite::{Removal, RowFilter};
-use skald_storage::table::{BlockEntry, BlockOrigin, Snapshot};
+use skald_storage::table::{BlockEntry, BlockOrigin, TableView};
 
 use crate::delete::CompiledDelete;
 use crate::delete_filter::{DeleteFilter, Entry};
 use crate::flush::FlushRules;
-use crate::requests::DeleteRequest;
+
 use crate::resolve::Resolver;
 use crate::rows::RowRules;
 use crate::rules::RemovalRules;
@@ -167,7 +167,7 @@ impl Resolver {
     pub async fn rewrite_rules(
         &self,
         tenant: &TenantId,
-        snapshot: &Snapshot,
+        table: &TableView,
         now: Timestamp,
         cancel_period: Duration,
         flush_drain_time: Duration,
@@ -177,25 +177,23 @@ impl Resolver {
         let mut rules = RewriteRules::default();
         let mut deletes = Arc::default();
         let mut generation = 0;
-        if let Some(compiled) = self.lists().for_snapshot(tenant, snapshot).await? {
+        if let Some(compiled) = self.lists().for_snapshot(tenant, table).await? {
             // A rewrite splits the requests into applied and pending ones in the same way as a flush.
             let flush = FlushRules::new(&compiled, &limits, now, cancel_period);
             deletes = flush.applied.deletes;
             generation = flush.applied.generation;
             rules.pending = flush.pending;
-            let requests = compiled.list.requests.iter().zip(&*compiled.deletes);
-            let is_unprocessed = |(r, d): &(&DeleteRequest, &Arc<CompiledDelete>)| {
-                progress(r, d, snapshot, now, cancel_period) != DeleteProgress::Processed
-            };
-            rules.unprocessed_times =
-                requests.filter(is_unprocessed).map(|(request, _)| request.created).collect();
+            let progress = progress(&compiled, table, now, cancel_period).await?;
+            let requests = compiled.list.requests.iter().zip(&progress);
+            let unprocessed = requests.filter(|(_, progress)| **progress != DeleteProgress::Processed);
+            rules.unprocessed_times = unprocessed.map(|(request, _)| request.created).collect();
             if limits.deletion_mode == DeletionMode::FilterAndDelete {
-                rules.completed = completed_ids(&compiled, snapshot, now, cancel_period, flush_drain_time);
+                rules.completed = completed_ids(&compiled, &progress, now, cancel_period, flush_drain_time);
             }
         }
         let mut applied = RemovalRules::new(generation, deletes, &retention, self.retention_time(now));
         if self.retention_enabled {
-            applied = applied.with_size_limit(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes);
+            applied = applied.with_table_size_limit(table, limits.retention_bytes).await?;
         }
         Ok(RewriteRules { applied, ..rules })
     }

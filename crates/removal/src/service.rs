@@ -6,6 +6,7 @@
 //!
 //! A tenant's requests are stored in one list. The version of that list is its *generation*.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use skald_model::time::SECOND;
 use skald_model::{Error, Result, TenantId};
 use skald_rpc::deletes::{DeleteProgress, DeleteRequests, DeleteStatus, NewDeleteRequest};
 use skald_runtime::Clock;
-use skald_storage::table::{ARCHIVE_APP_ID, Catalog, Snapshot};
+use skald_storage::table::{ARCHIVE_APP_ID, Catalog, TableView};
 
 use crate::delete::CompiledDelete;
 use crate::lists::{CompiledList, DeleteLists};
@@ -85,7 +86,7 @@ impl DeleteRequests for Service {
         // Validate the query before writing anything.
         let new = CompiledDelete::compile(request.rule())?;
         self.lists
-            .update(&tenant, |compiled, _| {
+            .update(&tenant, |compiled| {
                 CompiledQueryCache::check_regex_budget(&compiled.deletes, &new)?;
                 Ok((compiled.list.with_request(request.clone(), created)?, ()))
             })
@@ -98,46 +99,49 @@ impl DeleteRequests for Service {
     }
 
     async fn list(&self, tenant: &TenantId) -> Result<Vec<DeleteStatus>> {
-        let snapshot = self.lists.catalog().snapshot(tenant).await?;
-        let compiled = self.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
-        let now = self.clock.now();
+        let table = self.lists.catalog().view(tenant).await?;
+        let compiled = self.lists.for_snapshot(tenant, &table).await?.unwrap_or_default();
+        let progress = progress(&compiled, &table, self.clock.now(), self.cancel_period).await?;
         let archived = match &self.archive {
-            Some(archive) => archive.snapshot(tenant).await.ok(),
+            Some(archive) => {
+                async { matched_bytes(&compiled, &archive.view(tenant).await?, |_| true).await }.await.ok()
+            }
             None => None,
         };
-        let status = |(request, delete): (&DeleteRequest, &Arc<CompiledDelete>)| DeleteStatus {
-            id: request.id.clone(),
-            start: request.start,
-            end: request.end,
-            query: request.query.clone(),
-            progress: progress(request, delete, &snapshot, now, self.cancel_period),
-            created: request.created,
-            is_in_archive: match &archived {
-                Some(archived) => archived.blocks.iter().any(|block| delete.may_match_block(block)),
-                None => snapshot.txn(ARCHIVE_APP_ID).is_some(),
-            },
-        };
-        let mut statuses: Vec<_> =
-            compiled.list.requests.iter().zip(&*compiled.deletes).map(status).collect();
+
+        let mut statuses = Vec::new();
+        for (index, (request, progress)) in compiled.list.requests.iter().zip(progress).enumerate() {
+            statuses.push(DeleteStatus {
+                id: request.id.clone(),
+                start: request.start,
+                end: request.end,
+                query: request.query.clone(),
+                progress,
+                created: request.created,
+                is_in_archive: match &archived {
+                    Some(archived) => archived[index].total > 0,
+                    None => table.txn(ARCHIVE_APP_ID).is_some(),
+                },
+            });
+        }
         statuses.sort_by_key(|s| s.created);
         Ok(statuses)
     }
 
     async fn cancel(&self, tenant: &TenantId, id: &str, force: bool) -> Result<()> {
         let now = self.clock.now();
+        let statuses = self.list(tenant).await?;
+        let has_started =
+            statuses.iter().any(|status| status.id == id && status.progress != DeleteProgress::Received);
+
         let mut is_retry = false;
-        let change = |compiled: &CompiledList, snapshot: &Snapshot| {
+        let change = |compiled: &CompiledList| {
             // `update` calls this closure again after a write conflict. If the request is gone by then, the
             // cancellation has already been stored, and there is nothing to change.
             if std::mem::replace(&mut is_retry, true) && compiled.list.find(id).is_none() {
                 return Ok((None, ()));
             }
-            let has_started = |request: &DeleteRequest| {
-                let delete = compiled.deletes.iter().find(|d| d.rule().generation == request.generation);
-                delete.is_some_and(|d| {
-                    progress(request, d, snapshot, now, self.cancel_period) != DeleteProgress::Received
-                })
-            };
+            let has_started = |request: &DeleteRequest| has_started || request.processed.is_some();
             Ok((Some(compiled.list.without_request(id, force, now, has_started)?), ()))
         };
         self.lists.update(tenant, change).await?;
@@ -147,67 +151,101 @@ impl DeleteRequests for Service {
     }
 
     async fn latest_created_at(&self, tenant: &TenantId) -> Result<Option<i64>> {
-        let snapshot = self.lists.catalog().snapshot_for_query(tenant).await?;
+        let snapshot = self.lists.catalog().view_for_query(tenant).await?;
         let compiled = self.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
         Ok(compiled.list.requests.iter().map(|request| request.created).max())
     }
 
     async fn generation(&self, tenant: &TenantId) -> Result<u64> {
-        Ok(self.lists.catalog().snapshot(tenant).await?.delete_generation())
+        Ok(self.lists.catalog().view(tenant).await?.delete_generation())
     }
 }
 
-/// Returns the progress of a request, weighted by the file size of the blocks that it may match.
+/// The file size of the blocks that a delete request may match.
+#[derive(Clone, Copy, Default)]
+struct MatchedBytes {
+    total: u128,
+    /// The blocks to which the request has been applied.
+    done: u128,
+}
+
+/// Returns one value per request, which is 0 unless `is_wanted` selects it. Reads one day at a time.
+async fn matched_bytes(
+    compiled: &CompiledList,
+    table: &TableView,
+    is_wanted: impl Fn(&DeleteRequest) -> bool,
+) -> Result<Vec<MatchedBytes>> {
+    let mut requests_by_date: BTreeMap<i32, Vec<usize>> = BTreeMap::new();
+    for (index, request) in compiled.list.requests.iter().enumerate() {
+        if is_wanted(request) {
+            for date in table.dates(compiled.deletes[index].rule().range) {
+                requests_by_date.entry(date).or_default().push(index);
+            }
+        }
+    }
+
+    let mut matched = vec![MatchedBytes::default(); compiled.deletes.len()];
+    for (date, requests) in requests_by_date {
+        let blocks = table.day(date).await?;
+        for index in requests {
+            let delete = &compiled.deletes[index];
+            for block in blocks.iter().filter(|block| delete.may_match_block(block)) {
+                let size = u128::from(block.size().max(1));
+                matched[index].total += size;
+                matched[index].done += if delete.is_due(block) { 0 } else { size };
+            }
+        }
+    }
+    Ok(matched)
+}
+
+/// Returns the progress of each request, weighted by the file size of the blocks that it may match.
 ///
 /// Clients see a request as processed as soon as it is due on no block. The stored request is only marked as
 /// processed later (see `completed_ids`), and queries keep applying it until then, because ingesters may
 /// still hold matching entries in memory. An ingester omits those entries when it flushes them. If it has not
 /// seen the request by then, a later rewrite removes them.
-pub(crate) fn progress(
-    request: &DeleteRequest,
-    delete: &CompiledDelete,
-    snapshot: &Snapshot,
+pub(crate) async fn progress(
+    compiled: &CompiledList,
+    table: &TableView,
     now: i64,
     cancel_period: Duration,
-) -> DeleteProgress {
-    if request.processed.is_some() {
-        return DeleteProgress::Processed;
+) -> Result<Vec<DeleteProgress>> {
+    let is_running =
+        |request: &DeleteRequest| request.processed.is_none() && request.is_final(now, cancel_period);
+    let matched = matched_bytes(compiled, table, is_running).await?;
+
+    let mut progress = Vec::with_capacity(matched.len());
+    for ((request, delete), bytes) in compiled.list.requests.iter().zip(&*compiled.deletes).zip(matched) {
+        progress.push(match (bytes.done * 100).checked_div(bytes.total) {
+            _ if request.processed.is_some() => DeleteProgress::Processed,
+            _ if delete.is_quarantined || !is_running(request) => DeleteProgress::Received,
+            Some(0) => DeleteProgress::Received,
+            None | Some(100) => DeleteProgress::Processed,
+            Some(percent) => DeleteProgress::Percent(percent as u8),
+        });
     }
-    if delete.is_quarantined || !request.is_final(now, cancel_period) {
-        return DeleteProgress::Received;
-    }
-    let (mut done_bytes, mut total_bytes) = (0u128, 0u128);
-    for block in snapshot.blocks.iter().filter(|b| delete.may_match_block(b)) {
-        let size = u128::from(block.size().max(1));
-        total_bytes += size;
-        done_bytes += if delete.is_due(block) { 0 } else { size };
-    }
-    match (done_bytes * 100).checked_div(total_bytes) {
-        Some(0) => DeleteProgress::Received,
-        None | Some(100) => DeleteProgress::Processed,
-        Some(percent) => DeleteProgress::Percent(percent as u8),
-    }
+    Ok(progress)
 }
 
 /// Returns the IDs of the requests that can be marked as processed at `now`. Such a request is final and due
 /// on no block, and `flush_drain_time` has passed since it became final, so in-flight flushes have finished.
 ///
-/// `snapshot` must have been taken at `now` or later.
+/// `progress` must come from a version of the table that was read at `now` or later.
 pub(crate) fn completed_ids(
     compiled: &CompiledList,
-    snapshot: &Snapshot,
+    progress: &[DeleteProgress],
     now: i64,
     cancel_period: Duration,
     flush_drain_time: Duration,
 ) -> Vec<String> {
     let (final_requests, _) = compiled.list.final_prefix(now, cancel_period);
-    let is_completed = |(request, delete): &(&DeleteRequest, &Arc<CompiledDelete>)| {
+    let is_completed = |(request, progress): &(&DeleteRequest, &DeleteProgress)| {
         request.processed.is_none()
-            && !delete.is_quarantined
+            && **progress == DeleteProgress::Processed
             && now >= request.final_at(cancel_period).saturating_add(nanos(flush_drain_time))
-            && !snapshot.blocks.iter().any(|b| delete.is_due(b))
     };
-    let completed = final_requests.iter().zip(&*compiled.deletes).filter(is_completed);
+    let completed = final_requests.iter().zip(progress).filter(is_completed);
     completed.map(|(request, _)| request.id.clone()).collect()
 }
 

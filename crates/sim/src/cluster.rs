@@ -250,6 +250,16 @@ impl Cluster {
         &self.0.frontend
     }
 
+    /// Returns a query frontend that ignores day indexes.
+    pub fn frontend_without_day_indexes(&self) -> impl skald_rpc::QueryFrontend + use<> {
+        self.0.frontend.clone().without_day_indexes()
+    }
+
+    /// Returns a new catalog of the cluster's tables.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.catalog_for("test", &Registry::new())
+    }
+
     /// Returns the delete request service. The history does not record its requests.
     pub fn delete_requests(&self) -> &dyn skald_rpc::DeleteRequests {
         &self.0.deletes

@@ -8,6 +8,8 @@
 //! `SKALD_SEEDS=N` runs N clusters per test. A failure shows its seed, query, layout and both results.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
+#[path = "differential/day_indexes.rs"]
+mod day_indexes;
 #[path = "differential/label_policy.rs"]
 mod label_policy;
 #[path = "../../querier/tests/model/mod.rs"]
@@ -98,7 +100,7 @@ impl<'a> Fixture<'a> {
         let (mut random, defaults) = (Generator::new(seed), ClusterConfig::default());
         let config = ClusterConfig {
             // Shortly after the newest generated entry, at the start of a flush interval.
-            start: 7200 * SECOND,
+            start: skald_model::time::DAY + 7200 * SECOND,
             ingesters: ingesters.to_vec(),
             replication_factor: ingesters.len(),
             // Only explicit flushes happen.

@@ -147,13 +147,13 @@ async fn export(
     let destination = storage.location();
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
         .context("runtime_config.file")?;
-    let snapshot = catalog.snapshot(&tenant).await?;
+    let view = catalog.view(&tenant).await?;
+    let snapshot = view.load_all().await?;
     let catalog = Arc::new(catalog);
     // Resolve the rules that remove entries from the export. The `false` turns retention off and leaves only
     // the delete requests, because operators use exports to archive expired entries manually.
-    let rules = Resolver::new(catalog.clone(), limits, false)
-        .query_rules(&tenant, &snapshot, SystemClock.now())
-        .await?;
+    let rules =
+        Resolver::new(catalog.clone(), limits, false).query_rules(&tenant, &view, SystemClock.now()).await?;
     // Pair each block with the effect of the delete requests on it, so that deleted entries are not exported.
     let blocks = snapshot.blocks.iter().map(|block| (block.clone(), rules.block_verdict(block))).collect();
     let compaction = &config.compactor.compaction;

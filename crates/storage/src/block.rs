@@ -14,7 +14,7 @@
 //! 3. Prune the selection with the [`LINE_INDEXES`], and fetch its byte ranges.
 //! 4. Decode columns or rows with a [`BlockDecoder`].
 
-mod codec;
+pub(crate) mod codec;
 mod columns;
 mod convert;
 mod decode;
@@ -25,6 +25,7 @@ mod footer;
 pub mod format;
 mod hybrid;
 mod inspect;
+mod label_summary;
 mod line_index;
 pub mod merge;
 mod meta;
@@ -49,11 +50,16 @@ pub(crate) use columns::verify_columns;
 pub use columns::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions, RowGroupColumns};
 pub use convert::convert_foreign;
 pub use decode::ScanBuffers;
+pub(crate) use error::corrupt;
 pub use error::{Error, Result};
 pub use fetched::FetchedBytes;
 pub(crate) use fetched::{coalesce, sort_and_dedup};
 pub(crate) use footer::{FIELD_PREFIX, field_column_name};
 pub use inspect::inspect;
+pub(crate) use line_index::{
+    BlockFilter, Dictionaries, DictionariesBuilder, FilterMatrices, FilterShape, MAX_INDEX_PARTS, Matrix,
+    Overflow, PerClass,
+};
 pub use line_index::{
     IndexKind, IndexLocation, LINE_INDEXES, LineIndexKeys, LoadedIndex, PageProbe, PageSet,
 };
@@ -66,8 +72,10 @@ pub use scan::{BlockDecoder, Row, scan_all};
 pub use sections::{Section, SectionDirectory, SectionKind};
 pub use selection::{RowRun, RowSelection};
 pub use stream_index::{BlockTotals, StreamIndex, StreamInfo};
-pub(crate) use stream_index::{BuiltStream, StreamIndexBuilder};
+
+pub use label_summary::LabelSummary;
+pub(crate) use stream_index::StreamReader;
 pub use stream_sizes::StreamSizes;
+pub use summary::BlockSummary;
 pub(crate) use summary::is_zero;
-pub use summary::{BlockSummary, MAX_LOW_CARDINALITY_VALUES};
 pub use writer::{BlockOptions, BlockWriter, FinishedBlock};

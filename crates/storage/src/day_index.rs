@@ -1,253 +1,182 @@
-//! Day index: the merged stream index of one completed day, stored as one small object.
+//! Day indexes: one object that answers for many compacted blocks of a day, so that a query over a month need not
+//! open each of them.
 //!
-//! The blocks of a day mostly contain the same streams, and a series query over a month would have to open
-//! all of them. To avoid that, the compactor writes `_skald/days/<tenant>/<date>-<hash of the blocks>`. It
-//! covers compacted blocks only. Rewriting or removing one of them changes the hash, so queries fall back to
-//! the blocks until a new index is written.
+//! An index names the blocks that it covers, and describes each of them separately. A query uses it for those
+//! that are in its snapshot, and reads all others directly. Late entries, deletes and retention therefore never
+//! invalidate an index. Indexes are derived data outside the Delta log: without one, queries are only slower.
+//!
+//! ```text
+//! header      JSON with a checksum: the blocks, and the locations of the sections
+//! streams     the labels of all streams, and their totals in each block
+//! counts      the rollups of the blocks
+//! terms       per class: a dictionary from terms to blocks
+//! ID filters  one Bloom filter per block, interleaved so that one read serves all blocks
+//! ```
+//!
+//! [`DayIndex`] is sans-I/O: it returns the byte ranges that it needs. [`DayIndexes`] lists, reads and writes.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::sync::Arc;
-
-use bytes::{Buf as _, Bytes};
-use futures::TryStreamExt as _;
-use object_store::path::Path;
-use object_store::{ObjectStore as _, ObjectStoreExt as _, PutPayload};
-use skald_model::{Labels, StreamId, TenantId};
-use xxhash_rust::xxh3::Xxh3;
-
-use crate::block::{self, BuiltStream, StreamIndex, StreamIndexBuilder};
-use crate::store::{delete_if_exists, read_if_exists};
-use crate::table::{BlockEntry, Catalog, Error, Result, format_date};
-
-/// Path prefix of the indexes. It is not a valid tenant ID.
-const DIRECTORY: &str = "_skald/days";
-/// With fewer blocks, opening them directly is just as fast.
-const MIN_BLOCKS: usize = 3;
-/// Days with more streams are not indexed, to bound memory usage.
-const MAX_STREAMS: usize = 100_000;
-
-/// Days with more rows are not indexed, because a stream index uses 32-bit row numbers.
-const MAX_ROWS: u64 = u32::MAX as u64;
-
-/// The object name of a day index.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DayIndexName(String);
-
-impl DayIndexName {
-    /// Derives the name from a day's `blocks`. Returns `None` if fewer than three of them are compacted.
-    pub fn for_blocks(blocks: &[Arc<BlockEntry>]) -> Option<Self> {
-        let mut date = 0;
-        let mut count = 0;
-        let mut hash = Xxh3::new();
-        for block in blocks.iter().filter(|block| is_indexed(block)) {
-            date = block.date;
-            count += 1;
-            hash.update(block.path.as_bytes());
-            // The delete generation tells which delete requests have been applied to the block.
-            hash.update(&block.origin.delete_generation.to_le_bytes());
-        }
-        (count >= MIN_BLOCKS).then(|| Self(format!("{}-{:032x}", format_date(date), hash.digest128())))
-    }
-}
-
-/// Returns `true` if the day index covers `block`, i.e. if the block is compacted.
-pub fn is_indexed(block: &BlockEntry) -> bool {
-    block.origin.level > 0
-}
-
-/// The day indexes of a tenant.
-#[derive(Clone, Copy, Debug)]
-pub struct DayIndexes<'a> {
-    catalog: &'a Catalog,
-    tenant: &'a TenantId,
-}
-
-impl<'a> DayIndexes<'a> {
-    /// Creates a handle to the day indexes of `tenant`.
-    pub fn new(catalog: &'a Catalog, tenant: &'a TenantId) -> Self {
-        Self { catalog, tenant }
-    }
-
-    /// Reads an index. Returns `None` if it is missing or corrupt.
-    ///
-    /// # Errors
-    /// Fails if the object store fails.
-    pub async fn read(&self, name: &DayIndexName) -> Result<Option<StreamIndex>> {
-        let path = self.path(name);
-        let result = read_if_exists(self.catalog.store(), &path).await;
-        let result = result.map_err(|e| self.store_error("read day index", e))?;
-        Ok(result.and_then(|object| {
-            let index = decode(object);
-            if index.is_none() {
-                tracing::warn!(%path, "corrupt day index, falling back to blocks");
-            }
-            index
-        }))
-    }
-
-    /// Builds and writes a day's index. Writes nothing above 100,000 streams or `u32::MAX` rows.
-    ///
-    /// # Errors
-    /// Fails if the object store fails or a block is corrupt.
-    pub async fn write(&self, name: &DayIndexName, blocks: &[Arc<BlockEntry>]) -> Result<()> {
-        let mut streams: BTreeMap<(Labels, StreamId), BuiltStream> = BTreeMap::new();
-        for block in blocks.iter().filter(|block| is_indexed(block)) {
-            // The block's stream index and footer lie between this offset and the end of the file.
-            let from = block.summary.tail_offset;
-            let footer = self.catalog.read_block_meta(self.tenant, &block.path, block.size(), from);
-            let unreadable = |e: block::Error| {
-                let (tenant, path) = (self.tenant.clone(), block.path.clone());
-                Error::Unreadable { tenant, path, reason: e.to_string() }
-            };
-            let meta = footer.await?.map_err(unreadable)?;
-            let add = move || add_streams(&mut streams, meta.streams()).map(|()| streams);
-            let result = skald_runtime::blocking(add).await;
-            streams =
-                result.map_err(|e| self.store_error("build day index", e.into()))?.map_err(unreadable)?;
-            if streams.len() > MAX_STREAMS {
-                return Ok(());
-            }
-        }
-        let mut index = StreamIndexBuilder::default();
-        // The argument of `finish` is the total size of the structured metadata, which a day index omits.
-        let built =
-            streams.into_values().try_for_each(|stream| index.add(stream)).and_then(|()| index.finish(0));
-        let Some((section, _)) = built.ok().filter(|(_, totals)| totals.rows <= MAX_ROWS) else {
-            return Ok(());
-        };
-        let crc = Bytes::copy_from_slice(&crc32fast::hash(&section).to_le_bytes());
-        let payload: PutPayload = [crc, section.into()].into_iter().collect();
-        let result = self.catalog.store().put(&self.path(name), payload).await;
-        result.map(drop).map_err(|e| self.store_error("write day index", e))
-    }
-
-    /// Lists the names of the tenant's indexes.
-    ///
-    /// # Errors
-    /// Fails if the object store fails.
-    pub async fn list(&self) -> Result<Vec<DayIndexName>> {
-        let listing = self.catalog.store().list(Some(&self.directory())).try_collect::<Vec<_>>().await;
-        let objects = listing.map_err(|e| self.store_error("list day indexes", e))?;
-        Ok(objects
-            .iter()
-            .filter_map(|o| o.location.filename())
-            .filter(|name| {
-                // `YYYY-MM-DD`, then 128 bits in hexadecimal.
-                name.rsplit_once('-').is_some_and(|(date, hash)| date.len() == 10 && hash.len() == 32)
-            })
-            .map(|name| DayIndexName(name.to_owned()))
-            .collect())
-    }
-
-    /// Deletes an index if it exists.
-    ///
-    /// # Errors
-    /// Fails if the object store fails.
-    pub async fn remove(&self, name: &DayIndexName) -> Result<()> {
-        let result = delete_if_exists(self.catalog.store(), &self.path(name)).await;
-        result.map_err(|e| self.store_error("delete day index", e))
-    }
-
-    fn store_error(&self, action: &'static str, source: object_store::Error) -> Error {
-        Error::Store { operation: action, tenant: self.tenant.clone(), source: Arc::new(source) }
-    }
-
-    fn directory(&self) -> Path {
-        Path::from(DIRECTORY).join(self.tenant.as_str())
-    }
-
-    fn path(&self, name: &DayIndexName) -> Path {
-        self.directory().join(name.0.as_str())
-    }
-}
-
-/// Decodes a little-endian CRC-32 followed by a stream index section. Returns `None` if it is corrupt.
-fn decode(mut object: Bytes) -> Option<StreamIndex> {
-    let crc = (object.len() > 4).then(|| object.get_u32_le())?;
-    (crc32fast::hash(&object) == crc).then(|| StreamIndex::open(object).ok())?
-}
-
-/// Merges the streams of one block into `streams`.
-fn add_streams(
-    streams: &mut BTreeMap<(Labels, StreamId), BuiltStream>,
-    index: &StreamIndex,
-) -> crate::block::Result<()> {
-    for ordinal in 0..index.len() as u32 {
-        let s = index.get(ordinal)?;
-        let rows = s.rows.end - s.rows.start;
-        match streams.entry((s.labels.clone(), s.id)) {
-            Entry::Occupied(stream) => {
-                let stream = stream.into_mut();
-                (stream.min_ts, stream.max_ts) = (stream.min_ts.min(s.min_ts), stream.max_ts.max(s.max_ts));
-                stream.rows = stream.rows.saturating_add(rows);
-                stream.bytes += s.bytes;
-                stream.digest.merge(&s.digest);
-            }
-            Entry::Vacant(entry) => {
-                let (min_ts, max_ts, bytes, digest) = (s.min_ts, s.max_ts, s.bytes, s.digest);
-                entry.insert(BuiltStream { labels: s.labels, id: s.id, rows, min_ts, max_ts, bytes, digest });
-            }
-        }
-    }
-    Ok(())
-}
-
+mod build;
+mod counts;
+mod name;
+mod records;
+mod store;
+mod streams;
 #[cfg(test)]
-mod tests {
-    use object_store::memory::InMemory;
-    use prometheus::Registry;
-    use skald_model::time::DAY;
-    use skald_model::{LabelsRef, Selector, TimeRange};
+mod tests;
 
-    use super::*;
-    use crate::block::{BlockOptions, BlockWriter};
-    use crate::table::{BlockOrigin, CatalogConfig, FlushCommit, NewBlock, block_path};
+use std::ops::Range;
 
-    const DATE: i32 = 20_000;
+use serde::{Deserialize, Serialize};
 
-    /// Commits a compacted block with one row per app.
-    async fn add_block(catalog: &Catalog, tenant: &TenantId, sequence: i64, apps: &[&str]) {
-        let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
-        for app in apps {
-            let labels = Labels::from_pairs([("app", *app)]);
-            writer.begin_stream(&labels, StreamId::new(tenant, labels.as_ref())).unwrap();
-            writer.add_row(i64::from(DATE) * DAY + sequence, b"line", LabelsRef::EMPTY).unwrap();
+pub use counts::{BlockCounts, ClassCounts, CountClass, CountTable};
+pub use name::DayIndexName;
+pub(crate) use store::DayIndexCache;
+pub use store::{DayIndexes, Listing};
+pub use streams::{IndexedStream, StreamChunk, StreamTable};
+
+use crate::block::{
+    self, Dictionaries, FetchedBytes, FilterMatrices, FilterShape, LineIndexKeys, Overflow, PageProbe,
+    PageSet, PerClass, Section, SectionKind, corrupt,
+};
+use crate::checksum;
+use crate::table::BlockEntry;
+
+/// With fewer blocks, reading them directly is as fast as reading an index.
+pub const MIN_BLOCKS: usize = 3;
+
+const SECTION: SectionKind = SectionKind { name: "day index", version: 1 };
+
+/// Returns `true` if an index may cover `block`. Flushed and legacy blocks are about to be rewritten.
+pub fn is_indexable(block: &BlockEntry) -> bool {
+    block.origin.level > 0 && !block.summary.is_legacy()
+}
+
+/// Returns the memory that indexing `block` for the first time holds until the index is written, in bytes.
+pub fn filter_bytes(block: &BlockEntry) -> u64 {
+    FilterShape::for_block(&block.summary).bytes() as u64
+}
+
+/// The stored header. Offsets count from its end. A section that exceeded its budget is `None`.
+#[derive(Debug, Serialize, Deserialize)]
+struct Header {
+    /// Sorted by path.
+    blocks: Vec<IndexedBlock>,
+    streams: Option<Section>,
+    counts: Option<Section>,
+    terms: PerClass<Option<Section>>,
+    ids_offset: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct IndexedBlock {
+    path: String,
+    /// Whether another block of the index may have the same stream in the same time span.
+    overlaps: bool,
+    ids: FilterShape,
+    term_overflow: Overflow,
+}
+
+/// The header of a day index. Blocks are identified by their *ordinal*, their position in the index.
+#[derive(Debug)]
+pub struct DayIndex {
+    name: DayIndexName,
+    blocks: Vec<IndexedBlock>,
+    streams: Option<Section>,
+    counts: Option<Section>,
+    terms: Dictionaries,
+    ids: FilterMatrices,
+}
+
+impl DayIndex {
+    fn decode(name: DayIndexName, header: &[u8]) -> block::Result<Self> {
+        if checksum::verify(header, name.checksum_seed()) != Ok(true) {
+            return Err(corrupt(SECTION.name, "checksum mismatch"));
         }
-        let finished = writer.finish().unwrap();
-        let path = block_path(DATE, &format!("c-{sequence}"));
-        catalog.put_block(tenant, &path, finished.output.into()).await.unwrap();
-        let origin = BlockOrigin { level: 1, ..BlockOrigin::default() };
-        let block = NewBlock { path, date: DATE, summary: finished.summary, origin, stream_ids: None };
-        let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: sequence };
-        catalog.commit_flush(tenant, &commit).await.unwrap();
+        let Header { blocks, streams, counts, terms, ids_offset } =
+            serde_json::from_slice(header).map_err(|e| corrupt(SECTION.name, e.to_string()))?;
+
+        let base = name.header_bytes;
+        let locate = |section: Option<Section>| {
+            section.map(|section| Section { offset: base + section.offset, ..section })
+        };
+        Ok(Self {
+            name,
+            streams: locate(streams),
+            counts: locate(counts),
+            terms: Dictionaries {
+                sections: terms.map(locate),
+                overflow: blocks.iter().map(|block| block.term_overflow).collect(),
+            },
+            ids: FilterMatrices::new(blocks.iter().map(|block| block.ids), base + ids_offset),
+            blocks,
+        })
     }
 
-    #[tokio::test]
-    async fn merges_streams_of_all_blocks() {
-        let store = Arc::new(InMemory::new());
-        let catalog = Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new()).unwrap();
-        let tenant = TenantId::new("t").unwrap();
-        let indexes = DayIndexes::new(&catalog, &tenant);
-        add_block(&catalog, &tenant, 1, &["a", "b"]).await;
-        add_block(&catalog, &tenant, 2, &["b"]).await;
-        let two_blocks = catalog.snapshot(&tenant).await.unwrap();
-        assert_eq!(DayIndexName::for_blocks(two_blocks.blocks_for_date(DATE)), None, "too few blocks");
-        add_block(&catalog, &tenant, 3, &["b", "c"]).await;
-        let snapshot = catalog.snapshot(&tenant).await.unwrap();
-        let blocks = snapshot.blocks_for_date(DATE);
-        let name = DayIndexName::for_blocks(blocks).unwrap();
-        assert!(indexes.read(&name).await.unwrap().is_none());
-        indexes.write(&name, blocks).await.unwrap();
-        assert_eq!(indexes.list().await.unwrap(), std::slice::from_ref(&name));
-        let index = indexes.read(&name).await.unwrap().unwrap();
-        let streams = index.select(&Selector::default(), TimeRange::ALL).unwrap().into_iter();
-        let streams = streams.map(|n| index.get(n).unwrap()).map(|s| (s.labels.to_string(), s.rows.len()));
-        let expected = [(r#"{app="a"}"#, 1), (r#"{app="b"}"#, 3), (r#"{app="c"}"#, 1)];
-        assert_eq!(streams.collect::<Vec<_>>(), expected.map(|(labels, rows)| (labels.to_owned(), rows)));
-        store.put(&indexes.path(&name), "damaged".into()).await.unwrap();
-        assert!(indexes.read(&name).await.unwrap().is_none());
-        indexes.remove(&name).await.unwrap();
-        assert!(indexes.list().await.unwrap().is_empty());
+    /// Returns the name of the object.
+    pub fn name(&self) -> DayIndexName {
+        self.name
+    }
+
+    /// Returns the number of blocks that the index covers, including those that have left the table.
+    pub fn block_count(&self) -> usize {
+        self.blocks.len()
+    }
+
+    /// Returns the ordinal of the block at `path`, if the index covers it.
+    pub fn ordinal(&self, path: &str) -> Option<usize> {
+        self.blocks.binary_search_by(|block| block.path.as_str().cmp(path)).ok()
+    }
+
+    /// Returns `true` if a block has no entry in common with the other blocks of the index.
+    pub fn is_disjoint(&self, ordinal: usize) -> bool {
+        !self.blocks[ordinal].overlaps
+    }
+
+    /// Returns the byte range of the streams, unless the index has none.
+    pub fn streams_range(&self) -> Option<Range<u64>> {
+        self.streams.map(Section::byte_range)
+    }
+
+    /// Decodes the streams. Returns `None` unless `fetched` contains the [`Self::streams_range`].
+    ///
+    /// # Errors
+    /// Fails if the section is corrupt.
+    pub fn streams(&self, fetched: &FetchedBytes) -> block::Result<Option<StreamTable>> {
+        let section = self.streams.filter(|section| fetched.contains(&section.byte_range()));
+        section.map(|section| StreamTable::decode(&section.read(SECTION, fetched)?)).transpose()
+    }
+
+    /// Returns the byte range of the counts, unless the index has none.
+    pub fn counts_range(&self) -> Option<Range<u64>> {
+        self.counts.map(Section::byte_range)
+    }
+
+    /// Decodes the counts, unless the index has none.
+    ///
+    /// # Errors
+    /// Fails if the section is corrupt, or if `fetched` lacks the [`Self::counts_range`].
+    pub fn counts(&self, fetched: &FetchedBytes) -> block::Result<Option<CountTable>> {
+        self.counts.map(|section| CountTable::decode(&section.read(SECTION, fetched)?)).transpose()
+    }
+
+    /// Returns the byte ranges that a search for `keys` reads. They may repeat.
+    pub fn search_ranges(&self, keys: &LineIndexKeys) -> Vec<Range<u64>> {
+        self.ids.ranges(keys).into_iter().chain(self.terms.ranges(keys)).collect()
+    }
+
+    /// Returns the ordinals of the blocks that may contain `keys`. There are no false negatives.
+    ///
+    /// # Errors
+    /// Fails if the index is corrupt, or if `fetched` lacks the [`Self::search_ranges`].
+    pub fn search(&self, keys: &LineIndexKeys, fetched: &FetchedBytes) -> block::Result<PageSet> {
+        let mut probe = PageProbe::new(keys);
+        self.ids.narrow(&mut probe, keys, fetched)?;
+        self.terms.narrow(&mut probe, keys, fetched)?;
+        Ok(probe.pages().unwrap_or_else(|| (0..self.blocks.len()).collect()))
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.blocks.iter().map(|block| 2 * size_of::<IndexedBlock>() + block.path.len()).sum::<usize>()
     }
 }

@@ -6,7 +6,7 @@
 //! - [`rewrite`] merges blocks and drops deleted or expired rows.
 //! - [`reader`] fetches and caches pages for queries; [`cache`] is the size-bounded in-memory cache.
 //! - [`registry`] lists the ingesters that may hold unflushed entries.
-//! - [`day_index`] stores the streams of completed days.
+//! - [`day_index`] answers for many blocks of a day at once.
 //! - [`field_usage`] counts how often queries use each field.
 //! - [`response`] encodes query responses as Parquet files.
 //!

@@ -24,7 +24,7 @@ use skald_model::{TenantId, TimeRange};
 
 pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
-use crate::block::{self, BlockMeta, BlockOptions, FetchedBytes, FieldOptions};
+use crate::block::{self, BlockMeta, BlockOptions, FetchedBytes, FieldOptions, PushList};
 use crate::table::{BlockEntry, BlockOrigin, Catalog, Error, NewBlock, Result, block_path};
 pub use export::{ExportOptions, ExportTotals};
 pub use removal::{KeepAll, Removal, RowFilter};
@@ -33,6 +33,8 @@ pub use slices::{slice_index, slices};
 /// Memory per input in addition to its fetched bytes: one decoded page per column, upcoming streams, and the
 /// page table.
 const INPUT_OVERHEAD_BYTES: u64 = 2 << 20;
+/// The smallest read from an input.
+const MIN_FETCH_BYTES: u64 = 256 << 10;
 
 /// Options for a rewrite.
 #[derive(Clone, Debug)]
@@ -54,6 +56,9 @@ pub struct RewriteOptions {
     /// The run ID and the position in that run of the block that the output replaces; see [`BlockOrigin`].
     /// With `None`, the output blocks form a new run.
     pub run_position: Option<(u64, u32)>,
+    /// The output inherits the *push lists* of the inputs with entries received in or after this Unix second. A
+    /// list names the pushes in a block, so that other replicas do not flush them again.
+    pub keep_pushes_since: i64,
     /// Name of the writing process.
     pub writer: String,
 }
@@ -101,28 +106,32 @@ impl RewriteOptions {
             slice: 0,
             level: block.origin.level,
             run_position: Some((block.origin.run, block.origin.part)),
+            keep_pushes_since: i64::MIN,
             writer,
         }
     }
 
     /// Returns the maximum merge fan-in, in runs, for a budget of `memory_bytes`.
     pub fn max_runs(memory_bytes: u64) -> usize {
-        // Half of the budget is for inputs. Each run needs its overhead, and as much again for fetched bytes.
-        (memory_bytes / 2 / (2 * INPUT_OVERHEAD_BYTES)).clamp(2, 64) as usize
+        // Half of the budget is for inputs.
+        (memory_bytes / 2 / (INPUT_OVERHEAD_BYTES + MIN_FETCH_BYTES)).clamp(2, 64) as usize
     }
 
     fn merge_options(&self, runs: usize) -> MergeOptions {
         let half = self.memory_bytes / 2;
         let per_run = half / (runs.max(1) as u64);
         MergeOptions {
-            block: self.block,
+            block: BlockOptions {
+                index_part_bytes: self.block.index_part_bytes.min((half / 2) as usize),
+                ..self.block
+            },
             fields: self.fields.clone(),
             range: TimeRange::ALL,
             target_bytes: self.target_bytes,
             // Fetched bytes are buffered twice while they are received.
-            fetch_bytes: (per_run.saturating_sub(INPUT_OVERHEAD_BYTES) / 2).clamp(256 << 10, 8 << 20),
+            fetch_bytes: (per_run.saturating_sub(INPUT_OVERHEAD_BYTES) / 2).clamp(MIN_FETCH_BYTES, 8 << 20),
             output_bytes: self.part_bytes(),
-            max_writer_bytes: (half.saturating_sub(4 * self.part_bytes() as u64)).max(half / 4) as usize,
+            max_writer_bytes: half as usize,
         }
     }
 
@@ -202,6 +211,7 @@ struct Rewrite<'a> {
 
 impl Rewrite<'_> {
     async fn run(&mut self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
+        let pushes = self.inherited_pushes(runs).await?;
         for slice in slices(self.date, self.options.slice) {
             let range = slice.intersect(&self.options.range);
             if range.is_empty() {
@@ -212,20 +222,49 @@ impl Rewrite<'_> {
                 runs.iter().map(|run| run.iter().filter(in_range).cloned().collect()).collect();
             let slice_runs: Vec<_> = slice_runs.into_iter().filter(|run| !run.is_empty()).collect();
             if !slice_runs.is_empty() {
-                self.rewrite_slice(&slice_runs, range).await?;
+                self.rewrite_slice(&slice_runs, range, &pushes).await?;
             }
         }
         Ok(())
     }
 
+    /// Returns the union of the push lists that replicas may still need, as far as it fits into memory. A replica
+    /// that misses a list flushes duplicates, which queries and the next merge remove.
+    async fn inherited_pushes(&self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<PushList> {
+        if !std::ptr::eq(self.catalog, self.target) {
+            return Ok(PushList::default());
+        }
+
+        let mut lists = Vec::new();
+        let mut bytes = 0;
+        for block in runs.iter().flatten().rev() {
+            if block.origin.max_received < self.options.keep_pushes_since
+                || bytes > self.options.memory_bytes / 16
+            {
+                continue;
+            }
+            let list = match self.catalog.read_push_list(self.tenant, block).await {
+                Err(Error::Unreadable { .. }) => continue,
+                list => list?,
+            };
+            bytes += list.memory_bytes() as u64;
+            lists.push(list);
+        }
+        Ok(PushList::union(&lists))
+    }
+
     /// Merges the rows of the runs in `range`.
-    async fn rewrite_slice(&mut self, runs: &[Vec<Arc<BlockEntry>>], range: TimeRange) -> Result<()> {
+    async fn rewrite_slice(
+        &mut self,
+        runs: &[Vec<Arc<BlockEntry>>],
+        range: TimeRange,
+        pushes: &PushList,
+    ) -> Result<()> {
         let inputs: Vec<Arc<BlockEntry>> = runs.iter().flatten().cloned().collect();
         let mut merge = self.create_rewriter(runs, &inputs, range).await?;
-        if let [block] = &inputs[..]
-            && self.is_in_place()
-        {
-            merge.set_pushes(self.catalog.read_push_list(self.tenant, block).await?);
+        // All output blocks are committed together, so it is enough that the first has the list.
+        if self.output.blocks.is_empty() {
+            merge.set_pushes(pushes.clone());
         }
         let mut upload = None;
         loop {
@@ -293,8 +332,7 @@ impl Rewrite<'_> {
 
     /// Returns `true` if the output replaces the input in the same table.
     ///
-    /// In that case an input that loses no rows need not be rewritten. The output also inherits the input's
-    /// *push list*, which names the pushes in the block so that other replicas do not flush them again.
+    /// In that case an input that loses no rows need not be rewritten.
     fn is_in_place(&self) -> bool {
         self.options.run_position.is_some() && std::ptr::eq(self.catalog, self.target)
     }
@@ -324,9 +362,8 @@ impl Rewrite<'_> {
     async fn read_meta(&mut self, block: &BlockEntry, for_copy: bool) -> Result<BlockMeta> {
         let parse = |fetched: &FetchedBytes, size| {
             if for_copy {
-                // Limit the line index to a fifth of the budget, because the writer holds up to two more
-                // copies of it while it assembles the output.
-                BlockMeta::parse_for_copy(fetched, size, self.options.memory_bytes / 5)
+                // The only input may use most of the inputs' half of the budget for its line indexes.
+                BlockMeta::parse_for_copy(fetched, size, self.options.memory_bytes / 5 * 2)
             } else {
                 BlockMeta::parse_minimal(fetched, size)
             }

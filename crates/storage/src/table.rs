@@ -7,7 +7,8 @@
 //!
 //! The modules are layered from bottom to top: `action` and `paths` (Delta protocol), `entry` and `schema`
 //! (mapping of blocks to Delta), `snapshot`, `replay` and `checkpoint` (log replay), `commit` (commit types),
-//! `tenant` (one table), `catalog` (all tables), and the operations on the catalog (`files`, `upload`,
+//! `state`, `tenant` and `view` (one table),
+//! `catalog` (all tables), and the operations on the catalog (`files`, `upload`,
 //! `delete_lists`, `verify`, `orphans`, `check`, `repair`, `mirror`).
 //!
 //! # Invariants
@@ -17,8 +18,7 @@
 //!   determine the outcome.
 //! * Flushes are idempotent. Each carries a transaction identifier (a `txn` action with application ID and
 //!   version) and is skipped if the table already has that version or a later one.
-//! * All rewrites (commits that replace or remove blocks) share one application ID, so concurrent rewrites
-//!   conflict.
+//! * Two rewrites (commits that replace or remove blocks) conflict if they have an input block in common.
 //! * A data file is deleted only when it is provably unneeded: by vacuum, or by a rewrite that failed with a
 //!   conflict.
 //!
@@ -42,9 +42,11 @@ mod repair;
 mod replay;
 mod schema;
 mod snapshot;
+mod state;
 mod tenant;
 mod upload;
 mod verify;
+mod view;
 
 pub use catalog::Catalog;
 pub use commit::{AppendCommit, CommitReceipt, DeletesAppliedCommit, FlushCommit, RewriteCommit};
@@ -57,12 +59,15 @@ pub use error::{Error, Result};
 pub use files::DataFile;
 pub use metrics::ObjectKind;
 pub use mirror::{MirrorMode, MirrorReport};
+pub(crate) use paths::parse_date;
 pub use paths::{block_path, format_date, partition_date};
 pub use repair::{QUARANTINE_DIR, RepairOptions};
-pub use snapshot::{ARCHIVE_APP_ID, INGESTER_APP_PREFIX, NO_VERSION, Snapshot};
+pub use snapshot::{ARCHIVE_APP_ID, INGESTER_APP_PREFIX, NO_VERSION, Snapshot, TableHeader};
+pub use state::{DaySummary, TableState};
 pub use tenant::{MaintenanceReport, Tombstones};
 pub use upload::BlockUpload;
 pub use verify::VerifyDepth;
+pub use view::{DayBlocks, TableView};
 
 #[cfg(test)]
 mod tests;

@@ -16,6 +16,10 @@ use crate::{Analyzer, Selection};
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
 /// Labels that stand in for a run ID.
 const FALLBACK_KEYS: [&str; 6] = ["job_id", "job_name", "k8s_job_name", "job", "pod", SERVICE];
+/// The number of leading [`FALLBACK_KEYS`] that only jobs have, and services do not.
+const JOB_KEYS: usize = 3;
+/// Reading more than this takes a querier most of the default query timeout.
+const MAX_SCANNED_BYTES: u64 = 16 << 30;
 const SERVICE: &str = "service_name";
 /// Labels that tell processes apart. The service comes first.
 const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
@@ -32,6 +36,8 @@ pub(super) struct Discovery {
     pub(super) keys: Vec<String>,
     /// Most recently active first.
     pub(super) runs: Vec<Candidate>,
+    /// Whether the selection was too large to read, so that only stream labels identified the runs.
+    pub(super) is_from_labels: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -48,6 +54,8 @@ pub(super) struct Candidate {
     /// By the values of [`PROCESS_KEYS`].
     processes: BTreeMap<[String; PROCESS_KEYS.len()], Extent>,
     ranks: BTreeSet<String>,
+    /// Whether the ID is known to be a label of all streams of the run, so that it can select them.
+    selects_streams: bool,
 }
 
 /// Where lines have a key. Each source covers the ones before it.
@@ -74,6 +82,20 @@ pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&
     let custom = by.filter(|by| !ID_KEYS.contains(by) && !FALLBACK_KEYS.contains(by));
     let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
     let keys: Vec<_> = id_keys.iter().chain(&FALLBACK_KEYS).map(|key| (*key).to_owned()).collect();
+
+    let labels =
+        analyzer.frontend.label_names(analyzer.metadata_request(selection.range, Vec::new())).await?;
+    let run_labels: Vec<&str> =
+        by.map_or_else(|| [&ID_KEYS[..], &FALLBACK_KEYS[..JOB_KEYS]].concat(), |by| vec![by]);
+    let run_labels: Vec<&str> =
+        run_labels.into_iter().filter(|key| labels.iter().any(|label| label == key)).collect();
+    if !run_labels.is_empty() && is_too_large(analyzer, selection).await {
+        let labeled = from_labels(analyzer, selection, &run_labels).await?;
+        if !labeled.runs.is_empty() {
+            return Ok(labeled);
+        }
+    }
+
     let spec = |extra: Vec<String>| {
         let names = PROCESS_KEYS.into_iter().chain(["rank", LEVEL]).map(str::to_owned);
         let names: BTreeSet<_> = names.chain(keys.iter().cloned()).chain(extra).collect();
@@ -89,11 +111,9 @@ pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&
         }
     }
     let named = selection.with_stages(&stages);
-    let request = analyzer.metadata_request(selection.range, Vec::new());
-    let (stored, parsed, labels) = futures::try_join!(
+    let (stored, parsed) = futures::try_join!(
         analyzer.summarize(selection, spec(Vec::new())),
         analyzer.summarize(&named, spec(fields)),
-        analyzer.frontend.label_names(request),
     )?;
     let by = by.map(str::to_owned);
     let build = move |_: &_| {
@@ -108,9 +128,60 @@ pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&
             None => choose(groups),
         };
         runs.sort_by_key(|run| Reverse(run.extent.last));
-        Ok(Discovery { keys, runs, warnings: [&stored.warnings[..], &parsed.warnings[..]].concat() })
+        Ok(Discovery {
+            keys,
+            runs,
+            is_from_labels: false,
+            warnings: [&stored.warnings[..], &parsed.warnings[..]].concat(),
+        })
     };
     analyzer.compute(build).await
+}
+
+/// Returns `true` if `selection` is a plain stream selector with more than [`MAX_SCANNED_BYTES`].
+async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> bool {
+    if !selection.query.trim_end().ends_with('}') {
+        return false;
+    }
+    let request = analyzer.metadata_request(selection.range, vec![selection.query.clone()]);
+    // If this fails, the scan reports why.
+    analyzer.frontend.index_stats(request).await.is_ok_and(|stats| stats.bytes > MAX_SCANNED_BYTES)
+}
+
+/// Finds the runs that one of the stream labels `keys` identifies, without reading entries.
+async fn from_labels(analyzer: &Analyzer, selection: &Selection, keys: &[&str]) -> Result<Discovery> {
+    let range = selection.range;
+    let selectors = keys.iter().map(|key| add_matcher(&selection.query, &format!("{key}!=\"\""))).collect();
+    let streams = analyzer.frontend.series(analyzer.metadata_request(range, selectors)).await?;
+
+    let keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
+    let build = move |_: &_| {
+        let mut stored = Vec::with_capacity(streams.len());
+        for stream in streams {
+            let extent = Extent {
+                lines: stream.entries,
+                first: stream.min_ts.max(range.start),
+                last: stream.max_ts.min(range.end - 1),
+            };
+            stored.push((stream.labels, Summary { extent, ..Summary::default() }));
+        }
+
+        let mut runs = match &keys[..] {
+            [key] => group(key, true, &stored, &[]),
+            keys => choose(keys.iter().map(|key| (key.clone(), group(key, true, &stored, &[]))).collect()),
+        };
+        runs.iter_mut().for_each(|run| run.selects_streams = true);
+        runs.sort_by_key(|run| Reverse(run.extent.last));
+        Ok(Discovery { keys, runs, is_from_labels: true, warnings: Vec::new() })
+    };
+    analyzer.compute(build).await
+}
+
+/// Adds `matcher` to the selector with which `query` starts.
+fn add_matcher(query: &str, matcher: &str) -> String {
+    let rest = query.split_once('{').map_or(query, |(_, rest)| rest).trim_start();
+    let separator = if rest.starts_with('}') { "" } else { ", " };
+    format!("{{{matcher}{separator}{rest}")
 }
 
 /// Returns one candidate per value of `key`.
@@ -194,6 +265,9 @@ impl Candidate {
 
     /// Returns the query for the lines that name this run.
     pub(super) fn query(&self, selection: &Selection) -> String {
+        if self.selects_streams {
+            return add_matcher(&self.narrow(&selection.query), &format!("{}={}", self.key, quote(&self.id)));
+        }
         let parser = self.source.parser(&self.key, &self.key);
         format!("{}{parser} | {}={}", self.narrow(&selection.query), self.key, quote(&self.id))
     }

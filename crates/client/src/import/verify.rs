@@ -12,7 +12,7 @@ use super::selectors::{matcher, split_by_weight};
 use crate::http::Client;
 use crate::response::{LabelMap, QueryResponse, QueryResult};
 
-/// Stays below the default `max_query_series` of 500.
+/// Stays below Loki's default `max_query_series` of 500.
 const MAX_STREAMS_PER_QUERY: u64 = 400;
 
 /// A `count_over_time` query over streams that have the same label names.

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The default time range, which therefore takes one request.
 const INITIAL_LENGTH: Duration = Duration::from_secs(3600);
 const MIN_LENGTH: Duration = Duration::from_secs(1);
-/// Just below the default `max_query_length` of Skald and Loki.
+/// Just below Loki's default `max_query_length`.
 const MAX_LENGTH: Duration = Duration::from_secs(30 * 86_400);
 const TARGET_RESPONSE_TIME: Duration = Duration::from_millis(1500);
 /// Without a minimum, windows would hardly grow if every response took almost the target time.

@@ -3,7 +3,7 @@
 use skald_model::time::{DAY, SECOND};
 use skald_model::{Labels, Timestamp, rfc3339};
 
-/// Stays within the default `max_query_length`.
+/// Stays within Loki's default `max_query_length`.
 const MAX_QUERY_NANOS: i64 = 30 * DAY;
 
 /// What all entries have in common. `None` before the first entry.

@@ -5,7 +5,7 @@
 //!
 //! A flushed block has level 0, and a slice *closes* when its blocks are merged into *final* blocks. A *run*
 //! is the output of one merge for one slice. A *push list* tells other ingesters which pushes a flushed block
-//! contains. Merging discards it, so a block that has one must wait for `push_list_retention`.
+//! contains.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn settings() -> PlanSettings {
         target_bytes: 128 << 20,
         min_blocks: 8,
         max_runs: 32,
-        push_list_retention: 45 * 60,
+
         close_after: HOUR,
         late_after: 24 * HOUR,
     }
@@ -101,20 +101,15 @@ impl SimulatedTable {
                 return;
             }
             for job in jobs {
-                self.execute(&job, START + now);
+                self.execute(&job);
             }
         }
     }
 
-    fn execute(&mut self, job: &Job, now: i64) {
+    fn execute(&mut self, job: &Job) {
         assert!(!job.runs.is_empty() && job.runs.len() <= self.settings.max_runs);
         let mut slices: BTreeMap<i64, BlockContents> = BTreeMap::new();
         for block in job.inputs() {
-            let is_mergeable = block.origin.max_received + self.settings.push_list_retention <= now;
-            assert!(
-                is_mergeable || block.origin.pushes.is_none(),
-                "merged a block whose push list is still needed"
-            );
             for (slice, (bytes, rewrites)) in self.contents.remove(&block.path).unwrap() {
                 let coalesced = slice / (job.slice_nanos / self.settings.slice_nanos);
                 let totals = slices.entry(coalesced).or_default().entry(slice).or_default();
@@ -190,7 +185,7 @@ fn raises_target_size_for_large_slices() {
         (0..7).for_each(|n| table.flush(600 + n, &[(n, megabytes << 20)], false));
         let job_batches = std::iter::repeat_with(|| {
             let jobs = plan(&table.blocks, START + 9 * HOUR, &table.settings);
-            jobs.iter().for_each(|job| table.execute(job, START + 9 * HOUR));
+            jobs.iter().for_each(|job| table.execute(job));
             jobs
         });
         let job =
@@ -309,14 +304,13 @@ fn gathers_late_entries_without_rewriting_final_blocks() {
 }
 
 #[test]
-fn defers_merge_during_push_list_retention() {
+fn merges_blocks_with_push_lists_at_once() {
     let mut table = SimulatedTable::new(settings());
-    // The blocks arrive at seconds 600 to 619, and their push lists are needed for 45 minutes.
+    // The blocks arrive at seconds 600 to 619.
     for n in 0..20 {
         table.flush(600 + n, &[(n, 1000)], true);
     }
-    assert!(plan(&table.blocks, START + 600 + 44 * 60, &table.settings).is_empty());
-    assert_eq!(plan(&table.blocks, START + 619 + 45 * 60, &table.settings).len(), 1);
+    assert_eq!(plan(&table.blocks, START + 620, &table.settings).len(), 1);
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Incremental stream lookup: caches the streams of each day, so that only new blocks are queried.
 //!
-//! On a cache miss, a *day index* may save opening the blocks. It is one object, written by the compactor,
-//! that lists the streams of a day's compacted blocks.
+//! On a cache miss, [day indexes](crate::day_index) save opening most of the blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,20 +8,16 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use skald_cluster::View;
-use skald_model::{Error, RemovalSpec, Result, Selector, TimeRange};
+use skald_model::{QueryStats, RemovalSpec, Result, TimeRange};
+use skald_removal::RemovalRules;
 use skald_rpc::Querier;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
-use skald_storage::block::{StreamIndex, StreamInfo};
-use skald_storage::day_index::{DayIndexName, DayIndexes, is_indexed};
-use skald_storage::table::{BlockEntry, Snapshot};
+use skald_storage::table::BlockEntry;
 
 use super::{fan_out_to_queriers, streams_memory_bytes};
 use crate::Frontend;
-use crate::removals::RemainingBlocks;
+use crate::day_index::{self, ListStreams, MAX_CONCURRENT_DAYS};
 use crate::table_cache::{TableKey, TableResult};
-
-/// Maximum number of days looked up concurrently.
-const DAY_CONCURRENCY: usize = 8;
 
 /// The matching streams of a set of blocks from one day.
 pub(crate) struct DayStreams {
@@ -41,33 +36,13 @@ impl DayStreams {
     }
 }
 
-/// The days whose blocks a request covers completely, with those blocks. A day index can serve these days.
-pub(super) struct CoveredDays<'a>(BTreeMap<i32, &'a [Arc<BlockEntry>]>);
-
-impl<'a> CoveredDays<'a> {
-    /// Finds the days of the `remaining` blocks that `range` covers and that no delete request or retention
-    /// rule affects.
-    pub(super) fn new(snapshot: &'a Snapshot, remaining: &RemainingBlocks<'_>, range: TimeRange) -> Self {
-        if remaining.removals.is_some() {
-            return Self(BTreeMap::new());
-        }
-        // `pruned_days` are the days in which a delete request or retention hides an entire block. A day
-        // index would still list that block's streams, so it cannot serve those days.
-        let dates: BTreeSet<i32> = remaining.blocks.iter().map(|b| b.date).collect();
-        let days =
-            dates.difference(&remaining.pruned_days).map(|date| (*date, snapshot.blocks_for_date(*date)));
-        let covers = |b: &Arc<BlockEntry>| range.covers(b.summary.min_ts, b.summary.max_ts);
-        Self(days.filter(|(_, blocks)| blocks.iter().all(covers)).collect())
-    }
-}
-
 /// Finds the matching streams in `blocks`, deduplicated and sorted by labels.
 pub(super) async fn find_streams(
     frontend: &Frontend,
     task: &StreamsTask,
     view: &View,
     blocks: Vec<&Arc<BlockEntry>>,
-    covered_days: &CoveredDays<'_>,
+    rules: &RemovalRules,
 ) -> Result<Vec<StreamStats>> {
     // If the range covers a block, that block's result is independent of the range and can be cached per day.
     let covers = |b: &&Arc<BlockEntry>| task.range.covers(b.summary.min_ts, b.summary.max_ts);
@@ -76,28 +51,37 @@ pub(super) async fn find_streams(
     for block in covered {
         days.entry(block.date).or_default().push(block);
     }
-    let lookups = days.into_iter().map(|(date, blocks)| {
-        streams_for_day(frontend, task, view, date, covered_days.0.get(&date).copied(), blocks).boxed()
-    });
+    let lookups = days
+        .into_iter()
+        .map(|(date, blocks)| streams_for_day(frontend, task, view, date, rules, blocks).boxed());
     let lookups: Vec<_> = lookups.collect();
-    let day_streams: Vec<_> = stream::iter(lookups).buffered(DAY_CONCURRENCY).try_collect().await?;
-    let partial_streams = query_streams(frontend, task, view, partial).await?;
-    Ok(match &day_streams[..] {
-        [day] if partial_streams.is_empty() => day.streams.clone(),
-        days => StreamStats::merge_all(
-            days.iter().flat_map(|day| day.streams.iter().cloned()).chain(partial_streams),
-        ),
-    })
+    let mut lookups = stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_DAYS);
+
+    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+    let mut streams = Vec::new();
+    let mut merged_count = 0;
+    while let Some(day) = lookups.try_next().await? {
+        streams.extend_from_slice(&day.streams);
+        // Most streams recur every day. Merging whenever the list has tripled bounds both the copies and the work.
+        if streams.len() > 3 * merged_count {
+            streams = if merged_count == 0 { streams } else { StreamStats::merge_all(streams) };
+            merged_count = streams.len();
+            reservation.grow_to(streams_memory_bytes(&streams))?;
+        }
+    }
+
+    streams.extend(query_streams(frontend, task, view, rules, partial).await?);
+    Ok(if streams.len() == merged_count { streams } else { StreamStats::merge_all(streams) })
 }
 
 /// Finds the matching streams in the `blocks` of one day, querying only blocks that are not in the cached
-/// result. On a cache miss, starts from the day index if `covered_day` is set and the index exists.
+/// result.
 async fn streams_for_day(
     frontend: &Frontend,
     task: &StreamsTask,
     view: &View,
     date: i32,
-    covered_day: Option<&[Arc<BlockEntry>]>,
+    rules: &RemovalRules,
     mut blocks: Vec<&Arc<BlockEntry>>,
 ) -> Result<Arc<DayStreams>> {
     // Cutoffs advance with the clock, so a key that contains them is never used twice. Leave them out if they
@@ -121,48 +105,31 @@ async fn streams_for_day(
             return Ok(cached.clone());
         }
     }
-    let mut base: Vec<StreamStats> =
-        cached.iter().flat_map(|cached| cached.streams.iter().cloned()).collect();
-    if let Some(name) = covered_day.filter(|_| cached.is_none()).and_then(DayIndexName::for_blocks)
-        && let Some(index) = DayIndexes::new(&frontend.catalog, &task.tenant).read(&name).await?
-    {
-        let selectors = task.selectors.clone();
-        let select = move |_: &_| select_streams(&index, &selectors);
-        (base, _) = frontend.pool.run_for(&task.tenant, select).await?;
-        // The index covers only the compacted blocks, so the queriers must still read the others.
-        blocks.retain(|block| !is_indexed(block));
-    }
-    let new = query_streams(frontend, &task, view, blocks).await?;
+    let base: Vec<StreamStats> = cached.iter().flat_map(|cached| cached.streams.iter().cloned()).collect();
+    let new = query_streams(frontend, &task, view, rules, blocks).await?;
     let streams = if new.is_empty() { base } else { StreamStats::merge_all(base.into_iter().chain(new)) };
     let day = Arc::new(DayStreams { blocks: block_keys, streams });
     frontend.table_cache.insert(key, TableResult::Day(day.clone()));
     Ok(day)
 }
 
-/// Returns the streams in `index` that match any selector, sorted by labels. An empty list matches all
-/// streams.
-fn select_streams(index: &StreamIndex, selectors: &[Selector]) -> Result<Vec<StreamStats>> {
-    let corrupt = |e: skald_storage::block::Error| Error::internal(format!("corrupt day index: {e}"));
-    let positions = index.select_any(selectors, TimeRange::ALL).map_err(corrupt)?;
-    let stream = |position| {
-        let StreamInfo { id, labels, min_ts, max_ts, bytes, digest, rows, .. } = index.get(position)?;
-        let entries = u64::from(rows.end - rows.start);
-        Ok(StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest })
-    };
-    positions.into_iter().map(stream).collect::<std::result::Result<_, _>>().map_err(corrupt)
-}
-
-/// Asks the queriers for the matching streams in `blocks`. A stream may occur once per querier.
+/// Asks the day indexes and then the queriers for the matching streams in `blocks`. A stream may occur repeatedly.
 async fn query_streams(
     frontend: &Frontend,
     task: &StreamsTask,
     view: &View,
+    rules: &RemovalRules,
     blocks: Vec<&Arc<BlockEntry>>,
 ) -> Result<Vec<StreamStats>> {
+    let operator = ListStreams(task.clone());
+    let indexed =
+        day_index::apply(frontend, &task.tenant, operator, blocks, rules, &mut QueryStats::default()).await?;
+
     let send = |querier: Arc<dyn Querier>, blocks| {
         let task = task.clone();
         async move { querier.streams(task, blocks).await }
     };
-    let responses = fan_out_to_queriers(frontend, view, &task.tenant, blocks, send).await?;
-    Ok(responses.into_iter().flatten().collect())
+    let responses = fan_out_to_queriers(frontend, view, &task.tenant, indexed.remaining, send).await?;
+    let from_indexes = indexed.results.iter().flat_map(|result| &result.output).cloned();
+    Ok(responses.into_iter().flatten().chain(from_indexes).collect())
 }

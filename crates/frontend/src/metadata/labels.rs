@@ -1,21 +1,23 @@
 //! Label name and label value queries.
 //!
 //! The Delta log stores a *summary* of each block, which includes its label values, except for
-//! high-cardinality labels. Most queries therefore read no blocks, however long their time range is.
+//! high-cardinality labels. Day indexes have the rest, so most queries read no blocks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::try_join;
-use skald_model::time::DAY;
-use skald_model::{Result, TimeRange, Verdict};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use skald_cluster::View;
+use skald_model::{Result, Verdict};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::MetadataRequest;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
-use skald_storage::table::{BlockEntry, Snapshot};
+use skald_storage::table::{BlockEntry, TableView};
 
-use super::{ingester_streams, streams_in_blocks, streams_task, with_snapshot_and_timeout};
+use super::{ingester_streams, streams_in_blocks, streams_task, whole_days, with_snapshot_and_timeout};
 use crate::Frontend;
+use crate::day_index::MAX_CONCURRENT_DAYS;
 use crate::removals::RemainingBlocks;
 use crate::replicas::Replicas;
 
@@ -47,14 +49,8 @@ async fn run(frontend: &Frontend, request: MetadataRequest, query: LabelQuery<'_
 
 /// Extends the time range to day boundaries. As in Loki, whose index has one file per day, label queries
 /// cover every day that the range overlaps. Series queries use the exact range.
-fn extend_to_whole_days(mut request: MetadataRequest) -> MetadataRequest {
-    let TimeRange { start, end } = request.range;
-    if start <= end {
-        let next_day = end.saturating_sub(1).div_euclid(DAY).saturating_add(1);
-        request.range =
-            TimeRange::new(start.div_euclid(DAY).saturating_mul(DAY), next_day.saturating_mul(DAY));
-    }
-    request
+fn extend_to_whole_days(request: MetadataRequest) -> MetadataRequest {
+    MetadataRequest { range: whole_days(request.range), ..request }
 }
 
 /// Runs the query against one table snapshot.
@@ -63,22 +59,61 @@ async fn run_at(
     task: &StreamsTask,
     query: LabelQuery<'_>,
     replicas: Arc<Replicas>,
-    snapshot: Arc<Snapshot>,
+    table: TableView,
     rules: RemovalRules,
 ) -> Result<Vec<String>> {
-    let mut remaining =
-        RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range);
+    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+    let stored = async {
+        let days = stream::iter(table.dates(task.range))
+            .map(|date| run_on_day(frontend, task, query, replicas.view(), &table, date, &rules).boxed());
+        let mut days = days.buffer_unordered(MAX_CONCURRENT_DAYS);
+        let mut results = BTreeSet::new();
+        let mut bytes = 0;
+        while let Some(found) = days.try_next().await? {
+            for text in found {
+                let text_bytes = 2 * size_of::<String>() + text.len();
+                if results.insert(text) {
+                    bytes += text_bytes;
+                }
+            }
+            reservation.grow_to(bytes)?;
+        }
+        Ok(results)
+    };
+    let (in_memory, mut results) =
+        try_join(ingester_streams(task, &replicas, &table, &rules), stored).await?;
+
+    let mut unflushed = BTreeSet::new();
+    for stream in &in_memory {
+        query.add_stream(stream, &mut unflushed);
+    }
+    results.extend(unflushed.into_iter().map(String::from));
+    Ok(results.into_iter().collect())
+}
+
+/// Returns the results in the blocks of one day, so that a query never holds the streams of its entire range.
+async fn run_on_day(
+    frontend: &Frontend,
+    task: &StreamsTask,
+    query: LabelQuery<'_>,
+    view: &View,
+    table: &TableView,
+    date: i32,
+    rules: &RemovalRules,
+) -> Result<Vec<String>> {
+    let day = table.load([date]).await?;
+    let mut remaining = RemainingBlocks::new(day.select(task.range, &task.selectors), rules, task.range);
     let mut results = BTreeSet::new();
-    let rules_in_range = rules.within(task.range);
+
     // Keep only the blocks whose summary cannot provide the result.
     remaining.blocks.retain(|block| {
         let can_use_summary =
-            selects_all_streams(block, task) && rules_in_range.block_verdict(block) == Verdict::Keep;
+            selects_all_streams(block, task) && remaining.rules.block_verdict(block) == Verdict::Keep;
         !can_use_summary || !query.try_add_summary(block, &mut results)
     });
-    let table = streams_in_blocks(frontend, task, replicas.view(), &snapshot, remaining);
-    let (in_memory, table) = try_join(ingester_streams(task, &replicas, &snapshot, &rules), table).await?;
-    for stream in table.streams().iter().chain(&in_memory) {
+
+    let streams = streams_in_blocks(frontend, task, view, remaining).await?;
+    for stream in streams.streams() {
         query.add_stream(stream, &mut results);
     }
     Ok(results.into_iter().map(String::from).collect())
@@ -92,19 +127,17 @@ fn selects_all_streams(block: &BlockEntry, task: &StreamsTask) -> bool {
 }
 
 impl LabelQuery<'_> {
-    /// Adds the results for all streams of a block from its summary. Returns `false` if the summary omits the
-    /// label's values.
+    /// Adds the results for all streams of a block from its summary. Returns `false` if the summary omits
+    /// some of them.
     fn try_add_summary<'b>(self, block: &'b BlockEntry, results: &mut BTreeSet<&'b str>) -> bool {
         let labels = &block.summary.label_values;
         match self {
-            Self::Names => results.extend(labels.keys().map(String::as_str)),
-            Self::Values(name) => match labels.get(name) {
+            Self::Names if labels.has_all_names() => results.extend(labels.names()),
+            Self::Names => return false,
+            Self::Values(name) => match labels.values(name) {
                 // The empty value represents streams without the label.
-                Some(Some(values)) => {
-                    results.extend(values.iter().map(String::as_str).filter(|v| !v.is_empty()))
-                }
-                Some(None) => return false,
-                None => {}
+                Some(values) => results.extend(values.filter(|value| !value.is_empty())),
+                None => return false,
             },
         }
         true

@@ -270,7 +270,8 @@ impl Attempt<'_> {
                 .index_range(&timestamps)
                 .is_empty()
         };
-        let blocks = self.snapshot.select(range, &selectors).filter(has_timestamp);
+        let days = self.snapshot.load(timestamps.iter().copied().map(skald_model::time::epoch_day)).await?;
+        let blocks = days.select(range, &selectors).filter(has_timestamp);
         let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::new(blocks, &self.rules, range);
         let send = |querier: Arc<dyn Querier>, blocks| {
             let task = FindEntriesTask {

@@ -45,14 +45,13 @@ impl Fixture {
         let (id, query) = (id.to_owned(), query.to_owned());
         let request =
             DeleteRequest { id, query, start, end, created: SECOND, generation: 0, processed: None };
-        let change = |loaded: &skald_removal::CompiledList, _: &_| {
-            Ok((loaded.list.with_request(request.clone(), 0)?, ()))
-        };
+        let change =
+            |loaded: &skald_removal::CompiledList| Ok((loaded.list.with_request(request.clone(), 0)?, ()));
         self.frontend.resolver.lists().update(&tenant(), change).await.unwrap();
     }
 
     async fn cancel(&self, id: &str) {
-        let change = |loaded: &skald_removal::CompiledList, _: &_| {
+        let change = |loaded: &skald_removal::CompiledList| {
             // The arguments after `id` force the cancellation, set the current time to 0, and report that
             // processing of the request has not started.
             Ok((Some(loaded.list.without_request(id, true, 0, |_| false)?), ()))

@@ -6,6 +6,7 @@
 //! step `k` has two buckets: `2k` before that edge and `2k + 1` after it. A window is a contiguous run of
 //! buckets.
 
+use skald_model::time::MINUTE;
 use skald_model::{TimeRange, Timestamp};
 
 /// The evaluation timestamps of a query: `start`, `start + step`, … up to `end`, in nanoseconds.
@@ -14,6 +15,10 @@ pub struct Steps {
     start: Timestamp,
     end: Timestamp,
     step: i64,
+}
+
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 impl Steps {
@@ -36,6 +41,21 @@ impl Steps {
         let aligned_start = start.div_euclid(step) * step;
         let aligned_end = end.div_euclid(step) * step + if end.rem_euclid(step) == 0 { 0 } else { step };
         Self::range(aligned_start, aligned_end, step)
+    }
+
+    /// Like [`Self::range`], but moves the steps by less than a minute, so that counts per minute can serve steps of
+    /// whole minutes. The last step is not before `end`, so that the newest entries count.
+    ///
+    /// The result equals [`Self::aligned`] if that moves them as little. A client that splits a query at multiples of
+    /// the step, as Grafana does, therefore gets the same points as from Loki.
+    pub fn minute_aligned(start: Timestamp, end: Timestamp, step: i64) -> Self {
+        if step <= 0 || start.rem_euclid(step) < MINUTE {
+            return Self::aligned(start, end, step);
+        }
+
+        let unit = gcd(step.unsigned_abs(), MINUTE.unsigned_abs()).cast_signed();
+        let first = start + (-start).rem_euclid(unit);
+        Self::range(first, end + (first - end).rem_euclid(step), step)
     }
 
     /// Returns `true` for an instant query.
@@ -154,12 +174,6 @@ impl Windows {
 
     /// Returns the greatest common divisor of all window edges, in nanoseconds.
     pub(crate) fn edge_granularity(&self) -> i64 {
-        let gcd = |mut a: u64, mut b: u64| {
-            while b != 0 {
-                (a, b) = (b, a % b);
-            }
-            a
-        };
         let terms = [self.origin, self.step, self.interval].map(i64::unsigned_abs);
         i64::try_from(terms.into_iter().fold(0, gcd)).unwrap_or(i64::MAX)
     }
@@ -185,6 +199,19 @@ impl Windows {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn minute_alignment_keeps_requested_times() {
+        const SECOND: i64 = skald_model::time::SECOND;
+        let seconds = |start: i64, end: i64, step: i64| {
+            let steps = Steps::minute_aligned(start * SECOND, end * SECOND, step * SECOND);
+            (0..steps.count()).map(|index| steps.at(index) / SECOND).collect::<Vec<_>>()
+        };
+        assert_eq!(seconds(57_600, 144_000, 86_400), [57_600, 144_000], "days from local midnight");
+        assert_eq!(seconds(90, 690, 300), [120, 420, 720]);
+        assert_eq!(seconds(300, 700, 300), [300, 600, 900], "the last step is partial");
+        assert_eq!(seconds(20, 40, 15), [15, 30, 45]);
+    }
     use proptest::prelude::*;
 
     #[test]

@@ -249,6 +249,7 @@ pub(crate) fn rewrite_options() -> RewriteOptions {
         slice: 0,
         level: 1,
         run_position: None,
+        keep_pushes_since: i64::MIN,
         writer: "test".into(),
     }
 }

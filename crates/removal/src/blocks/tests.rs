@@ -24,7 +24,7 @@ fn block(apps: &[&str], times: (i64, i64), origin: BlockOrigin, size: u64) -> Bl
         min_ts: times.0,
         max_ts: times.1,
         file_size: size,
-        label_values,
+        label_values: label_values.into(),
         ..BlockSummary::default()
     };
     BlockEntry { path: format!("{times:?}"), date: 0, summary, origin }

@@ -54,9 +54,10 @@ impl Fixture {
     /// Returns the IDs of the requests that are fully applied, but not yet marked as processed.
     async fn completed(&self) -> Vec<String> {
         let now = self.clock.now();
-        let snapshot = self.catalog.snapshot(&tenant()).await.unwrap();
+        let snapshot = self.catalog.view(&tenant()).await.unwrap();
         let loaded = self.lists.for_snapshot(&tenant(), &snapshot).await.unwrap().unwrap();
-        completed_ids(&loaded, &snapshot, now, CANCEL_PERIOD, FLUSH_DRAIN_TIME)
+        let progress = progress(&loaded, &snapshot, now, CANCEL_PERIOD).await.unwrap();
+        completed_ids(&loaded, &progress, now, CANCEL_PERIOD, FLUSH_DRAIN_TIME)
     }
 }
 
@@ -69,7 +70,8 @@ fn block(name: &str, size: u64, delete_generation: u64) -> NewBlock {
         max_ts: 6 * SECOND,
         file_size: size,
         tail_offset: size - 1,
-        label_values: [("app".to_owned(), Some(["a".to_owned()].into()))].into(),
+        label_values: std::collections::BTreeMap::from([("app".to_owned(), Some(["a".to_owned()].into()))])
+            .into(),
         ..BlockSummary::default()
     };
     let origin =
@@ -104,7 +106,7 @@ async fn request_progresses_from_received_to_processed() {
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Percent(75));
     let error = fixture.service.cancel(&tenant(), &id, false).await.unwrap_err();
     assert!(error.message.starts_with("Unable to cancel partially completed"), "{error}");
-    let rewrite = rewrite(base.snapshot, "two", block("two-d", 100, 1));
+    let rewrite = rewrite(base.table.load_all().await.unwrap(), "two", block("two-d", 100, 1));
     fixture.catalog.commit_rewrite(&tenant(), &rewrite).await.unwrap();
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Processed, "all blocks are rewritten");
     // A flush may still be in flight, so the request only completes once the drain time has passed too.

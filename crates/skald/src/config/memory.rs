@@ -79,7 +79,7 @@ pub(super) fn derive_budgets(
     let scale = |key: &'static str| {
         let mut mib = (budget_bytes(tree, key) as f64 * factor) as u64 / MIB;
         if key == COMPACTOR_BUDGET {
-            let parallelism = tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1);
+            let parallelism = tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1).max(1);
             // The compactor rejects a budget below 32 MiB per concurrent merge.
             mib = mib.max(parallelism.saturating_mul(32));
         }

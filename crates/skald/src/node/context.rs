@@ -212,7 +212,7 @@ async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<C
 /// Tables in a bucket are checked on first use, because loading them here would slow down every startup.
 async fn check_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<()> {
     let tenants = catalog.tenants().await.context("failed to list the tables")?;
-    let loads = tenants.iter().take(MAX_STARTUP_TABLES).map(|tenant| catalog.snapshot(tenant));
+    let loads = tenants.iter().take(MAX_STARTUP_TABLES).map(|tenant| catalog.view(tenant));
     let results: Vec<_> = stream::iter(loads).buffered(TABLE_LOAD_CONCURRENCY).collect().await;
     for (tenant, result) in tenants.iter().zip(results) {
         match result {
@@ -237,7 +237,7 @@ async fn prefetch_snapshots(catalog: Arc<Catalog>) {
     let Ok(tenants) = catalog.tenants().await else { return };
     let read = |tenant| {
         let catalog = catalog.clone();
-        async move { drop(catalog.snapshot(&tenant).await) }
+        async move { drop(catalog.view(&tenant).await) }
     };
     let reads = stream::iter(tenants.into_iter().take(MAX_STARTUP_TABLES).map(read));
     reads.buffer_unordered(TABLE_LOAD_CONCURRENCY).for_each(|()| async {}).await;

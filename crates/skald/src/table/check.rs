@@ -180,11 +180,11 @@ fn describe_streams(block: &BlockEntry, streams: &[Labels]) -> String {
         let lines: Vec<_> = streams.iter().map(ToString::to_string).collect();
         return format!("{count} streams:\n    {}", lines.join("\n    "));
     }
-    let labels = block.summary.label_values.iter().map(|(name, values)| match values {
-        Some(values) => format!(
-            "{name}={}",
-            values.iter().map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" or ")
-        ),
+    let summary = &block.summary.label_values;
+    let labels = summary.names().map(|name| match summary.values(name) {
+        Some(values) => {
+            format!("{name}={}", values.map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" or "))
+        }
         None => format!("{name}: too many values to record"),
     });
     format!("{count} streams with these labels:\n    {}", labels.collect::<Vec<_>>().join("\n    "))

@@ -7,6 +7,9 @@
 //! There are two indexes: the *ID filter* finds long IDs such as trace IDs, and the *term index* finds words,
 //! IP addresses and short IDs. The header and the data are each stored as a *section*, a checksummed byte
 //! range that Skald adds to the Parquet file.
+//!
+//! The indexes of a large block do not fit into the writer's memory. They are written in *parts*, each of which
+//! is a complete index of consecutive row groups.
 
 mod ids;
 mod keys;
@@ -23,9 +26,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use skald_model::Step;
 
+pub(crate) use ids::blocks::{BlockFilter, FilterMatrices, FilterShape, Matrix};
 use keys::Literal;
 pub use keys::{LineIndexKeys, PageProbe};
 pub use page_set::PageSet;
+pub(crate) use terms::blocks::{Dictionaries, DictionariesBuilder, Overflow, PerClass};
 pub(crate) use tokenizer::PageMasks;
 
 use super::error::Result;
@@ -34,6 +39,15 @@ use super::sections::{Section, SectionDirectory, SectionKind};
 
 /// All line indexes, in the order in which a lookup tries them.
 pub static LINE_INDEXES: [&IndexKind; 2] = [&ids::ID_FILTER, &terms::TERM_INDEX];
+
+/// The maximum number of parts of an index. Each has entries in the section directory, and so in the Delta log.
+pub(crate) const MAX_INDEX_PARTS: usize = 24;
+
+/// Returns the section kind for an index with several parts. It has its own version, because a reader that does
+/// not know about parts must not mistake the first one for the entire index.
+pub(crate) fn multipart(kind: SectionKind) -> SectionKind {
+    SectionKind { version: 100 + kind.version, ..kind }
+}
 
 /// A kind of line index.
 #[derive(Debug)]
@@ -67,7 +81,7 @@ pub(crate) trait IndexBuilder: Send {
     fn add_page(&mut self, page: &PageText<'_>);
 
     /// Adds `pages` of another block. `source` is an index of the same kind, with all of its data.
-    fn copy_pages(&mut self, source: &LoadedIndex, pages: Range<usize>) -> Result<()>;
+    fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()>;
 
     /// Returns the approximate memory use in bytes.
     fn memory_bytes(&self) -> usize;
@@ -92,33 +106,51 @@ trait PageIndex: Any + Debug + Send + Sync {
     fn memory_bytes(&self) -> usize;
 }
 
-/// An index of one block, with the part of its data that was fetched together with the header.
+/// An index of one block.
 #[derive(Debug)]
 pub struct LoadedIndex {
     kind: &'static IndexKind,
+    parts: Vec<LoadedPart>,
+}
+
+/// The header of one part of an index, and its data if that was fetched together with the header.
+#[derive(Debug)]
+pub(crate) struct LoadedPart {
+    /// The line pages of the block that the part covers.
+    pages: Range<usize>,
     index: Box<dyn PageIndex>,
     data: FetchedBytes,
 }
 
 /// The location of an index in a block.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct IndexLocation {
     /// The kind of index.
     pub kind: &'static IndexKind,
-    /// The header.
-    pub header: Section,
-    /// The data.
-    pub data: Option<Section>,
+    parts: Vec<PartLocation>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PartLocation {
+    header: Section,
+    data: Option<Section>,
 }
 
 impl IndexKind {
     /// Returns the location of this index, if the block has it.
     pub fn locate(&'static self, directory: &SectionDirectory) -> Option<IndexLocation> {
-        let data = match self.data {
-            Some(kind) => Some(directory.get(kind)?),
-            None => None,
-        };
-        Some(IndexLocation { kind: self, header: directory.get(self.header)?, data })
+        let sections = |kind| directory.get_all(kind).chain(directory.get_all(multipart(kind)));
+        let mut data_sections = self.data.map(sections);
+
+        let mut parts = Vec::new();
+        for header in sections(self.header) {
+            let data = match &mut data_sections {
+                Some(sections) => Some(sections.next()?),
+                None => None,
+            };
+            parts.push(PartLocation { header, data });
+        }
+        (!parts.is_empty()).then_some(IndexLocation { kind: self, parts })
     }
 
     pub(crate) fn new_builder(&self) -> Box<dyn IndexBuilder> {
@@ -126,22 +158,38 @@ impl IndexKind {
     }
 }
 
-impl IndexLocation {
-    /// Returns the byte range of the data and the header.
-    pub fn full_range(&self) -> Range<u64> {
+impl PartLocation {
+    fn full_range(&self) -> Range<u64> {
         let header = self.header.byte_range();
         self.data.map_or(header.start, |data| data.offset.min(header.start))..header.end
     }
+}
 
-    /// Returns the byte range to load and cache. It includes the data if that is small, which saves a request
+impl IndexLocation {
+    /// Returns the size of the headers of all parts, in bytes.
+    pub fn header_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.header.length).sum()
+    }
+
+    /// Returns the size of the data of all parts, in bytes.
+    pub fn data_bytes(&self) -> u64 {
+        self.parts.iter().filter_map(|part| part.data).map(|data| data.length).sum()
+    }
+
+    /// Returns the byte ranges of the data and the headers.
+    pub fn full_ranges(&self) -> Vec<Range<u64>> {
+        self.parts.iter().map(PartLocation::full_range).collect()
+    }
+
+    /// Returns the byte ranges to load and cache. They include the data if that is small, which saves a request
     /// per lookup. The limit is higher for a remote store, where requests are slower.
-    pub fn initial_range(&self, is_remote: bool) -> Range<u64> {
+    pub fn initial_ranges(&self, is_remote: bool) -> Vec<Range<u64>> {
         let max_data_bytes = if is_remote { 1 << 20 } else { 64 << 10 };
-        if self.data.is_some_and(|data| data.length > max_data_bytes) {
-            self.header.byte_range()
-        } else {
-            self.full_range()
-        }
+        if self.data_bytes() > max_data_bytes { self.header_ranges() } else { self.full_ranges() }
+    }
+
+    pub(crate) fn header_ranges(&self) -> Vec<Range<u64>> {
+        self.parts.iter().map(|part| part.header.byte_range()).collect()
     }
 
     /// Decodes the index from `fetched`, which must contain the header and may contain the data.
@@ -149,46 +197,78 @@ impl IndexLocation {
     /// # Errors
     /// Fails if the header was not fetched, or if a fetched section is corrupt.
     pub fn load(&self, fetched: &FetchedBytes) -> Result<LoadedIndex> {
-        let header = self.header.read(self.kind.header, fetched)?;
-        let index = (self.kind.open)(header, self.data.map_or(0, |data| data.offset))?;
-        let mut data = FetchedBytes::new();
-        if let Some((section, kind)) = self.data.zip(self.kind.data)
-            && fetched.contains(&section.byte_range())
-        {
-            data.insert(section.offset, section.read(kind, fetched)?);
+        let mut parts: Vec<LoadedPart> = Vec::with_capacity(self.parts.len());
+        for part in &self.parts {
+            let header = part.header.read(self.kind.header, fetched)?;
+            let index = (self.kind.open)(header, part.data.map_or(0, |data| data.offset))?;
+
+            let mut data = FetchedBytes::new();
+            if let Some((section, kind)) = part.data.zip(self.kind.data)
+                && fetched.contains(&section.byte_range())
+            {
+                data.insert(section.offset, section.read(kind, fetched)?);
+            }
+
+            let first_page = parts.last().map_or(0, |previous| previous.pages.end);
+            parts.push(LoadedPart { pages: first_page..first_page + index.pages(), index, data });
         }
-        Ok(LoadedIndex { kind: self.kind, index, data })
+        Ok(LoadedIndex { kind: self.kind, parts })
     }
 }
 
 impl LoadedIndex {
     /// Returns the number of line pages.
     pub fn pages(&self) -> usize {
-        self.index.pages()
+        self.parts.last().map_or(0, |part| part.pages.end)
     }
 
     /// Returns the byte ranges that a lookup of `keys` must fetch first.
     pub fn missing_ranges(&self, keys: &LineIndexKeys) -> Vec<Range<u64>> {
-        if !self.data.is_empty() {
-            return Vec::new();
+        let mut ranges = Vec::new();
+        for literal in keys.literals().filter(|literal| (self.kind.can_prune)(literal)) {
+            for part in self.parts.iter().filter(|part| part.data.is_empty()) {
+                ranges.extend(part.index.data_ranges(literal));
+            }
         }
-        let literals = keys.literals().filter(|literal| (self.kind.can_prune)(literal));
-        literals
-            .flat_map(|literal| self.index.data_ranges(literal))
-            .filter(|range| !range.is_empty())
-            .collect()
+        ranges.retain(|range| !range.is_empty());
+        ranges
     }
 
     /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.index.memory_bytes() + self.data.len()
+        self.parts.iter().map(|part| part.index.memory_bytes() + part.data.len()).sum()
     }
 
+    /// Adds `pages` of this index to `builder`. The index must have all of its data.
+    pub(crate) fn copy_pages(&self, pages: &Range<usize>, builder: &mut dyn IndexBuilder) -> Result<()> {
+        for part in &self.parts {
+            let start = pages.start.max(part.pages.start);
+            let end = pages.end.min(part.pages.end);
+            if start < end {
+                builder.copy_pages(part, start - part.pages.start..end - part.pages.start)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the pages that may contain `literal`. `fetched` should contain the [`Self::missing_ranges`].
+    fn candidate_pages(&self, literal: &Literal, fetched: &FetchedBytes) -> PageSet {
+        let mut pages = PageSet::default();
+        for part in &self.parts {
+            let data = if part.data.is_empty() { fetched } else { &part.data };
+            let found = part.index.candidate_pages(literal, data);
+            for page in part.pages.clone().filter(|page| found.contains(page - part.pages.start)) {
+                pages.insert(page);
+            }
+        }
+        pages
+    }
+}
+
+impl LoadedPart {
     /// Returns the index as its concrete type.
     fn downcast<T: PageIndex>(&self) -> Result<&T> {
         let index: &dyn Any = &*self.index;
-        index
-            .downcast_ref()
-            .ok_or_else(|| super::error::corrupt(self.kind.header.name, "wrong kind of index"))
+        index.downcast_ref().ok_or_else(|| super::error::corrupt("line index", "wrong kind of index"))
     }
 }

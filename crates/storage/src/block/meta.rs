@@ -369,7 +369,7 @@ impl BlockMeta {
         let groups = (0..self.row_groups.len()).filter_map(|group| self.row_group_columns(group).ok());
         let columns = groups.flat_map(RowGroupColumns::stored).map(|entry| entry.range.clone());
         let indexes = LINE_INDEXES.iter().filter_map(|kind| kind.locate(&self.sections));
-        let indexes = indexes.map(|index| index.initial_range(true));
+        let indexes = indexes.flat_map(|index| index.initial_ranges(true));
         let rollup = self.sections.get(ROLLUP).map(Section::byte_range);
         pages.chain(dictionaries).chain(columns).chain(indexes).chain(rollup).collect()
     }
@@ -439,12 +439,13 @@ impl Tail {
     /// Loads all line indexes with their data, or none if they exceed `max_bytes`.
     fn line_indexes(&self, sections: &SectionDirectory, max_bytes: u64) -> Result<Vec<LoadedIndex>> {
         let indexes = || LINE_INDEXES.iter().filter_map(|kind| kind.locate(sections));
-        let range =
-            indexes().map(|index| index.full_range()).reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
-        let Some(range) = range.filter(|range| range.end - range.start <= max_bytes) else {
+        let ranges = super::sort_and_dedup(indexes().flat_map(|index| index.full_ranges()).collect());
+        if ranges.iter().map(|range| range.end - range.start).sum::<u64>() > max_bytes {
             return Ok(Vec::new());
-        };
-        self.slice(range, "line index")?;
+        }
+        for range in super::coalesce(&ranges, 0, u64::MAX) {
+            self.slice(range, "line index")?;
+        }
         indexes().map(|index| index.load(&self.fetched)).collect()
     }
 

@@ -64,6 +64,24 @@ impl PushList {
         Self { pushes, streams }
     }
 
+    /// Returns the list that has the pushes of all `lists`.
+    pub fn union(lists: &[Self]) -> Self {
+        let mut pushes: Vec<PushId> = lists.iter().flat_map(|list| &list.pushes).copied().collect();
+        pushes.sort_unstable();
+        pushes.dedup();
+
+        let mut streams: BTreeMap<StreamId, Vec<u32>> = BTreeMap::new();
+        for (stream, ids) in lists.iter().flat_map(Self::streams) {
+            let positions = ids.map(|id| pushes.partition_point(|other| *other < id) as u32);
+            streams.entry(stream).or_default().extend(positions);
+        }
+        for positions in streams.values_mut() {
+            positions.sort_unstable();
+            positions.dedup();
+        }
+        Self { pushes, streams: streams.into_iter().collect() }
+    }
+
     /// Returns `true` if the list has no pushes.
     pub fn is_empty(&self) -> bool {
         self.pushes.is_empty()

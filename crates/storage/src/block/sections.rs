@@ -29,7 +29,7 @@ pub struct SectionKind {
 }
 
 /// Location and checksum of a section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Section {
     /// File offset.
     pub offset: u64,
@@ -87,9 +87,19 @@ impl SectionDirectory {
 
     /// Returns the section of this kind and version, if the block has one.
     pub fn get(&self, kind: SectionKind) -> Option<Section> {
-        let mut matching =
-            self.iter().filter(|(name, version, _)| (*name, *version) == (kind.name, kind.version));
-        matching.next().map(|(.., section)| section)
+        self.get_all(kind).next()
+    }
+
+    /// Iterates over the sections of this kind and version, in file order.
+    pub(crate) fn get_all(&self, kind: SectionKind) -> impl Iterator<Item = Section> {
+        let matching =
+            self.iter().filter(move |(name, version, _)| *name == kind.name && *version == kind.version);
+        matching.map(|(.., section)| section)
+    }
+
+    /// Returns the size of the heap allocation in bytes.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.0.len()
     }
 
     /// Iterates over the name, version and location of each well-formed entry.

@@ -218,7 +218,7 @@ mod tests {
         fn sizes_sum_to_the_file_size(
             pods in 1u64..5, rows in 1u64..40, line_page_bytes in 1usize..9000, row_group_rows in 9usize..500,
         ) {
-            let options = BlockOptions { line_page_bytes, row_group_rows, page_rows: 7, zstd_level: 1 };
+            let options = BlockOptions { line_page_bytes, row_group_rows, page_rows: 7, ..BlockOptions::default() };
             let file = write(&SERVICES, pods, rows, &options);
             prop_assert_eq!(stream_sizes(&file).iter().sum::<u64>(), file.len() as u64);
         }

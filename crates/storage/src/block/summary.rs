@@ -1,19 +1,10 @@
 //! Block summaries: per-block statistics for pruning blocks without opening them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
-use skald_model::{Digest, LabelsRef, MatchOp, Selector, TimeRange, Timestamp};
+use skald_model::{Digest, MatchOp, Selector, TimeRange, Timestamp};
 
+use super::label_summary::{LabelSummary, LabelSummaryBuilder};
 use super::{BlockMeta, Result, SectionDirectory};
-
-/// A summary always lists the values of a label with at most this many distinct values.
-pub const MAX_LOW_CARDINALITY_VALUES: usize = 64;
-/// Labels with more values, up to this limit, are listed while they fit [`HIGH_CARDINALITY_BUDGET_BYTES`],
-/// smallest list first. Pod names are the typical case.
-const MAX_HIGH_CARDINALITY_VALUES: usize = 1024;
-/// Size budget for a block's high-cardinality value lists, which every reader of the table holds in memory.
-const HIGH_CARDINALITY_BUDGET_BYTES: usize = 16 << 10;
 
 /// The statistics of a block, as stored in the Delta log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,9 +28,8 @@ pub struct BlockSummary {
     /// The locations of the indexes, so that a query can consult them without opening the block.
     #[serde(default, skip_serializing_if = "SectionDirectory::is_empty")]
     pub sections: SectionDirectory,
-    /// The distinct values of each label, or `None` if there are too many. The empty string represents
-    /// streams without the label. If a name is absent, no stream has that label.
-    pub label_values: BTreeMap<String, Option<BTreeSet<String>>>,
+    /// The labels of the streams, within a size budget.
+    pub label_values: LabelSummary,
     /// The count and hash sum of all rows, which do not depend on their order.
     pub digest: Digest,
     /// The fields that have a column in the Parquet schema.
@@ -59,7 +49,7 @@ impl BlockSummary {
     /// Reconstructs the summary of a block, except for its checksum.
     pub(crate) fn from_footer(meta: &BlockMeta) -> Result<Self> {
         let totals = meta.streams().totals();
-        let mut values = LabelValues::default();
+        let mut values = LabelSummaryBuilder::default();
         for ordinal in 0..meta.streams().len() as u32 {
             values.add(meta.streams().get(ordinal)?.labels.as_ref());
         }
@@ -89,80 +79,24 @@ impl BlockSummary {
     pub fn may_contain(&self, selector: &Selector, range: TimeRange) -> bool {
         self.rows > 0
             && range.overlaps(self.min_ts, self.max_ts)
-            && selector.evaluate(|m| match self.label_values.get(&*m.name) {
-                Some(Some(values)) if m.op == MatchOp::Equal => values.contains(&*m.value),
-                Some(Some(values)) => values.iter().any(|v| m.matches(v)),
-                Some(None) => true,
-                None => m.matches_empty(),
+            && selector.evaluate(|m| {
+                self.label_values.values(&m.name).is_none_or(|mut values| values.any(|v| m.matches(v)))
             })
+    }
+
+    /// Returns `true` if the summary lists the values of all labels that `selector` reads.
+    pub fn lists_labels(&self, selector: &Selector) -> bool {
+        let labels = &self.label_values;
+        labels.has_all_names()
+            && labels.names().all(|name| !selector.reads(name) || labels.values(name).is_some())
     }
 
     /// Returns `true` if `selector` is guaranteed to match every stream of the block.
     pub fn matches_all(&self, selector: &Selector) -> bool {
-        selector.evaluate(|m| match self.label_values.get(&*m.name) {
-            Some(Some(values)) => values.iter().all(|v| m.matches(v)),
-            Some(None) => false,
-            None => m.matches_empty(),
+        selector.evaluate(|m| match self.label_values.values(&m.name) {
+            Some(mut values) => values.all(|v| m.matches(v)),
+            None => m.op == MatchOp::Match && &*m.value == ".*",
         })
-    }
-}
-
-/// Collects the distinct label values of a block's streams.
-#[derive(Debug, Default)]
-pub(crate) struct LabelValues {
-    values: BTreeMap<String, Option<BTreeSet<String>>>,
-    /// For each name, the number of streams that have it.
-    counts: BTreeMap<String, u32>,
-    streams: u32,
-}
-
-impl LabelValues {
-    /// Adds a stream's labels.
-    pub(crate) fn add(&mut self, labels: LabelsRef<'_>) {
-        self.streams += 1;
-        for (name, value) in labels.iter() {
-            if !self.values.contains_key(name) {
-                self.values.insert(name.to_owned(), Some(BTreeSet::new()));
-                self.counts.insert(name.to_owned(), 0);
-            }
-            if let Some(count) = self.counts.get_mut(name) {
-                *count += 1;
-            }
-            let Some(slot) = self.values.get_mut(name) else { continue };
-            let Some(set) = slot else { continue };
-            if !set.contains(value) {
-                set.insert(value.to_owned());
-                if set.len() > MAX_HIGH_CARDINALITY_VALUES {
-                    *slot = None;
-                }
-            }
-        }
-    }
-
-    /// Returns the value sets. Adds the empty string for labels that some streams do not have, and drops the
-    /// sets that exceed the budget.
-    pub(crate) fn finish(mut self) -> BTreeMap<String, Option<BTreeSet<String>>> {
-        for (name, slot) in &mut self.values {
-            if let Some(set) = slot
-                && self.counts.get(name).is_some_and(|n| *n < self.streams)
-            {
-                set.insert(String::new());
-            }
-        }
-        let bytes = |values: &BTreeSet<String>| values.iter().map(String::len).sum::<usize>();
-        let is_high_cardinality = |values: &&mut Option<BTreeSet<String>>| {
-            values.as_ref().is_some_and(|values| values.len() > MAX_LOW_CARDINALITY_VALUES)
-        };
-        let mut lists: Vec<_> = self.values.values_mut().filter(is_high_cardinality).collect();
-        lists.sort_by_cached_key(|values| values.as_ref().map(bytes));
-        let mut sum = 0;
-        for values in lists {
-            sum += values.as_ref().map_or(0, bytes);
-            if sum > HIGH_CARDINALITY_BUDGET_BYTES {
-                *values = None;
-            }
-        }
-        self.values
     }
 }
 
@@ -192,7 +126,7 @@ mod tests {
                 Labels::from_pairs([("pod", pod.to_string().as_str()), ("app", &app)])
             };
             let streams: Vec<Labels> = streams.iter().map(labels).collect();
-            let mut values = LabelValues::default();
+            let mut values = LabelSummaryBuilder::default();
             streams.iter().for_each(|s| values.add(s.as_ref()));
             let summary = BlockSummary { rows: 1, label_values: values.finish(), ..Default::default() };
             let matches = streams.iter().any(|s| selector.matches(s.as_ref()));
@@ -204,8 +138,8 @@ mod tests {
 
     #[test]
     fn prunes_only_by_listed_values() {
-        let mut values = LabelValues::default();
-        for i in 0..1000 {
+        let mut values = LabelSummaryBuilder::default();
+        for i in 0..500 {
             let (pod, path) = (format!("p{i}"), format!("/var/log/{i}.log"));
             let app = if i == 0 { "" } else { "web" };
             values.add(Labels::from_pairs([("pod", pod.as_str()), ("app", app), ("file", &path)]).as_ref());
@@ -220,7 +154,7 @@ mod tests {
         assert!(!may_contain("app", MatchOp::Equal, "db"));
         assert!(may_contain("app", MatchOp::NotEqual, "web"), "one stream has no app");
         assert!(may_contain("pod", MatchOp::Equal, "p7"));
-        assert!(!may_contain("pod", MatchOp::Equal, "unknown"), "1,000 short values fit the budget");
+        assert!(!may_contain("pod", MatchOp::Equal, "unknown"), "500 short values fit the budget");
         assert!(may_contain("file", MatchOp::Equal, "unknown"), "the longer values exceed the budget");
         assert!(!may_contain("zone", MatchOp::Equal, "a"));
         assert!(may_contain("zone", MatchOp::Equal, ""));

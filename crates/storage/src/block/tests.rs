@@ -92,7 +92,7 @@ impl OpenedBlock {
     fn prune(&self, selection: &mut RowSelection, keys: &LineIndexKeys) -> Result<()> {
         let mut probe = PageProbe::new(keys);
         for location in LINE_INDEXES.iter().filter_map(|kind| kind.locate(self.meta.sections())) {
-            let index = location.load(&fetch(&self.file, [location.header.byte_range()]))?;
+            let index = location.load(&fetch(&self.file, location.header_ranges()))?;
             probe.apply(keys, &index, &fetch(&self.file, index.missing_ranges(keys)));
         }
         probe.pages().iter().for_each(|pages| selection.retain_pages(&self.meta, pages, |_| true));
@@ -165,7 +165,9 @@ impl OpenedBlock {
 /// Uses small pages and row groups, so that a few rows cross many boundaries.
 fn arb_options() -> impl Strategy<Value = BlockOptions> {
     (20usize..300, 1usize..12, 3usize..40).prop_map(|(line_page_bytes, page_rows, row_group_rows)| {
-        BlockOptions { zstd_level: 1, line_page_bytes, row_group_rows, page_rows }
+        // Half of the blocks have one index part per row group.
+        let index_part_bytes = if page_rows % 2 == 0 { 0 } else { usize::MAX };
+        BlockOptions { zstd_level: 1, line_page_bytes, row_group_rows, page_rows, index_part_bytes }
     })
 }
 

@@ -23,13 +23,14 @@ use super::columns::{ColumnsBuilder, FieldOptions};
 use super::error::{Error, Result};
 use super::footer::{self, RowGroupMeta};
 use super::format::{COLUMNS, MAGIC, MAX_BLOCK_ROWS, MAX_ROW_BYTES, METADATA_SIZES, PUSHES, ROLLUP, STREAMS};
-use super::line_index::{IndexBuilder, LINE_INDEXES, PageMasks, PageText};
+use super::label_summary::LabelSummaryBuilder;
+use super::line_index::{IndexBuilder, LINE_INDEXES, MAX_INDEX_PARTS, PageMasks, PageText, multipart};
 use super::page::Compressor;
 use super::pushes::{PushList, PushListLocation};
 use super::rollup::RollupBuilder;
 use super::sections::{Section, SectionDirectory, SectionKind};
 use super::stream_index::{BuiltStream, MetadataSizes, StreamIndexBuilder};
-use super::summary::{BlockSummary, LabelValues};
+use super::summary::BlockSummary;
 
 /// Estimated memory for one page's location and statistics.
 const PAGE_METADATA_BYTES: usize = 96;
@@ -51,11 +52,20 @@ pub struct BlockOptions {
     /// Rows per page in the fixed columns other than `line` and `metadata`. More rows slow down single-row reads; fewer rows
     /// enlarge the page index.
     pub page_rows: usize,
+    /// Memory in bytes at which the line indexes are written out as a part, before the next row group. Each part
+    /// adds requests to a lookup.
+    pub index_part_bytes: usize,
 }
 
 impl Default for BlockOptions {
     fn default() -> Self {
-        Self { zstd_level: 1, line_page_bytes: 256 << 10, row_group_rows: 65_536, page_rows: 4096 }
+        Self {
+            zstd_level: 1,
+            line_page_bytes: 256 << 10,
+            row_group_rows: 65_536,
+            page_rows: 4096,
+            index_part_bytes: 32 << 20,
+        }
     }
 }
 
@@ -85,13 +95,16 @@ pub struct BlockWriter<W: Write> {
     /// The builders of the indexes that tell a search which pages may contain a string, in the order of
     /// [`LINE_INDEXES`].
     line_indexes: Vec<Box<dyn IndexBuilder>>,
+    /// The number of parts of the line indexes that are written.
+    index_parts: usize,
+    index_part_bytes: usize,
     /// The structured metadata values of the current page, which the line indexes cover along with the lines.
     page_metadata: Vec<u8>,
     /// The packed structured metadata of the previous row in the page.
     previous_metadata: Vec<u8>,
     row_groups: Vec<RowGroupMeta>,
     stream_index: StreamIndexBuilder,
-    label_values: LabelValues,
+    label_values: LabelSummaryBuilder,
     stream: Option<CurrentStream>,
     metadata_bytes: u64,
     metadata_sizes: MetadataSizes,
@@ -123,6 +136,22 @@ impl<W: Write> Output<W> {
     fn write_section(&mut self, kind: SectionKind, bytes: &[u8]) -> std::io::Result<()> {
         self.sections.push((kind, Section::new(bytes, self.position)));
         self.write_all(bytes)
+    }
+
+    /// Finishes the `builders` of the [`LINE_INDEXES`], and writes their sections under the kinds that `section_kind` returns.
+    fn write_line_indexes(
+        &mut self,
+        builders: Vec<Box<dyn IndexBuilder>>,
+        section_kind: fn(SectionKind) -> SectionKind,
+    ) -> Result<()> {
+        for (kind, builder) in LINE_INDEXES.iter().zip(builders) {
+            let (header, data) = builder.finish()?;
+            if let Some(data_kind) = kind.data {
+                self.write_section(section_kind(data_kind), &data)?;
+            }
+            self.write_section(section_kind(kind.header), &header)?;
+        }
+        Ok(())
     }
 }
 
@@ -167,11 +196,13 @@ impl<W: Write> BlockWriter<W> {
             fixed: FixedColumns::new(options.page_rows.max(1)),
             masks: PageMasks::default(),
             line_indexes: LINE_INDEXES.iter().map(|kind| kind.new_builder()).collect(),
+            index_parts: 0,
+            index_part_bytes: options.index_part_bytes,
             page_metadata: Vec::new(),
             previous_metadata: Vec::new(),
             row_groups: vec![],
             stream_index: StreamIndexBuilder::default(),
-            label_values: LabelValues::default(),
+            label_values: LabelSummaryBuilder::default(),
             stream: None,
             metadata_bytes: 0,
             metadata_sizes: MetadataSizes::default(),
@@ -234,6 +265,9 @@ impl<W: Write> BlockWriter<W> {
         metadata: LabelsRef<'_>,
         hash: EntryHash,
     ) -> Result<()> {
+        if self.rows_in_group == 0 {
+            self.flush_full_index_part()?;
+        }
         if !self.lines.has_capacity(line.len()) || self.fixed.metadata_page_bytes() > self.page_bytes / 2 {
             self.flush_line_page()?;
         }
@@ -293,9 +327,9 @@ impl<W: Write> BlockWriter<W> {
 
     /// Returns the approximate memory in bytes that is held until the block is finished: indexes, page
     /// locations and the fixed columns of the current row group. Indexes count twice, because finishing them
-    /// makes a copy.
+    /// makes a copy. The line indexes count only once they can no longer be written out in parts.
     pub fn memory_bytes(&self) -> usize {
-        let line_indexes: usize = self.line_indexes.iter().map(|index| index.memory_bytes()).sum();
+        let line_indexes = if self.is_last_index_part() { self.line_index_bytes() } else { 0 };
         let pages =
             |g: &RowGroupMeta| g.chunks.iter().map(|c| c.pages.len() * PAGE_METADATA_BYTES).sum::<usize>();
         (line_indexes + self.stream_index.memory_bytes() + self.columns.memory_bytes()) * 2
@@ -318,11 +352,8 @@ impl<W: Write> BlockWriter<W> {
             .map(|names| self.rollup.finish(output.position, names, &mut compressor));
         let columns = self.columns.finish(&self.row_groups, output.position, &mut compressor)?;
         output.write_all(&columns.null_pages)?;
-        for (kind, builder) in LINE_INDEXES.iter().zip(self.line_indexes) {
-            let (header, data) = builder.finish()?;
-            kind.data.map_or(Ok(()), |section| output.write_section(section, &data))?;
-            output.write_section(kind.header, &header)?;
-        }
+        let section_kind = if self.index_parts > 0 { multipart } else { std::convert::identity };
+        output.write_line_indexes(self.line_indexes, section_kind)?;
         if let Some(rollup) = rollup.transpose()?.flatten() {
             output.write_section(ROLLUP, &rollup)?;
         }
@@ -378,6 +409,26 @@ impl<W: Write> BlockWriter<W> {
             bytes: totals.bytes,
             digest: totals.digest,
         })
+    }
+
+    fn line_index_bytes(&self) -> usize {
+        self.line_indexes.iter().map(|index| index.memory_bytes()).sum()
+    }
+
+    fn is_last_index_part(&self) -> bool {
+        self.index_parts + 1 >= MAX_INDEX_PARTS
+    }
+
+    /// Writes the line indexes out if they have used up their memory. Must be called between two row groups.
+    fn flush_full_index_part(&mut self) -> Result<()> {
+        if self.rows == 0 || self.is_last_index_part() || self.line_index_bytes() < self.index_part_bytes {
+            return Ok(());
+        }
+
+        let empty = LINE_INDEXES.iter().map(|kind| kind.new_builder()).collect();
+        let full = std::mem::replace(&mut self.line_indexes, empty);
+        self.index_parts += 1;
+        self.output.write_line_indexes(full, multipart)
     }
 
     fn flush_line_page(&mut self) -> Result<()> {

@@ -119,6 +119,7 @@ fn options() -> RewriteOptions {
         slice: 4 * HOUR,
         level: 1,
         run_position: None,
+        keep_pushes_since: i64::MIN,
         writer: "c".into(),
     }
 }
@@ -151,8 +152,10 @@ async fn splits_output_by_slice_and_replaces_inputs() {
     let removes = inputs.iter().flatten().map(|b| b.path.clone()).collect();
     let commit = RewriteCommit { base, removes, adds: written.blocks, data_change: false, extra_txn: None };
     let committed = fixture.catalog.commit_rewrite(&fixture.tenant, &commit).await.unwrap();
-    assert_eq!(committed.snapshot.blocks.len(), 2);
-    assert!(committed.snapshot.blocks.iter().all(|b| epoch_day(b.summary.min_ts) == DATE));
+    assert_eq!(committed.table.load_all().await.unwrap().blocks.len(), 2);
+    assert!(
+        committed.table.load_all().await.unwrap().blocks.iter().all(|b| epoch_day(b.summary.min_ts) == DATE)
+    );
 }
 
 /// Drops one app's stream. In others, keeps only lines that start with `b` and have an even timestamp.
@@ -325,7 +328,15 @@ async fn reuses_file_if_no_row_is_removed() {
     assert_eq!((&unchanged.path, &unchanged.summary), (&block.path, &block.summary));
     let base = fixture.catalog.snapshot(&fixture.tenant).await.unwrap();
     let commit = DeletesAppliedCommit { base, blocks: vec![unchanged] };
-    let after = fixture.catalog.commit_deletes_applied(&fixture.tenant, &commit).await.unwrap().snapshot;
+    let after = fixture
+        .catalog
+        .commit_deletes_applied(&fixture.tenant, &commit)
+        .await
+        .unwrap()
+        .table
+        .load_all()
+        .await
+        .unwrap();
     assert_eq!(after.blocks[0].origin, BlockOrigin { delete_generation: 9, ..block.origin.clone() });
     assert_eq!((after.blocks.len(), fixture.file_count()), (1, before));
 }

@@ -111,13 +111,14 @@ fn delete_abandoned_uploads(dir: &FsPath) {
     }
 }
 
-/// Returns whether `path` is the staging file of a block, or `None` if it is no staging file at all.
+/// Returns whether `path` is the staging file of a block or a day index, or `None` if it is no staging file at all.
 fn is_staged_block(path: &FsPath) -> Option<bool> {
     let (name, suffix) = path.file_name()?.to_str()?.rsplit_once('#')?;
     let partition = path.parent()?.file_name()?.to_str()?;
     let is_legacy = partition == LEGACY_STAGING_DIR && name.trim_matches(|c: char| c.is_ascii_digit()) == "-";
     let is_block = BlockOrigin::from_path(&format!("{partition}/{name}")).is_some();
-    Some(suffix.parse::<u64>().is_ok() && (is_block || is_legacy))
+    let is_index = crate::day_index::DayIndexName::parse(name).is_some();
+    Some(suffix.parse::<u64>().is_ok() && (is_block || is_index || is_legacy))
 }
 
 /// Maps `EACCES` to [`Error::PermissionDenied`], which is not retried.

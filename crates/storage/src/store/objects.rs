@@ -1,5 +1,7 @@
 //! Helpers that write, read or delete an entire object.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use object_store::path::Path;
@@ -72,6 +74,25 @@ pub async fn read_if_exists(store: &dyn ObjectStore, path: &Path) -> Result<Opti
 pub async fn delete_if_exists(store: &dyn ObjectStore, path: &Path) -> Result<()> {
     match store.delete(path).await {
         Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads `range` of an object, up to the object's end. Returns `None` if it does not exist or ends before `range`.
+///
+/// # Errors
+/// Fails if the object store fails.
+pub async fn read_range_if_exists(
+    store: &dyn ObjectStore,
+    path: &Path,
+    range: Range<u64>,
+) -> Result<Option<Bytes>> {
+    let start = range.start;
+    match store.get_range(path, range).await {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(Error::NotFound { .. }) => Ok(None),
+        // The stores have no common error for an unsatisfiable range.
+        Err(_) if store.head(path).await.is_ok_and(|object| object.size <= start) => Ok(None),
         Err(error) => Err(error),
     }
 }

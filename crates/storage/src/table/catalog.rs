@@ -20,7 +20,8 @@ use skald_model::TenantId;
 use skald_runtime::LogThrottle;
 
 use super::commit::{
-    AppendCommit, Commit, CommitReceipt, DeletesAppliedCommit, DeletesCommit, FlushCommit, RewriteCommit,
+    AppendCommit, Commit, CommitReceipt, DeletesAppliedCommit, DeletesCommit, FlushCommit, RestoreCommit,
+    RewriteCommit,
 };
 use super::config::CatalogConfig;
 use super::delete_lists::DeleteListCodec;
@@ -28,8 +29,11 @@ use super::entry::BlockEntry;
 use super::error::{Error, Result};
 use super::metrics::{ObjectKind, TableMetrics};
 use super::snapshot::{NO_VERSION, Snapshot};
-use super::tenant::{MaintenanceReport, TenantTable, Tombstones};
+use super::state::TableState;
+use super::tenant::{DayCache, MaintenanceReport, TenantTable, Tombstones, new_day_cache};
+use super::view::TableView;
 use crate::block::{self, BlockMeta, PushList};
+use crate::day_index::DayIndexCache;
 use crate::reader::BlockReader;
 use crate::store::retry::{RetryPolicy, RetryState};
 use crate::store::{is_full, put_object_with};
@@ -37,16 +41,15 @@ use crate::store::{is_full, put_object_with};
 /// How long a standalone process serves queries from a cached snapshot without checking for external commits.
 const STANDALONE_MAX_STALENESS: Duration = Duration::from_secs(30);
 /// Memory per cached table, including its cache entry but excluding its snapshot.
-const TABLE_OVERHEAD_BYTES: usize = 1024;
+const TABLE_OVERHEAD_BYTES: u64 = 1024;
 
 /// The Delta tables of all tenants under one root path of an object store. Create one per process and share
 /// it in an `Arc`.
 ///
-/// * [`snapshot`](Self::snapshot) includes every commit that any process acknowledged before the call.
+/// * [`view`](Self::view) includes every commit that any process acknowledged before the call.
 /// * [`commit_flush`](Self::commit_flush) adds its blocks atomically and exactly once per application ID and
 ///   version. After it returns, every snapshot from this catalog includes them.
-/// * [`commit_rewrite`](Self::commit_rewrite) replaces blocks. At most one rewrite per base snapshot
-///   succeeds.
+/// * [`commit_rewrite`](Self::commit_rewrite) replaces blocks. At most one rewrite of a block succeeds.
 ///
 /// All three are cancellation safe. A canceled commit is either fully applied or not at all; retry it to
 /// determine the outcome.
@@ -65,6 +68,8 @@ pub struct Catalog {
     /// Tenants for which this process has already attempted an automatic repair.
     pub(super) repaired: tokio::sync::Mutex<BTreeSet<TenantId>>,
     tables: moka::sync::Cache<TenantId, Arc<TenantTable>>,
+    day_cache: DayCache,
+    pub(crate) day_indexes: DayIndexCache,
 }
 
 impl Catalog {
@@ -79,11 +84,15 @@ impl Catalog {
         registry: &Registry,
     ) -> prometheus::Result<Self> {
         let config = config.clamped();
+        // The rest of the budget is for loaded days and for the headers of day indexes.
+        let capacity_bytes = config.snapshot_cache_bytes / 8 * 3;
         let tables = moka::sync::Cache::builder()
-            .max_capacity(config.snapshot_cache_bytes)
-            .weigher(|_, table: &Arc<TenantTable>| {
-                let bytes = table.cached().map_or(0, |s| s.memory_bytes()) + TABLE_OVERHEAD_BYTES;
-                u32::try_from(bytes).unwrap_or(u32::MAX)
+            .max_capacity(capacity_bytes)
+            .weigher(move |_, table: &Arc<TenantTable>| {
+                let bytes = table.cached().map_or(0, |state| state.memory_bytes()) as u64;
+                // A state is that large only until its next checkpoint. Evicting it would save no memory, because
+                // every flush and query would load it again.
+                u32::try_from(bytes.min(capacity_bytes / 4) + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX)
             })
             .build();
         Ok(Self {
@@ -97,6 +106,8 @@ impl Catalog {
             is_shared: AtomicBool::new(false),
             repaired: Default::default(),
             tables,
+            day_cache: new_day_cache(config.snapshot_cache_bytes / 2),
+            day_indexes: DayIndexCache::new(config.snapshot_cache_bytes / 8),
         })
     }
 
@@ -119,20 +130,25 @@ impl Catalog {
         Self { reader, ..self }
     }
 
-    /// Returns a snapshot of the tenant's table that includes every commit acknowledged before the call. If
-    /// the table does not exist, the snapshot is empty and has version [`NO_VERSION`].
+    /// Returns a version of the tenant's table that includes every commit acknowledged before the call. If
+    /// the table does not exist, it is empty and has version [`NO_VERSION`].
     ///
     /// Costs one small request if there are no new commits.
-    pub async fn snapshot(&self, tenant: &TenantId) -> Result<Arc<Snapshot>> {
-        self.snapshot_with_max_staleness(tenant, Duration::ZERO).await
+    pub async fn view(&self, tenant: &TenantId) -> Result<TableView> {
+        self.view_with_max_staleness(tenant, Duration::ZERO).await
     }
 
-    /// Like [`Self::snapshot`], but accepts a cached snapshot that was validated within `max_staleness`.
-    fn snapshot_with_max_staleness<'a>(
+    /// Like [`Self::view`], with all blocks loaded. Its cost grows with the table, so it is meant for tools.
+    pub async fn snapshot(&self, tenant: &TenantId) -> Result<Arc<Snapshot>> {
+        self.view(tenant).await?.load_all().await
+    }
+
+    /// Like [`Self::view`], but accepts a cached version that was validated within `max_staleness`.
+    fn view_with_max_staleness<'a>(
         &'a self,
         tenant: &'a TenantId,
         max_staleness: Duration,
-    ) -> BoxFuture<'a, Result<Arc<Snapshot>>> {
+    ) -> BoxFuture<'a, Result<TableView>> {
         Box::pin(async move {
             let table = self.table(tenant);
             let before = table.cached();
@@ -149,36 +165,38 @@ impl Catalog {
                 self.repair_log_once(tenant, codec).boxed().await;
                 refreshed = table.refresh().await;
             }
-            let snapshot = refreshed?;
-            self.update_cache_weight(&table, before.as_ref(), &snapshot);
-            Ok(snapshot)
+            let state = refreshed?;
+            self.update_cache_weight(&table, before.as_deref(), &state);
+            Ok(table.view(state))
         })
     }
 
-    /// Returns a snapshot for a query. It includes all commits of this process and, unless the process is
+    /// Returns a version for a query. It includes all commits of this process and, unless the process is
     /// standalone, all commits of other processes.
     ///
     /// In standalone mode the snapshot usually comes from the cache, and external commits become visible
     /// within 30 seconds.
-    pub async fn snapshot_for_query(&self, tenant: &TenantId) -> Result<Arc<Snapshot>> {
+    pub async fn view_for_query(&self, tenant: &TenantId) -> Result<TableView> {
         if self.standalone.is_none() || self.is_shared.load(Ordering::Relaxed) {
-            return self.snapshot(tenant).await;
+            return self.view(tenant).await;
         }
-        match self.table(tenant).validated_within(STANDALONE_MAX_STALENESS) {
-            Some(snapshot) => Ok(snapshot),
-            None => self.snapshot_with_max_staleness(tenant, STANDALONE_MAX_STALENESS).await,
+        let table = self.table(tenant);
+        match table.validated_within(STANDALONE_MAX_STALENESS) {
+            Some(state) => Ok(table.view(state)),
+            None => self.view_with_max_staleness(tenant, STANDALONE_MAX_STALENESS).await,
         }
     }
 
-    /// Returns the cached snapshot without I/O; it includes this process's own commits. Returns `None` if no
-    /// snapshot is cached or it is stale.
-    pub fn cached(&self, tenant: &TenantId) -> Option<Arc<Snapshot>> {
-        self.tables.get(tenant)?.cached()
+    /// Returns the cached version without I/O; it includes this process's own commits. Returns `None` if none
+    /// is cached or it is stale.
+    pub fn cached(&self, tenant: &TenantId) -> Option<TableView> {
+        let table = self.tables.get(tenant)?;
+        Some(table.view(table.cached()?))
     }
 
     /// Returns the latest committed transaction version of application `app_id` in the tenant's table.
     pub async fn txn_version(&self, tenant: &TenantId, app_id: &str) -> Result<Option<i64>> {
-        Ok(self.snapshot(tenant).await?.txn(app_id))
+        Ok(self.view(tenant).await?.txn(app_id))
     }
 
     /// Uploads a block to `path`, which must come from [`block_path`](super::block_path). The file is durable
@@ -187,33 +205,33 @@ impl Catalog {
     /// A file from an earlier attempt is overwritten, which is safe because the name determines the content.
     /// The upload is skipped if the block is already committed.
     pub async fn put_block(&self, tenant: &TenantId, path: &str, bytes: Bytes) -> Result<()> {
-        if self.table(tenant).cached_or_load().await?.block(path).is_some() {
+        let table = self.table(tenant);
+        if table.view(table.cached_or_load().await?).contains(path).await? {
             return Ok(());
         }
-        self.upload_block(tenant, path, bytes, &Extensions::new()).await
+        self.upload_block(tenant, &self.location(tenant, path), bytes, &Extensions::new()).await
     }
 
-    /// Uploads a block with retries, overwriting any file at `path`.
+    /// Uploads a block with retries, overwriting any file at `location`.
     pub(super) async fn upload_block(
         &self,
         tenant: &TenantId,
-        path: &str,
+        location: &Path,
         bytes: Bytes,
         extensions: &Extensions,
     ) -> Result<()> {
         let table = self.table(tenant);
-        let location = self.location(tenant, path);
         let policy = RetryPolicy { max_elapsed: self.config.commit_timeout, ..Default::default() };
         let mut retries = RetryState::new(policy);
         loop {
-            match put_object_with(&self.store, &location, &bytes, extensions).await {
+            match put_object_with(&self.store, location, &bytes, extensions).await {
                 Ok(()) => {
-                    self.reader.cache_block(&location, &bytes);
+                    self.reader.cache_block(location, &bytes);
                     return Ok(());
                 }
                 Err(e) => {
                     if let Some(failures) = self.upload_failures.record() {
-                        tracing::warn!(%tenant, path, error = %e, failures, "failed to upload block, retrying");
+                        tracing::warn!(%tenant, path = %location, error = %e, failures, "failed to upload block, retrying");
                     }
                     if is_full(&e) || !retries.backoff().await {
                         return Err(table.store_error("upload a block", e));
@@ -271,7 +289,7 @@ impl Catalog {
     }
 
     /// Like [`Self::read_block_meta`], but bypasses caches.
-    pub(super) async fn read_block_meta_uncached(
+    pub(crate) async fn read_block_meta_uncached(
         &self,
         tenant: &TenantId,
         path: &str,
@@ -309,13 +327,25 @@ impl Catalog {
     /// Atomically replaces or removes blocks in the tenant's table.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if another rewrite was committed after the base snapshot.
+    /// [`Error::Conflict`] if another rewrite has removed or changed one of the blocks since the base snapshot.
     pub fn commit_rewrite<'a>(
         &'a self,
         tenant: &'a TenantId,
         commit: &'a RewriteCommit,
     ) -> BoxFuture<'a, Result<CommitReceipt>> {
         Box::pin(async move { self.commit(tenant, commit).await })
+    }
+
+    /// Like [`Self::commit_rewrite`], for a commit that adds blocks which other commits may add too.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] if any other rewrite was committed after the base snapshot.
+    pub fn commit_restore<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        commit: &'a RewriteCommit,
+    ) -> BoxFuture<'a, Result<CommitReceipt>> {
+        Box::pin(async move { self.commit(tenant, &RestoreCommit(commit)).await })
     }
 
     /// Records that further delete requests have been applied to blocks without changing their data.
@@ -331,7 +361,7 @@ impl Catalog {
     }
 
     /// Advances the tenant's delete request generation from `base` to `generation`, creating the table if
-    /// necessary. Later snapshots report it as [`Snapshot::delete_generation`]. The generation is the version
+    /// necessary. Later snapshots report it as [`delete_generation`](super::TableHeader::delete_generation). The generation is the version
     /// number of the list of delete requests.
     ///
     /// # Errors
@@ -374,9 +404,14 @@ impl Catalog {
     }
 
     /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has been idle, and deletes
-    /// expired log files. Returns the tombstones, which vacuum uses to identify obsolete data files.
-    pub fn vacuum_log<'a>(&'a self, tenant: &'a TenantId) -> BoxFuture<'a, Result<Tombstones>> {
-        Box::pin(async move { self.table(tenant).vacuum_log().await })
+    /// expired log files. Returns at least the tombstones of the partitions `dates`, which vacuum uses to identify
+    /// obsolete data files.
+    pub fn vacuum_log<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        dates: &'a BTreeSet<i32>,
+    ) -> BoxFuture<'a, Result<Tombstones>> {
+        Box::pin(async move { self.table(tenant).vacuum_log(dates).await })
     }
 
     /// Counts a missing or corrupt object in `skald_storage_corruptions_total`.
@@ -419,7 +454,14 @@ impl Catalog {
     pub(super) fn table(&self, tenant: &TenantId) -> Arc<TenantTable> {
         self.tables.get_with_by_ref(tenant, || {
             let (path, store) = (self.table_root(tenant), Arc::clone(&self.store));
-            Arc::new(TenantTable::new(self.config, tenant.clone(), store, path, self.metrics.clone()))
+            Arc::new(TenantTable::new(
+                self.config,
+                tenant.clone(),
+                store,
+                path,
+                self.metrics.clone(),
+                self.day_cache.clone(),
+            ))
         })
     }
 
@@ -427,7 +469,7 @@ impl Catalog {
         let table = self.table(tenant);
         let before = table.cached();
         let committed = table.commit(commit).await?;
-        self.update_cache_weight(&table, before.as_ref(), &committed.snapshot);
+        self.update_cache_weight(&table, before.as_deref(), &committed.table);
         Ok(committed)
     }
 
@@ -435,10 +477,12 @@ impl Catalog {
     pub(super) fn update_cache_weight(
         &self,
         table: &Arc<TenantTable>,
-        before: Option<&Arc<Snapshot>>,
-        after: &Arc<Snapshot>,
+        before: Option<&TableState>,
+        after: &TableState,
     ) {
-        if before.is_none_or(|b| b.version != after.version) {
+        if before
+            .is_none_or(|before| before.version != after.version || before.checkpoint != after.checkpoint)
+        {
             self.tables.insert(table.tenant.clone(), Arc::clone(table));
         }
     }

@@ -4,10 +4,12 @@
 
 mod read;
 mod reconcile;
+mod segments;
 mod write;
 
-pub(super) use read::{read, read_actions};
+pub(super) use read::{read, read_segment, read_tombstones};
 pub(super) use reconcile::{Checkpoint, from_actions, from_log};
+pub(super) use segments::{Directory, Segment, seal};
 
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::action::{Action, CommitInfo, Metadata, Protocol, Remove, Txn};
 use super::entry::NewBlock;
+use super::paths::partition_date;
 use super::snapshot::{DELETES_APP_ID, NO_VERSION, RESET_APP_ID, REWRITE_APP_ID, Snapshot};
+use super::view::TableView;
 
 const ENGINE: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
 
@@ -39,14 +41,18 @@ pub struct RewriteCommit {
     pub base: Arc<Snapshot>,
     /// The paths of the blocks to remove.
     pub removes: Vec<String>,
-    /// The replacement blocks. The files must already be uploaded.
+    /// The replacement blocks. The files must already be uploaded, and no other commit may add them.
     pub adds: Vec<NewBlock>,
     /// Delta's `dataChange` flag: true if entries are removed (retention, deletion), false if they only move
     /// to other blocks (compaction).
     pub data_change: bool,
-    /// An additional `txn` action to commit atomically, as (application ID, version).
+    /// An additional `txn` action to commit atomically, as (application ID, version). The commit conflicts
+    /// if that application's version has changed since `base`.
     pub extra_txn: Option<(String, i64)>,
 }
+
+/// A rewrite that undoes others. It depends on the entire table, so it conflicts with every concurrent rewrite.
+pub(super) struct RestoreCommit<'a>(pub(super) &'a RewriteCommit);
 
 /// Records that more delete requests were applied to blocks and matched no entries. The files are unchanged.
 #[derive(Clone, Debug)]
@@ -81,8 +87,8 @@ pub(super) struct DataLossCommit {
 /// The result of a successful commit.
 #[derive(Clone, Debug)]
 pub struct CommitReceipt {
-    /// A snapshot that includes the commit. It is already published to this process's cache.
-    pub snapshot: Arc<Snapshot>,
+    /// A version that includes the commit. It is already published to this process's cache.
+    pub table: TableView,
     /// True if an earlier call had already committed it, possibly without observing the success.
     pub already_committed: bool,
 }
@@ -108,6 +114,11 @@ pub(super) trait Commit {
         NO_VERSION
     }
 
+    /// Returns the days whose blocks [`Self::state`] and [`Self::actions`] need in their snapshot.
+    fn dates(&self) -> Vec<i32> {
+        self.adds().iter().map(|block| block.date).collect()
+    }
+
     /// Checks whether the commit is included in `snapshot`, can be applied to it, or conflicts with it.
     fn state(&self, snapshot: &Snapshot) -> CommitState;
 
@@ -118,6 +129,10 @@ pub(super) trait Commit {
 impl Commit for FlushCommit {
     fn adds(&self) -> &[NewBlock] {
         &self.blocks
+    }
+
+    fn dates(&self) -> Vec<i32> {
+        Vec::new()
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
@@ -160,15 +175,29 @@ impl Commit for RewriteCommit {
         &self.adds
     }
 
+    fn dates(&self) -> Vec<i32> {
+        let removed = self.removes.iter().filter_map(|path| partition_date(path));
+        removed.chain(self.adds.iter().map(|block| block.date)).collect()
+    }
+
     fn base_version(&self) -> i64 {
         self.base.version
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
         let all_removed = self.removes.iter().all(|path| snapshot.block(path).is_none());
-        let all_added = self.adds.iter().all(|block| snapshot.block(&block.path).is_some());
-        if all_removed && all_added {
+
+        // One output proves that the inputs were replaced by this commit. A later rewrite may have replaced the others.
+        let is_added =
+            self.adds.is_empty() || self.adds.iter().any(|block| snapshot.block(&block.path).is_some());
+        if all_removed && is_added {
             return CommitState::Committed;
+        }
+
+        if let Some((app_id, _)) = &self.extra_txn
+            && snapshot.txn(app_id) != self.base.txn(app_id)
+        {
+            return CommitState::Conflict(format!("a concurrent rewrite has advanced {app_id}"));
         }
         pending_rewrite_state(&self.base, snapshot, self.removes.iter())
     }
@@ -179,9 +208,43 @@ impl Commit for RewriteCommit {
         let removed = self.removes.iter().filter_map(|path| snapshot.block(path));
         actions.extend(removed.map(|block| Action::Remove(block.to_remove_action(self.data_change, now_ms))));
         push_adds(&mut actions, &self.adds, self.data_change, now_ms)?;
-        actions.push(rewrite_txn(&self.base, now_ms));
+        actions.push(rewrite_txn(snapshot, now_ms));
         actions.extend(self.extra_txn.iter().map(|(app_id, version)| txn(app_id, *version, now_ms)));
         Ok(actions)
+    }
+}
+
+impl Commit for RestoreCommit<'_> {
+    fn adds(&self) -> &[NewBlock] {
+        self.0.adds()
+    }
+
+    fn dates(&self) -> Vec<i32> {
+        self.0.dates()
+    }
+
+    fn base_version(&self) -> i64 {
+        self.0.base_version()
+    }
+
+    fn state(&self, snapshot: &Snapshot) -> CommitState {
+        let RewriteCommit { base, removes, adds, .. } = self.0;
+        let all_removed = removes.iter().all(|path| snapshot.block(path).is_none());
+        if all_removed && adds.iter().all(|block| snapshot.block(&block.path).is_some()) {
+            return CommitState::Committed;
+        }
+
+        if snapshot.txn(REWRITE_APP_ID) != base.txn(REWRITE_APP_ID) {
+            return CommitState::Conflict(format!(
+                "table version {} includes a concurrent rewrite",
+                snapshot.version
+            ));
+        }
+        pending_rewrite_state(base, snapshot, removes.iter())
+    }
+
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+        self.0.actions(snapshot, now_ms)
     }
 }
 
@@ -203,11 +266,11 @@ impl Commit for DeletesAppliedCommit {
         pending_rewrite_state(&self.base, snapshot, self.blocks.iter().map(|b| &b.path))
     }
 
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions = vec![Operation::DeletesApplied.commit_info(now_ms)];
         // An `add` for an existing path replaces that file's metadata.
         push_adds(&mut actions, &self.blocks, false, now_ms)?;
-        actions.push(rewrite_txn(&self.base, now_ms));
+        actions.push(rewrite_txn(snapshot, now_ms));
         Ok(actions)
     }
 }
@@ -259,23 +322,24 @@ pub(super) fn reset_actions(metadata: Metadata, version: i64, now_ms: i64) -> Ve
 }
 
 /// Returns the state of a rewrite that was planned on `base` and is not committed yet. It conflicts if
-/// another rewrite has been committed since, or if one of its input blocks at `paths` is gone.
+/// one of its input blocks at `paths` has been removed or changed since.
 fn pending_rewrite_state<'a>(
     base: &Snapshot,
     snapshot: &Snapshot,
-    mut paths: impl Iterator<Item = &'a String>,
+    paths: impl Iterator<Item = &'a String>,
 ) -> CommitState {
-    if snapshot.txn(REWRITE_APP_ID) != base.txn(REWRITE_APP_ID) {
-        let version = snapshot.version;
-        return CommitState::Conflict(format!("table version {version} includes a concurrent rewrite"));
+    for path in paths {
+        let Some(current) = snapshot.block(path) else {
+            return CommitState::Conflict(format!("block {path} was removed"));
+        };
+        if base.block(path).is_some_and(|planned| planned.origin != current.origin) {
+            return CommitState::Conflict(format!("block {path} was changed"));
+        }
     }
-    match paths.find(|path| snapshot.block(path).is_none()) {
-        Some(path) => CommitState::Conflict(format!("block {path} was removed")),
-        None => CommitState::Pending,
-    }
+    CommitState::Pending
 }
 
-/// Returns the `txn` action that makes all other rewrites planned on `base` conflict.
+/// Returns the `txn` action that marks the commit after `base` as a rewrite.
 fn rewrite_txn(base: &Snapshot, now_ms: i64) -> Action {
     txn(REWRITE_APP_ID, base.txn(REWRITE_APP_ID).unwrap_or(0) + 1, now_ms)
 }

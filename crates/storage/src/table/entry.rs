@@ -1,7 +1,5 @@
 //! Block metadata, and its encoding in Delta `add` and `remove` actions.
 
-use std::collections::BTreeSet;
-
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Serialize};
 use skald_model::time::epoch_day;
@@ -148,23 +146,14 @@ impl BlockEntry {
 
     /// Estimates the memory usage in bytes. Includes 16 bytes for the reference counts of its `Arc`.
     pub(super) fn memory_bytes(&self) -> usize {
-        let set_bytes = |values: &BTreeSet<String>| {
-            btree_heap_bytes(values.len(), size_of::<String>())
-                + values.iter().map(|v| string_heap_bytes(v)).sum::<usize>()
-        };
-        let labels = &self.summary.label_values;
-        let label_bytes = labels
-            .iter()
-            .map(|(name, values)| string_heap_bytes(name) + values.as_ref().map_or(0, set_bytes));
-        let entry = size_of::<String>() + size_of::<Option<BTreeSet<String>>>();
         let fields = self.summary.fields.iter().map(|name| size_of::<String>() + string_heap_bytes(name));
         size_of::<Self>()
             + fields.sum::<usize>()
             + 16
             + string_heap_bytes(&self.path)
             + string_heap_bytes(&self.origin.writer)
-            + btree_heap_bytes(labels.len(), entry)
-            + label_bytes.sum::<usize>()
+            + self.summary.sections.heap_bytes()
+            + self.summary.label_values.heap_bytes()
     }
 }
 
@@ -264,6 +253,18 @@ struct BlockTag {
     origin: BlockOrigin,
 }
 
+/// Applies the size budget to the tag of `add`, which earlier versions wrote without one.
+pub(super) fn shrink_tag(add: &mut Add) -> serde_json::Result<()> {
+    const OVERSIZED_TAG_BYTES: usize = 6 << 10;
+
+    if let Some(Some(tag)) = add.tags.as_mut().and_then(|tags| tags.get_mut(BLOCK_TAG))
+        && tag.len() > OVERSIZED_TAG_BYTES
+    {
+        *tag = serde_json::to_string(&serde_json::from_str::<BlockTag>(tag)?)?;
+    }
+    Ok(())
+}
+
 fn partition_values(date: i32) -> Properties {
     [("date".to_owned(), Some(format_date(date)))].into()
 }
@@ -280,6 +281,8 @@ pub(super) fn decode_path(path: &str) -> Result<String, LogError> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
     use skald_model::Digest;
     use skald_model::time::DAY;
@@ -331,7 +334,7 @@ mod tests {
             let mut new = block(start, start + duration);
             new.summary.rows = rows;
             new.summary.digest = Digest { count: rows, sum };
-            new.summary.label_values.insert("app".into(), Some([value, String::new()].into()));
+            new.summary.label_values = BTreeMap::from([("app".into(), Some([value, String::new()].into()))]).into();
             let json = serde_json::to_string(&new.to_add_action(true, 1).unwrap()).unwrap();
             let add: Add = serde_json::from_str(&json).unwrap();
             let read = BlockEntry::from_add(&add).unwrap();
@@ -345,7 +348,11 @@ mod tests {
         let summary = BlockSummary {
             digest: Digest { count: 3, sum: u128::MAX - 7 },
             min_ts: i64::MIN,
-            label_values: [("app".to_owned(), values(&["", "\"ü"])), ("many".to_owned(), None)].into(),
+            label_values: BTreeMap::from([
+                ("app".to_owned(), values(&["", "\"ü"])),
+                ("many".to_owned(), None),
+            ])
+            .into(),
             ..Default::default()
         };
         let origin = BlockOrigin {
@@ -370,7 +377,7 @@ mod tests {
         let json = r#"{"summary":{"rows":2,"raw_bytes":10,"metadata_bytes":0,"streams":1,"min_ts":1,"max_ts":2,"file_size":99,"tail_offset":50,"label_values":{"app":["a"],"id":null},"digest":{"count":2,"sum":340282366920938463463374607431768211448}},"origin":{"level":0,"received_min":5,"received_max":5}}"#;
         let tag: BlockTag = serde_json::from_str(json).unwrap();
         assert_eq!(tag.summary.digest, Digest { count: 2, sum: u128::MAX - 7 });
-        assert_eq!(tag.summary.label_values["id"], None);
+        assert!(tag.summary.label_values.values("id").is_none());
         assert_eq!(tag.origin, BlockOrigin { min_received: 5, max_received: 5, ..Default::default() });
     }
 }

@@ -1,6 +1,7 @@
 //! Lists, reads and deletes a table's data files, whether or not a commit references them.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -11,13 +12,14 @@ use super::catalog::Catalog;
 use super::error::{Error, Result};
 use super::paths::partition_date;
 use crate::block::{self, BlockMeta, FetchedBytes};
+use crate::day_index::DayIndexes;
 use crate::store::delete_if_exists;
 
 /// Bytes fetched from the end of a file in the first attempt to read its footer.
 const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
 
 /// Maximum number of requests for a footer and the sections that it references.
-const MAX_FOOTER_REQUESTS: usize = 12;
+const MAX_FOOTER_REQUESTS: usize = 12 + block::MAX_INDEX_PARTS;
 
 /// A data file in a table's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +72,9 @@ impl Catalog {
             for tenant in self.tenants().await? {
                 let files = self.data_files(&tenant).await?;
                 live.extend(files.iter().map(|file| self.location(&tenant, &file.path)));
+
+                let indexes = DayIndexes::new(self, &tenant);
+                live.extend(indexes.list(Duration::ZERO).await?.names().map(|name| indexes.path(name)));
             }
             self.reader().erase_except(&live).await;
         }

@@ -12,10 +12,12 @@ pub enum ObjectKind {
     DeltaLog,
     /// A delete request list.
     DeleteList,
+    /// A day index.
+    DayIndex,
 }
 
 /// The label values, in the order of [`ObjectKind`].
-const KINDS: [&str; 3] = ["block", "delta_log", "delete_list"];
+const KINDS: [&str; 4] = ["block", "delta_log", "delete_list", "day_index"];
 
 #[derive(Clone, Debug)]
 pub(super) struct TableMetrics {

@@ -26,7 +26,7 @@ pub fn format_date(date: i32) -> String {
 }
 
 /// Parses `YYYY-MM-DD` to days since the Unix epoch.
-pub(super) fn parse_date(date: &str) -> Option<i32> {
+pub(crate) fn parse_date(date: &str) -> Option<i32> {
     date.parse::<NaiveDate>().ok().map(|d| d.num_days_from_ce() - UNIX_EPOCH_DAYS)
 }
 

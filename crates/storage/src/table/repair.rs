@@ -119,7 +119,12 @@ impl Catalog {
             return table.reset(log.snapshot.apply(&[changes]), log.tombstones.clone()).await;
         }
         if !log.errors.is_empty() {
-            table.checkpoint_snapshot(&table.refresh().await?, log.tombstones.clone()).await?;
+            table
+                .checkpoint_snapshot(
+                    &table.view(table.refresh().await?).load_all().await?,
+                    log.tombstones.clone(),
+                )
+                .await?;
         }
         if !report.recoverable.is_empty() {
             let blocks = report.recoverable.iter().map(|block| NewBlock::from(&**block)).collect();

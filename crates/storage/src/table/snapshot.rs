@@ -1,6 +1,7 @@
 //! Table snapshots: the state of a Delta table at one version, used to plan queries and rewrites.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use skald_model::{Selector, TimeRange};
@@ -12,8 +13,7 @@ use crate::block::BlockSummary;
 /// The version of a table that does not exist yet.
 pub const NO_VERSION: i64 = -1;
 
-/// The application ID shared by all rewrites. Each rewrite increments its version, so two rewrites with the
-/// same base conflict.
+/// The application ID that marks a commit as a rewrite. Each rewrite increments its version.
 pub(super) const REWRITE_APP_ID: &str = "skald.rewrite";
 
 /// The application ID whose version is the generation (version number) of the tenant's list of delete
@@ -45,18 +45,31 @@ pub(super) fn new_fork_id() -> String {
 /// The prefix of ingester application IDs. Each process start uses a new ID, so checkpoints expire old ones.
 pub const INGESTER_APP_PREFIX: &str = "skald-ingester-";
 
-/// The immutable state of a table at one version. Cheap to clone.
+/// Everything about a version of a table except its blocks. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Snapshot {
+pub struct TableHeader {
     /// The Delta table version; [`NO_VERSION`] if the table does not exist.
     pub version: i64,
-    /// All active blocks, sorted by path and therefore by date.
-    pub blocks: Arc<[Arc<BlockEntry>]>,
     /// The latest committed transaction version of each application ID.
     pub txns: Arc<BTreeMap<String, i64>>,
     /// The schema and properties; `None` if the table does not exist.
     pub(super) metadata: Option<Arc<Metadata>>,
-    blocks_bytes: usize,
+}
+
+/// A version of a table, with the blocks of the days that were [loaded](super::TableView::load). Cheap to clone.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Snapshot {
+    pub(super) header: TableHeader,
+    /// The active blocks, sorted by path and therefore by date.
+    pub blocks: Arc<[Arc<BlockEntry>]>,
+}
+
+impl Deref for Snapshot {
+    type Target = TableHeader;
+
+    fn deref(&self) -> &TableHeader {
+        &self.header
+    }
 }
 
 /// The effect of one commit or checkpoint on a snapshot.
@@ -81,6 +94,46 @@ impl Changes {
     }
 }
 
+impl TableHeader {
+    /// Returns the table's UUID; `None` if the table does not exist.
+    pub fn table_id(&self) -> Option<&str> {
+        self.metadata.as_ref().map(|metadata| metadata.id.as_str())
+    }
+
+    /// Returns the latest committed transaction version of application `id`.
+    pub fn txn(&self, id: &str) -> Option<i64> {
+        self.txns.get(id).copied()
+    }
+
+    /// Returns the tenant's delete request generation; 0 if there have never been any requests.
+    pub fn delete_generation(&self) -> u64 {
+        self.txn(DELETES_APP_ID).and_then(|g| u64::try_from(g).ok()).unwrap_or(0)
+    }
+
+    /// Returns the header that results from applying the commits in `log`, in order.
+    pub(super) fn apply(&self, log: &[Changes]) -> Self {
+        let mut next = self.clone();
+        for changes in log {
+            next.version = changes.version;
+            for (id, version) in &changes.txns {
+                Arc::make_mut(&mut next.txns).insert(id.clone(), *version);
+            }
+            if changes.metadata.is_some() {
+                next.metadata.clone_from(&changes.metadata);
+            }
+        }
+        next
+    }
+
+    /// Estimates the memory usage in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let txns = btree_heap_bytes(self.txns.len(), size_of::<String>() + size_of::<i64>());
+        let names = self.txns.keys().map(|id| string_heap_bytes(id)).sum::<usize>();
+        let metadata = self.metadata.as_ref().map_or(0, |metadata| 512 + metadata.schema_string.len());
+        size_of::<Self>() + txns + names + metadata
+    }
+}
+
 impl Snapshot {
     /// Creates the snapshot of a table that does not exist yet.
     pub fn empty() -> Self {
@@ -90,13 +143,7 @@ impl Snapshot {
     /// Creates a snapshot without table metadata. `blocks` may be in any order.
     pub fn new(version: i64, mut blocks: Vec<Arc<BlockEntry>>, txns: BTreeMap<String, i64>) -> Self {
         blocks.sort_by(|a, b| a.path.cmp(&b.path));
-        let blocks_bytes = blocks.iter().map(|b| b.memory_bytes()).sum();
-        Self { version, blocks: blocks.into(), txns: Arc::new(txns), metadata: None, blocks_bytes }
-    }
-
-    /// Returns the table's UUID; `None` if the table does not exist.
-    pub fn table_id(&self) -> Option<&str> {
-        self.metadata.as_ref().map(|metadata| metadata.id.as_str())
+        Self { header: TableHeader { version, txns: Arc::new(txns), metadata: None }, blocks: blocks.into() }
     }
 
     /// Returns true if this snapshot descends from `earlier` without data loss, so that a backup of `earlier`
@@ -138,16 +185,6 @@ impl Snapshot {
         &self.blocks[start..start + count]
     }
 
-    /// Returns the latest committed transaction version of application `id`.
-    pub fn txn(&self, id: &str) -> Option<i64> {
-        self.txns.get(id).copied()
-    }
-
-    /// Returns the tenant's delete request generation; 0 if there have never been any requests.
-    pub fn delete_generation(&self) -> u64 {
-        self.txn(DELETES_APP_ID).and_then(|g| u64::try_from(g).ok()).unwrap_or(0)
-    }
-
     /// Prunes blocks by time range and labels. Returns those that may contain entries in `range` for a stream
     /// that matches any of `selectors`. An empty `selectors` matches all streams.
     pub fn select<'a>(
@@ -164,56 +201,34 @@ impl Snapshot {
 
     /// Returns the snapshot that results from applying the commits in `log`, in order.
     pub(super) fn apply(&self, log: &[Changes]) -> Self {
-        let Some(last) = log.last() else { return self.clone() };
-        let mut txns = Arc::clone(&self.txns);
-        for (id, version) in log.iter().flat_map(|c| &c.txns) {
-            Arc::make_mut(&mut txns).insert(id.clone(), *version);
-        }
-        let (blocks, blocks_bytes) = self.apply_file_actions(log);
-        let metadata = log.iter().rev().find_map(|changes| changes.metadata.as_ref());
-        let metadata = metadata.or(self.metadata.as_ref()).cloned();
-        Self { version: last.version, blocks, txns, metadata, blocks_bytes }
-    }
-
-    /// Returns the active blocks after applying `log`, and their memory usage in bytes.
-    fn apply_file_actions(&self, log: &[Changes]) -> (Arc<[Arc<BlockEntry>]>, usize) {
         // The latest action per path wins: `Some` for an add, `None` for a remove.
         let mut changed: BTreeMap<&str, Option<&Arc<BlockEntry>>> = BTreeMap::new();
         for changes in log {
             changed.extend(changes.removes.iter().map(|path| (path.as_str(), None)));
             changed.extend(changes.adds.iter().map(|block| (block.path.as_str(), Some(block))));
         }
-        if changed.is_empty() {
-            return (Arc::clone(&self.blocks), self.blocks_bytes);
-        }
-        let mut bytes = self.blocks_bytes;
-        bytes += changed.values().flatten().map(|b| b.memory_bytes()).sum::<usize>();
-        let mut blocks = Vec::with_capacity(self.blocks.len() + changed.len());
-        let mut changed = changed.into_iter().peekable();
-        for block in self.blocks.iter() {
-            while let Some((_, new)) = changed.next_if(|(path, _)| *path < block.path.as_str()) {
-                blocks.extend(new.cloned());
-            }
-            match changed.next_if(|(path, _)| *path == block.path) {
-                Some((_, new)) => {
-                    bytes -= block.memory_bytes();
-                    blocks.extend(new.cloned());
-                }
-                None => blocks.push(Arc::clone(block)),
-            }
-        }
-        blocks.extend(changed.filter_map(|(_, new)| new.cloned()));
-        (blocks.into(), bytes)
+        Self { header: self.header.apply(log), blocks: merge_changes(&self.blocks, changed.into_iter()) }
     }
+}
 
-    /// Estimates the memory usage in bytes.
-    pub(super) fn memory_bytes(&self) -> usize {
-        let txns = btree_heap_bytes(self.txns.len(), size_of::<String>() + size_of::<i64>());
-        let names = self.txns.keys().map(|id| string_heap_bytes(id)).sum::<usize>();
-        let metadata = self.metadata.as_ref().map_or(0, |metadata| 512 + metadata.schema_string.len());
-        // The constants approximate the fixed-size parts, and one pointer per block.
-        256 + self.blocks_bytes + 8 * self.blocks.len() + txns + names + metadata
+/// Applies `changes` to `blocks`. Both are sorted by path. A change is `Some` for an add and `None` for a remove.
+pub(super) fn merge_changes<'a>(
+    blocks: &[Arc<BlockEntry>],
+    changes: impl Iterator<Item = (&'a str, Option<&'a Arc<BlockEntry>>)>,
+) -> Arc<[Arc<BlockEntry>]> {
+    let mut merged = Vec::with_capacity(blocks.len());
+    let mut changes = changes.peekable();
+    for block in blocks {
+        while let Some((_, new)) = changes.next_if(|(path, _)| *path < block.path.as_str()) {
+            merged.extend(new.cloned());
+        }
+        match changes.next_if(|(path, _)| *path == block.path) {
+            Some((_, new)) => merged.extend(new.cloned()),
+            None => merged.push(Arc::clone(block)),
+        }
     }
+    merged.extend(changes.filter_map(|(_, new)| new.cloned()));
+    merged.into()
 }
 
 #[cfg(test)]

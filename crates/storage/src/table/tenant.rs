@@ -1,12 +1,13 @@
-//! A single tenant's Delta table: its cached snapshot, and all reads and writes of its Delta log.
+//! A single tenant's Delta table: its cached state, and all reads and writes of its Delta log.
 
 mod commit_loop;
+mod days;
 mod load;
 mod maintain;
 mod recover;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
@@ -19,7 +20,11 @@ use tokio::time::Instant;
 use super::config::CatalogConfig;
 use super::error::{Error, Result};
 use super::metrics::TableMetrics;
-use super::snapshot::{NO_VERSION, Snapshot};
+use super::snapshot::NO_VERSION;
+use super::state::TableState;
+use super::view::TableView;
+use days::RebaseCheck;
+pub(super) use days::{DayCache, new_day_cache};
 
 pub use maintain::MaintenanceReport;
 pub(super) use recover::LogScan;
@@ -34,7 +39,13 @@ pub(super) struct TenantTable {
     store: Arc<dyn ObjectStore>,
     config: CatalogConfig,
     metrics: TableMetrics,
-    cached: Mutex<Option<CachedSnapshot>>,
+    cached: Mutex<Option<CachedState>>,
+    day_cache: DayCache,
+    /// Admits one replay of an unreadable checkpoint at a time, because each holds all blocks.
+    replay_lock: tokio::sync::Mutex<()>,
+    last_rebase_check: Mutex<RebaseCheck>,
+    /// Makes loads read the entire checkpoint, until one succeeds. Set when a part of it was unreadable.
+    verifies_checkpoint: AtomicBool,
     refresh_lock: tokio::sync::Mutex<()>,
     /// Sequence numbers of refreshes, used to coalesce concurrent ones.
     last_started_refresh: AtomicU64,
@@ -43,10 +54,10 @@ pub(super) struct TenantTable {
     commit_lock: tokio::sync::Mutex<()>,
 }
 
-/// The latest snapshot that this process has seen.
+/// The latest state that this process has seen.
 #[derive(Clone, Debug)]
-struct CachedSnapshot {
-    snapshot: Arc<Snapshot>,
+struct CachedState {
+    state: Arc<TableState>,
     /// When the store last confirmed that there is no newer version.
     validated_at: ClockReading,
     /// The version of the latest known checkpoint.
@@ -74,6 +85,7 @@ impl TenantTable {
         store: Arc<dyn ObjectStore>,
         path: Path,
         metrics: TableMetrics,
+        day_cache: DayCache,
     ) -> Self {
         Self {
             tenant,
@@ -82,6 +94,10 @@ impl TenantTable {
             config,
             metrics,
             cached: Mutex::default(),
+            day_cache,
+            replay_lock: tokio::sync::Mutex::default(),
+            last_rebase_check: Mutex::new(RebaseCheck { version: NO_VERSION, at: Instant::now() }),
+            verifies_checkpoint: AtomicBool::new(false),
             refresh_lock: tokio::sync::Mutex::default(),
             last_started_refresh: AtomicU64::new(0),
             last_successful_refresh: AtomicU64::new(0),
@@ -89,17 +105,22 @@ impl TenantTable {
         }
     }
 
-    /// Returns the cached snapshot unless it is stale.
-    pub(super) fn cached(&self) -> Option<Arc<Snapshot>> {
-        self.cached.lock().as_ref().filter(|c| !self.is_stale(c)).map(|c| Arc::clone(&c.snapshot))
+    /// Returns a view that loads the blocks of `state` from this table.
+    pub(super) fn view(self: &Arc<Self>, state: Arc<TableState>) -> TableView {
+        TableView::new(Arc::clone(self), state)
     }
 
-    /// Returns the cached snapshot if it was validated against the store within `max_age`.
-    pub(super) fn validated_within(&self, max_age: Duration) -> Option<Arc<Snapshot>> {
+    /// Returns the cached state unless it is stale.
+    pub(super) fn cached(&self) -> Option<Arc<TableState>> {
+        self.cached.lock().as_ref().filter(|c| !self.is_stale(c)).map(|c| Arc::clone(&c.state))
+    }
+
+    /// Returns the cached state if it was validated against the store within `max_age`.
+    pub(super) fn validated_within(&self, max_age: Duration) -> Option<Arc<TableState>> {
         let cached = self.cached.lock();
         let cached =
             cached.as_ref().filter(|c| !self.is_stale(c) && c.validated_at.0.elapsed() <= max_age)?;
-        Some(Arc::clone(&cached.snapshot))
+        Some(Arc::clone(&cached.state))
     }
 
     /// Returns the version of the latest known checkpoint, or [`NO_VERSION`].
@@ -113,38 +134,38 @@ impl TenantTable {
         }
     }
 
-    /// Returns the cached snapshot, or loads one if there is none.
-    pub(super) async fn cached_or_load(&self) -> Result<Arc<Snapshot>> {
+    /// Returns the cached state, or loads one if there is none.
+    pub(super) async fn cached_or_load(&self) -> Result<Arc<TableState>> {
         match self.cached() {
-            Some(snapshot) => Ok(snapshot),
+            Some(state) => Ok(state),
             None => self.refresh().await,
         }
     }
 
-    /// Returns a snapshot that includes every commit acknowledged before the call. Concurrent calls are
+    /// Returns a state that includes every commit acknowledged before the call. Concurrent calls are
     /// coalesced into one refresh.
-    pub(super) async fn refresh(&self) -> Result<Arc<Snapshot>> {
+    pub(super) async fn refresh(&self) -> Result<Arc<TableState>> {
         self.refresh_with_max_staleness(Duration::ZERO).await
     }
 
-    /// Like [`Self::refresh`], but accepts a cached snapshot that was validated within `max_staleness`.
+    /// Like [`Self::refresh`], but accepts a cached state that was validated within `max_staleness`.
     pub(super) fn refresh_with_max_staleness<'a>(
         &'a self,
         max_staleness: Duration,
-    ) -> BoxFuture<'a, Result<Arc<Snapshot>>> {
+    ) -> BoxFuture<'a, Result<Arc<TableState>>> {
         Box::pin(async move {
             let started_before_call = self.last_started_refresh.load(Ordering::SeqCst);
             let _guard = self.refresh_lock.lock().await;
             if !max_staleness.is_zero()
-                && let Some(snapshot) = self.validated_within(max_staleness)
+                && let Some(state) = self.validated_within(max_staleness)
             {
-                return Ok(snapshot);
+                return Ok(state);
             }
             // A refresh that started after this call, while it waited for the lock, is recent enough.
             if self.last_successful_refresh.load(Ordering::SeqCst) > started_before_call
-                && let Some(snapshot) = self.cached()
+                && let Some(state) = self.cached()
             {
-                return Ok(snapshot);
+                return Ok(state);
             }
             let sequence = self.last_started_refresh.fetch_add(1, Ordering::SeqCst) + 1;
             let started_at = now();
@@ -152,41 +173,43 @@ impl TenantTable {
                 Some(cached) => Some(self.catch_up(&cached).await),
                 None => None,
             };
-            let (snapshot, checkpoint) = match updated {
+            let state = match updated {
                 // Fall back to a full load: a checkpoint may have superseded the commit that cannot be
                 // applied.
                 None | Some(Err(Error::Corrupt { .. } | Error::Modified { .. })) => {
                     Box::pin(self.load()).await?
                 }
-                Some(updated) => (updated?, NO_VERSION),
+                Some(updated) => self.rebase_if_due(updated?).await,
             };
-            let snapshot = self.publish(snapshot, started_at, checkpoint);
+            let state = self.publish(state, started_at);
             self.last_successful_refresh.store(sequence, Ordering::SeqCst);
-            Ok(snapshot)
+            Ok(state)
         })
     }
 
-    /// Caches `snapshot` unless a newer one is already cached. Returns the newer of the two.
-    fn publish(&self, snapshot: Arc<Snapshot>, validated_at: ClockReading, checkpoint: i64) -> Arc<Snapshot> {
+    /// Caches `state` unless a newer one is already cached. Returns the newer of the two.
+    fn publish(&self, state: Arc<TableState>, validated_at: ClockReading) -> Arc<TableState> {
         let mut cached = self.cached.lock();
+        let age = |state: &TableState| (state.version, state.checkpoint);
         match cached.as_mut() {
-            Some(entry) if !self.is_stale(entry) && entry.snapshot.version >= snapshot.version => {
+            Some(entry) if !self.is_stale(entry) && age(&entry.state) >= age(&state) => {
                 entry.validated_at =
                     (entry.validated_at.0.max(validated_at.0), entry.validated_at.1.max(validated_at.1));
-                Arc::clone(&entry.snapshot)
+                Arc::clone(&entry.state)
             }
             _ => {
-                let checkpoint = checkpoint.max(cached.as_ref().map_or(NO_VERSION, |entry| entry.checkpoint));
-                *cached = Some(CachedSnapshot { snapshot: Arc::clone(&snapshot), validated_at, checkpoint });
-                snapshot
+                let checkpoint =
+                    state.checkpoint.max(cached.as_ref().map_or(NO_VERSION, |entry| entry.checkpoint));
+                *cached = Some(CachedState { state: Arc::clone(&state), validated_at, checkpoint });
+                state
             }
         }
     }
 
-    /// Returns true if the snapshot must be reloaded instead of updated incrementally: log cleanup may have
+    /// Returns true if the state must be reloaded instead of updated incrementally: log cleanup may have
     /// deleted the commits after it, so their versions would look unused. Checks both clocks, because the
     /// monotonic clock may stop during suspend and the wall clock may be set back.
-    fn is_stale(&self, cached: &CachedSnapshot) -> bool {
+    fn is_stale(&self, cached: &CachedState) -> bool {
         let wall_elapsed = cached.validated_at.1.elapsed().unwrap_or_default();
         cached.validated_at.0.elapsed().max(wall_elapsed) > self.stale_after()
     }

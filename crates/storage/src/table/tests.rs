@@ -1,6 +1,7 @@
 //! Catalog tests against healthy, slow and faulty object stores, and against foreign tables.
 
 mod check;
+mod days;
 mod faults;
 mod golden;
 mod maintenance;
@@ -84,7 +85,11 @@ fn block(name: &str) -> NewBlock {
         file_size: 500,
         tail_offset: 400,
         digest: Digest { count: 10, sum: u128::MAX / 3 },
-        label_values: [("app".to_owned(), Some(["a".to_owned(), "b".to_owned()].into()))].into(),
+        label_values: std::collections::BTreeMap::from([(
+            "app".to_owned(),
+            Some(["a".to_owned(), "b".to_owned()].into()),
+        )])
+        .into(),
         ..Default::default()
     };
     let origin = BlockOrigin { min_received: 7, max_received: 7, writer: "i".into(), ..Default::default() };

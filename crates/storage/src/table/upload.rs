@@ -15,7 +15,9 @@ use crate::store::{delete_if_exists, use_reserve};
 pub struct BlockUpload<'a> {
     catalog: &'a Catalog,
     tenant: TenantId,
+    /// What [`Self::finish`] returns.
     path: String,
+    location: Path,
     part_bytes: usize,
     buffer: BytesMut,
     /// Set once the block is too large for a single put.
@@ -32,9 +34,23 @@ impl Catalog {
     /// space on a full disk.
     pub fn start_block_upload(&self, tenant: &TenantId, path: &str, part_bytes: usize) -> BlockUpload<'_> {
         BlockUpload {
+            path: path.to_owned(),
+            ..self.start_upload(tenant, self.location(tenant, path), part_bytes)
+        }
+    }
+
+    /// Like [`Self::start_block_upload`], for any object of the store.
+    pub(crate) fn start_upload(
+        &self,
+        tenant: &TenantId,
+        location: Path,
+        part_bytes: usize,
+    ) -> BlockUpload<'_> {
+        BlockUpload {
             catalog: self,
             tenant: tenant.clone(),
-            path: path.to_owned(),
+            path: location.to_string(),
+            location,
             part_bytes: part_bytes.max(1),
             buffer: BytesMut::new(),
             multipart: None,
@@ -88,7 +104,7 @@ impl BlockUpload<'_> {
     pub async fn finish(mut self) -> Result<String> {
         let rest = self.buffer.split().freeze();
         let Some(upload) = &mut self.multipart else {
-            self.catalog.upload_block(&self.tenant, &self.path, rest, &use_reserve()).await?;
+            self.catalog.upload_block(&self.tenant, &self.location, rest, &use_reserve()).await?;
             return Ok(self.path);
         };
         let completed = async {
@@ -109,9 +125,9 @@ impl BlockUpload<'_> {
             if may_be_last && self.buffer.len() <= 2 * self.part_bytes {
                 return Ok(());
             }
-            let location: Path = self.catalog.location(&self.tenant, &self.path);
+
             let options = PutMultipartOptions { extensions: use_reserve(), ..Default::default() };
-            self.multipart = Some(self.catalog.store.put_multipart_opts(&location, options).await?);
+            self.multipart = Some(self.catalog.store.put_multipart_opts(&self.location, options).await?);
         }
         let Some(upload) = &mut self.multipart else { return Ok(()) };
         while self.buffer.len() > self.part_bytes || (!may_be_last && self.buffer.len() == self.part_bytes) {

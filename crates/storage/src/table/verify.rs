@@ -164,16 +164,13 @@ impl Catalog {
 /// Compares the properties that queries rely on between a file and its Delta log entry. Returns the name of
 /// the first that differs.
 fn first_mismatch(file: &BlockSummary, log: &BlockSummary) -> Option<&'static str> {
-    // Either side may omit the values of a high-cardinality label.
-    let mut values = file.label_values.values().zip(log.label_values.values());
-    let same_values = values.all(|(a, b)| a.is_none() || b.is_none() || a == b);
     let properties = [
         ("the number of rows", file.rows == log.rows),
         ("the uncompressed size", file.raw_bytes == log.raw_bytes),
         ("the number of streams", file.streams == log.streams),
         ("the time range", (file.min_ts, file.max_ts) == (log.min_ts, log.max_ts)),
         ("the digest", file.digest == log.digest),
-        ("the labels", file.label_values.keys().eq(log.label_values.keys()) && same_values),
+        ("the labels", file.label_values.is_consistent_with(&log.label_values)),
         ("the index offsets", (file.tail_offset, &file.sections) == (log.tail_offset, &log.sections)),
     ];
     properties.into_iter().find(|(_, is_equal)| !is_equal).map(|(name, _)| name)

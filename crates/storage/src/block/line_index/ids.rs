@@ -42,6 +42,7 @@
 //! as keeps all postings below 32,768. Postings are sorted, and each gap minus one is Golomb-Rice coded: the
 //! quotient in unary (zeros, then a one), followed by the low `rice_bits` bits. Bits are packed LSB first.
 
+pub(super) mod blocks;
 mod build;
 
 use std::ops::{BitAnd, Range};
@@ -86,6 +87,7 @@ const MAX_SAMPLED_BLOB_BYTES: usize = 4096;
 const UNBOUNDED_LEN: usize = 0x3f;
 const HAS_LONG_TOKENS: u8 = 0x40;
 const HAS_ESCAPES: u8 = 0x80;
+const LENGTH_MASK: u8 = !(HAS_LONG_TOKENS | HAS_ESCAPES);
 /// Limits on what one search string looks up. More would cost reads and hardly prune further.
 const MAX_TOKENS: usize = 4;
 const MAX_SAMPLED_ANCHORS: usize = 3;
@@ -120,6 +122,32 @@ struct IdToken {
     /// Whether the page's token must start and end where this one does.
     is_start: bool,
     is_end: bool,
+}
+
+/// Which anchors of an [`IdToken`] a filter may have.
+#[derive(Clone, Copy)]
+struct FoundAnchors {
+    first: bool,
+    last: bool,
+    /// All of the sampled anchors.
+    sampled: bool,
+}
+
+impl IdToken {
+    /// Returns the sampled anchors that a lookup needs in texts with these `flags`.
+    fn needed_samples(&self, flags: &[u8]) -> &[u64] {
+        if flags.iter().any(|flags| flags & HAS_LONG_TOKENS != 0) { &self.sampled } else { &[] }
+    }
+
+    /// Returns `true` if text with these `flags` may contain the token, by the cases in the module documentation.
+    fn may_occur(&self, flags: u8, found: FoundAnchors) -> bool {
+        let max_short_len = usize::from(flags & LENGTH_MASK);
+        let in_short = max_short_len == UNBOUNDED_LEN
+            || max_short_len > self.len
+            || (max_short_len == self.len && found.first && found.last);
+        let in_long = flags & HAS_LONG_TOKENS != 0 && found.sampled;
+        (found.first || !self.is_start) && (found.last || !self.is_end) && (in_short || in_long)
+    }
 }
 
 fn id_tokens(literal: &Literal) -> Vec<IdToken> {
@@ -200,26 +228,19 @@ impl IdFilter {
         Ok(Self { page_flags: header.slice(flags_offset..flags_offset + pages), header, windows })
     }
 
-    /// Returns the sampled anchors that a lookup of `token` needs in this block.
-    fn needed_samples<'t>(&self, token: &'t IdToken) -> &'t [u64] {
-        if self.page_flags.iter().any(|flags| flags & HAS_LONG_TOKENS != 0) { &token.sampled } else { &[] }
-    }
-
-    /// Returns the pages that may contain `token`, by the cases in the module documentation.
+    /// Returns the pages that may contain `token`.
     fn pages_with_token(&self, token: &IdToken, data: &FetchedBytes) -> PageSet {
         let [first, last] = [token.first, token.last].map(|anchor| self.pages_with_anchor(anchor, data));
-        let sampled = self.needed_samples(token).iter().map(|anchor| self.pages_with_anchor(*anchor, data));
+        let sampled =
+            token.needed_samples(&self.page_flags).iter().map(|anchor| self.pages_with_anchor(*anchor, data));
         let sampled = sampled.reduce(BitAnd::bitand);
         let may_contain = |page: &usize| {
-            let (flags, has_first, has_last) =
-                (self.page_flags[*page], first.contains(*page), last.contains(*page));
-            let max_short_len = usize::from(flags & !(HAS_LONG_TOKENS | HAS_ESCAPES));
-            let in_short = max_short_len == UNBOUNDED_LEN
-                || max_short_len > token.len
-                || (max_short_len == token.len && has_first && has_last);
-            let in_long =
-                flags & HAS_LONG_TOKENS != 0 && sampled.as_ref().is_none_or(|pages| pages.contains(*page));
-            (has_first || !token.is_start) && (has_last || !token.is_end) && (in_short || in_long)
+            let anchors = FoundAnchors {
+                first: first.contains(*page),
+                last: last.contains(*page),
+                sampled: sampled.as_ref().is_none_or(|pages| pages.contains(*page)),
+            };
+            token.may_occur(self.page_flags[*page], anchors)
         };
         (0..self.pages()).filter(may_contain).collect()
     }
@@ -270,7 +291,7 @@ impl PageIndex for IdFilter {
     fn data_ranges(&self, literal: &Literal) -> Vec<Range<u64>> {
         let mut ranges = Vec::new();
         for token in id_tokens(literal) {
-            for anchor in [token.first, token.last].iter().chain(self.needed_samples(&token)) {
+            for anchor in [token.first, token.last].iter().chain(token.needed_samples(&self.page_flags)) {
                 let slices =
                     self.windows.iter().filter_map(|w| self.slice_range(w, w.locate_anchor(*anchor).0));
                 ranges.extend(slices.map(|(range, _)| range));

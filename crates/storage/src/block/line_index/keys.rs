@@ -1,5 +1,6 @@
 //! Line index lookup keys, extracted once per query and evaluated against each block.
 
+use std::convert::Infallible;
 use std::ops::{BitAnd, BitOr};
 
 use skald_model::{LinePredicate, RequiredValue};
@@ -8,21 +9,21 @@ use super::{IndexKind, LINE_INDEXES, LoadedIndex, PageSet, ids};
 use crate::block::fetched::FetchedBytes;
 
 /// The strings that a matching entry must contain, in conjunctive normal form. Empty if no index can prune.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub struct LineIndexKeys {
     /// All clauses must hold. A clause holds if at least one of its literals occurs.
     clauses: Vec<Vec<Literal>>,
 }
 
 /// A search string.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct Literal {
     pub(super) text: Box<[u8]>,
     pub(super) kind: LiteralKind,
 }
 
 /// Where and how a [`Literal`] occurs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum LiteralKind {
     /// Anywhere in the line.
     Substring,
@@ -93,13 +94,24 @@ impl PageProbe {
 
     /// Narrows the candidates with `index`. `fetched` should contain its [`LoadedIndex::missing_ranges`].
     pub fn apply(&mut self, keys: &LineIndexKeys, index: &LoadedIndex, fetched: &FetchedBytes) {
-        let data = if index.data.is_empty() { fetched } else { &index.data };
+        let Ok(()) = self
+            .narrow::<Infallible>(keys, index.kind, |literal| Ok(index.candidate_pages(literal, fetched)));
+    }
+
+    /// Narrows the candidates of each literal that an index of this `kind` can look up.
+    pub(super) fn narrow<E>(
+        &mut self,
+        keys: &LineIndexKeys,
+        kind: &IndexKind,
+        mut lookup: impl FnMut(&Literal) -> Result<PageSet, E>,
+    ) -> Result<(), E> {
         for (literal, pages) in keys.literals().zip(self.clauses.iter_mut().flatten()) {
-            if (index.kind.can_prune)(literal) {
-                let found = index.index.candidate_pages(literal, data);
+            if (kind.can_prune)(literal) {
+                let found = lookup(literal)?;
                 *pages = pages.take().into_iter().chain([found]).reduce(BitAnd::bitand);
             }
         }
+        Ok(())
     }
 
     /// Returns the candidate pages, or `None` if all pages are candidates.

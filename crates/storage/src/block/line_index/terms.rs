@@ -28,8 +28,10 @@
 //! postings:   per term and page: varint gap to the previous page
 //! ```
 
+pub(super) mod blocks;
 mod build;
 
+use std::borrow::Cow;
 use std::ops::{BitAnd, Range};
 
 use bytes::Bytes;
@@ -96,6 +98,14 @@ fn patterns(literal: &Literal) -> Vec<(TermClass, Vec<u8>)> {
     patterns.sort_by_key(|(_, pattern)| std::cmp::Reverse(pattern.len()));
     patterns.truncate(MAX_PATTERNS);
     patterns
+}
+
+/// Lowercases `dictionary` if the search for `literal` ignores case.
+fn fold_dictionary<'d>(dictionary: &'d [u8], literal: &Literal) -> Cow<'d, [u8]> {
+    match literal.kind {
+        LiteralKind::FoldedSubstring | LiteralKind::Anywhere => dictionary.to_ascii_lowercase().into(),
+        LiteralKind::Substring | LiteralKind::Value => dictionary.into(),
+    }
 }
 
 impl TermIndex {
@@ -169,9 +179,7 @@ impl PageIndex for TermIndex {
     }
 
     fn candidate_pages(&self, literal: &Literal, _: &FetchedBytes) -> PageSet {
-        let is_folded = matches!(literal.kind, LiteralKind::FoldedSubstring | LiteralKind::Anywhere);
-        let lowercase = is_folded.then(|| self.dictionary.to_ascii_lowercase());
-        let dictionary = lowercase.as_ref().unwrap_or(&self.dictionary);
+        let dictionary = fold_dictionary(&self.dictionary, literal);
         let pattern_pages = |(class, pattern): (TermClass, Vec<u8>)| {
             let (finder, mut pages) = (memmem::Finder::new(&pattern), self.overflow[class as usize].clone());
             let mut offset = 0;

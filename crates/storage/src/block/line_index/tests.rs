@@ -44,8 +44,10 @@ fn encode(kind: &IndexKind, pages: &[Page]) -> (Vec<u8>, Vec<u8>) {
 fn load(kind: &'static IndexKind, header: &[u8], data: &[u8]) -> Result<LoadedIndex> {
     let location = IndexLocation {
         kind,
-        header: Section::new(header, data.len() as u64),
-        data: kind.data.map(|_| Section::new(data, 0)),
+        parts: vec![PartLocation {
+            header: Section::new(header, data.len() as u64),
+            data: kind.data.map(|_| Section::new(data, 0)),
+        }],
     };
     location.load(&FetchedBytes::from_file([data, header].concat().into()))
 }
@@ -191,7 +193,7 @@ fn keeps_overflow_page_for_its_class_only() {
     let (index, mut copy) = (build(&TERM_INDEX, &pages), TERM_INDEX.new_builder());
     assert_eq!([search(&index, "first"), search(&index, "last")], [[0, 1], [1, 2]]);
     assert_eq!(search(&index, "10.0.0.1"), [2]);
-    copy.copy_pages(&index, 1..3).unwrap();
+    copy.copy_pages(&index.parts[0], 1..3).unwrap();
     assert_eq!(search(&finish(&TERM_INDEX, copy), "first"), [0]);
 }
 
@@ -276,7 +278,9 @@ fn prunes_across_multiple_windows() {
     const PAGES: usize = 9000;
     let source = build(&ID_FILTER, &Vec::from_iter((0..PAGES).map(|n| page(&[&id(n), "no id"]))));
     let mut copy = ID_FILTER.new_builder();
-    [0..100, 100..5000, 5000..PAGES].into_iter().for_each(|pages| copy.copy_pages(&source, pages).unwrap());
+    [0..100, 100..5000, 5000..PAGES]
+        .into_iter()
+        .for_each(|pages| copy.copy_pages(&source.parts[0], pages).unwrap());
     let (copy, mut found, mut lookups) = (finish(&ID_FILTER, copy), 0, 0);
     for n in (0..PAGES).step_by(191) {
         let pages = search(&source, &id(n));
@@ -296,7 +300,8 @@ fn lookup_reads_two_slices_and_distrusts_missing_or_corrupt_ones() {
     let (expected, loaded_ranges) = (candidates(&[&full], &keys), full.missing_ranges(&keys));
     assert!(expected.len() < 5 && loaded_ranges.is_empty());
 
-    let index = LoadedIndex { data: FetchedBytes::new(), ..full };
+    let mut index = full;
+    index.parts[0].data = FetchedBytes::new();
     let ranges = index.missing_ranges(&keys);
     assert!(ranges.len() == 2 && ranges.iter().all(|range| range.end - range.start < 2000), "{ranges:?}");
     let probe = |fetched: FetchedBytes| {
@@ -375,7 +380,7 @@ proptest! {
         for kind in LINE_INDEXES {
             let (source, mut copy) = (build(kind, &pages), kind.new_builder());
             add_page(&mut *copy, &page(&[own]), "");
-            ranges.iter().for_each(|range| copy.copy_pages(&source, range.clone()).unwrap());
+            ranges.iter().for_each(|range| copy.copy_pages(&source.parts[0], range.clone()).unwrap());
             add_page(&mut *copy, &page(&[own]), "");
             let copy = finish(kind, copy);
             prop_assert_eq!(copy.pages(), copied.len() + 2);
@@ -403,7 +408,7 @@ proptest! {
             for index in [load(kind, &corruption.apply(&header), &data), inner].into_iter().flatten() {
                 pages.iter().flatten().for_each(|line| _ = search(&index, line));
                 let mut copy = kind.new_builder();
-                let _ = copy.copy_pages(&index, 0..index.pages()).and_then(|()| copy.finish());
+                let _ = copy.copy_pages(&index.parts[0], 0..index.pages()).and_then(|()| copy.finish());
             }
         }
     }

@@ -18,6 +18,7 @@ impl<W: Write> BlockWriter<W> {
     /// [`BlockWriter::add_copied_rows`].
     pub(crate) fn copy_row_group(&mut self, group: &RowGroupLayout, source: &BlockMeta) -> Result<()> {
         self.flush_row_group()?;
+        self.flush_full_index_part()?;
         let rows = group.meta.num_rows;
         if self.rows + rows > MAX_BLOCK_ROWS {
             return Err(Error::TooLarge {
@@ -27,7 +28,7 @@ impl<W: Write> BlockWriter<W> {
             });
         }
         for (builder, index) in self.line_indexes.iter_mut().zip(&source.line_indexes) {
-            builder.copy_pages(index, group.line_pages.clone())?;
+            index.copy_pages(&group.line_pages, &mut **builder)?;
         }
         let directory = source.column_directory().ok_or_else(|| corrupt("columns", "not loaded"))?;
         self.columns.copy_row_group(directory.part_bytes(group.ordinal));

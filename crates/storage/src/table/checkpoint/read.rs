@@ -7,6 +7,7 @@ use parquet::errors::ParquetError;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::schema::types::Type;
 
+use super::segments::Directory;
 use super::write::schema;
 use crate::checksum;
 use crate::table::action::{self, Action};
@@ -36,12 +37,9 @@ const SNAPSHOT_FIELDS: [(&str, &[&str]); 4] = [
 /// Applies a checkpoint file (or one part of a multi-part checkpoint) to `replay`. Reads only the columns
 /// that snapshots need.
 pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), LogError> {
-    let is_projected = |action: &str, field: &str| {
-        SNAPSHOT_FIELDS.iter().any(|(name, fields)| *name == action && fields.contains(&field))
-    };
     let has_checksum = checksum::verify(&file, replay.changes.version).map_err(corrupt)?;
     let (mut foreign, mut is_skald_table) = (None, false);
-    for_each_action(file, is_projected, |action| {
+    for_each_action(file, is_snapshot_field, |action| {
         is_skald_table |= matches!(&action, Action::MetaData(metadata) if metadata.has_known_format());
         match replay.apply(action) {
             Err(LogError::Foreign(reason)) => drop(foreign.get_or_insert(reason)),
@@ -60,6 +58,52 @@ pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), Log
         }
         Some(reason) => Err(LogError::Foreign(reason)),
     }
+}
+
+/// Applies a verified segment of a checkpoint to `replay`.
+pub(in crate::table) fn read_segment(segment: Bytes, replay: &mut Replay) -> Result<(), LogError> {
+    for_each_action(segment, is_snapshot_field, |action| replay.apply(action))
+}
+
+fn is_snapshot_field(action: &str, field: &str) -> bool {
+    SNAPSHOT_FIELDS.iter().any(|(name, fields)| *name == action && fields.contains(&field))
+}
+
+/// Verifies the checkpoint file of `version`, and calls `visit` for its `remove` actions. May skip the partitions
+/// that are not `wanted`.
+pub(in crate::table) fn read_tombstones(
+    file: &Bytes,
+    version: i64,
+    wanted: impl Fn(i32) -> bool,
+    mut visit: impl FnMut(&Action),
+) -> Result<(), LogError> {
+    checksum::verify(file, version).map_err(corrupt)?;
+
+    let mut files = Vec::new();
+    match Directory::read(file)? {
+        Some(directory) => {
+            files.push(directory.first.slice(file)?);
+            for (_, day) in directory.tombstones.iter().filter(|(date, _)| wanted(**date)) {
+                files.push(day.segment.slice(file)?);
+            }
+        }
+        None => files.push(file.clone()),
+    }
+
+    // Every checkpoint has a protocol, which keeps the projection from being empty.
+    let is_projected = |action: &str, field: &str| {
+        matches!(
+            (action, field),
+            ("remove", "path" | "deletionTimestamp") | ("protocol", "minReaderVersion" | "minWriterVersion")
+        )
+    };
+    for file in files {
+        for_each_action(file, is_projected, |action| {
+            visit(&action);
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 /// Calls `apply` for every action in a checkpoint file. Reads all the fields that Skald writes.
@@ -109,6 +153,6 @@ fn projection(schema: &Type, is_projected: impl Fn(&str, &str) -> bool) -> Resul
     Type::group_type_builder(schema.name()).with_fields(columns).build()
 }
 
-fn corrupt(error: impl std::fmt::Display) -> LogError {
+pub(super) fn corrupt(error: impl std::fmt::Display) -> LogError {
     LogError::Corrupt(format!("checkpoint: {error}"))
 }

@@ -1,21 +1,30 @@
 //! Action reconciliation: builds a checkpoint from the previous checkpoint and the commits after it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::read::read_actions;
+use super::segments::{Directory, SegmentWriter, StoredTombstones};
 use super::write::ActionWriter;
-use crate::table::action::{self, Action, Metadata, Protocol, Txn};
-use crate::table::entry::decode_path;
+use crate::table::action::{self, Action, Add, Metadata, Protocol, Remove, Txn};
+use crate::table::entry::{BlockEntry, decode_path, shrink_tag};
 use crate::table::error::LogError;
+use crate::table::paths::partition_date;
 use crate::table::snapshot::INGESTER_APP_PREFIX;
+use crate::table::state::{DaySummary, StoredDay};
 
 /// Checkpoints retain the `txn` action of an idle ingester for 90 days longer than tombstones.
 ///
 /// The action tells the ingester how much of its WAL is already flushed. An ingester that returns after the
 /// action has expired flushes its whole WAL again, and the resulting duplicates are removed later.
 const INGESTER_TXN_EXTRA_MS: i64 = 90 * 24 * 3600 * 1000;
+
+/// A day with fewer blocks or tombstones has no segment for them, because it would not be worth a request.
+const MIN_SEGMENT_ACTIONS: usize = 16;
+/// A segment keeps expired tombstones for up to this long, so that not every checkpoint has to rewrite it.
+const TOMBSTONE_GRACE_MS: i64 = 24 * 3600 * 1000;
 
 /// An encoded checkpoint.
 #[derive(Debug)]
@@ -30,7 +39,7 @@ pub(in crate::table) struct Checkpoint {
 /// Builds a checkpoint from the files of the `previous` checkpoint (empty if there is none) and all later
 /// commits, in order. Drops tombstones older than `tombstones_since` (Unix milliseconds).
 ///
-/// The commits and compressed files are held in memory, but the rows of the previous checkpoint are streamed.
+/// The segments of the days that the commits do not change are copied without being decoded.
 pub(in crate::table) fn from_log(
     previous: Vec<Bytes>,
     commits: &[Bytes],
@@ -40,14 +49,21 @@ pub(in crate::table) fn from_log(
     for action in commits.iter().flat_map(|commit| action::decode(commit)) {
         recent.apply(action.map_err(|e| LogError::Corrupt(format!("invalid commit: {e}")))?)?;
     }
-    let mut builder = CheckpointBuilder::new(tombstones_since)?;
+    let mut builder = CheckpointBuilder { tombstones_since, ..CheckpointBuilder::default() };
+    let changed_dates = recent.files.keys().filter_map(|path| partition_date(path)).collect();
     for file in previous {
-        read_actions(file, |action| if recent.supersedes(&action)? { Ok(()) } else { builder.add(&action) })?;
+        for changed in builder.copy_unchanged(&file, &changed_dates)? {
+            read_actions(
+                changed,
+                |action| if recent.supersedes(&action)? { Ok(()) } else { builder.add(action) },
+            )?;
+        }
     }
+
     let RecentActions { protocol, metadata, txns, files } = recent;
     let table = protocol.map(Action::Protocol).into_iter().chain(metadata.map(Action::MetaData));
     for action in table.chain(txns.into_values().map(Action::Txn)).chain(files.into_values()) {
-        builder.add(&action)?;
+        builder.add(action)?;
     }
     builder.finish()
 }
@@ -57,9 +73,9 @@ pub(in crate::table) fn from_actions(
     actions: impl Iterator<Item = serde_json::Result<Action>>,
     tombstones_since: i64,
 ) -> Result<Checkpoint, LogError> {
-    let mut builder = CheckpointBuilder::new(tombstones_since)?;
+    let mut builder = CheckpointBuilder { tombstones_since, ..CheckpointBuilder::default() };
     for action in actions {
-        builder.add(&action.map_err(encode_error)?)?;
+        builder.add(action.map_err(encode_error)?)?;
     }
     builder.finish()
 }
@@ -100,41 +116,137 @@ impl RecentActions {
     }
 }
 
-/// Writes the rows of a checkpoint, dropping expired tombstones and transaction identifiers.
+/// Sorts actions into the segments of a checkpoint, dropping expired tombstones and transaction identifiers.
+#[derive(Default)]
 struct CheckpointBuilder {
-    writer: ActionWriter,
     tombstones_since: i64,
-    actions: i64,
-    adds: i64,
+    /// The actions of the first segment.
+    first: Vec<Action>,
+    adds: BTreeMap<i32, Vec<Add>>,
+    removes: BTreeMap<i32, Vec<Remove>>,
+    block_segments: BTreeMap<i32, (Bytes, DaySummary)>,
+    tombstone_segments: BTreeMap<i32, (Bytes, StoredTombstones)>,
 }
 
 impl CheckpointBuilder {
-    fn new(tombstones_since: i64) -> Result<Self, LogError> {
-        Ok(Self { writer: ActionWriter::new().map_err(encode_error)?, tombstones_since, actions: 0, adds: 0 })
-    }
+    /// Takes over the segments of `file` that stay as they are. Returns the others, whose actions must be added.
+    fn copy_unchanged(
+        &mut self,
+        file: &Bytes,
+        changed_dates: &BTreeSet<i32>,
+    ) -> Result<Vec<Bytes>, LogError> {
+        let Some(directory) = Directory::read(file)? else { return Ok(vec![file.clone()]) };
+        let mut changed = vec![directory.first.slice(file)?];
 
-    fn finish(self) -> Result<Checkpoint, LogError> {
-        let Self { writer, actions, adds, .. } = self;
-        Ok(Checkpoint { file: writer.finish().map_err(encode_error)?.into(), actions, adds })
-    }
-
-    fn add(&mut self, action: &Action) -> Result<(), LogError> {
-        match action {
-            Action::Remove(remove) if remove.deletion_timestamp.unwrap_or(0) < self.tombstones_since => {
-                return Ok(());
+        for (date, day) in directory.blocks {
+            let bytes = day.segment.slice(file)?;
+            if changed_dates.contains(&date) {
+                changed.push(bytes);
+            } else {
+                self.block_segments.insert(date, (bytes, day.summary));
             }
-            Action::Txn(Txn { app_id, last_updated: Some(last_updated_ms), .. })
-                if app_id.starts_with(INGESTER_APP_PREFIX)
-                    && last_updated_ms.saturating_add(INGESTER_TXN_EXTRA_MS) < self.tombstones_since =>
-            {
-                return Ok(());
-            }
-            Action::Add(_) => self.adds += 1,
-            _ => {}
         }
-        self.actions += 1;
-        self.writer.write(action).map_err(encode_error)
+
+        for (date, day) in directory.tombstones {
+            let bytes = day.segment.slice(file)?;
+            if changed_dates.contains(&date)
+                || day.oldest.saturating_add(TOMBSTONE_GRACE_MS) < self.tombstones_since
+            {
+                changed.push(bytes);
+            } else {
+                self.tombstone_segments.insert(date, (bytes, day));
+            }
+        }
+        Ok(changed)
     }
+
+    fn add(&mut self, action: Action) -> Result<(), LogError> {
+        if self.is_expired(&action) {
+            return Ok(());
+        }
+
+        let date = match &action {
+            Action::Add(Add { path, .. }) | Action::Remove(Remove { path, .. }) => {
+                partition_date(&decode_path(path)?)
+            }
+            _ => None,
+        };
+        match (action, date) {
+            (Action::Add(mut add), Some(date)) => {
+                shrink_tag(&mut add).map_err(encode_error)?;
+                self.adds.entry(date).or_default().push(add);
+            }
+            (Action::Remove(remove), Some(date)) => self.removes.entry(date).or_default().push(remove),
+            (action, _) => self.first.push(action),
+        }
+        Ok(())
+    }
+
+    fn is_expired(&self, action: &Action) -> bool {
+        match action {
+            Action::Remove(remove) => remove.deletion_timestamp.unwrap_or(0) < self.tombstones_since,
+            Action::Txn(Txn { app_id, last_updated: Some(last_updated_ms), .. }) => {
+                app_id.starts_with(INGESTER_APP_PREFIX)
+                    && last_updated_ms.saturating_add(INGESTER_TXN_EXTRA_MS) < self.tombstones_since
+            }
+            _ => false,
+        }
+    }
+
+    fn finish(mut self) -> Result<Checkpoint, LogError> {
+        self.encode_days()?;
+
+        let mut actions = self.first.len() as u64;
+        let mut adds = self.first.iter().filter(|action| matches!(action, Action::Add(_))).count() as u64;
+        let mut writer = SegmentWriter::default();
+        let mut directory =
+            Directory { first: writer.append(encode_segment(self.first)?), ..Directory::default() };
+        for (date, (bytes, summary)) in self.block_segments {
+            actions += summary.blocks;
+            adds += summary.blocks;
+            directory.blocks.insert(date, StoredDay { segment: writer.append(bytes), summary });
+        }
+        for (date, (bytes, day)) in self.tombstone_segments {
+            actions += day.count;
+            directory.tombstones.insert(date, StoredTombstones { segment: writer.append(bytes), ..day });
+        }
+
+        let file = writer.finish(&directory).map_err(encode_error)?;
+        Ok(Checkpoint { file, actions: actions as i64, adds: adds as i64 })
+    }
+
+    /// Encodes the file actions of large days as segments, and moves the others to the first segment.
+    fn encode_days(&mut self) -> Result<(), LogError> {
+        for (date, adds) in std::mem::take(&mut self.adds) {
+            if adds.len() < MIN_SEGMENT_ACTIONS {
+                self.first.extend(adds.into_iter().map(Action::Add));
+                continue;
+            }
+            let blocks = adds.iter().map(|add| BlockEntry::from_add(add).map(Arc::new));
+            let summary = DaySummary::new(&blocks.collect::<Result<Vec<_>, _>>()?);
+            self.block_segments.insert(date, (encode_segment(adds.into_iter().map(Action::Add))?, summary));
+        }
+
+        for (date, removes) in std::mem::take(&mut self.removes) {
+            if removes.len() < MIN_SEGMENT_ACTIONS {
+                self.first.extend(removes.into_iter().map(Action::Remove));
+                continue;
+            }
+            let oldest = removes.iter().filter_map(|remove| remove.deletion_timestamp).min().unwrap_or(0);
+            let day = StoredTombstones { segment: Default::default(), count: removes.len() as u64, oldest };
+            self.tombstone_segments
+                .insert(date, (encode_segment(removes.into_iter().map(Action::Remove))?, day));
+        }
+        Ok(())
+    }
+}
+
+fn encode_segment(actions: impl IntoIterator<Item = Action>) -> Result<Bytes, LogError> {
+    let mut writer = ActionWriter::new().map_err(encode_error)?;
+    for action in actions {
+        writer.write(&action).map_err(encode_error)?;
+    }
+    Ok(writer.finish().map_err(encode_error)?.into())
 }
 
 fn encode_error(error: impl std::fmt::Display) -> LogError {

@@ -6,7 +6,7 @@ use parquet::basic::{Compression, Repetition, Type as PhysicalType};
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, Int32Type, Int64Type};
 use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::KeyValue;
-use parquet::file::properties::WriterProperties;
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::Type;
@@ -92,7 +92,10 @@ impl ActionWriter {
         let schema = Arc::new(schema()?);
         let checksum = KeyValue::new("skald.checksum".to_owned(), crate::checksum::unsealed_field());
         let properties = WriterProperties::builder()
-            .set_compression(Compression::SNAPPY)
+            .set_compression(Compression::ZSTD(Default::default()))
+            // A page index has file offsets, which would be wrong once the file is a segment of another.
+            .set_statistics_enabled(EnabledStatistics::Chunk)
+            .set_offset_index_disabled(true)
             .set_key_value_metadata(Some(vec![checksum]))
             .build();
         let file = SerializedFileWriter::new(Vec::new(), Arc::clone(&schema), Arc::new(properties))?;

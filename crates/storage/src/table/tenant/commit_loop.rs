@@ -18,11 +18,12 @@ use crate::table::commit::{Commit, CommitReceipt, CommitState};
 use crate::table::entry::NewBlock;
 use crate::table::error::{Error, Result};
 use crate::table::paths::commit_path;
-use crate::table::snapshot::{NO_VERSION, Snapshot};
+use crate::table::snapshot::Snapshot;
+use crate::table::state::TableState;
 
 impl TenantTable {
     /// Validates `commit` and writes it to the Delta log, retrying for up to `commit_timeout`.
-    pub(in crate::table) async fn commit(&self, commit: &impl Commit) -> Result<CommitReceipt> {
+    pub(in crate::table) async fn commit(self: &Arc<Self>, commit: &impl Commit) -> Result<CommitReceipt> {
         for block in commit.adds() {
             block.validate().map_err(|reason| Error::InvalidBlock { path: block.path.clone(), reason })?;
         }
@@ -36,7 +37,7 @@ impl TenantTable {
                 timer.observe_duration();
                 // Record the version outside the log, so that readers can detect a lost commit.
                 if !receipt.already_committed {
-                    self.write_head(&receipt.snapshot).await;
+                    self.write_head(&receipt.table).await;
                 }
             }
             Err(_) => {
@@ -52,7 +53,7 @@ impl TenantTable {
     /// Acquires the commit lock, then retries until the outcome is known. Updates `last_error` on every
     /// failure, so that the caller can report it after a timeout.
     async fn commit_with_retries(
-        &self,
+        self: &Arc<Self>,
         commit: &impl Commit,
         last_error: &mut String,
     ) -> Result<CommitReceipt> {
@@ -63,21 +64,27 @@ impl TenantTable {
         let (mut is_retry, mut lost_race) = (false, false);
         loop {
             let cached = self.cached().filter(|s| !is_retry && s.version >= commit.base_version());
-            let snapshot = match cached {
-                Some(cached) => Ok(cached),
-                None => self.refresh().await,
+            let loaded = async {
+                let table = self.view(match cached {
+                    Some(cached) => cached,
+                    None => self.refresh().await?,
+                });
+                let snapshot = table.load(commit.dates()).await?;
+                Ok((table, snapshot))
             };
-            match snapshot {
+            match loaded.await {
                 // The outcome is unknown until the log can be read, so retry.
                 Err(e @ Error::Store { .. }) => *last_error = e.to_string(),
                 Err(e) => return Err(e),
-                Ok(snapshot) => match commit.state(&snapshot) {
+                Ok((table, snapshot)) => match commit.state(&snapshot) {
                     CommitState::Committed => {
-                        return Ok(CommitReceipt { snapshot, already_committed: !is_retry });
+                        return Ok(CommitReceipt { table, already_committed: !is_retry });
                     }
                     CommitState::Conflict(reason) => return Err(self.conflict(reason)),
-                    CommitState::Pending => match self.try_commit(commit, &snapshot).await? {
-                        Ok(snapshot) => return Ok(CommitReceipt { snapshot, already_committed: false }),
+                    CommitState::Pending => match self.try_commit(commit, &table, &snapshot).await? {
+                        Ok(state) => {
+                            return Ok(CommitReceipt { table: self.view(state), already_committed: false });
+                        }
                         Err(e) if is_full(&e) => return Err(self.unconfirmed(e.to_string())),
                         Err(e) => {
                             *last_error = e.to_string();
@@ -102,11 +109,12 @@ impl TenantTable {
     async fn try_commit(
         &self,
         commit: &impl Commit,
-        base: &Snapshot,
-    ) -> Result<std::result::Result<Arc<Snapshot>, object_store::Error>> {
+        base: &TableState,
+        snapshot: &Snapshot,
+    ) -> Result<std::result::Result<Arc<TableState>, object_store::Error>> {
         let started_at = now();
         let (version, now_ms) = (base.version + 1, unix_millis(started_at.1));
-        let actions = commit.actions(base, now_ms);
+        let actions = commit.actions(snapshot, now_ms);
         let bytes = self.encode_commit(version, base.metadata.as_deref(), actions, commit.adds(), now_ms)?;
         // Decode the encoded commit, so that this process applies exactly what other readers will see.
         let changes = self.decode_commit(version, &bytes)?.changes;
@@ -115,7 +123,7 @@ impl TenantTable {
             return Ok(Err(e));
         }
         // A concurrent refresh may already have published a later version, which also includes the commit.
-        Ok(Ok(self.publish(Arc::new(base.apply(&[changes])), started_at, NO_VERSION)))
+        Ok(Ok(self.publish(Arc::new(base.apply(&[changes])), started_at)))
     }
 
     /// Encodes the commit file for `version`. Version 0 also gets `protocol` and `metaData` actions. A later

@@ -5,6 +5,7 @@
 //! loaded from its checkpoint.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 
 use super::TenantTable;
+use super::days::RebaseCheck;
 use crate::store::read_if_exists;
 use crate::table::checkpoint::{self, LastCheckpoint};
 use crate::table::error::{Error, LogError, Result};
@@ -23,6 +25,7 @@ use crate::table::paths::{
 };
 use crate::table::replay::Replay;
 use crate::table::snapshot::{Changes, Snapshot};
+use crate::table::state::TableState;
 
 /// Maximum number of commits fetched concurrently. This exceeds the default checkpoint interval, so a load
 /// usually fetches all commits in one round trip.
@@ -35,10 +38,19 @@ const MAX_LOAD_ATTEMPTS: usize = 4;
 /// A refresh also checks the head file if the cached snapshot was last validated longer ago than this.
 const HEAD_CHECK_AFTER: Duration = Duration::from_secs(10);
 
+/// How much of a checkpoint a load reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// Large days are read on demand.
+    Lazy,
+    /// The entire file is verified, and all blocks are resident.
+    Full,
+}
+
 impl TenantTable {
     /// Updates `cached` incrementally. A lost commit looks like the end of the log, so a process that may be
     /// far behind also checks the head file.
-    pub(super) async fn catch_up(&self, cached: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
+    pub(super) async fn catch_up(&self, cached: &Arc<TableState>) -> Result<Arc<TableState>> {
         if self.validated_within(HEAD_CHECK_AFTER).is_some() {
             return self.apply_new_commits(cached).await;
         }
@@ -55,7 +67,7 @@ impl TenantTable {
 
     /// Applies the commits after `cached`. Requests one commit first, and doubles the prefetch window until a
     /// version is not found.
-    async fn apply_new_commits(&self, cached: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
+    async fn apply_new_commits(&self, cached: &Arc<TableState>) -> Result<Arc<TableState>> {
         let mut log = Vec::new();
         let mut next = cached.version + 1;
         let mut window = 1;
@@ -91,7 +103,8 @@ impl TenantTable {
         include_later: fn(&Changes) -> bool,
     ) -> Result<Option<Snapshot>> {
         let files = self.list_log_files(None).await?;
-        let Some(base) = self.read_checkpoint(latest_checkpoint(&files, version)).await? else {
+        let earlier: Vec<LogFile> = files.iter().copied().filter(|file| file.version() <= version).collect();
+        let Some((base, _)) = self.load_base(&earlier, Extent::Full).await? else {
             return Ok(None);
         };
         let Ok(versions) = commits_after(&files, base.version) else { return Ok(None) };
@@ -109,38 +122,42 @@ impl TenantTable {
                 log.push(changes);
             }
         }
-        Ok(Some(base.apply(&log)))
+        Ok(Some(base.apply(&log).resident()))
     }
 
-    /// Loads the table from its latest checkpoint, or from version 0. Returns the snapshot and the
-    /// checkpoint's version.
-    pub(super) async fn load(&self) -> Result<(Arc<Snapshot>, i64)> {
+    /// Loads the table from its latest checkpoint, or from version 0.
+    pub(super) async fn load(&self) -> Result<Arc<TableState>> {
         for _ in 0..MAX_LOAD_ATTEMPTS {
             let loaded = self.try_load().await;
             if matches!(loaded, Err(Error::Corrupt { .. } | Error::Modified { .. })) {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
             }
-            if let Some((snapshot, checkpoint)) = loaded? {
-                return Ok((Arc::new(snapshot), checkpoint));
+            if let Some(state) = loaded? {
+                self.verifies_checkpoint.store(false, Ordering::Relaxed);
+                *self.last_rebase_check.lock() =
+                    RebaseCheck { version: state.version, at: tokio::time::Instant::now() };
+                return Ok(Arc::new(state));
             }
         }
         Err(self.corrupt("log files were repeatedly deleted while loading the table".into()))
     }
 
     /// Makes one load attempt. Returns `None` if a listed file was deleted before it was read.
-    async fn try_load(&self) -> Result<Option<(Snapshot, i64)>> {
+    async fn try_load(&self) -> Result<Option<TableState>> {
+        let extent =
+            if self.verifies_checkpoint.load(Ordering::Relaxed) { Extent::Full } else { Extent::Lazy };
         // The head is written after its commit, so a later listing must contain that commit.
         let (hint, head) = futures::try_join!(self.read_checkpoint_hint(), self.read_head())?;
         let mut files = self.list_log_files(hint).await?;
         if hint.is_some() && latest_checkpoint(&files, i64::MAX).is_none() {
             files = self.list_log_files(None).await?;
         }
-        let (base, checkpoint_error) = match self.load_base(&files).await? {
+        let (base, checkpoint_error) = match self.load_base(&files, extent).await? {
             Some((base, None)) => (base, None),
             // The latest checkpoint is corrupt. List the entire log to fall back to an older one.
             Some((_, Some(_))) => {
                 files = self.list_log_files(None).await?;
-                let Some(found) = self.load_base(&files).await? else { return Ok(None) };
+                let Some(found) = self.load_base(&files, extent).await? else { return Ok(None) };
                 found
             }
             None => return Ok(None),
@@ -171,22 +188,26 @@ impl TenantTable {
         let log =
             (base.version + 1..).zip(commits).map(|(version, commit)| self.decode_changes(version, &commit));
         let log: Vec<_> = log.collect::<Result<_>>()?;
-        let checkpoint = base.version;
+
         if let Some(error) = checkpoint_error {
             self.metrics.count_corruption(ObjectKind::DeltaLog);
             tracing::warn!(%error, "failed to read checkpoint, falling back to an older checkpoint and its commits");
         }
-        Ok(Some((base.apply(&log), checkpoint)))
+        Ok(Some(base.apply(&log)))
     }
 
     /// Loads the latest readable checkpoint in `files`, or an empty snapshot if there is none. Also returns
     /// the error of the latest corrupt checkpoint that was skipped. Returns `None` if a file was deleted
     /// concurrently.
-    pub(super) async fn load_base(&self, files: &[LogFile]) -> Result<Option<(Snapshot, Option<Error>)>> {
+    pub(super) async fn load_base(
+        &self,
+        files: &[LogFile],
+        extent: Extent,
+    ) -> Result<Option<(TableState, Option<Error>)>> {
         let (mut max_version, mut checkpoint_error) = (i64::MAX, None);
         loop {
             let checkpoint = latest_checkpoint(files, max_version);
-            match (self.read_checkpoint(checkpoint).await, checkpoint) {
+            match (self.read_checkpoint(checkpoint, extent).await, checkpoint) {
                 (Err(error @ (Error::Corrupt { .. } | Error::Modified { .. })), Some(checkpoint)) => {
                     checkpoint_error.get_or_insert(error);
                     max_version = checkpoint.version - 1;
@@ -196,7 +217,7 @@ impl TenantTable {
         }
     }
 
-    async fn read_checkpoint_hint(&self) -> Result<Option<i64>> {
+    pub(super) async fn read_checkpoint_hint(&self) -> Result<Option<i64>> {
         let Some(bytes) = self.get(&last_checkpoint_path(&self.path)).await? else { return Ok(None) };
         // `_last_checkpoint` is only a hint, so ignore it if it is malformed.
         Ok(serde_json::from_slice::<LastCheckpoint>(&bytes).ok().map(|hint| hint.version))
@@ -226,15 +247,26 @@ impl TenantTable {
 
     /// Loads the snapshot stored in `checkpoint`, or an empty one if there is no checkpoint. Returns `None`
     /// if a file is missing.
-    async fn read_checkpoint(&self, checkpoint: Option<CheckpointFiles>) -> Result<Option<Snapshot>> {
-        let Some(checkpoint) = checkpoint else { return Ok(Some(Snapshot::empty())) };
+    async fn read_checkpoint(
+        &self,
+        checkpoint: Option<CheckpointFiles>,
+        extent: Extent,
+    ) -> Result<Option<TableState>> {
+        let Some(checkpoint) = checkpoint else { return Ok(Some(TableState::empty())) };
+        if extent == Extent::Lazy
+            && checkpoint.parts == 1
+            && let Some(state) = self.open_checkpoint(checkpoint.version).await?
+        {
+            return Ok(Some(state));
+        }
+
         let mut replay = Replay::new(checkpoint.version);
         for part in 1..=checkpoint.parts {
             let Some(file) = self.fetch_checkpoint_part(checkpoint, part).await? else { return Ok(None) };
             checkpoint::read(file, &mut replay).map_err(|e| self.log_error(e))?;
         }
         self.check_complete(&replay)?;
-        Ok(Some(Snapshot::empty().apply(&[replay.changes])))
+        Ok(Some(TableState::from_checkpoint(replay.changes, Default::default())))
     }
 
     pub(super) async fn fetch_checkpoint_part(
@@ -274,7 +306,7 @@ impl TenantTable {
     }
 
     /// Checks that the first commit or checkpoint of a replay has `metaData` and `protocol` actions.
-    fn check_complete(&self, replay: &Replay) -> Result<()> {
+    pub(super) fn check_complete(&self, replay: &Replay) -> Result<()> {
         if replay.has_metadata && replay.has_protocol {
             return Ok(());
         }

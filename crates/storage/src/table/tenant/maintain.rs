@@ -1,5 +1,6 @@
 //! Checkpointing and log cleanup (Delta's metadata cleanup), which bound the cost of loading a table.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use crate::table::error::{Error, LogError, Result};
 use crate::table::metrics::ObjectKind;
 use crate::table::paths::{LogFile, checkpoint_path, commits_after, last_checkpoint_path, latest_checkpoint};
 use crate::table::snapshot::{NO_VERSION, Snapshot};
+use crate::table::view::TableView;
 
 /// A commit of this age triggers a checkpoint even before the checkpoint interval is reached. Old commits
 /// contain label values of deleted streams, and can only expire after a checkpoint.
@@ -40,40 +42,43 @@ pub struct MaintenanceReport {
 
 impl TenantTable {
     /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files.
-    pub(in crate::table) async fn maintain(&self) -> Result<MaintenanceReport> {
-        let snapshot = self.refresh().await?;
-        let version = snapshot.version;
+    pub(in crate::table) async fn maintain(self: &Arc<Self>) -> Result<MaintenanceReport> {
+        let table = self.view(self.refresh().await?);
+        let version = table.version;
         let is_due = version - self.checkpoint_version() >= self.config.checkpoint_interval.max(1) as i64;
         if version == NO_VERSION || !is_due {
             return Ok(MaintenanceReport::default());
         }
-        self.write_checkpoint(&snapshot).await?;
+        self.write_checkpoint(&table).await?;
         let log_files_removed = self.remove_expired_log().await?;
         Ok(MaintenanceReport { checkpoint: Some(version), log_files_removed })
     }
 
     /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has an old uncheckpointed commit,
-    /// and deletes expired log files. Returns the tombstones.
-    pub(in crate::table) async fn vacuum_log(&self) -> Result<Tombstones> {
-        let scan = self.scan_log().await?;
-        let snapshot = self.refresh().await?;
+    /// and deletes expired log files. Returns at least the tombstones of the partitions `dates`.
+    pub(in crate::table) async fn vacuum_log(self: &Arc<Self>, dates: &BTreeSet<i32>) -> Result<Tombstones> {
+        let mut scan = self.scan_days(Some(dates)).await?;
+        if !scan.errors.is_empty() {
+            scan = Box::pin(self.scan_log()).await?;
+        }
+        let table = self.view(self.refresh().await?);
         // The scan skips missing commits, but a refresh stops at the first one. The head file, which is
         // stored outside the log, records the latest known version so that other processes detect the loss.
-        if scan.snapshot.version > snapshot.version {
-            self.advance_head(&snapshot, scan.snapshot.version).await;
-            return Err(self.corrupt(format!("commit {} is missing", snapshot.version + 1)));
+        if scan.snapshot.version > table.version {
+            self.advance_head(&table, scan.snapshot.version).await;
+            return Err(self.corrupt(format!("commit {} is missing", table.version + 1)));
         }
-        if self.read_head().await?.version < snapshot.version {
-            self.write_head(&snapshot).await;
+        if self.read_head().await?.version < table.version {
+            self.write_head(&table).await;
         }
         let cutoff_ms = unix_millis(now().1) - MAX_UNCHECKPOINTED_AGE.as_millis() as i64;
         let cleaned = async {
             if let Some(error) = scan.errors.first() {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
                 tracing::error!(tenant = %self.tenant, error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
-                self.checkpoint_snapshot(&snapshot, scan.tombstones.clone()).await?;
+                self.checkpoint_snapshot(&table.load_all().await?, scan.tombstones.clone()).await?;
             } else if scan.uncheckpointed_since.is_some_and(|since| since <= cutoff_ms) {
-                self.write_checkpoint(&snapshot).await?;
+                self.write_checkpoint(&table).await?;
             }
             self.remove_expired_log().await
         };
@@ -84,16 +89,20 @@ impl TenantTable {
         Ok(scan.tombstones)
     }
 
-    /// Writes a checkpoint of `snapshot`'s version. Builds it from the log, which has more file statistics
-    /// than `snapshot`, unless the log is corrupt.
-    async fn write_checkpoint(&self, snapshot: &Arc<Snapshot>) -> Result<()> {
-        match self.build_checkpoint(snapshot.version).await {
+    /// Writes a checkpoint of `table`'s version. Builds it from the log, which has more file statistics
+    /// than `table`, unless the log is corrupt.
+    async fn write_checkpoint(&self, table: &TableView) -> Result<()> {
+        match self.build_checkpoint(table.version).await {
             Err(error @ Error::Corrupt { .. }) => {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
                 tracing::error!(tenant = %self.tenant, %error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
-                self.checkpoint_snapshot(snapshot, Box::pin(self.scan_log()).await?.tombstones).await
+                self.checkpoint_snapshot(
+                    &table.load_all().await?,
+                    Box::pin(self.scan_log()).await?.tombstones,
+                )
+                .await
             }
-            checkpoint => self.put_checkpoint(snapshot.version, checkpoint?).await,
+            checkpoint => self.put_checkpoint(table.version, checkpoint?).await,
         }
     }
 
@@ -126,7 +135,7 @@ impl TenantTable {
     async fn put_checkpoint(&self, version: i64, checkpoint: Checkpoint) -> Result<()> {
         let Checkpoint { file, actions, adds } = checkpoint;
         let mut file = Vec::from(file);
-        checksum::seal(&mut file, version);
+        checkpoint::seal(&mut file, version);
         let size_in_bytes = file.len() as i64;
         let last = LastCheckpoint { version, size: actions, size_in_bytes, num_of_add_files: adds };
         let last = serde_json::to_vec(&last).map_err(|e| self.encode_error("_last_checkpoint", e))?;
@@ -136,6 +145,7 @@ impl TenantTable {
         };
         written.await.map_err(|e| self.store_error("write a checkpoint", e))?;
         self.record_checkpoint(version);
+        self.rebase_soon();
         Ok(())
     }
 

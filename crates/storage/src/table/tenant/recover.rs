@@ -11,6 +11,7 @@ use bytes::Bytes;
 use object_store::{ObjectMeta, ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
 
+use super::load::Extent;
 use super::{TenantTable, now, unix_millis};
 use crate::checksum;
 use crate::store::delete_if_exists;
@@ -20,7 +21,7 @@ use crate::table::commit::reset_actions;
 use crate::table::entry::decode_path;
 use crate::table::error::{Error, Result};
 use crate::table::paths::{LogFile, commit_path, head_path, last_checkpoint_path, latest_checkpoint};
-use crate::table::snapshot::{NO_VERSION, Snapshot};
+use crate::table::snapshot::{NO_VERSION, Snapshot, TableHeader};
 
 /// Bounds how long the best-effort write of the head file delays a commit.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,11 +62,16 @@ pub(super) struct Head {
 }
 
 impl LogScan {
-    fn add_tombstone(&mut self, action: &Action) {
-        if let Action::Remove(remove) = action
-            && let Ok(path) = decode_path(&remove.path)
-        {
-            self.tombstones.insert(path, remove.deletion_timestamp.unwrap_or(0));
+    fn update_tombstones(&mut self, action: &Action) {
+        match action {
+            Action::Remove(remove) => {
+                let deleted_at = remove.deletion_timestamp.unwrap_or(0);
+                self.tombstones.extend(decode_path(&remove.path).map(|path| (path, deleted_at)));
+            }
+            Action::Add(add) => {
+                self.tombstones.remove(&add.path);
+            }
+            _ => {}
         }
     }
 
@@ -98,9 +104,10 @@ impl TenantTable {
 
     /// Records a committed version in the head file. Best effort: after a failure or a race, the head is
     /// still a lower bound.
-    pub(super) async fn write_head(&self, snapshot: &Snapshot) {
-        let (version, id) = (snapshot.version, snapshot.table_id().map(str::to_owned));
-        let head = Head { version, id, tenant: Some(self.tenant.to_string()) };
+    pub(super) async fn write_head(&self, table: &TableHeader) {
+        let version = table.version;
+        let head =
+            Head { version, id: table.table_id().map(str::to_owned), tenant: Some(self.tenant.to_string()) };
         let Ok(file) = checksum::to_json(&head, 0) else { return };
         let written =
             tokio::time::timeout(HEAD_TIMEOUT, self.store.put(&head_path(&self.path), file.into())).await;
@@ -111,10 +118,8 @@ impl TenantTable {
 
     /// Advances the head file to a `version` that is known to have existed but is missing from the log, and
     /// invalidates the cached snapshot. The next load then detects the lost commits.
-    pub(in crate::table) async fn advance_head(&self, snapshot: &Snapshot, version: i64) {
-        let mut lost = snapshot.clone();
-        lost.version = version;
-        self.write_head(&lost).await;
+    pub(in crate::table) async fn advance_head(&self, table: &TableHeader, version: i64) {
+        self.write_head(&TableHeader { version, ..table.clone() }).await;
         *self.cached.lock() = None;
     }
 
@@ -123,16 +128,22 @@ impl TenantTable {
     /// # Errors
     /// Fails if the store fails or Skald did not create the table.
     pub(in crate::table) async fn scan_log(&self) -> Result<LogScan> {
+        self.scan_days(None).await
+    }
+
+    /// Like [`Self::scan_log`]. With `dates`, the result may lack any block, and the tombstones of other partitions.
+    pub(super) async fn scan_days(&self, dates: Option<&BTreeSet<i32>>) -> Result<LogScan> {
+        let extent = if dates.is_some() { Extent::Lazy } else { Extent::Full };
         let head = self.read_head().await?.version;
         let hint = self.get(&last_checkpoint_path(&self.path)).await?;
         let objects = self.list_objects(None).await?;
         let files: Vec<LogFile> = objects.iter().filter_map(log_file).collect();
         let conflict = || self.conflict("log files were deleted during the scan".into());
-        let (base, checkpoint_error) = self.load_base(&files).await?.ok_or_else(conflict)?;
+        let (base, checkpoint_error) = self.load_base(&files, extent).await?.ok_or_else(conflict)?;
         let first = commit_path(&self.path, base.version + 1);
         let first = objects.iter().find(|o| o.location == first);
         let mut scan = LogScan {
-            snapshot: base,
+            snapshot: base.resident(),
             tombstones: Tombstones::new(),
             errors: Vec::new(),
             is_broken: false,
@@ -152,9 +163,9 @@ impl TenantTable {
         if let Some(checkpoint) = latest_checkpoint(&files, scan.snapshot.version) {
             for part in 1..=checkpoint.parts {
                 let file = self.fetch_checkpoint_part(checkpoint, part).await?.ok_or_else(conflict)?;
-                let read = checkpoint::read_actions(file, |action| {
-                    scan.add_tombstone(&action);
-                    Ok(())
+                let is_wanted = |date| dates.is_none_or(|dates| dates.contains(&date));
+                let read = checkpoint::read_tombstones(&file, checkpoint.version, is_wanted, |action| {
+                    scan.update_tombstones(action)
                 });
                 read.or_else(|e| scan.record_error(self.log_error(e)))?;
             }
@@ -189,7 +200,7 @@ impl TenantTable {
                     if replay.changes.is_reset() {
                         scan.errors.push(format!("checkpoint {version} is missing or corrupt"));
                     }
-                    action::decode(&commit).flatten().for_each(|action| scan.add_tombstone(&action));
+                    action::decode(&commit).flatten().for_each(|action| scan.update_tombstones(&action));
                     log.push(replay.changes);
                 }
                 Err(error) => scan.record_error(error)?,
@@ -198,7 +209,7 @@ impl TenantTable {
         }
         scan.is_broken = scan.errors.len() > errors_before;
         scan.snapshot = scan.snapshot.apply(&log);
-        scan.snapshot.version = version - 1;
+        scan.snapshot.header.version = version - 1;
         // A repair clears a tombstone by writing a `remove` action with timestamp 0.
         scan.tombstones.retain(|path, removed_at| *removed_at > 0 && scan.snapshot.block(path).is_none());
         Ok(())
@@ -224,7 +235,7 @@ impl TenantTable {
                 self.put_reset(&metadata, version, PutMode::Create).await?;
             }
         }
-        snapshot.metadata = Some(Arc::new(metadata));
+        snapshot.header.metadata = Some(Arc::new(metadata));
         let snapshot = Arc::new(snapshot);
         self.checkpoint_snapshot(&snapshot, tombstones).await?;
         self.write_head(&snapshot).await;

@@ -42,7 +42,7 @@ async fn commits_exactly_once_after_lost_response() {
         }
         fixture.faults.arm(Request::Put, "_delta_log", Fault::Lost);
         let committed = catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-        assert_eq!(committed.snapshot.version, if is_first_commit { 0 } else { 1 });
+        assert_eq!(committed.table.version, if is_first_commit { 0 } else { 1 });
         assert_eq!(count_adds(&fixture.memory).await[&block("i-1").path], 1);
     }
 }
@@ -93,7 +93,7 @@ async fn run_with_random_faults(seed: u64) {
             for version in 0..15 {
                 let commit = flush(&format!("i-{w}"), version);
                 while catalog.commit_flush(&tenant(), &commit).await.is_err() {}
-                let cached = catalog.cached(&tenant()).unwrap();
+                let cached = catalog.cached(&tenant()).unwrap().load_all().await.unwrap();
                 assert!(cached.txn(&format!("i-{w}")) >= Some(version));
             }
         }

@@ -40,7 +40,10 @@ async fn reads_and_extends_delta_rs_log() {
 
     let committed = catalog.commit_flush(&tenant(), &flush("i", 4)).await.unwrap();
     assert_eq!(catalog.maintain(&tenant()).await.unwrap().checkpoint, Some(7));
-    assert_eq!(new_catalog(store).snapshot(&tenant()).await.unwrap(), committed.snapshot);
+    assert_eq!(
+        new_catalog(store).snapshot(&tenant()).await.unwrap(),
+        committed.table.load_all().await.unwrap()
+    );
 }
 
 /// Parses the actions of a commit, stripping null and nondeterministic fields.
@@ -73,7 +76,7 @@ async fn commits_match_delta_rs_output() {
     for version in 0..4 {
         catalog.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
-    let base = catalog.cached(&tenant()).unwrap();
+    let base = catalog.cached(&tenant()).unwrap().load_all().await.unwrap();
     let removes = vec![block("i-1").path, block("i-2").path];
     let rewrite =
         RewriteCommit { base, removes, adds: vec![block("merged")], data_change: false, extra_txn: None };

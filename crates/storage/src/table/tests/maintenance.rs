@@ -24,7 +24,7 @@ async fn checkpoint_preserves_snapshot_and_reduces_requests() {
     for version in 9..23 {
         catalog.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
-    let base = catalog.cached(&tenant()).unwrap();
+    let base = catalog.cached(&tenant()).unwrap().load_all().await.unwrap();
     let removes = vec![block("i-3").path, block("i-4").path];
     let rewrite =
         RewriteCommit { base, removes, adds: vec![block("merged")], data_change: false, extra_txn: None };
@@ -44,7 +44,7 @@ async fn checkpoint_preserves_snapshot_and_reduces_requests() {
 
     catalog.commit_flush(&tenant(), &flush("i", 99)).await.unwrap();
     let latest = fixture.catalog().snapshot(&tenant()).await.unwrap();
-    assert_eq!(latest, catalog.cached(&tenant()).unwrap());
+    assert_eq!(latest, catalog.cached(&tenant()).unwrap().load_all().await.unwrap());
     assert_eq!(latest.txn("i"), Some(99));
 }
 
@@ -56,11 +56,11 @@ async fn checkpoint_preserves_delete_generation() {
     // it from 0 to 1.
     let committed = catalog.commit_deletes(&tenant(), 0, 1).await.unwrap();
     assert!(!committed.already_committed);
-    assert_eq!((committed.snapshot.version, committed.snapshot.delete_generation()), (0, 1));
+    assert_eq!((committed.table.version, committed.table.delete_generation()), (0, 1));
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let retried = catalog.commit_deletes(&tenant(), 0, 1).await.unwrap();
     assert!(retried.already_committed);
-    assert_eq!((retried.snapshot.version, retried.snapshot.delete_generation()), (1, 1));
+    assert_eq!((retried.table.version, retried.table.delete_generation()), (1, 1));
     // The table is at generation 1, so an attempt to advance it from 0 to 2 conflicts.
     let stale = catalog.commit_deletes(&tenant(), 0, 2).await;
     assert!(matches!(stale, Err(Error::Conflict { .. })), "{stale:?}");
@@ -97,7 +97,7 @@ async fn checkpoints_tenant_with_special_characters() {
     let committed = catalog.commit_flush(&tenant, &flush("i", 0)).await.unwrap();
     assert_eq!(catalog.maintain(&tenant).await.unwrap().checkpoint, Some(0));
     let lists = fixture.metrics.requests(Operation::Iter);
-    assert_eq!(fixture.catalog().snapshot(&tenant).await.unwrap(), committed.snapshot);
+    assert_eq!(fixture.catalog().snapshot(&tenant).await.unwrap(), committed.table.load_all().await.unwrap());
     assert_eq!(fixture.metrics.requests(Operation::Iter) - lists, 1);
 }
 
@@ -125,6 +125,6 @@ async fn deletes_expired_log_before_checkpoint() {
     assert_eq!(maintained, expected.map(report));
     assert!(!log.join("00000000000000000000.json").exists());
     let fresh = new_catalog(store.clone()).snapshot(&tenant()).await.unwrap();
-    assert_eq!(fresh, catalog.cached(&tenant()).unwrap());
+    assert_eq!(fresh, catalog.cached(&tenant()).unwrap().load_all().await.unwrap());
     assert_eq!(fresh.blocks.len(), 15);
 }

@@ -86,19 +86,20 @@ async fn reloads_stale_snapshot_after_log_cleanup() {
     }
     // A cached snapshot is stale after half of the 24-hour log retention.
     tokio::time::advance(Duration::from_secs(13 * 3600)).await;
-    assert_eq!(reader.cached(&tenant()), None);
+    assert!(reader.cached(&tenant()).is_none());
     assert_eq!(reader.snapshot(&tenant()).await.unwrap().version, 3);
     // An equally stale writer must not reuse the deleted versions.
     let committed = writer.commit_flush(&tenant(), &flush("i", 5)).await.unwrap();
-    assert_eq!(committed.snapshot.version, 4);
-    assert_eq!(paths(&committed.snapshot).len(), 5);
+    assert_eq!(committed.table.version, 4);
+    assert_eq!(paths(&committed.table.load_all().await.unwrap()).len(), 5);
 }
 
 #[tokio::test]
 async fn prunes_blocks_by_time_and_labels() {
     let fixture = fixture(FaultConfig::default());
     let catalog = fixture.catalog();
-    let snapshot = catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap().snapshot;
+    let snapshot =
+        catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap().table.load_all().await.unwrap();
     // The only block has the values `a` and `b` for the label `app`. `found` counts the blocks in the time
     // range that may match either of two selectors, the first of which never matches.
     let found = |start, end, app| {
@@ -137,7 +138,7 @@ async fn reloads_evicted_snapshots() {
     for round in 0..3 {
         for tenant in &tenants {
             let committed = catalog.commit_flush(tenant, &flush("i", round)).await.unwrap();
-            assert_eq!(committed.snapshot.version, round);
+            assert_eq!(committed.table.version, round);
         }
     }
     for tenant in &tenants {
@@ -231,7 +232,7 @@ async fn standalone_queries_share_concurrent_load() {
     let count_requests = async |queries: usize| {
         let (standalone, tenant) = (fixture.catalog().into_standalone(CODEC), tenant());
         let before = fixture.metrics.requests_total();
-        let queries = futures::future::join_all((0..queries).map(|_| standalone.snapshot_for_query(&tenant)));
+        let queries = futures::future::join_all((0..queries).map(|_| standalone.view_for_query(&tenant)));
         let (first, others) = tokio::join!(standalone.snapshot(&tenant), queries);
         assert!(first.is_ok() && others.into_iter().all(|s| s.unwrap().version == 0));
         fixture.metrics.requests_total() - before
@@ -246,13 +247,13 @@ async fn standalone_queries_use_cached_snapshot() {
     let (standalone, tool) = (fixture.catalog().into_standalone(CODEC), fixture.catalog());
     standalone.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = fixture.metrics.requests_total();
-    assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 0);
+    assert_eq!(standalone.view_for_query(&tenant()).await.unwrap().version, 0);
     assert_eq!(fixture.metrics.requests_total(), before);
     tool.commit_flush(&tenant(), &flush("tool", 1)).await.unwrap();
     // A standalone process, the only expected writer, looks for external commits after 30 seconds.
     tokio::time::advance(Duration::from_secs(31)).await;
-    assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 1);
+    assert_eq!(standalone.view_for_query(&tenant()).await.unwrap().version, 1);
     standalone.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
-    let snapshot = standalone.snapshot_for_query(&tenant()).await.unwrap();
+    let snapshot = standalone.view_for_query(&tenant()).await.unwrap();
     assert_eq!(snapshot.version, 2, "own commits must be visible immediately");
 }

@@ -162,7 +162,7 @@ async fn rejects_external_changes_until_repaired() {
             .unwrap();
         assert_eq!(running.snapshot(&tenant()).await.unwrap().blocks, before.blocks);
         // No tombstone remains, so vacuum does not delete the restored block.
-        assert!(running.vacuum_log(&tenant()).await.unwrap().is_empty());
+        assert!(running.vacuum_log(&tenant(), &Default::default()).await.unwrap().is_empty());
     }
 }
 

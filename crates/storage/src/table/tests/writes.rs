@@ -20,13 +20,16 @@ async fn first_flush_creates_table() {
 
     let committed = writer.commit_flush(&tenant(), &flush("i-1", 5)).await.unwrap();
     assert!(!committed.already_committed);
-    assert_eq!((committed.snapshot.version, committed.snapshot.txn("i-1")), (0, Some(5)));
-    assert_eq!(writer.cached(&tenant()).unwrap(), committed.snapshot);
+    assert_eq!((committed.table.version, committed.table.txn("i-1")), (0, Some(5)));
+    assert_eq!(
+        writer.cached(&tenant()).unwrap().load_all().await.unwrap(),
+        committed.table.load_all().await.unwrap()
+    );
     assert_eq!(writer.txn_version(&tenant(), "i-1").await.unwrap(), Some(5));
     assert_eq!(writer.txn_version(&tenant(), "i-2").await.unwrap(), None);
 
     let seen = reader.snapshot(&tenant()).await.unwrap();
-    assert_eq!(seen, committed.snapshot);
+    assert_eq!(seen, committed.table.load_all().await.unwrap());
     let (entry, new) = (seen.block(&block("i-1-5").path).unwrap(), block("i-1-5"));
     assert_eq!((&entry.summary, &entry.origin, entry.date), (&new.summary, &new.origin, DATE));
     assert_eq!(*fixture.catalog().snapshot(&tenant()).await.unwrap(), *seen);
@@ -42,13 +45,13 @@ async fn flush_is_idempotent() {
         for version in [1, 2] {
             let retried = other.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
             assert!(retried.already_committed);
-            assert_eq!(retried.snapshot.version, 1);
+            assert_eq!(retried.table.version, 1);
         }
     }
     let empty = FlushCommit { blocks: vec![], app_id: "j".into(), app_version: 9 };
     let committed = fixture.catalog().commit_flush(&tenant(), &empty).await.unwrap();
-    assert_eq!((committed.snapshot.version, committed.snapshot.txn("j")), (2, Some(9)));
-    assert_eq!(paths(&committed.snapshot).len(), 2);
+    assert_eq!((committed.table.version, committed.table.txn("j")), (2, Some(9)));
+    assert_eq!(paths(&committed.table.load_all().await.unwrap()).len(), 2);
 }
 
 #[tokio::test]
@@ -124,7 +127,7 @@ async fn rejects_invalid_block_before_writing() {
 async fn table_with_two_blocks(store: &Arc<dyn ObjectStore>) -> (Catalog, Arc<Snapshot>) {
     let catalog = new_catalog(store.clone());
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-    let base = catalog.commit_flush(&tenant(), &flush("i", 2)).await.unwrap().snapshot;
+    let base = catalog.commit_flush(&tenant(), &flush("i", 2)).await.unwrap().table.load_all().await.unwrap();
     (catalog, base)
 }
 
@@ -174,8 +177,10 @@ async fn rewrites_conflict_with_rewrites_but_not_flushes() {
     assert!(other.commit_rewrite(&tenant(), &first).await.unwrap().already_committed);
     let base = other.snapshot(&tenant()).await.unwrap();
     let removed = other.commit_rewrite(&tenant(), &rewrite(&base, &["i-2"], &[])).await.unwrap();
-    assert_eq!(paths(&removed.snapshot), [block("j-1").path, block("x").path]);
-    let missing_input = other.commit_rewrite(&tenant(), &rewrite(&removed.snapshot, &["i-2"], &["z"])).await;
+    assert_eq!(paths(&removed.table.load_all().await.unwrap()), [block("j-1").path, block("x").path]);
+    let missing_input = other
+        .commit_rewrite(&tenant(), &rewrite(&removed.table.load_all().await.unwrap(), &["i-2"], &["z"]))
+        .await;
     assert!(matches!(missing_input, Err(Error::Conflict { .. })), "{missing_input:?}");
 }
 
@@ -186,7 +191,7 @@ async fn rewrite_refreshes_snapshot_older_than_base() {
     other.snapshot(&tenant()).await.unwrap();
     let (_, base) = table_with_two_blocks(&fixture.store).await;
     let receipt = other.commit_rewrite(&tenant(), &rewrite(&base, &["i-1"], &["x"])).await.unwrap();
-    assert_eq!(paths(&receipt.snapshot), [block("i-2").path, block("x").path]);
+    assert_eq!(paths(&receipt.table.load_all().await.unwrap()), [block("i-2").path, block("x").path]);
 }
 
 #[tokio::test]
@@ -196,8 +201,8 @@ async fn rewrite_succeeds_after_lost_response() {
     // The store writes the commit file, but reports an error.
     fixture.faults.arm(Request::Put, "_delta_log", Fault::Lost);
     let receipt = catalog.commit_rewrite(&tenant(), &rewrite(&base, &["i-1"], &["x"])).await.unwrap();
-    assert_eq!(receipt.snapshot.version, 2);
-    assert_eq!(paths(&receipt.snapshot), [block("i-2").path, block("x").path]);
+    assert_eq!(receipt.table.version, 2);
+    assert_eq!(paths(&receipt.table.load_all().await.unwrap()), [block("i-2").path, block("x").path]);
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::block::delta::load_u64_le;
 use crate::block::error::{Result, corrupt};
-use crate::block::line_index::{IndexBuilder, LoadedIndex, PageMasks, PageText};
+use crate::block::line_index::{IndexBuilder, LoadedPart, PageMasks, PageText};
 
 /// Target mean gap between consecutive postings. It costs 7 bits per anchor and page, and gives a false positive rate
 /// per page of 3% for an absent anchor and 0.1% for an absent ID.
@@ -33,8 +33,7 @@ pub(super) struct IdFilterBuilder {
     keys: Vec<u32>,
     /// The end offset in `keys` of each page in the current window.
     page_ends: Vec<u32>,
-    metadata_masks: PageMasks,
-    hashes: Vec<u64>,
+    anchors: PageAnchors,
     /// Open-addressing hash set that deduplicates the keys of a page.
     seen: Vec<u32>,
     /// The current window, if its pages are copied from another block.
@@ -54,8 +53,17 @@ struct CopiedWindow {
     postings: Vec<(u32, u16)>,
 }
 
-impl IndexBuilder for IdFilterBuilder {
-    fn add_page(&mut self, page: &PageText<'_>) {
+/// The anchors of a page. The buffers are reused across pages.
+#[derive(Default)]
+pub(super) struct PageAnchors {
+    /// May contain duplicates.
+    pub(super) hashes: Vec<u64>,
+    metadata_masks: PageMasks,
+}
+
+impl PageAnchors {
+    /// Replaces the hashes with those of `page`. Returns the page's token length and flags.
+    pub(super) fn extract(&mut self, page: &PageText<'_>) -> u8 {
         self.hashes.clear();
         let (mut max_short_len, mut flags) = (0, if has_escapes(page.lines) { HAS_ESCAPES } else { 0 });
         let mut blob_bytes = 0;
@@ -81,12 +89,19 @@ impl IndexBuilder for IdFilterBuilder {
                 }
             });
         }
+        flags | max_short_len as u8
+    }
+}
+
+impl IndexBuilder for IdFilterBuilder {
+    fn add_page(&mut self, page: &PageText<'_>) {
+        let flags = self.anchors.extract(page);
         if self.copied.is_some() {
             self.flush_window();
         }
         self.add_distinct_keys();
         self.page_ends.push(self.keys.len() as u32);
-        self.page_flags.push(flags | max_short_len as u8);
+        self.page_flags.push(flags);
         if self.page_ends.len() == MAX_WINDOW_PAGES {
             self.flush_window();
         }
@@ -94,7 +109,7 @@ impl IndexBuilder for IdFilterBuilder {
 
     /// Copies the postings of `pages`. If successive calls copy from the same source window, their pages
     /// share one window in the output too.
-    fn copy_pages(&mut self, source: &LoadedIndex, pages: Range<usize>) -> Result<()> {
+    fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()> {
         let filter: &IdFilter = source.downcast()?;
         for window in &filter.windows {
             let overlap = window.pages.start.max(pages.start)..window.pages.end.min(pages.end);
@@ -140,7 +155,7 @@ impl IndexBuilder for IdFilterBuilder {
     fn memory_bytes(&self) -> usize {
         let buffers = [&self.window_entries, &self.page_flags, &self.slice_entries, &self.slices];
         let copied = self.copied.as_ref().map_or(0, |c| c.postings.capacity() * size_of::<(u32, u16)>());
-        buffers.iter().map(|part| part.capacity()).sum::<usize>() + self.keys.capacity() * 4 + copied
+        buffers.iter().map(|part| part.capacity()).sum::<usize>() + size_of_val(&self.keys[..]) + copied
     }
 
     fn finish(mut self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)> {
@@ -156,10 +171,10 @@ impl IndexBuilder for IdFilterBuilder {
 impl IdFilterBuilder {
     /// Deduplicates the keys of `hashes` and appends them to the current window.
     fn add_distinct_keys(&mut self) {
-        let capacity = (self.hashes.len() * 2).next_power_of_two();
+        let capacity = (self.anchors.hashes.len() * 2).next_power_of_two();
         self.seen.clear();
         self.seen.resize(capacity, 0);
-        for hash in &self.hashes {
+        for hash in &self.anchors.hashes {
             // Zero marks an empty slot.
             let key = bucket_key(*hash).max(1);
             let mut slot = *hash as usize & (capacity - 1);

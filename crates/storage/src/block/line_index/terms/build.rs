@@ -11,7 +11,7 @@ use skald_model::{PREFETCH_BATCH, StringInterner};
 
 use super::{METADATA, SEPARATOR, TermIndex};
 use crate::block::error::Result;
-use crate::block::line_index::{IndexBuilder, LoadedIndex, PageMasks, PageSet, PageText};
+use crate::block::line_index::{IndexBuilder, LoadedPart, PageMasks, PageSet, PageText};
 use crate::block::page::{Compressor, put_compressed};
 
 /// Sorted terms compress better at this level than at the one for lines, and there are few of them.
@@ -32,9 +32,9 @@ const MAX_BYTES_PER_PAGE: usize = 24 << 10;
 pub(super) struct TermIndexBuilder {
     pages: usize,
     dictionary: StringInterner,
-    /// The term and page of each posting, in page order for each term. Appending here and sorting once is cheaper than
-    /// appending to a list per term, which misses the CPU cache.
-    postings: Vec<(u32, u32)>,
+    /// The terms of each page. Appending here and sorting once is cheaper than appending to a list per term, which
+    /// misses the CPU cache.
+    page_terms: Vec<Vec<u32>>,
     /// For each term, one past the last page for which it was staged.
     staged_until: Vec<u32>,
     /// Structured metadata counts as one more class.
@@ -84,7 +84,8 @@ impl TermIndexBuilder {
             if state.staged_bytes <= MAX_BYTES_PER_PAGE.min(budget - state.spent_bytes) {
                 state.spent_bytes += state.staged_bytes;
                 state.known_terms.extend(state.new_terms.iter().map(|term| self.intern(&text[term.clone()])));
-                self.postings.extend(state.known_terms.iter().map(|id| (*id, self.pages as u32)));
+                self.page_terms[self.pages].reserve_exact(state.known_terms.len());
+                self.page_terms[self.pages].extend(&state.known_terms);
             } else {
                 state.overflow.insert(self.pages);
             }
@@ -125,6 +126,7 @@ impl TermIndexBuilder {
 
 impl IndexBuilder for TermIndexBuilder {
     fn add_page(&mut self, page: &PageText<'_>) {
+        self.page_terms.push(Vec::new());
         self.recent.clear();
         self.recent.resize(RECENT_SLOTS, 0);
         self.add_terms(page.lines, page.masks, false);
@@ -136,7 +138,7 @@ impl IndexBuilder for TermIndexBuilder {
         self.pages += 1;
     }
 
-    fn copy_pages(&mut self, source: &LoadedIndex, pages: Range<usize>) -> Result<()> {
+    fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()> {
         let source: &TermIndex = source.downcast()?;
         let (old_start, new_start) = (pages.start, self.pages);
         let remap = |page: usize| page - old_start + new_start;
@@ -146,11 +148,12 @@ impl IndexBuilder for TermIndexBuilder {
                 .filter(|page| overflow.contains(*page))
                 .for_each(|page| state.overflow.insert(remap(page)));
         }
+        self.page_terms.resize(self.pages + pages.len(), Vec::new());
         for term in 0..source.term_count() {
             let mut id = None;
             for page in source.term_pages(term, pages.clone()) {
                 let id = *id.get_or_insert_with(|| self.intern(source.term(term)));
-                self.postings.push((id, remap(page) as u32));
+                self.page_terms[remap(page)].push(id);
             }
         }
         self.pages += pages.len();
@@ -158,7 +161,8 @@ impl IndexBuilder for TermIndexBuilder {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.dictionary.memory_bytes() + size_of_val(&self.postings[..]) + size_of_val(&self.staged_until[..])
+        let posting_bytes: usize = self.page_terms.iter().map(|terms| size_of_val(&terms[..])).sum();
+        self.dictionary.memory_bytes() + posting_bytes + size_of_val(&self.staged_until[..])
     }
 
     fn finish(self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)> {
@@ -168,12 +172,14 @@ impl IndexBuilder for TermIndexBuilder {
         self.classes.iter().for_each(|state| state.overflow.write_bitmap(self.pages.div_ceil(8), &mut pages));
         // A counting sort groups the pages by term. It leaves `ends[id]` at the end of that term's pages.
         let mut ends = vec![0; self.dictionary.len() + 1];
-        self.postings.iter().for_each(|(id, _)| ends[*id as usize + 1] += 1);
+        self.page_terms.iter().flatten().for_each(|id| ends[*id as usize + 1] += 1);
         (1..ends.len()).for_each(|id| ends[id] += ends[id - 1]);
-        let mut term_pages = vec![0; self.postings.len()];
-        for (id, page) in self.postings {
-            term_pages[ends[id as usize]] = page;
-            ends[id as usize] += 1;
+        let mut term_pages = vec![0; ends[self.dictionary.len()]];
+        for (page, terms) in (0u32..).zip(self.page_terms) {
+            for id in terms {
+                term_pages[ends[id as usize]] = page;
+                ends[id as usize] += 1;
+            }
         }
         for (term, id) in self.dictionary.sorted() {
             dictionary.extend_from_slice(term);

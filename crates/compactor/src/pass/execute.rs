@@ -1,0 +1,203 @@
+//! Runs and commits the tasks of a pass.
+
+use std::sync::Arc;
+
+use skald_model::{Result, TenantId};
+use skald_storage::rewrite::{RewriteResult, rewrite};
+use skald_storage::table::{
+    self, BlockEntry, DeletesAppliedCommit, NewBlock, RewriteCommit, Snapshot, TableView, VerifyDepth,
+    format_date,
+};
+use tokio::time::Instant;
+
+use super::tasks::{RewriteTask, Task};
+use crate::Compactor;
+use crate::removal::RemovalPlan;
+
+impl Compactor {
+    /// Runs a task that was planned on `table`.
+    pub(super) async fn execute(
+        &self,
+        tenant: &TenantId,
+        table: &TableView,
+        removals: &RemovalPlan,
+        task: &Task,
+    ) -> table::Result<()> {
+        let snapshot = table.load(task.inputs().iter().map(|block| block.date)).await?;
+        match task {
+            Task::Drop(blocks) => self.drop_blocks(tenant, &snapshot, removals, blocks).await,
+            Task::Rewrite(rewrite) => self.rewrite_blocks(tenant, &snapshot, removals, rewrite).await,
+            Task::Index(index) => self.write_day_index(tenant, index).await,
+        }
+    }
+
+    /// Records that `rows` rows with `bytes` bytes of lines were removed from `blocks`.
+    fn record_removed_rows(&self, tenant: &TenantId, blocks: &[Arc<BlockEntry>], rows: u64, bytes: u64) {
+        self.metrics.rows_removed.inc_by(rows);
+        self.status.update(tenant, |s| s.rows_removed += rows);
+        let metrics = &self.metrics.removal;
+        metrics.lines_removed.with_label_values(&[tenant.as_str()]).inc_by(rows);
+        metrics.bytes_removed.inc_by(bytes);
+        for block in blocks {
+            metrics.blocks_marked.with_label_values(&[&format_date(block.date)]).inc();
+        }
+    }
+
+    /// Returns the corrupt inputs of a failed rewrite, so that the others can be retried. Returns all inputs
+    /// if none fails verification.
+    pub(super) async fn find_corrupt(&self, tenant: &TenantId, task: &Task) -> Result<Vec<String>> {
+        let mut corrupt = Vec::new();
+        for block in task.inputs() {
+            match self.deps.catalog.verify_block(tenant, block, VerifyDepth::Checksum).await {
+                Ok(_) => {}
+                Err(table::Error::Unreadable { path, .. }) => corrupt.push(path),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(if corrupt.is_empty() { task.paths() } else { corrupt })
+    }
+
+    /// Removes `blocks` from the table, archiving their expired entries first.
+    async fn drop_blocks(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Arc<Snapshot>,
+        removals: &RemovalPlan,
+        blocks: &[Arc<BlockEntry>],
+    ) -> table::Result<()> {
+        let count = blocks.len();
+        let removes = blocks.iter().map(|block| block.path.clone()).collect();
+        let extra_txn =
+            self.stage_for_archive(tenant, snapshot, blocks.iter(), &*removals.archive_selector).await?;
+        let rows: u64 = blocks.iter().map(|b| b.summary.rows).sum();
+        let commit =
+            RewriteCommit { base: snapshot.clone(), removes, adds: Vec::new(), data_change: true, extra_txn };
+        let committed = self.deps.catalog.commit_rewrite(tenant, &commit).await?;
+        self.metrics.blocks_dropped.inc_by(count as u64);
+        let bytes = blocks.iter().map(|b| b.summary.raw_bytes).sum();
+        self.record_removed_rows(tenant, blocks, rows, bytes);
+        tracing::info!(%tenant, blocks = count, rows, version = committed.table.version, "removed blocks");
+        Ok(())
+    }
+
+    /// Fails if files uploaded since `started` are too old to be committed safely.
+    pub(crate) fn check_commit_timeout(&self, tenant: &TenantId, started: Instant) -> table::Result<()> {
+        let limit = self.config.commit_timeout();
+        if started.elapsed() > limit {
+            return Err(table::Error::RewriteTimeout { tenant: tenant.clone(), limit });
+        }
+        Ok(())
+    }
+
+    /// Executes and commits a rewrite.
+    async fn rewrite_blocks(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Arc<Snapshot>,
+        removals: &RemovalPlan,
+        task: &RewriteTask,
+    ) -> table::Result<()> {
+        let catalog = &self.deps.catalog;
+        let started = Instant::now();
+        let runs = &task.runs;
+        let reason = task.kind.label();
+        let mut options = task.options.clone();
+        if let Some(fields) = &mut options.fields {
+            let queried = self.queried_fields(tenant).await;
+            fields.queried = fields.queried.iter().chain(&*queried).cloned().collect();
+        }
+        let extra_txn = self
+            .stage_for_archive(tenant, snapshot, runs.iter().flatten(), &*removals.archive_selector)
+            .await?;
+        let written = rewrite(catalog, tenant, runs, &removals.removal, &options).await?;
+        if let Err(timeout) = self.check_commit_timeout(tenant, started) {
+            catalog.discard(tenant, &written.blocks).await;
+            return Err(timeout);
+        }
+        if let Some(block) = written.unchanged {
+            return self.commit_unchanged(tenant, snapshot, block, started).await;
+        }
+        let inputs = || runs.iter().flatten();
+        let rows_before: u64 = inputs().map(|b| b.summary.rows).sum();
+        let rows_after: u64 = written.blocks.iter().map(|b| b.summary.rows).sum();
+        let removed = rows_before.saturating_sub(rows_after + written.stats.duplicates);
+        let raw_before: u64 = inputs().map(|b| b.summary.raw_bytes).sum();
+        let raw_after: u64 = written.blocks.iter().map(|b| b.summary.raw_bytes).sum();
+        let removed_bytes = raw_before.saturating_sub(raw_after + written.stats.duplicate_bytes);
+        let commit = RewriteCommit {
+            base: snapshot.clone(),
+            removes: inputs().map(|b| b.path.clone()).collect(),
+            adds: written.blocks.clone(),
+            data_change: removed > 0,
+            extra_txn,
+        };
+        let committed = match catalog.commit_rewrite(tenant, &commit).await {
+            Ok(committed) => committed,
+            Err(error) => {
+                // Only a conflict proves that the commit is not in the Delta log and never will be.
+                if matches!(error, table::Error::Conflict { .. }) {
+                    catalog.discard(tenant, &written.blocks).await;
+                }
+                return Err(error);
+            }
+        };
+        self.record_rewrite(tenant, reason, inputs().count(), &written);
+        if removed > 0 {
+            let blocks: Vec<_> = inputs().cloned().collect();
+            self.record_removed_rows(tenant, &blocks, removed, removed_bytes);
+        }
+        let bytes_before: u64 = inputs().map(|b| b.size()).sum();
+        let bytes_after: u64 = written.blocks.iter().map(|b| b.summary.file_size).sum();
+        tracing::info!(
+            %tenant,
+            reason,
+            blocks = inputs().count(),
+            bytes = bytes_before,
+            into = written.blocks.len(),
+            into_bytes = bytes_after,
+            rows = rows_after,
+            copied = written.stats.rows_copied,
+            duplicates = written.stats.duplicates,
+            removed,
+            took = ?started.elapsed(),
+            version = committed.table.version,
+            "compacted"
+        );
+        Ok(())
+    }
+
+    /// Records that the current delete requests have been applied to a block that had no entries to remove.
+    async fn commit_unchanged(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Arc<Snapshot>,
+        block: NewBlock,
+        started: Instant,
+    ) -> table::Result<()> {
+        let (path, deletes) = (block.path.clone(), block.origin.delete_generation);
+        let commit = DeletesAppliedCommit { base: snapshot.clone(), blocks: vec![block] };
+        let committed = self.deps.catalog.commit_deletes_applied(tenant, &commit).await?;
+        self.metrics.blocks_unchanged.inc();
+        let took = started.elapsed();
+        let version = committed.table.version;
+        tracing::info!(%tenant, path, deletes, ?took, version, "block has no entries to remove");
+        Ok(())
+    }
+
+    fn record_rewrite(&self, tenant: &TenantId, reason: &str, inputs: usize, written: &RewriteResult) {
+        let metrics = &self.metrics;
+        let bytes_written = written.blocks.iter().map(|b| b.summary.file_size).sum();
+        metrics.rewrites.with_label_values(&[reason]).inc();
+        metrics.blocks_read.inc_by(inputs as u64);
+        metrics.blocks_written.inc_by(written.blocks.len() as u64);
+        metrics.bytes_read.inc_by(written.bytes_read);
+        metrics.bytes_written.inc_by(bytes_written);
+        metrics.rows_written.inc_by(written.stats.rows_written);
+        metrics.rows_copied.inc_by(written.stats.rows_copied);
+        metrics.rows_deduplicated.inc_by(written.stats.duplicates);
+        self.status.update(tenant, |s| {
+            s.rewritten_bytes_read += written.bytes_read;
+            s.rewritten_bytes_written += bytes_written;
+        });
+    }
+}

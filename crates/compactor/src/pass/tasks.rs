@@ -1,0 +1,313 @@
+//! Plans the tasks of a pass, one day at a time.
+//!
+//! A day is *settled* if no task will become due until its blocks or its indexes change. A pass skips such a day
+//! without loading it, so the cost of planning does not grow with the age of the table.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use skald_model::{Result, TenantId, TimeRange};
+use skald_storage::block::BlockOptions;
+use skald_storage::day_index::DayIndexName;
+use skald_storage::rewrite::RewriteOptions;
+use skald_storage::table::{BlockEntry, DaySummary, TableView, partition_date};
+
+use super::{Duty, Pass};
+use crate::Compactor;
+use crate::archive::MAX_DROPS_PER_COMMIT;
+use crate::day_indexes::{IndexTask, IndexWork};
+use crate::plan::{Job, PlanSettings, Reason, plan};
+use crate::removal::RemovalPlan;
+
+/// Planning skips the remaining days once it has this many tasks, which bounds the blocks that it holds.
+const MAX_PLANNED_TASKS: usize = 1024;
+/// A task with more input is *large*: it needs a full share of the memory budget.
+const MAX_SMALL_TASK_BYTES: u64 = 8 << 20;
+/// A time at which every delay has passed, in Unix seconds.
+const FAR_FUTURE: i64 = i64::MAX / 2;
+
+/// The smallest unit of work.
+pub(super) enum Task {
+    /// Removes entire blocks.
+    Drop(Vec<Arc<BlockEntry>>),
+    Rewrite(Box<RewriteTask>),
+    Index(IndexTask),
+}
+
+/// A merge, or the rewrite of a single block.
+pub(super) struct RewriteTask {
+    pub(super) kind: RewriteKind,
+    pub(super) runs: Vec<Vec<Arc<BlockEntry>>>,
+    pub(super) options: RewriteOptions,
+    /// Whether an input has entries to remove.
+    removes_entries: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RewriteKind {
+    Removal,
+    Merge(Reason),
+    Upgrade,
+}
+
+/// The order in which tasks run. Removals go first, so that a backlog of merges does not delay a delete.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    Drop,
+    Removal,
+    RemovingMerge,
+    Merge,
+    Upgrade,
+    Index,
+}
+
+impl RewriteKind {
+    /// Returns the `reason` label of metrics and logs.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Removal => "removal",
+            Self::Merge(Reason::Gather) => "gather",
+            Self::Merge(Reason::Close) => "close",
+            Self::Merge(Reason::Late) => "late",
+            Self::Upgrade => "upgrade",
+        }
+    }
+}
+
+impl Task {
+    /// Returns the blocks that the task reads. There is at least one.
+    pub(super) fn inputs(&self) -> Vec<&Arc<BlockEntry>> {
+        match self {
+            Self::Drop(blocks) | Self::Index(IndexTask { blocks, .. }) => blocks.iter().collect(),
+            Self::Rewrite(rewrite) => rewrite.runs.iter().flatten().collect(),
+        }
+    }
+
+    pub(super) fn paths(&self) -> Vec<String> {
+        self.inputs().iter().map(|block| block.path.clone()).collect()
+    }
+
+    pub(super) fn input_bytes(&self) -> u64 {
+        self.inputs().iter().map(|block| block.size()).sum()
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.input_bytes() > MAX_SMALL_TASK_BYTES
+    }
+
+    pub(super) fn priority(&self) -> Priority {
+        match self {
+            Self::Drop(_) => Priority::Drop,
+            Self::Rewrite(rewrite) => match rewrite.kind {
+                RewriteKind::Removal => Priority::Removal,
+                RewriteKind::Merge(_) if rewrite.removes_entries => Priority::RemovingMerge,
+                RewriteKind::Merge(_) => Priority::Merge,
+                RewriteKind::Upgrade => Priority::Upgrade,
+            },
+            Self::Index(_) => Priority::Index,
+        }
+    }
+}
+
+/// The state in which a day was found to be settled.
+#[derive(PartialEq, Eq)]
+struct DayVersion {
+    fingerprint: u64,
+    /// `None` if the indexes were not checked.
+    indexes: Option<Vec<DayIndexName>>,
+}
+
+/// The settled days of each tenant.
+#[derive(Default)]
+pub(crate) struct SettledDays(Mutex<HashMap<TenantId, BTreeMap<i32, DayVersion>>>);
+
+impl SettledDays {
+    pub(crate) fn retain(&self, keep: impl Fn(&TenantId) -> bool) {
+        self.0.lock().retain(|tenant, _| keep(tenant));
+    }
+
+    fn with<T>(&self, tenant: &TenantId, access: impl FnOnce(&mut BTreeMap<i32, DayVersion>) -> T) -> T {
+        access(self.0.lock().entry(tenant.clone()).or_default())
+    }
+}
+
+/// The blocks of one day that a [`RemovalPlan`] names, and that the pass has yet to process.
+#[derive(Default)]
+struct DueBlocks<'a> {
+    drop: BTreeSet<&'a str>,
+    rewrite: BTreeSet<&'a str>,
+}
+
+fn due_blocks(pass: &Pass) -> BTreeMap<i32, DueBlocks<'_>> {
+    let pending_date =
+        |path: &String| if pass.processed.contains(path) { None } else { partition_date(path) };
+    let mut days: BTreeMap<i32, DueBlocks<'_>> = BTreeMap::new();
+    for path in &pass.removals.drop {
+        if let Some(date) = pending_date(path) {
+            days.entry(date).or_default().drop.insert(path);
+        }
+    }
+    for path in &pass.removals.rewrite {
+        if let Some(date) = pending_date(path) {
+            days.entry(date).or_default().rewrite.insert(path);
+        }
+    }
+    days
+}
+
+impl Compactor {
+    /// Returns the tasks that are due, by priority and then newest day first. `days` are the summaries of `table`.
+    pub(super) async fn plan_tasks(
+        &self,
+        tenant: &TenantId,
+        table: &TableView,
+        days: &BTreeMap<i32, DaySummary>,
+        pass: &Pass,
+    ) -> Result<Vec<Task>> {
+        let listing = match pass.duty {
+            Duty::Owner if !pass.has_index_failure => self.list_day_indexes(tenant, days).await,
+            _ => None,
+        };
+        self.settled_days.with(tenant, |settled| settled.retain(|date, _| days.contains_key(date)));
+
+        let mut due_by_date = due_blocks(pass);
+        let mut dates: Vec<i32> = days.keys().rev().copied().collect();
+        dates.sort_by_key(|date| !due_by_date.contains_key(date));
+
+        let mut tasks = Vec::new();
+        for date in dates {
+            let due = due_by_date.remove(&date);
+            let indexes = listing.as_ref().map(|listing| listing.names_for_date(date).collect());
+            let version = DayVersion { fingerprint: days[&date].fingerprint, indexes };
+            let is_settled = due.is_none()
+                && self.settled_days.with(tenant, |settled| settled.get(&date) == Some(&version));
+            if is_settled || tasks.len() >= MAX_PLANNED_TASKS {
+                continue;
+            }
+
+            let all = table.day(date).await?;
+            let usable: Vec<_> =
+                all.iter().filter(|block| !pass.skipped.contains(&block.path)).cloned().collect();
+            let day_tasks = self.plan_day(&usable, &due.unwrap_or_default(), &pass.removals);
+            if !day_tasks.is_empty() {
+                tasks.extend(day_tasks);
+                continue;
+            }
+
+            // Indexes come last, because a rewrite would replace the blocks that they cover.
+            let index_work = match &listing {
+                Some(listing) => self.plan_day_index(tenant, listing, date, &usable).await,
+                None => IndexWork::None,
+            };
+            match index_work {
+                IndexWork::Due(task) => tasks.push(Task::Index(task)),
+                IndexWork::None
+                    if usable.len() == all.len()
+                        && plan(&all, FAR_FUTURE, &self.plan_settings()).is_empty() =>
+                {
+                    self.settled_days.with(tenant, |settled| settled.insert(date, version));
+                }
+                IndexWork::None | IndexWork::Later => {}
+            }
+        }
+
+        tasks.sort_by_key(Task::priority);
+        Ok(tasks)
+    }
+
+    /// Returns the drops and rewrites that are due for the `blocks` of one day. No block is in two of them.
+    fn plan_day(&self, blocks: &[Arc<BlockEntry>], due: &DueBlocks<'_>, removals: &RemovalPlan) -> Vec<Task> {
+        let (dropped, usable): (Vec<_>, Vec<_>) =
+            blocks.iter().cloned().partition(|block| due.drop.contains(&*block.path));
+        let max_drops = if self.deps.archive.is_some() { MAX_DROPS_PER_COMMIT } else { usize::MAX };
+        let mut tasks: Vec<Task> =
+            dropped.chunks(max_drops).map(|blocks| Task::Drop(blocks.to_vec())).collect();
+
+        let now = self.now_seconds();
+        let settings = self.plan_settings();
+        // Only blocks with the same merge key may be merged. The key separates the blocks received before a
+        // pending delete request from those received after it. Each group keeps the order of the blocks.
+        let mut groups: BTreeMap<Vec<u64>, Vec<Arc<BlockEntry>>> = BTreeMap::new();
+        for block in &usable {
+            groups.entry((removals.merge_key)(block)).or_default().push(block.clone());
+        }
+        let mut jobs: Vec<_> = groups.values().flat_map(|blocks| plan(blocks, now, &settings)).collect();
+        let removes_entries = |job: &Job| job.inputs().any(|block| due.rewrite.contains(&*block.path));
+        if self.has_disk_pressure() {
+            // Rewriting one block at a time needs the least free space.
+            jobs.retain(|job| !removes_entries(job));
+        }
+
+        // A merge also removes entries and upgrades its inputs. Any other block is rewritten on its own.
+        let merged: BTreeSet<&str> = jobs.iter().flat_map(Job::inputs).map(|b| b.path.as_str()).collect();
+        for block in usable.iter().filter(|block| !merged.contains(&*block.path)) {
+            if due.rewrite.contains(&*block.path) {
+                tasks.push(self.single_block_task(block, RewriteKind::Removal));
+            } else if block.summary.is_legacy() {
+                tasks.push(self.single_block_task(block, RewriteKind::Upgrade));
+            }
+        }
+
+        for job in jobs {
+            tasks.push(Task::Rewrite(Box::new(RewriteTask {
+                kind: RewriteKind::Merge(job.reason),
+                options: self.merge_options(&job),
+                removes_entries: removes_entries(&job),
+                runs: job.runs,
+            })));
+        }
+        tasks
+    }
+
+    fn plan_settings(&self) -> PlanSettings {
+        let seconds = |d: std::time::Duration| i64::try_from(d.as_secs()).unwrap_or(i64::MAX / 4);
+        let config = &self.config;
+        PlanSettings {
+            slice_nanos: i64::try_from(config.slice_duration.as_nanos()).unwrap_or(0),
+            min_slice_bytes: config.min_block_bytes,
+            target_bytes: config.target_block_bytes,
+            min_blocks: config.min_blocks,
+            max_runs: RewriteOptions::max_runs(self.rewrite_memory_bytes()).max(2),
+
+            close_after: seconds(config.close_after),
+            late_after: seconds(config.late_after),
+        }
+    }
+
+    fn merge_options(&self, job: &Job) -> RewriteOptions {
+        RewriteOptions {
+            block: BlockOptions::default(),
+            fields: self.config.field_options(),
+            target_bytes: job.target_bytes,
+            memory_bytes: self.rewrite_memory_bytes(),
+            range: TimeRange::ALL,
+            slice: job.slice_nanos,
+            level: job.level,
+            run_position: None,
+            keep_pushes_since: self
+                .now_seconds()
+                .saturating_sub_unsigned(self.deps.push_list_retention.as_secs()),
+            writer: self.deps.name.clone(),
+        }
+    }
+
+    /// Plans the rewrite of a single block, which keeps its position in its run.
+    fn single_block_task(&self, block: &Arc<BlockEntry>, kind: RewriteKind) -> Task {
+        Task::Rewrite(Box::new(RewriteTask {
+            kind,
+            runs: vec![vec![block.clone()]],
+            options: self.single_block_options(block),
+            removes_entries: kind == RewriteKind::Removal,
+        }))
+    }
+
+    pub(crate) fn single_block_options(&self, block: &BlockEntry) -> RewriteOptions {
+        RewriteOptions::for_single_block(
+            block,
+            self.config.field_options(),
+            self.rewrite_memory_bytes(),
+            self.deps.name.clone(),
+        )
+    }
+}

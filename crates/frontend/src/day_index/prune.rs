@@ -1,0 +1,160 @@
+//! Prunes the blocks that lack a query's streams or search strings.
+
+use std::ops::Range;
+
+use skald_model::{Cancellation, LinePredicate, RequiredValue, Selector};
+use skald_storage::block::{self, FetchedBytes, LineIndexKeys};
+use skald_storage::day_index::StreamTable;
+use skald_storage::table::BlockEntry;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{Evaluation, Input, Operator, Resolved, hash_key};
+
+/// Resolves the blocks in which none of the scans can find an entry.
+pub(crate) struct Prune(pub(crate) Vec<Scan>);
+
+/// What every entry of a log query or of a range aggregation has.
+#[derive(Clone, Hash)]
+pub(crate) struct Scan {
+    pub(crate) selector: Selector,
+    searches: Vec<Search>,
+}
+
+#[derive(Clone, Hash)]
+struct Search {
+    keys: LineIndexKeys,
+    /// Set for a filter that a stream's labels can satisfy in place of its lines.
+    unless_label: Option<RequiredValue>,
+}
+
+impl Scan {
+    pub(crate) fn new(selector: &Selector, predicate: &LinePredicate, values: &[RequiredValue]) -> Self {
+        let line = Search { keys: LineIndexKeys::new(predicate), unless_label: None };
+        let values = values
+            .iter()
+            .map(|value| Search { keys: LineIndexKeys::for_value(value), unless_label: Some(value.clone()) });
+        let searches = values.chain([line]).filter(|search| !search.keys.is_empty()).collect();
+        Self { selector: selector.clone(), searches }
+    }
+
+    /// Returns `true` if line indexes can prune for this scan.
+    pub(crate) fn is_indexed(&self) -> bool {
+        !self.searches.is_empty()
+    }
+
+    /// Returns `true` if every match contains an ID, so that few blocks have one.
+    pub(crate) fn requires_id(&self) -> bool {
+        self.searches.iter().any(|search| search.keys.requires_id())
+    }
+
+    /// Returns `true` if the streams of `block` may prune it where its summary cannot.
+    fn needs_streams(&self, block: &BlockEntry) -> bool {
+        !block.summary.lists_labels(&self.selector)
+            || self.searches.iter().any(|search| !search.applies_to_all_streams(block))
+    }
+
+    /// Returns for each block of `input` whether it may have a matching entry.
+    fn candidates(
+        &self,
+        input: &Input,
+        streams: Option<&StreamTable>,
+        fetched: &FetchedBytes,
+    ) -> block::Result<Vec<bool>> {
+        let mut candidates = vec![true; input.blocks.len()];
+        let all_streams = streams.map_or(&[][..], StreamTable::streams);
+        let selected: Vec<bool> =
+            all_streams.iter().map(|stream| self.selector.matches(stream.labels.as_ref())).collect();
+        if let Some(streams) = streams {
+            candidates = blocks_with(&selected, streams, input)?;
+        }
+
+        for search in &self.searches {
+            let found = input.index.search(&search.keys, fetched)?;
+            let exempt: Vec<bool> = match streams.zip(search.unless_label.as_ref()) {
+                Some((streams, value)) => {
+                    let labeled = all_streams.iter().zip(&selected).map(|(stream, is_selected)| {
+                        *is_selected && value.may_be_label(stream.labels.as_ref())
+                    });
+                    blocks_with(&labeled.collect::<Vec<_>>(), streams, input)?
+                }
+                None => {
+                    input.blocks.iter().map(|block| !search.applies_to_all_streams(&block.entry)).collect()
+                }
+            };
+            for (position, block) in input.blocks.iter().enumerate() {
+                candidates[position] &= exempt[position] || found.contains(block.ordinal);
+            }
+        }
+        Ok(candidates)
+    }
+}
+
+/// Returns for each block of `input` whether it has one of the `wanted` streams.
+fn blocks_with(wanted: &[bool], streams: &StreamTable, input: &Input) -> block::Result<Vec<bool>> {
+    // Every block has a stream, so its chunks matter only if the streams differ.
+    if let Some(first) = wanted.first()
+        && !wanted.contains(&!first)
+    {
+        return Ok(vec![*first; input.blocks.len()]);
+    }
+    input
+        .blocks
+        .iter()
+        .map(|block| {
+            Ok(streams.chunks(block.ordinal, &block.entry)?.iter().any(|chunk| wanted[chunk.stream]))
+        })
+        .collect()
+}
+
+impl Search {
+    /// Returns `true` if the summary proves that no label of `block` satisfies the filter.
+    fn applies_to_all_streams(&self, block: &BlockEntry) -> bool {
+        let Some(required) = &self.unless_label else { return true };
+        let values = required.name.as_ref().and_then(|name| block.summary.label_values.values(name));
+        values.is_some_and(|mut values| values.all(str::is_empty))
+    }
+}
+
+impl Operator for Prune {
+    type Output = ();
+
+    fn applies_to(&self, block: &BlockEntry) -> bool {
+        self.0.iter().any(|scan| scan.is_indexed() || scan.needs_streams(block))
+    }
+
+    fn ranges(&self, input: &Input) -> Vec<Range<u64>> {
+        let searches = self.0.iter().flat_map(|scan| &scan.searches);
+        let mut ranges: Vec<_> =
+            searches.flat_map(|search| input.index.search_ranges(&search.keys)).collect();
+        if input.is_dense()
+            && input.blocks.iter().any(|block| self.0.iter().any(|scan| scan.needs_streams(&block.entry)))
+        {
+            ranges.extend(input.index.streams_range());
+        }
+        ranges
+    }
+
+    fn cache_key(&self, _: &Input) -> Option<Xxh3> {
+        Some(hash_key(("prune", &self.0)))
+    }
+
+    fn evaluate(&self, input: &Input, fetched: &FetchedBytes, cancellation: &Cancellation) -> Evaluation<()> {
+        let streams = input.index.streams(fetched)?;
+        let mut needed = vec![false; input.blocks.len()];
+        for scan in &self.0 {
+            cancellation.check()?;
+            let candidates = scan.candidates(input, streams.as_ref(), fetched)?;
+            needed
+                .iter_mut()
+                .zip(candidates)
+                .for_each(|(is_needed, is_candidate)| *is_needed |= is_candidate);
+        }
+
+        let pruned = input.blocks.iter().zip(needed).filter(|(_, is_needed)| !is_needed);
+        Ok(Resolved {
+            ordinals: pruned.map(|(block, _)| block.ordinal).collect(),
+            output: (),
+            output_bytes: 0,
+        })
+    }
+}

@@ -1,0 +1,269 @@
+//! Runs a log task against one version of a table: on the ingesters, and then on batches of days.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::stream::{FuturesOrdered, TryStreamExt as _};
+use parking_lot::Mutex;
+use skald_model::{Direction, Error, LogMerger, QueryStats, Result, Step, TimeRange, Timestamp, Verdict};
+use skald_removal::RemovalRules;
+use skald_rpc::memory::QueryReservation;
+use skald_rpc::tasks::{LogResult, LogTask, StreamsTask};
+use skald_rpc::{Ingester, Querier};
+use skald_storage::table::{BlockEntry, Snapshot, TableView};
+
+use super::{ArrivalOrder, BlockQueue, LogPage, WaveSchedule};
+use crate::admission::ReadLimit;
+use crate::day_index::{self, Prune, Scan};
+use crate::metadata::{fan_out_to_queriers, group_by_querier};
+use crate::queriers::Route;
+use crate::removals::RemainingBlocks;
+use crate::replicas::Replicas;
+use crate::{Frontend, batches};
+
+/// The number of leading blocks whose streams can [narrow](Search::narrow_by_streams) the time range.
+const MAX_LEADING_BLOCKS: usize = 16;
+
+/// What all tasks of a log query have in common.
+pub(super) struct Plan {
+    pub(super) scan: Scan,
+    pub(super) waves: WaveSchedule,
+    /// Whether every entry of the selected streams is a result.
+    pub(super) is_unfiltered: bool,
+    /// The requested time range. A task may have only the rest of it.
+    pub(super) range: TimeRange,
+    /// How far the latest task has got.
+    pub(super) progress: Mutex<Option<Progress>>,
+}
+
+/// The part of a task's time range that has been searched completely.
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    searched: TimeRange,
+    direction: Direction,
+}
+
+impl Progress {
+    /// Extends a timeout error with how to continue the search.
+    pub(super) fn explain(self, timeout: &Error) -> Error {
+        let TimeRange { start, end } = self.searched;
+        let rest = match self.direction {
+            Direction::Backward => format!("end={start}"),
+            Direction::Forward => format!("start={end}"),
+        };
+        let length = skald_logql::units::format_go_duration(end.saturating_sub(start));
+        let message = format!(
+            "{}; it searched {length}, from start={start} to end={end}: query that range for its matches, and continue with {rest}",
+            timeout.message
+        );
+        Error::new(timeout.kind, message)
+    }
+}
+
+/// One attempt of a log query.
+pub(super) struct Search<'a> {
+    pub(super) frontend: &'a Frontend,
+    pub(super) plan: &'a Plan,
+    pub(super) replicas: &'a Replicas,
+    pub(super) table: &'a TableView,
+    pub(super) rules: &'a RemovalRules,
+    pub(super) read_limit: ReadLimit,
+}
+
+/// A task in progress.
+struct Running {
+    task: LogTask,
+    waves: WaveSchedule,
+    merger: LogMerger,
+    stats: QueryStats,
+    reservation: QueryReservation,
+    /// The blocks that were sent to queriers.
+    blocks_sent: u64,
+}
+
+impl Running {
+    async fn add(&mut self, result: LogResult) -> Result<()> {
+        self.stats.merge(&result.stats);
+        self.merger.add(result.entries);
+        self.reservation.resize(self.merger.memory_bytes()).await
+    }
+
+    /// Returns the time range in which further entries can change the result.
+    fn remaining_range(&self) -> TimeRange {
+        self.merger.remaining_range(self.task.range)
+    }
+}
+
+impl Search<'_> {
+    /// Executes `task`. Also returns the [`LogMerger::ambiguous_cutoff`].
+    pub(super) async fn run(&self, task: LogTask) -> Result<(LogPage, Option<Timestamp>)> {
+        let mut running = Running {
+            waves: self.plan.waves,
+            merger: LogMerger::new(task.direction, task.limit),
+            stats: QueryStats::default(),
+            reservation: self.frontend.memory.new_tenant_reservation(&task.tenant),
+            blocks_sent: 0,
+            task: LogTask { max_bytes: self.read_limit.bytes(), ..task },
+        };
+        self.search_ingesters(&mut running).await?;
+
+        running.stats.explain.step(Step::DeltaLog);
+        for mut dates in batches::growing(self.table, running.task.range, running.task.direction) {
+            let range = running.remaining_range();
+            dates.retain(|date| !TimeRange::for_day(*date).intersect(&range).is_empty());
+            let snapshot = self.table.load(dates).await?;
+            self.search_days(&snapshot, &mut running).await?;
+        }
+        self.read_limit.remaining(&running.stats)?;
+
+        let Running { merger, mut stats, reservation, blocks_sent, .. } = running;
+        stats.blocks_pruned += batches::total_blocks(self.table).saturating_sub(blocks_sent);
+        let ambiguous_cutoff = merger.ambiguous_cutoff();
+        let (entries, duplicates) = merger.finish();
+        stats.duplicates += duplicates;
+        Ok((LogPage { entries, stats, reservation }, ambiguous_cutoff))
+    }
+
+    async fn search_ingesters(&self, running: &mut Running) -> Result<()> {
+        let version = self.table.version;
+        let results = self.replicas.query_all(|ingester: Arc<dyn Ingester>| {
+            let task = running.task.clone();
+            async move { ingester.query_logs(task, version).await }
+        });
+        for (_, result) in results.await? {
+            running.stats.ingesters += 1;
+            running.add(result).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the blocks of `snapshot` in waves, until no further block can change the result.
+    async fn search_days(&self, snapshot: &Snapshot, running: &mut Running) -> Result<()> {
+        let selected = snapshot.select(running.task.range, std::slice::from_ref(&self.plan.scan.selector));
+        let mut blocks = RemainingBlocks::new(selected, self.rules, running.task.range).blocks;
+        running.stats.explain.step(Step::DeltaLog).blocks += blocks.len() as u64;
+
+        let range = running.remaining_range();
+        blocks.retain(|block| range.overlaps(block.summary.min_ts, block.summary.max_ts));
+        let prune = Prune(vec![self.plan.scan.clone()]);
+        let pruned = day_index::apply(
+            self.frontend,
+            &running.task.tenant,
+            prune,
+            blocks,
+            self.rules,
+            &mut running.stats,
+        )
+        .await?;
+
+        let mut queue = BlockQueue::new(&pruned.remaining, running.task.direction);
+        self.narrow_by_streams(&queue, running).await?;
+        while let Some(next) = queue.blocks.front() {
+            self.record_progress(&running.task, next);
+            let wave = queue.take(running.remaining_range(), running.waves.next_size());
+            self.search_wave(&wave, &queue.order, running).await?;
+        }
+        Ok(())
+    }
+
+    /// Narrows the time range of a query without filters, before any line is read.
+    ///
+    /// The blocks of one compaction span the same time, and each would read a page for each of its own first
+    /// entries. But the first entry of every stream is a result, so with `limit` streams, no later entry can be one.
+    async fn narrow_by_streams(&self, queue: &BlockQueue, running: &mut Running) -> Result<()> {
+        let Some(first) = queue.blocks.front() else { return Ok(()) };
+        let LogTask { tenant, range, direction, limit, .. } = &mut running.task;
+        let leading = queue.blocks.iter().take(MAX_LEADING_BLOCKS).filter(|block| {
+            block.origin.level > 0
+                && block.overlaps(first)
+                && self.rules.block_verdict(block) == Verdict::Keep
+        });
+        let leading: Vec<_> = leading.collect();
+        let streams: usize = leading.iter().map(|block| block.summary.streams as usize).sum();
+        // Listing many more streams than results would cost more than it saves.
+        let is_worthwhile = leading.len() > 1 && (*limit..=limit.saturating_mul(64)).contains(&streams);
+        if !self.plan.is_unfiltered || !is_worthwhile {
+            return Ok(());
+        }
+
+        let task = StreamsTask {
+            tenant: tenant.clone(),
+            range: *range,
+            selectors: [self.plan.scan.selector.clone()].into(),
+            removals: None,
+        };
+        let listed =
+            fan_out_to_queriers(self.frontend, self.replicas.view(), tenant, leading, |querier, blocks| {
+                let task = task.clone();
+                async move { querier.streams(task, blocks).await }
+            });
+        let streams = listed.await?.into_iter().flatten();
+
+        // Equal timestamps may belong to the same entry, so each counts once.
+        let firsts = streams
+            .map(|stream| if *direction == Direction::Backward { stream.max_ts } else { stream.min_ts });
+        let firsts: BTreeSet<Timestamp> = firsts.filter(|timestamp| range.contains(*timestamp)).collect();
+        let last_result = limit.saturating_sub(1);
+        match direction {
+            Direction::Backward => {
+                range.start = firsts.into_iter().nth_back(last_result).unwrap_or(range.start)
+            }
+            Direction::Forward => {
+                range.end = firsts.into_iter().nth(last_result).map_or(range.end, |last| last + 1)
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that everything before the block `next` has been searched.
+    fn record_progress(&self, task: &LogTask, next: &BlockEntry) {
+        let searched = match task.direction {
+            Direction::Backward => TimeRange::new(next.summary.max_ts.saturating_add(1), self.plan.range.end),
+            Direction::Forward => TimeRange::new(self.plan.range.start, next.summary.min_ts),
+        };
+        *self.plan.progress.lock() =
+            (!searched.is_empty()).then_some(Progress { searched, direction: task.direction });
+    }
+
+    async fn search_wave(
+        &self,
+        wave: &[Arc<BlockEntry>],
+        order: &ArrivalOrder,
+        running: &mut Running,
+    ) -> Result<()> {
+        let view = self.replicas.view();
+        let max_bytes = self.read_limit.remaining(&running.stats)?;
+        let groups = if running.waves.is_grouped {
+            group_by_querier(view, wave)
+        } else {
+            wave.iter().map(|block| vec![block]).collect()
+        };
+        running.blocks_sent += wave.len() as u64;
+
+        let mut tasks = FuturesOrdered::new();
+        for blocks in groups {
+            let mut task = LogTask { range: running.remaining_range(), max_bytes, ..running.task.clone() };
+            // Delete and retention rules are sent only with blocks that they affect.
+            if blocks.iter().all(|block| self.rules.block_verdict(block) == Verdict::Keep) {
+                task.removals = None;
+            }
+            let refs: Vec<_> = blocks.iter().map(|block| order.block_ref(block)).collect();
+            tasks.push_back(async move {
+                let route = Route { tenant: &task.tenant, key: &blocks[0].path };
+                let sent = self.frontend.queriers.run(view, route, |querier: Arc<dyn Querier>| {
+                    let task = task.clone();
+                    let blocks = refs.clone();
+                    async move { querier.query_logs(task, blocks).await }
+                });
+                sent.await
+            });
+        }
+
+        while let Some((result, queue_seconds)) = tasks.try_next().await? {
+            running.stats.subqueries += 1;
+            running.stats.queue_seconds += queue_seconds;
+            running.add(result).await?;
+        }
+        Ok(())
+    }
+}

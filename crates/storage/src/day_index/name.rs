@@ -1,0 +1,60 @@
+//! The object names of day indexes.
+
+use std::fmt;
+
+use crate::table::{format_date, parse_date};
+
+const DATE_LEN: usize = "YYYY-MM-DD".len();
+/// Includes the format version, so that a build ignores the indexes of any other.
+const SUFFIX: &str = ".index1";
+
+/// The name `<date>-<created>-<random ID>-<header length>.index1`. It is never reused, so caches need no
+/// invalidation. Names sort by date, and then by age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DayIndexName {
+    /// The partition of the blocks, in days since the Unix epoch.
+    pub date: i32,
+    /// When the index was written, in Unix seconds.
+    pub created: i64,
+    pub(super) id: u64,
+    pub(super) header_bytes: u64,
+}
+
+impl DayIndexName {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (date, rest) = name.strip_suffix(SUFFIX)?.split_at_checked(DATE_LEN)?;
+        let ["", created, id, header_bytes] = rest.split('-').collect::<Vec<_>>()[..] else { return None };
+        let parsed = Self {
+            date: parse_date(date)?,
+            created: created.parse().ok()?,
+            id: u64::from_str_radix(id, 16).ok()?,
+            header_bytes: header_bytes.parse().ok().filter(|bytes| *bytes > 0)?,
+        };
+        (parsed.to_string() == name).then_some(parsed)
+    }
+
+    /// Ties the header's checksum to the name, so that an intact index under another name is rejected.
+    pub(super) fn checksum_seed(self) -> i64 {
+        self.id.cast_signed()
+    }
+}
+
+/// Returns `true` for `<date>-<128 bits in hexadecimal>`, the name of the stream lists that earlier versions wrote.
+pub(super) fn is_legacy(name: &str) -> bool {
+    name.rsplit_once('-').is_some_and(|(date, hash)| {
+        parse_date(date).is_some() && hash.len() == 32 && u128::from_str_radix(hash, 16).is_ok()
+    })
+}
+
+impl fmt::Display for DayIndexName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}-{}-{:016x}-{}{SUFFIX}",
+            format_date(self.date),
+            self.created,
+            self.id,
+            self.header_bytes
+        )
+    }
+}

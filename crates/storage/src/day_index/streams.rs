@@ -1,0 +1,155 @@
+//! The streams of a day index, as [records](super::records).
+//!
+//! ```text
+//! key:    u64 stream ID · packed labels
+//! record: per stream, varints: key, rows, line bytes, metadata bytes, min timestamp − block's min, max − min
+//! ```
+
+use skald_model::varint::{put_varint, take_varint};
+use skald_model::{Chunk, Labels, StreamId, Timestamp};
+
+use super::records::{Records, RecordsBuilder, malformed};
+use crate::block::{Result, StreamIndex, StreamReader};
+use crate::table::BlockEntry;
+
+/// The streams of all blocks of an index.
+#[derive(Debug)]
+pub struct StreamTable(Records<IndexedStream>);
+
+/// A stream that occurs in at least one block.
+#[derive(Debug)]
+pub struct IndexedStream {
+    /// The stream ID.
+    pub id: StreamId,
+    /// The stream's labels.
+    pub labels: Labels,
+}
+
+/// The totals of one stream in one block.
+#[derive(Clone, Copy, Debug)]
+pub struct StreamChunk {
+    /// The position in [`StreamTable::streams`].
+    pub stream: usize,
+    /// The time bounds, the number of entries and the size of their lines.
+    pub totals: Chunk,
+    /// The size of the structured metadata names and values, in bytes.
+    pub metadata_bytes: u64,
+}
+
+impl StreamTable {
+    pub(super) fn decode(section: &[u8]) -> Result<Self> {
+        let records = Records::decode(section, |key| {
+            let (id, labels) = key.split_first_chunk()?;
+            Some(IndexedStream {
+                id: StreamId(u64::from_le_bytes(*id)),
+                labels: Labels::from_packed(labels)?,
+            })
+        });
+        records.map(Self)
+    }
+
+    /// Returns the distinct streams, in no particular order.
+    pub fn streams(&self) -> &[IndexedStream] {
+        &self.0.keys
+    }
+
+    /// Returns the streams of `block`, which has this `ordinal` in the index.
+    ///
+    /// # Errors
+    /// Fails if the section is malformed.
+    pub fn chunks(&self, ordinal: usize, block: &BlockEntry) -> Result<Vec<StreamChunk>> {
+        let mut rest = self.0.record(ordinal)?;
+        let mut chunks = Vec::with_capacity(rest.len().min(block.summary.streams as usize));
+        while !rest.is_empty() {
+            let chunk = take_chunk(&mut rest, block.summary.min_ts);
+            chunks.push(chunk.filter(|chunk| chunk.stream < self.streams().len()).ok_or_else(malformed)?);
+        }
+        Ok(chunks)
+    }
+}
+
+fn take_chunk(rest: &mut &[u8], base: Timestamp) -> Option<StreamChunk> {
+    let stream = take_varint(rest)? as usize;
+    let entries = take_varint(rest)?;
+    let bytes = take_varint(rest)?;
+    let metadata_bytes = take_varint(rest)?;
+    let min_ts = base.checked_add_unsigned(take_varint(rest)?)?;
+    let max_ts = min_ts.checked_add_unsigned(take_varint(rest)?)?;
+    Some(StreamChunk {
+        stream,
+        totals: Chunk { min_ts, max_ts, entries, bytes, stored_bytes: 0 },
+        metadata_bytes,
+    })
+}
+
+#[derive(Default)]
+pub(super) struct StreamsBuilder {
+    records: RecordsBuilder,
+    spans: Vec<Span>,
+    blocks: u32,
+}
+
+/// The time span of a stream in a block.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Span {
+    stream: u32,
+    min_ts: Timestamp,
+    max_ts: Timestamp,
+    block: u32,
+}
+
+impl StreamsBuilder {
+    /// Adds the streams of the next block. Gives up and returns `None` beyond `max_bytes` of memory.
+    pub(super) fn add_block(
+        mut self,
+        block: &BlockEntry,
+        index: &StreamIndex,
+        max_bytes: usize,
+    ) -> Result<Option<Self>> {
+        let mut reader = StreamReader::default();
+        let mut record = Vec::new();
+        for ordinal in 0..index.len() as u32 {
+            let info = reader.info(index, ordinal)?;
+            let stream = self.records.intern(&[&info.id.0.to_le_bytes()[..], info.labels.packed()].concat());
+            let start = info.min_ts.abs_diff(block.summary.min_ts);
+            let length = info.max_ts.abs_diff(info.min_ts);
+            for value in
+                [stream.into(), info.rows.len() as u64, info.bytes, info.metadata_bytes, start, length]
+            {
+                put_varint(&mut record, value);
+            }
+
+            self.spans.push(Span { stream, min_ts: info.min_ts, max_ts: info.max_ts, block: self.blocks });
+            if self.records.memory_bytes() + size_of_val(&self.spans[..]) > max_bytes {
+                return Ok(None);
+            }
+        }
+
+        self.records.push(&record);
+        self.blocks += 1;
+        Ok(Some(self))
+    }
+
+    /// Returns for each block whether one of its streams overlaps itself in another block.
+    pub(super) fn overlapping_blocks(&mut self) -> Vec<bool> {
+        self.spans.sort_unstable();
+        let mut overlaps = vec![false; self.blocks as usize];
+        for spans in self.spans.chunk_by(|a, b| a.stream == b.stream) {
+            let mut latest = &spans[0];
+            for span in &spans[1..] {
+                if span.min_ts <= latest.max_ts {
+                    overlaps[span.block as usize] = true;
+                    overlaps[latest.block as usize] = true;
+                }
+                if span.max_ts > latest.max_ts {
+                    latest = span;
+                }
+            }
+        }
+        overlaps
+    }
+
+    pub(super) fn finish(self) -> Result<Vec<u8>> {
+        self.records.finish()
+    }
+}

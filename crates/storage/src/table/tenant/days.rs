@@ -1,0 +1,187 @@
+//! Reads checkpoints by day, and moves the cached state on to newer checkpoints.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use skald_model::TenantId;
+use tokio::time::Instant;
+
+use super::TenantTable;
+use crate::checksum;
+use crate::store::read_range_if_exists;
+use crate::table::checkpoint::{self, Directory, Segment};
+use crate::table::error::{Error, LogError, Result};
+use crate::table::metrics::ObjectKind;
+use crate::table::paths::checkpoint_path;
+use crate::table::replay::Replay;
+
+use crate::table::state::TableState;
+use crate::table::view::DayBlocks;
+
+/// The first read of a checkpoint. It covers a small checkpoint, or the directory of a year.
+const PREFETCH_BYTES: u64 = 256 << 10;
+/// How often a process that sees new commits looks for a newer checkpoint. This is well below the shortest log
+/// retention, so that it moves on before log cleanup deletes the checkpoint that it reads days from.
+const REBASE_INTERVAL: Duration = Duration::from_secs(600);
+/// It also looks after this many checkpoint intervals, which bounds the resident blocks.
+const REBASE_CHECKPOINT_INTERVALS: u64 = 4;
+
+/// The decoded days of all tables, by the hash of their segment.
+pub(in crate::table) type DayCache = moka::future::Cache<(TenantId, u64), DayBlocks>;
+
+pub(in crate::table) fn new_day_cache(capacity_bytes: u64) -> DayCache {
+    DayCache::builder()
+        .max_capacity(capacity_bytes)
+        // Each checkpoint gives the current day a new key, which a frequency-based policy would not admit.
+        .eviction_policy(moka::policy::EvictionPolicy::lru())
+        .time_to_idle(Duration::from_secs(3600))
+        .weigher(|_, blocks: &DayBlocks| {
+            u32::try_from(blocks.iter().map(|block| block.memory_bytes()).sum::<usize>()).unwrap_or(u32::MAX)
+        })
+        .build()
+}
+
+/// When a process last looked for a newer checkpoint.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RebaseCheck {
+    pub(super) version: i64,
+    pub(super) at: Instant,
+}
+
+impl TenantTable {
+    /// Opens a single-file checkpoint without reading its large days. Returns `None` if that is not possible for
+    /// any reason. The caller then reads the entire file, which also tells what is wrong with it.
+    pub(super) async fn open_checkpoint(&self, version: i64) -> Result<Option<TableState>> {
+        let Some(mut start) = self.read_checkpoint_range(version, 0..PREFETCH_BYTES).await? else {
+            return Ok(None);
+        };
+        let mut replay = Replay::new(version);
+        let Some(json) = Directory::locate(&start) else {
+            let is_entire_file = (start.len() as u64) < PREFETCH_BYTES;
+            let is_read = is_entire_file
+                && checkpoint::read(start, &mut replay).is_ok()
+                && self.check_complete(&replay).is_ok();
+            return Ok(is_read.then(|| TableState::from_checkpoint(replay.changes, BTreeMap::new())));
+        };
+
+        if json.end > start.len() {
+            start = self.read_checkpoint_range(version, 0..json.end as u64).await?.unwrap_or_default();
+        }
+        if start.get(json).map(|json| checksum::verify(json, version)) != Some(Ok(true)) {
+            return Ok(None);
+        }
+        let Ok(Some(directory)) = Directory::read(&start) else { return Ok(None) };
+
+        let end = directory.first.byte_range().end;
+        if end > start.len() as u64 {
+            start = self.read_checkpoint_range(version, 0..end).await?.unwrap_or_default();
+        }
+        let read =
+            directory.first.slice(&start).and_then(|first| checkpoint::read_segment(first, &mut replay));
+        Ok(read.is_ok().then(|| TableState::from_checkpoint(replay.changes, directory.blocks)))
+    }
+
+    /// Returns the blocks of `date` in the checkpoint of `state`, which has them in `segment`.
+    pub(in crate::table) async fn read_day(
+        &self,
+        state: &TableState,
+        date: i32,
+        segment: Segment,
+    ) -> Result<DayBlocks> {
+        let key = (self.tenant.clone(), segment.hash);
+        if let Some(blocks) = self.day_cache.get(&key).await {
+            return Ok(blocks);
+        }
+
+        // Concurrent misses are not coalesced: a caller that stops polling must not hold up a commit.
+        if let Some(bytes) = self.read_checkpoint_range(state.checkpoint, segment.byte_range()).await?
+            && let Ok(Ok(blocks)) = skald_runtime::blocking(move || decode_day(segment, bytes)).await
+        {
+            self.day_cache.insert(key, blocks.clone()).await;
+            return Ok(blocks);
+        }
+
+        let _guard = self.replay_lock.lock().await;
+        match self.day_cache.get(&key).await {
+            Some(blocks) => Ok(blocks),
+            None => Box::pin(self.replay_day(state, date)).await,
+        }
+    }
+
+    async fn read_checkpoint_range(&self, version: i64, range: Range<u64>) -> Result<Option<Bytes>> {
+        let path = checkpoint_path(&self.path, version, 1, 1);
+        read_range_if_exists(&self.store, &path, range)
+            .await
+            .map_err(|e| self.store_error("read the table", e))
+    }
+
+    /// Recovers a day of an unreadable checkpoint by replaying the log up to its version. Caches all of its days.
+    async fn replay_day(&self, state: &TableState, date: i32) -> Result<DayBlocks> {
+        let version = state.checkpoint;
+        self.metrics.count_corruption(ObjectKind::DeltaLog);
+        tracing::warn!(tenant = %self.tenant, version, "failed to read a day of the checkpoint, replaying the Delta log");
+        self.rebase_soon();
+
+        let replayed = match self.at_version(version).await {
+            Ok(Some(snapshot)) => snapshot,
+            Err(error @ Error::Store { .. }) => return Err(error),
+            // The next load finds a newer checkpoint, or reports the corruption, which may start a repair.
+            Ok(None) | Err(_) => {
+                self.verifies_checkpoint.store(true, Ordering::Relaxed);
+                *self.cached.lock() = None;
+                return Err(self.corrupt(format!("checkpoint {version} is missing or corrupt")));
+            }
+        };
+
+        for (date, day) in &state.days {
+            if let Some(stored) = day.stored {
+                self.day_cache
+                    .insert(
+                        (self.tenant.clone(), stored.segment.hash),
+                        replayed.blocks_for_date(*date).into(),
+                    )
+                    .await;
+            }
+        }
+        Ok(replayed.blocks_for_date(date).into())
+    }
+
+    /// Makes the next refresh look for a newer checkpoint.
+    pub(super) fn rebase_soon(&self) {
+        self.last_rebase_check.lock().version = i64::MIN;
+    }
+
+    /// Returns `state`, or the table reloaded from a newer checkpoint if it is time to move on to one.
+    pub(super) async fn rebase_if_due(&self, state: Arc<TableState>) -> Arc<TableState> {
+        let last = *self.last_rebase_check.lock();
+        let max_commits = self.config.checkpoint_interval.saturating_mul(REBASE_CHECKPOINT_INTERVALS);
+        let is_due =
+            state.version.abs_diff(last.version) >= max_commits || last.at.elapsed() >= REBASE_INTERVAL;
+        if !is_due || state.version == state.checkpoint || state.is_self_contained() {
+            return state;
+        }
+
+        *self.last_rebase_check.lock() = RebaseCheck { version: state.version, at: Instant::now() };
+        if !matches!(self.read_checkpoint_hint().await, Ok(Some(latest)) if latest > state.checkpoint) {
+            return state;
+        }
+        match Box::pin(self.load()).await {
+            Ok(loaded) if loaded.version >= state.version => loaded,
+            // The current state stays valid, and the next check tries again.
+            _ => state,
+        }
+    }
+}
+
+fn decode_day(segment: Segment, bytes: Bytes) -> std::result::Result<DayBlocks, LogError> {
+    let mut replay = Replay::default();
+    checkpoint::read_segment(segment.verify(bytes)?, &mut replay)?;
+    let mut blocks = replay.changes.adds;
+    blocks.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(blocks.into())
+}
