@@ -211,7 +211,8 @@ mod tests {
 
     #[test]
     fn enforces_byte_and_cardinality_limits() {
-        let limits = Limits { max_query_bytes_read: 10, max_querier_bytes_read: 5, ..Limits::default() };
+        let limits = Limits { max_query_bytes_read: 10, max_querier_bytes_read: 5, ..Limits::loki() };
+        assert!(check_bytes(11, &Limits { loki_strict: false, ..limits.clone() }).is_ok());
         assert!(check_bytes(5, &limits).is_ok());
         assert!(check_bytes(6, &limits).unwrap_err().message.starts_with("query too large to execute"));
         assert!(

@@ -244,7 +244,7 @@ async fn reads_only_blocks_that_can_affect_result() {
 async fn persistently_stale_snapshot_is_retryable_error() {
     // The table stays at an earlier version than the ingester requires, so every retry fails.
     let ingester = FakeIngester { released_version: 7, ..FakeIngester::default() };
-    let (frontend, _) = setup(&[vec![(1, 1)]], ingester, Limits::default()).await;
+    let (frontend, _) = setup(&[vec![(1, 1)]], ingester, Limits::loki()).await;
     let error = query_timestamps(&frontend, query(TimeRange::ALL, 1, Direction::Forward)).await.unwrap_err();
     assert_eq!(error.kind, Kind::InvalidArgument, "the range is too long: {error}");
     let error =
@@ -260,7 +260,10 @@ async fn limit_errors_include_values() {
         query_timestamps(&frontend, query(TimeRange::new(0, 7_200_000_000_000), 1, Direction::Forward))
             .await
             .unwrap_err();
-    assert_eq!(error.message, "the query time range exceeds the limit (query length: 2h0m0s, limit: 1h)");
+    assert_eq!(
+        error.message,
+        "the query time range exceeds the limit (query length: 2h0m0s, limit: 1h) (limits_config.max_query_length)"
+    );
     let error =
         query_timestamps(&frontend, query(TimeRange::new(0, 1), 5001, Direction::Forward)).await.unwrap_err();
     assert!(error.message.ends_with("(5001 > 5000)"), "{error}");

@@ -59,6 +59,8 @@ impl Cluster {
             memory_budget: 32 << 20,
             target_block_bytes: 8 << 10,
             slice_duration: SLICE_DURATION,
+            // A past day keeps its slices, and so has enough blocks for a day index.
+            min_block_bytes: 0,
             close_after: Duration::from_secs(20),
             late_after: Duration::from_secs(60),
             ..Config::default()

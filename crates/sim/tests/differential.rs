@@ -326,8 +326,8 @@ impl<'a> Fixture<'a> {
         } else {
             frontend.query_range(request).await
         };
-        // The frontend aligns a range query to its step, as Loki does.
-        let aligned = Steps::aligned(start, steps.end(), steps.step());
+        // The frontend aligns a range query to the minute.
+        let aligned = Steps::minute_aligned(start, steps.end(), steps.step());
         let expected = scan_metric(&self.entries(), &compile_metric(query), aligned);
         self.report.add_query(&response, expected.as_ref().is_ok_and(|samples| !samples.is_empty()));
         let actual = response.map(|response| samples(response.data));

@@ -123,11 +123,11 @@ fn serves_series_for_closed_day_from_day_index() {
     assert_eq!(status, 200, "{series} {}", server.log());
     assert!(series.contains(r#""app":"test""#), "{series}");
     let partial_day = format!("start={}&end={}", day + 2 * HOUR, day + 24 * HOUR);
-    assert_ne!(
-        server.get(&format!("/loki/api/v1/series?{partial_day}")).0,
-        200,
-        "partial day must read the corrupted blocks"
-    );
+    assert_eq!(server.get(&format!("/loki/api/v1/series?{partial_day}")).0, 200);
+
+    std::fs::remove_dir_all(tables.join("_skald/days")).unwrap();
+    let uncached = format!("/loki/api/v1/series?{range}&match[]=%7Bapp%3D%22test%22%7D");
+    assert_eq!(server.get(&uncached).0, 500, "without the index, the query must read the corrupted blocks");
 }
 
 #[test]

@@ -217,7 +217,7 @@ fn check_drilldown(grafana: &Grafana) {
     let limits = grafana.get_json("drilldown-limits", &[], &[]);
     assert_eq!(limits["limits"]["volume_enabled"], true);
     assert_eq!(limits["limits"]["discover_log_levels"], true);
-    assert_eq!(limits["limits"]["max_query_length"], "30d1h");
+    assert_eq!(limits["limits"]["max_query_length"], "0s");
     assert_eq!(limits["limits"]["retention_period"], "0s");
     assert!(limits["pattern_ingester_enabled"] == true && limits["version"].is_string(), "{limits}");
 

@@ -208,6 +208,21 @@ fn serves_multi_tenant_queries() {
 }
 
 #[test]
+fn byte_limit_counts_only_bytes_read() {
+    let (_dir, server) = start("", "overrides: {t: {max_querier_bytes_read: 100B}}");
+    let body = push_body(&json!({"app": "x"}), &[(now(), &"y".repeat(200))]);
+    assert_eq!(server.tenant_request("t", PUSH_PATH, Some(&body)).0, 204);
+    assert_eq!(server.tenant_request("t", "/flush", Some("")).0, 204);
+    let search = |query: &str| {
+        server.tenant_request("t", &format!("/loki/api/v1/query_range?query={}", url_encode(query)), None)
+    };
+
+    assert_eq!(search(r#"{app="x"} |= "missing""#).0, 200, "the term index prunes the block");
+    let (status, text, _) = search(r#"{app="x"}"#);
+    assert!(status == 400 && text.contains("limits_config.max_querier_bytes_read"), "{text}");
+}
+
+#[test]
 fn enforces_query_limits_before_execution() {
     let overrides = r#"
 overrides:
@@ -215,6 +230,7 @@ overrides:
     required_labels: [app]
     max_query_range: 1h
     max_querier_bytes_read: 100B
+    loki_strict: true
     blocked_queries: [{pattern: ".*secret.*", regex: true}]
 "#;
     let (_dir, server) = start("", overrides);

@@ -441,9 +441,9 @@ mod tests {
 
     #[test]
     fn type_error_shows_value_and_example() {
-        let error = apply_overrides(&json!({"max_query_series": "many"})).unwrap_err();
+        let error = apply_overrides(&json!({"max_query_parallelism": "many"})).unwrap_err();
         assert!(
-            error.contains("max_query_series") && error.contains("many") && error.contains("500"),
+            error.contains("max_query_parallelism") && error.contains("many") && error.contains("32"),
             "{error}"
         );
         let error = apply_overrides(&json!({"query_timeout": "soon"})).unwrap_err();

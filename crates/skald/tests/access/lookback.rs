@@ -82,7 +82,7 @@ fn range_selectors_are_subject_to_the_maximum_length() {
             server.get(&url(path, &[("query", &format!("count_over_time({ALL}{range})")), ("since", "1h")]))
         };
         assert_eq!(get("[1h]").0, 200, "{path}");
-        let message = "the query time range exceeds the limit (query length: 5h0m0s, limit: 1h)";
+        let message = "the query time range exceeds the limit (query length: 5h0m0s, limit: 1h) (limits_config.max_query_length)";
         let (status, body) = get("[5h]");
         assert_eq!((status, body.trim_end()), (400, message), "{path}");
     }

@@ -39,8 +39,8 @@ async fn checkpoint_preserves_snapshot_and_reduces_requests() {
     let after = fixture.catalog().snapshot(&tenant()).await.unwrap();
     assert_eq!(after, before);
     // A new catalog reads `_last_checkpoint`, a listing of the log, the checkpoint, and the head file, in
-    // which Skald records the latest committed version.
-    assert_eq!(fixture.metrics.requests_total() - requests, 4);
+    // which Skald records the latest committed version. Loading the one day takes another request.
+    assert_eq!(fixture.metrics.requests_total() - requests, 5);
 
     catalog.commit_flush(&tenant(), &flush("i", 99)).await.unwrap();
     let latest = fixture.catalog().snapshot(&tenant()).await.unwrap();

@@ -171,7 +171,9 @@ async fn rewrites_conflict_with_rewrites_but_not_flushes() {
     other.commit_flush(&tenant(), &flush("j", 1)).await.unwrap();
     let first = rewrite(&base, &["i-1"], &["x"]);
     assert!(!catalog.commit_rewrite(&tenant(), &first).await.unwrap().already_committed);
-    let stale = other.commit_rewrite(&tenant(), &rewrite(&base, &["i-2"], &["y"])).await;
+    let restore = other.commit_restore(&tenant(), &rewrite(&base, &["i-2"], &["y"])).await;
+    assert!(matches!(restore, Err(Error::Conflict { .. })), "a restore conflicts with any rewrite");
+    let stale = other.commit_rewrite(&tenant(), &rewrite(&base, &["i-1", "i-2"], &["y"])).await;
     assert!(matches!(stale, Err(Error::Conflict { .. })), "{stale:?}");
     // Retrying a committed rewrite, as after a lost response, is a no-op.
     assert!(other.commit_rewrite(&tenant(), &first).await.unwrap().already_committed);
