@@ -2604,7 +2604,7 @@ spec:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcorruptobjects
         summary: '{{ $labels.job }}: stored objects are missing or corrupt; run skald
           table check'
-      expr: sum by (namespace, job) (increase(skald_storage_corruptions_total[1h]))
+      expr: sum by (namespace, job) (increase(skald_storage_corruptions_total{kind!="day_index"}[1h]))
         > 0
       labels:
         severity: critical

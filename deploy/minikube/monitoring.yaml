@@ -1875,7 +1875,7 @@ data:
           summary: "{{ $labels.alertmanager }}: sending alerts to this Alertmanager is failing"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertdeliveryfailing
       - alert: SkaldCorruptObjects
-        expr: sum by (namespace, job) (increase(skald_storage_corruptions_total[1h])) > 0
+        expr: sum by (namespace, job) (increase(skald_storage_corruptions_total{kind!="day_index"}[1h])) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: stored objects are missing or corrupt; run skald table check"
