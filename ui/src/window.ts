@@ -9,7 +9,7 @@
 /** The default time range, which therefore takes one request. */
 const INITIAL_LENGTH_MS = 3600_000
 const MIN_LENGTH_MS = 1000
-/** Just below the default `max_query_length`. */
+/** Just below Loki's default `max_query_length`. */
 const MAX_LENGTH_MS = 30 * 86400_000
 const TARGET_RESPONSE_MS = 1500
 /** Without a minimum, windows would hardly grow if every response took almost the target time. */
