@@ -46,6 +46,7 @@ const MAX_SHOWN: usize = 20;
 const CONFIG: &str = "
 auth_enabled: true
 distributor: {max_recv_msg_size: 1MB, max_decompressed_size: 8MB, max_inflight_bytes: 48MB}
+limits_config: {max_query_length: 721h}
 ";
 
 /// Options of `fuzz-requests`.
