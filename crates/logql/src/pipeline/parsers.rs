@@ -240,7 +240,8 @@ fn parse_json_object(
                 let touched_count = sink.touched_count();
                 match parse_json_object(data, value_start + 1, sink, cache, child, Some(name), depth + 1) {
                     // Loki finds an object's end before parsing it, so an unterminated object yields no labels.
-                    Err(Stop::Error(_)) if block_end(data, value_start, b'{', b'}').is_none() => {
+                    // That also holds if one of those labels made the parser stop early.
+                    Err(_) if block_end(data, value_start, b'{', b'}').is_none() => {
                         sink.remove_touched_since(touched_count);
                         return Err(Stop::Error(MALFORMED_OBJECT));
                     }

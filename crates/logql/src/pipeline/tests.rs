@@ -56,6 +56,13 @@ fn pushed_down_filter_stops_parser() {
 }
 
 #[test]
+fn unterminated_object_yields_no_labels_if_the_parser_stops_inside_it() {
+    let line = r#"{"req":{"ms":8,"path":"/a"#;
+    assert_eq!(run(r#"{a="b"} | json | req_ms="8" | keep app"#, line, &[]), None);
+    assert!(run(r#"{a="b"} | json | req_ms!="8""#, line, &[]).is_some());
+}
+
+#[test]
 fn key_named_like_the_error_label_does_not_hide_a_syntax_error() {
     assert!(
         run(r#"{a="b"} | json | __error__!="" | keep app"#, r#"{"__error__":"x","a":broken"#, &[]).is_some()
