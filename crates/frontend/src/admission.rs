@@ -26,9 +26,8 @@ impl Frontend {
 
     /// With `loki_strict`, checks an upper bound on the bytes that a log query reads.
     ///
-    /// The first estimate is the total size of the
-    /// candidate blocks. Only if that exceeds a limit are the blocks' stream indexes read, for the size of
-    /// the matching streams.
+    /// The first estimate is the total size of the candidate blocks. Only if that exceeds a limit are the
+    /// blocks' stream indexes read, for the size of the matching streams.
     pub(crate) async fn check_log_bytes(
         &self,
         tenant: &TenantId,
@@ -94,9 +93,11 @@ pub(crate) struct ReadLimit {
 impl ReadLimit {
     /// Returns the lower of the limit per query and the combined limit of the queriers in `view`.
     pub(crate) fn new(limits: &Limits, view: &View) -> Self {
-        let all_queriers = limits.max_querier_bytes_read.saturating_mul(view.queriers().len().max(1) as u64);
-        let task_bytes =
-            if limits.max_querier_bytes_read == 0 { u64::MAX } else { limits.max_querier_bytes_read };
+        // With `loki_strict`, `check_bytes` enforces this limit. A task must not fail first with another message.
+        let querier_bytes = if limits.loki_strict { 0 } else { limits.max_querier_bytes_read };
+        let all_queriers = querier_bytes.saturating_mul(view.queriers().len().max(1) as u64);
+        let task_bytes = if querier_bytes == 0 { u64::MAX } else { querier_bytes };
+
         let per_query =
             Self { bytes: limits.max_query_bytes_read, setting: "max_query_bytes_read", task_bytes };
         let per_querier = Self { bytes: all_queriers, setting: "max_querier_bytes_read", task_bytes };
@@ -117,8 +118,11 @@ impl ReadLimit {
         let Self { bytes, setting, task_bytes } = self;
         let read = stats.block_bytes + stats.head_bytes;
         bytes.checked_sub(read).map(|left| left.min(task_bytes)).ok_or_else(|| {
-Error::invalid(format!("query read {read} bytes of lines, exceeding limits_config.{setting}; narrow the time range or the selector"))
-})
+            Error::invalid(format!(
+                "query read {read} bytes of lines, exceeding limits_config.{setting}; \
+                 narrow the time range or the selector"
+            ))
+        })
     }
 }
 
