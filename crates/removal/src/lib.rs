@@ -22,10 +22,11 @@
 //! async fn count_pruned(
 //!     resolver: &Resolver,
 //!     tenant: &TenantId,
-//!     snapshot: &TableView,
+//!     table: &TableView,
 //!     now: Timestamp,
 //! ) -> Result<usize> {
-//!     let rules = resolver.query_rules(tenant, snapshot, now).await?;
+//!     let rules = resolver.query_rules(tenant, table, now).await?;
+//!     let snapshot = table.load_all().await?;
 //!     Ok(snapshot.blocks.iter().filter(|b| rules.block_verdict(b) == Verdict::Drop).count())
 //! }
 //! ```
