@@ -174,7 +174,8 @@ impl Compactor {
         block: NewBlock,
         started: Instant,
     ) -> table::Result<()> {
-        let (path, deletes) = (block.path.clone(), block.origin.delete_generation);
+        let path = block.path.clone();
+        let deletes = block.origin.delete_generation;
         let commit = DeletesAppliedCommit { base: snapshot.clone(), blocks: vec![block] };
         let committed = self.deps.catalog.commit_deletes_applied(tenant, &commit).await?;
         self.metrics.blocks_unchanged.inc();
