@@ -318,7 +318,7 @@ impl Rewrite<'_> {
             && is_covered
             && self.options.run_position.is_some()
         {
-            // `Purge` copies the row groups that lose no rows, and decodes only the others.
+            // `Purge` copies the row groups that lose no rows, and encodes only the others.
             let meta = self.read_meta(block, true).await?;
             if let Some(purge) = Purge::new(meta, self.stream_filter(block), self.is_in_place(), &options) {
                 return Ok(purge);

@@ -363,13 +363,6 @@ impl MetadataPage {
         Ok(data_offset)
     }
 
-    /// Returns the size in bytes of a page's keys or values in the packed label encoding.
-    pub(crate) fn packed_bytes(page: &[u8], decompressor: &mut Decompressor) -> Result<u64> {
-        let mut decoded = Self::default();
-        decoded.decode_page(0, page, decompressor)?;
-        Ok(decoded.lengths.iter().map(|l| *l as u64 + varint_len(*l as u64) as u64).sum())
-    }
-
     /// Finds each row's pairs. Repetition level 0 starts a row, and definition level 1 marks a pair.
     fn locate_rows(&mut self) -> Result<()> {
         self.first_pairs.clear();

@@ -297,7 +297,7 @@ impl Merge {
         {
             active_runs.extend(self.heap.pop().map(|Reverse((_, run))| run));
         }
-        self.output.start_stream(key.labels.clone(), key.id, None);
+        self.output.start_stream(key.labels.clone(), key.id);
         self.current = Some((key, active_runs));
         true
     }

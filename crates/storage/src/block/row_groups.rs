@@ -1,4 +1,4 @@
-//! Physical layout of row groups, for copying them into another block without decoding.
+//! Physical layout of row groups, for copying them into another block without re-encoding.
 
 use std::ops::Range;
 
@@ -25,30 +25,17 @@ pub(crate) struct RowGroupLayout {
     pub(crate) value_pages: Vec<Range<u64>>,
 }
 
-/// The column and byte range of a page.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PageRange {
-    /// `None` for a value column.
-    pub(crate) column: Option<Column>,
-    /// Byte range in the file.
-    pub(crate) bytes: Range<u64>,
-}
-
 impl RowGroupLayout {
-    /// Returns all dictionary and data pages in file order.
-    pub(crate) fn pages(&self) -> Vec<PageRange> {
+    /// Returns the byte ranges of all dictionary and data pages, in file order.
+    pub(crate) fn pages(&self) -> Vec<Range<u64>> {
         let mut pages = Vec::new();
-        for column in Column::ALL {
-            let (chunk, column) = (&self.meta.chunks[column as usize], Some(column));
+        for chunk in &self.meta.chunks {
             if let (Some(start), Some(first)) = (chunk.dictionary_offset, chunk.pages.first()) {
-                pages.push(PageRange { column, bytes: start..first.offset });
+                pages.push(start..first.offset);
             }
-            pages.extend(chunk.pages.iter().map(|p| {
-                let bytes = p.offset..p.offset.saturating_add(u64::from(p.size));
-                PageRange { column, bytes }
-            }));
+            pages.extend(chunk.pages.iter().map(|p| p.offset..p.offset.saturating_add(u64::from(p.size))));
         }
-        pages.extend(self.value_pages.iter().map(|bytes| PageRange { column: None, bytes: bytes.clone() }));
+        pages.extend_from_slice(&self.value_pages);
         pages
     }
 }
@@ -70,10 +57,10 @@ pub(crate) fn row_group_layouts(
             directory.row_group(ordinal).ok()?.stored().flat_map(ColumnEntry::page_ranges).collect();
         let mut group = RowGroupLayout { ordinal, bytes: 0..0, line_pages, meta, value_pages };
         let pages = group.pages();
-        let is_contiguous = pages.windows(2).all(|w| w[0].bytes.end == w[1].bytes.start);
+        let is_contiguous = pages.windows(2).all(|w| w[0].end == w[1].start);
         let (first, last) = (pages.first()?, pages.last()?);
-        group.bytes = first.bytes.start..last.bytes.end;
-        let is_valid = pages.iter().all(|p| p.bytes.start < p.bytes.end) && last.bytes.end <= tail_offset;
+        group.bytes = first.start..last.end;
+        let is_valid = pages.iter().all(|p| p.start < p.end) && last.end <= tail_offset;
         (is_contiguous && is_valid).then_some(group)
     });
     groups.collect()

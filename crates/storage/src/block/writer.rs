@@ -160,9 +160,7 @@ struct CurrentStream {
     labels: Labels,
     id: StreamId,
     /// Totals of the rows added so far.
-    added: RowTotals,
-    /// Final totals that the caller supplied. They take precedence over `added`.
-    precomputed: Option<RowTotals>,
+    totals: RowTotals,
 }
 
 impl BlockWriter<Vec<u8>> {
@@ -239,12 +237,7 @@ impl<W: Write> BlockWriter<W> {
         self.end_stream()?;
         self.fixed.begin_stream();
         self.rollup.begin_stream(labels);
-        self.stream = Some(CurrentStream {
-            labels: labels.clone(),
-            id,
-            added: RowTotals::default(),
-            precomputed: None,
-        });
+        self.stream = Some(CurrentStream { labels: labels.clone(), id, totals: RowTotals::default() });
         Ok(())
     }
 
@@ -274,8 +267,8 @@ impl<W: Write> BlockWriter<W> {
         let Some(stream) = &mut self.stream else {
             return Err(Error::OutOfOrder("row before the first stream".into()));
         };
-        if timestamp < stream.added.max_ts {
-            let (labels, last) = (&stream.labels, stream.added.max_ts);
+        if timestamp < stream.totals.max_ts {
+            let (labels, last) = (&stream.labels, stream.totals.max_ts);
             return Err(Error::OutOfOrder(format!("timestamp {timestamp} after {last} in {labels}")));
         }
         let bytes = line.len() + metadata.packed().len();
@@ -287,7 +280,7 @@ impl<W: Write> BlockWriter<W> {
             };
             return Err(Error::TooLarge { what, value, limit });
         }
-        stream.added.add_row(timestamp, line, metadata, hash);
+        stream.totals.add_row(timestamp, line, metadata, hash);
         self.fixed.add_row(timestamp, &stream.labels, stream.id, metadata, &mut self.compressor)?;
         self.rollup.add_row(timestamp, line.len(), metadata);
         self.columns.add_row(line, metadata);
@@ -392,12 +385,8 @@ impl<W: Write> BlockWriter<W> {
 
     /// Adds the current stream to the indexes, unless it is empty.
     fn end_stream(&mut self) -> Result<()> {
-        let Some(stream) = self.stream.take().filter(|stream| stream.added.rows > 0) else { return Ok(()) };
-        let totals = stream.precomputed.unwrap_or(stream.added);
-        if totals.rows != stream.added.rows {
-            let (added, expected, labels) = (stream.added.rows, totals.rows, stream.labels);
-            return Err(Error::OutOfOrder(format!("expected {expected} rows for {labels}, got {added}")));
-        }
+        let Some(stream) = self.stream.take().filter(|stream| stream.totals.rows > 0) else { return Ok(()) };
+        let totals = stream.totals;
         self.label_values.add(stream.labels.as_ref());
         self.metadata_sizes.add(totals.metadata_bytes);
         self.stream_index.add(BuiltStream {

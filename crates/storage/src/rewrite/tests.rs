@@ -296,7 +296,7 @@ async fn uploads_large_block_in_parts() {
     assert_eq!((total_rows, count), (rows as u64, 1));
     assert_eq!(written.blocks[0].summary.digest, summary.digest);
     assert_eq!(fixture.rows(&written.blocks[0].path).await.len(), rows as usize);
-    // A single-block rewrite copies row groups without decoding them.
+    // A single-block rewrite copies row groups, and fetches each once.
     let single_block = RewriteOptions::for_single_block(&entry, None, 32 << 20, "c".into());
     let other =
         Catalog::new(&CatalogConfig::default(), fixture.catalog.store().clone(), "o", &Registry::new());
@@ -304,7 +304,7 @@ async fn uploads_large_block_in_parts() {
     let written = rewrite_into(&fixture.catalog, &other, &fixture.tenant, &inputs, &removal, &single_block)
         .await
         .unwrap();
-    assert_eq!((written.stats.rows_copied, written.stats.rows_read), (rows as u64, 0));
+    assert_eq!(written.stats.rows_copied, rows as u64);
     assert_eq!(written.blocks[0].summary.digest, summary.digest);
     assert!(written.bytes_read < summary.file_size + summary.file_size / 8, "{}", written.bytes_read);
 }

@@ -18,7 +18,7 @@ use skald_model::{
 };
 
 use super::chunk::{self, EncodedChunk};
-use super::{RowGroupColumns, STORED_SOURCES, select_exposed_fields};
+use super::{ColumnDirectory, RowGroupColumns, STORED_SOURCES, select_exposed_fields};
 use crate::block::codec::put_length_prefixed;
 use crate::block::error::Result;
 use crate::block::footer::{FieldChunk, FieldColumn, RowGroupMeta};
@@ -158,10 +158,7 @@ impl ColumnsBuilder {
         let mut candidates = group.into_candidates();
         self.has_unlisted_metadata |= !lists_all_metadata;
         for candidate in candidates.iter().filter(|c| c.source == ColumnSource::Metadata) {
-            self.has_unlisted_metadata |= self.metadata_names.len() == MAX_METADATA_NAMES;
-            if !self.has_unlisted_metadata {
-                self.metadata_names.insert(candidate.name.clone());
-            }
+            self.add_metadata_name(&candidate.name);
         }
         // The budget is spent in this order: the format column, prioritized fields, structured metadata, and
         // then the other fields, smallest first. Those come last because unstructured lines can yield
@@ -211,10 +208,22 @@ impl ColumnsBuilder {
     }
 
     /// Adds the directory part of a row group that is copied, with its columns, from another block.
-    pub(crate) fn copy_row_group(&mut self, part: &[u8]) {
-        // The part is not decoded here, so the builder no longer knows all metadata names of the block.
-        self.has_unlisted_metadata = true;
-        self.parts.add(part);
+    pub(crate) fn copy_row_group(&mut self, source: &ColumnDirectory, group: usize) -> Result<()> {
+        let columns = source.row_group(group)?;
+        self.has_unlisted_metadata |= !columns.lists_all_metadata;
+        for entry in columns.entries.iter().filter(|entry| entry.source == ColumnSource::Metadata) {
+            self.add_metadata_name(&entry.name);
+        }
+
+        self.parts.add(source.part_bytes(group));
+        Ok(())
+    }
+
+    fn add_metadata_name(&mut self, name: &str) {
+        self.has_unlisted_metadata |= self.metadata_names.len() == MAX_METADATA_NAMES;
+        if !self.has_unlisted_metadata {
+            self.metadata_names.insert(name.to_owned());
+        }
     }
 
     /// Returns the structured metadata names of the finished row groups, or `None` if they are not all known.

@@ -1,7 +1,7 @@
 //! Cursor over one merge input. Yields its streams and rows in order, from bytes that the caller fetches.
 //!
 //! The cursor reads a [`Window`] of rows: the whole block for a merge, or one row group for a purge, which
-//! only removes rows. A stream's *totals* are its statistics in the stream index, which a purge must update.
+//! only removes rows.
 //!
 //! For each stream, the caller's filter returns a *verdict*: keep all rows, drop all rows, or check each row
 //! with a row filter. A row filter may have *removal keys*, which are search strings that every removed line
@@ -14,15 +14,14 @@ use std::sync::Arc;
 use skald_model::{Labels, LabelsRef, StreamId, TimeRange, Timestamp, Verdict};
 
 use super::fetch::FetchPlan;
-use super::window::{Selection, TotalsMode, Window, WindowStream};
+use super::window::{Selection, Window, WindowStream};
 use super::{MergeOptions, MergeStats, RowFilter, StreamFilter};
-use crate::block::decode::{MetadataPage, ScanBuffers};
+use crate::block::decode::ScanBuffers;
 use crate::block::error::Result;
 use crate::block::fetched::FetchedBytes;
 use crate::block::line_index::{LineIndexKeys, PageSet};
 use crate::block::meta::{BlockMeta, PageLocations};
 use crate::block::stream_index::{StreamInfo, StreamReader};
-use crate::block::writer::RowTotals;
 
 /// Maximum number of spans that a cursor looks ahead to plan a fetch.
 const MAX_LOOKAHEAD_SPANS: usize = 1024;
@@ -32,8 +31,8 @@ pub(super) trait RowSink {
     /// Consumes a retained row. Returns `false` if it duplicates an earlier row.
     fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool>;
 
-    /// Records a row that the row filter removed.
-    fn record_removed(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>);
+    /// Records that the row filter removed a row.
+    fn record_removed(&mut self) {}
 
     /// Returns `true` if the cursor must pause (backpressure).
     fn is_full(&self) -> bool;
@@ -45,12 +44,6 @@ pub(super) struct StreamSpan {
     pub(super) id: StreamId,
     /// The index of the stream in its block.
     pub(super) ordinal: u32,
-    /// The stream's totals in the input block. See [`WindowStream::old_totals`].
-    pub(super) old_totals: Option<RowTotals>,
-    /// How to derive the stream's new totals, or `None` if all of its rows are in the window.
-    pub(super) totals_mode: Option<TotalsMode>,
-    /// The number of the stream's rows that are in the window.
-    pub(super) rows_in_window: u32,
     rows: Range<u32>,
     /// Whether some rows may be outside the merge's time range.
     needs_time_filter: bool,
@@ -79,8 +72,6 @@ pub(super) struct Cursor {
     reader: StreamReader,
     /// Cached line index lookups: the candidate pages for each set of keys.
     probe_cache: Vec<(Arc<LineIndexKeys>, PageSet)>,
-    /// The ordinal and totals mode of the most recent stream that extends over several windows.
-    cached_totals_mode: Option<(u32, TotalsMode)>,
     /// The ordinal of the next stream to look ahead to.
     next_stream: u32,
     /// The current span, followed by the lookahead.
@@ -104,7 +95,6 @@ impl Cursor {
             fetch_bytes: options.fetch_bytes,
             reader: StreamReader::default(),
             probe_cache: Vec::new(),
-            cached_totals_mode: None,
             next_stream: 0,
             spans: VecDeque::new(),
             row: 0,
@@ -127,15 +117,6 @@ impl Cursor {
         self.spans.clear();
         self.next_stream = window.first_stream;
         self.window = window;
-    }
-
-    pub(super) fn window(&self) -> Window {
-        self.window.clone()
-    }
-
-    /// Returns the packed size of the names or values in a structured metadata page, in bytes.
-    pub(super) fn packed_bytes(&mut self, page: &[u8]) -> Result<u64> {
-        MetadataPage::packed_bytes(page, &mut self.buffers.decompressor)
     }
 
     /// Returns the most recently fetched bytes.
@@ -176,7 +157,7 @@ impl Cursor {
             }
             let stream = self.window_stream(ordinal)?;
             let is_selected = match self.window.selection {
-                Selection::MaybeRetained => !matches!(stream.verdict, Verdict::Drop),
+                Selection::MaybeRetained | Selection::All => !matches!(stream.verdict, Verdict::Drop),
                 Selection::NeedsCheck => stream.needs_check(),
             };
             if !is_selected || stream.rows.is_empty() {
@@ -184,30 +165,24 @@ impl Cursor {
             }
             let needs_time_filter =
                 !self.range.covers(extent.min_ts, extent.max_ts) && self.range != TimeRange::ALL;
-            let old_totals = stream.old_totals();
-            let totals_mode = stream.totals_mode;
-            let rows_in_window = stream.rows.len() as u32;
             let new_span = |info: &StreamInfo, rows, verdict| StreamSpan {
                 labels: info.labels.clone(),
                 id: info.id,
                 ordinal,
-                old_totals,
-                totals_mode,
-                rows_in_window,
                 rows,
                 needs_time_filter,
                 verdict,
             };
             if self.window.selection == Selection::NeedsCheck
-                && let Some(ranges) = self.rows_to_check(&stream)
+                && let Verdict::Check(RowFilter { removal_keys: Some(keys), .. }) = &stream.verdict
             {
-                for rows in ranges {
+                for rows in self.candidate_rows(&stream.rows, keys) {
                     let verdict = self.verdict(&stream.info, stream.info.min_ts, stream.info.max_ts);
                     self.spans.push_back(new_span(&stream.info, rows, verdict));
                 }
                 return Ok(true);
             }
-            let WindowStream { info, rows, verdict, .. } = stream;
+            let WindowStream { info, rows, verdict } = stream;
             self.spans.push_back(new_span(&info, rows, verdict));
             return Ok(true);
         }
@@ -218,70 +193,15 @@ impl Cursor {
     pub(super) fn window_stream(&mut self, ordinal: u32) -> Result<WindowStream> {
         let info = self.reader.info(self.meta.streams(), ordinal)?;
         let rows = info.rows.start.max(self.window.rows.start)..info.rows.end.min(self.window.rows.end);
+        if self.window.selection == Selection::All {
+            return Ok(WindowStream { info, rows, verdict: Verdict::Keep });
+        }
+
         let is_partial = rows != info.rows;
         let (min_ts, max_ts) =
             if is_partial { self.time_bounds(&info, &rows) } else { (info.min_ts, info.max_ts) };
         let verdict = self.verdict_for_rows(&info, &rows, min_ts, max_ts);
-        let totals_mode = is_partial.then(|| self.totals_mode(ordinal, &info));
-        Ok(WindowStream { info, rows, verdict, totals_mode })
-    }
-
-    /// Chooses how to derive the new totals of a stream that extends over several row groups. The old totals
-    /// are reused if no row is removed, and the removed rows are subtracted from them if all of those rows
-    /// are read. If some rows are dropped without being read, the totals must be recomputed from the retained
-    /// rows.
-    fn totals_mode(&mut self, ordinal: u32, info: &StreamInfo) -> TotalsMode {
-        if let Some((cached, mode)) = self.cached_totals_mode
-            && cached == ordinal
-        {
-            return mode;
-        }
-        let mode = match self.verdict_for_rows(info, &info.rows, info.min_ts, info.max_ts) {
-            Verdict::Keep => TotalsMode::Reuse,
-            Verdict::Drop => TotalsMode::Recompute,
-            Verdict::Check(_) if self.any_group_drops_stream(info) => TotalsMode::Recompute,
-            Verdict::Check(_) => TotalsMode::Subtract,
-        };
-        self.cached_totals_mode = Some((ordinal, mode));
-        mode
-    }
-
-    /// Returns `true` if any row group drops all of its rows of the stream.
-    fn any_group_drops_stream(&mut self, info: &StreamInfo) -> bool {
-        let mut row = info.rows.start;
-        while row < info.rows.end {
-            let end = self.meta.row_group_rows(self.meta.row_group_index(row)).end.min(info.rows.end);
-            let (min_ts, max_ts) = self.time_bounds(info, &(row..end));
-            if matches!(self.verdict(info, min_ts, max_ts), Verdict::Drop) {
-                return true;
-            }
-            row = end;
-        }
-        false
-    }
-
-    /// Returns the rows that must be read to verify that all of a stream's rows in the window are retained.
-    /// These are the candidates for removal, plus the first and last row if the totals need their timestamps.
-    /// Returns `None` if all rows must be read.
-    fn rows_to_check(&mut self, stream: &WindowStream) -> Option<Vec<Range<u32>>> {
-        let mut ranges = match &stream.verdict {
-            _ if stream.totals_mode == Some(TotalsMode::Recompute) => return None,
-            Verdict::Check(RowFilter { removal_keys: Some(keys), .. }) => {
-                self.candidate_rows(&stream.rows, keys)
-            }
-            Verdict::Check(_) | Verdict::Drop => return None,
-            Verdict::Keep => Vec::new(),
-        };
-        if stream.totals_mode.is_some() {
-            let Range { start, end } = stream.rows;
-            if ranges.first().is_none_or(|first| first.start > start) {
-                ranges.insert(0, start..start + 1);
-            }
-            if ranges.last().is_none_or(|last| last.end < end) {
-                ranges.push(end - 1..end);
-            }
-        }
-        Some(ranges)
+        Ok(WindowStream { info, rows, verdict })
     }
 
     /// Returns the verdict for a range of a stream's rows. [`Verdict::Check`] becomes [`Verdict::Keep`] if
@@ -467,7 +387,7 @@ impl Cursor {
                 && !filter.keeps(*ts, line, metadata)
             {
                 stats.removed += 1;
-                sink.record_removed(*ts, line, metadata);
+                sink.record_removed();
                 continue;
             }
             if sink.push_row(*ts, line, metadata)? {

@@ -1,9 +1,4 @@
 //! Output side of a merge: deduplicates rows, writes them, and rolls over to a new block at the size limits.
-//!
-//! A stream's *totals* are its statistics in the stream index, such as its row count and the sum of its row
-//! hashes. The writer normally computes them from the rows. It cannot do so for a stream whose row groups are
-//! partly copied without decoding, so it may start from the *old totals* in the input block and subtract the
-//! removed rows.
 
 use std::collections::VecDeque;
 
@@ -17,7 +12,7 @@ use crate::block::error::Result;
 use crate::block::meta::BlockMeta;
 use crate::block::pushes::PushList;
 use crate::block::row_groups::RowGroupLayout;
-use crate::block::writer::{BlockOptions, BlockWriter, RowTotals};
+use crate::block::writer::{BlockOptions, BlockWriter};
 
 /// Deduplication scans a list for up to this many rows with the same timestamp, and uses a hash set for more.
 const MAX_LINEAR_SCAN_ROWS: usize = 16;
@@ -46,11 +41,10 @@ pub(super) struct Output {
 struct CurrentStream {
     labels: Labels,
     id: StreamId,
-    /// The stream's totals in the input block, if the new totals are derived from them.
-    old_totals: Option<RowTotals>,
-    /// The totals of the removed rows, to be subtracted from `old_totals`.
-    removed: RowTotals,
 }
+
+/// Accepts the rows of a row group that was copied to the output.
+pub(super) struct CopiedRows<'a>(pub(super) &'a mut Output);
 
 /// The block being written.
 struct OpenBlock {
@@ -161,21 +155,13 @@ impl Output {
         self.steps.pop_front()
     }
 
-    /// Starts the next stream. If `old_totals` is set, the stream's rows are written to a single block
-    /// without deduplication, and the caller must also report its removed rows.
-    pub(super) fn start_stream(&mut self, labels: Labels, id: StreamId, old_totals: Option<RowTotals>) {
-        self.finish_stream();
-        self.stream = Some(CurrentStream { labels, id, old_totals, removed: RowTotals::default() });
-        self.deduplicator.clear();
-    }
-
-    /// Ends the current stream in the open block.
-    fn finish_stream(&mut self) {
-        let Some(block) = self.open_block.as_mut().filter(|b| b.in_stream) else { return };
-        block.in_stream = false;
-        if let Some(stream) = self.stream.as_ref().filter(|s| s.removed.rows > 0) {
-            block.writer.subtract_rows(&stream.removed);
+    /// Starts the next stream.
+    pub(super) fn start_stream(&mut self, labels: Labels, id: StreamId) {
+        if let Some(block) = &mut self.open_block {
+            block.in_stream = false;
         }
+        self.stream = Some(CurrentStream { labels, id });
+        self.deduplicator.clear();
     }
 
     /// Returns the open block, creating it if necessary.
@@ -188,12 +174,9 @@ impl Output {
         let block =
             OpenBlock::get_or_create(&mut self.open_block, &self.block_options, self.fields.as_ref())?;
         if !block.in_stream
-            && let Some(CurrentStream { labels, id, old_totals, .. }) = &self.stream
+            && let Some(CurrentStream { labels, id }) = &self.stream
         {
             block.writer.begin_stream(labels, *id)?;
-            if let Some(old_totals) = old_totals {
-                block.writer.set_stream_totals(*old_totals);
-            }
             block.in_stream = true;
             let signed = id.0 as i64;
             let (min, max) = block.stream_ids.unwrap_or((signed, signed));
@@ -202,22 +185,17 @@ impl Output {
         Ok(block)
     }
 
-    /// Starts copying a row group. The caller then describes its rows with [`Output::add_copied_rows`] and
-    /// writes all of its bytes with [`Output::copy_bytes`]. Copying never causes a rollover.
-    pub(super) fn copy_group(&mut self, group: &RowGroupLayout, source: &BlockMeta) -> Result<()> {
+    /// Copies the `bytes` of a row group. The caller then passes its rows to [`CopiedRows`]. Copying never causes
+    /// a rollover.
+    pub(super) fn copy_group(
+        &mut self,
+        group: &RowGroupLayout,
+        bytes: &[u8],
+        source: &BlockMeta,
+    ) -> Result<()> {
         let block = self.current_block()?;
         block.rows += group.meta.num_rows;
-        block.writer.copy_row_group(group, source)
-    }
-
-    /// Records the current stream's rows in the row group being copied.
-    pub(super) fn add_copied_rows(&mut self, totals: &RowTotals) -> Result<()> {
-        self.block_for_stream()?.writer.add_copied_rows(totals)
-    }
-
-    /// See [`BlockWriter::copy_bytes`].
-    pub(super) fn copy_bytes(&mut self, bytes: &[u8], metadata_bytes: u64) -> Result<()> {
-        self.current_block()?.writer.copy_bytes(bytes, metadata_bytes)
+        block.writer.copy_row_group(group, bytes, source)
     }
 
     /// Returns `true` if the next row must start a new block. A stream is not split below 1.5 times the
@@ -235,7 +213,6 @@ impl Output {
 
     /// Finishes the open block, if there is one.
     pub(super) fn finish(&mut self) -> Result<()> {
-        self.finish_stream();
         let Some(OpenBlock { mut writer, stream_ids, rows, .. }) = self.open_block.take() else {
             return Ok(());
         };
@@ -260,17 +237,10 @@ impl RowSink for Output {
     /// Writes a row of the current stream. Timestamps must not decrease.
     #[inline]
     fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
-        // The writer needs the hash only to compute totals, so a placeholder suffices if the stream has old
-        // totals.
-        let mut hash = EntryHash(0);
+        let hash = EntryHash::new(timestamp, line, metadata);
         let is_new_timestamp = timestamp != self.deduplicator.timestamp;
-        // Only a stream without old totals is deduplicated. Old totals include any duplicates in the input
-        // block, so dropping one here would make the totals disagree with the rows.
-        if self.stream.as_ref().is_none_or(|s| s.old_totals.is_none()) {
-            hash = EntryHash::new(timestamp, line, metadata);
-            if !self.deduplicator.insert(timestamp, hash) {
-                return Ok(false);
-            }
+        if !self.deduplicator.insert(timestamp, hash) {
+            return Ok(false);
         }
         if self.open_block.as_ref().is_some_and(|block| self.should_roll_over(block, is_new_timestamp)) {
             self.finish()?;
@@ -288,15 +258,20 @@ impl RowSink for Output {
         Ok(true)
     }
 
-    fn record_removed(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) {
-        if let Some(stream) = self.stream.as_mut().filter(|s| s.old_totals.is_some()) {
-            stream.removed.add_row(timestamp, line, metadata, EntryHash::new(timestamp, line, metadata));
-        }
-    }
-
     /// Returns `true` if the caller must drain the output before the next row.
     fn is_full(&self) -> bool {
         !self.steps.is_empty()
             || self.open_block.as_ref().is_some_and(|block| block.writer.output().len() >= self.output_bytes)
+    }
+}
+
+impl RowSink for CopiedRows<'_> {
+    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
+        self.0.block_for_stream()?.writer.count_copied_row(timestamp, line, metadata)?;
+        Ok(true)
+    }
+
+    fn is_full(&self) -> bool {
+        false
     }
 }

@@ -1,36 +1,33 @@
 //! Copy-on-write removal of rows from a single block. Unaffected row groups are copied verbatim.
 //!
-//! If every stream in a row group is kept, its bytes and its line index entries are copied without decoding
-//! rows. If a row filter applies, rows are read up to the first one that it removes. If it removes none, the
+//! If every stream in a row group is kept, its bytes and its line index entries are copied without
+//! re-encoding. If a row filter applies, rows are read up to the first one that it removes. If it removes none, the
 //! row group is copied too. The line index prunes pages from this check.
 //!
-//! A purge therefore costs reading and writing the file, plus re-encoding the row groups that lose rows. If
-//! no row is removed, it can skip writing altogether.
+//! A purge therefore costs reading, decompressing and writing the file, plus re-encoding the row groups that
+//! lose rows. If no row is removed, it can skip all of that.
 //!
 //! The caller's filter gives each stream a *verdict*: keep it, drop it, or check its rows with a row filter.
 //! The *line index* tells which pages cannot contain the text that a row filter removes.
 //!
-//! A stream's *totals* are its statistics in the stream index. For a stream that spans row groups,
-//! [`TotalsMode`] says whether the purge reuses the old totals, subtracts the removed rows from them, or
-//! recomputes them from the retained rows.
+//! The stream index and the rollup describe the whole block, so they are built anew from all retained rows.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use skald_model::{EntryHash, LabelsRef, Timestamp, Verdict};
+use skald_model::{LabelsRef, Timestamp, Verdict};
 
 use super::cursor::{Cursor, Position, RowSink};
-use super::output::Output;
-use super::window::{Selection, TotalsMode, Window};
+use super::output::{CopiedRows, Output};
+use super::window::{Selection, Window};
 use super::{MergeOptions, MergeStats, MergeStep, Rewriter, StreamFilter};
 use crate::block::error::{Result, corrupt};
 use crate::block::fetched::FetchedBytes;
-use crate::block::format::Column;
 use crate::block::line_index::LINE_INDEXES;
 use crate::block::meta::BlockMeta;
 use crate::block::page;
-use crate::block::row_groups::{PageRange, RowGroupLayout};
-use crate::block::writer::{ROW_GROUP_DATA_BYTES, RowTotals};
+use crate::block::row_groups::RowGroupLayout;
+use crate::block::writer::ROW_GROUP_DATA_BYTES;
 
 /// The index of the only input.
 const INPUT: usize = 0;
@@ -74,9 +71,8 @@ enum GroupAction {
     Skip,
     /// Re-encode the retained rows.
     Write,
-    /// Copy the row group verbatim. Holds the ordinal and the partial totals of each stream that extends into
-    /// other row groups and is not kept in full.
-    Copy(Vec<(u32, RowTotals)>),
+    /// Copy the row group verbatim.
+    Copy,
 }
 
 enum PurgeState {
@@ -86,8 +82,10 @@ enum PurgeState {
     Check(GroupCheck),
     /// Re-encoding rows.
     Write,
-    /// Copying pages.
-    Copy(GroupCopy),
+    /// Waiting for the bytes of a row group to copy.
+    Copy(RowGroupLayout),
+    /// Reading the rows of the copied row group, for the stream index and the rollup.
+    Count,
     Done,
 }
 
@@ -109,37 +107,15 @@ struct GroupVerdicts {
 struct GroupCheck {
     /// The plan to use if no row is removed.
     plan: GroupPlan,
-    /// The ordinal of the current stream.
-    stream: Option<u32>,
-    /// How to derive the current stream's totals, if it extends into other row groups.
-    totals_mode: Option<TotalsMode>,
-    /// The ordinal of each such stream so far, and its totals within this row group.
-    partial_totals: Vec<(u32, RowTotals)>,
     any_removed: bool,
 }
 
-/// The progress of copying a row group.
-struct GroupCopy {
-    pages: Vec<PageRange>,
-    next_page: usize,
-}
-
 impl RowSink for GroupCheck {
-    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
-        if let Some(totals_mode) = self.totals_mode
-            && let Some((_, totals)) = self.partial_totals.last_mut()
-        {
-            match totals_mode {
-                TotalsMode::Recompute => {
-                    totals.add_row(timestamp, line, metadata, EntryHash::new(timestamp, line, metadata));
-                }
-                TotalsMode::Subtract | TotalsMode::Reuse => totals.add_timestamp(timestamp),
-            }
-        }
+    fn push_row(&mut self, _: Timestamp, _: &[u8], _: LabelsRef<'_>) -> Result<bool> {
         Ok(true)
     }
 
-    fn record_removed(&mut self, _: Timestamp, _: &[u8], _: LabelsRef<'_>) {
+    fn record_removed(&mut self) {
         self.any_removed = true;
     }
 
@@ -220,8 +196,8 @@ impl Rewriter for Purge {
                 }
                 PurgeState::Idle => self.plan_next_group()?,
                 PurgeState::Check(_) => self.check_rows()?,
-                PurgeState::Write => self.write_rows()?,
-                PurgeState::Copy(_) => self.copy_pages()?,
+                PurgeState::Write | PurgeState::Count => self.emit_rows()?,
+                PurgeState::Copy(_) => self.copy_group()?,
                 PurgeState::Done => return Ok(MergeStep::Done),
             };
             if let Some(ranges) = fetch {
@@ -250,18 +226,15 @@ impl Purge {
         self.next_group += 1;
         self.first_stream = verdicts.end_stream - u32::from(verdicts.last_stream_continues);
         self.stream_ids = union_id_bounds(self.stream_ids, verdicts.stream_ids);
-        let keep_action = || if can_copy { GroupAction::Copy(Vec::new()) } else { GroupAction::Write };
+        let keep_action = if can_copy { GroupAction::Copy } else { GroupAction::Write };
         let (action, any_removed) = match verdicts {
             GroupVerdicts { any_retained: false, .. } => (GroupAction::Skip, true),
             GroupVerdicts { any_removed: true, .. } => (GroupAction::Write, true),
-            GroupVerdicts { needs_check: false, .. } => (keep_action(), false),
+            GroupVerdicts { needs_check: false, .. } => (keep_action, false),
             _ if can_copy || self.may_be_unchanged => {
                 cursor.set_window(Window { selection: Selection::NeedsCheck, ..window.clone() });
                 self.state = PurgeState::Check(GroupCheck {
-                    plan: GroupPlan { group_index, window, action: keep_action() },
-                    stream: None,
-                    totals_mode: None,
-                    partial_totals: Vec::new(),
+                    plan: GroupPlan { group_index, window, action: keep_action },
                     any_removed: false,
                 });
                 return Ok(None);
@@ -283,11 +256,19 @@ impl Purge {
     /// Starts executing the oldest queued plan.
     fn execute_next_plan(&mut self) -> Result<PendingFetch> {
         let Some(plan) = self.plans.pop_front() else { return Ok(None) };
-        self.cursor.set_window(plan.window);
         match plan.action {
             GroupAction::Skip => {}
-            GroupAction::Write => self.state = PurgeState::Write,
-            GroupAction::Copy(partial_totals) => self.start_copy(plan.group_index, &partial_totals)?,
+            GroupAction::Write => {
+                self.cursor.set_window(plan.window);
+                self.state = PurgeState::Write;
+            }
+            GroupAction::Copy => {
+                let group = self.groups.get_mut(plan.group_index).and_then(Option::take);
+                let group =
+                    group.ok_or_else(|| corrupt("footer", "row group is not at its recorded offset"))?;
+                self.cursor.set_window(Window { selection: Selection::All, ..plan.window });
+                self.state = PurgeState::Copy(group);
+            }
         }
         Ok(None)
     }
@@ -295,22 +276,11 @@ impl Purge {
     /// Reads the next rows of the row group being checked.
     fn check_rows(&mut self) -> Result<PendingFetch> {
         let (cursor, PurgeState::Check(check)) = (&mut self.cursor, &mut self.state) else { return Ok(None) };
-        let Some(span) = cursor.current_span()? else {
+        if cursor.current_span()?.is_none() {
             self.finish_check();
             return Ok(None);
-        };
-        if check.stream.replace(span.ordinal) != Some(span.ordinal) {
-            check.totals_mode = span.totals_mode;
-            match span.totals_mode {
-                None => {}
-                Some(TotalsMode::Recompute) => {
-                    check.partial_totals.push((span.ordinal, RowTotals::default()))
-                }
-                Some(_) => {
-                    check.partial_totals.push((span.ordinal, RowTotals::with_row_count(span.rows_in_window)))
-                }
-            }
         }
+
         match cursor.peek()? {
             Position::NeedsFetch => return cursor.plan_fetch().map(Some),
             Position::End => cursor.next_span(),
@@ -329,102 +299,49 @@ impl Purge {
     /// Completes the plan with the result of the check.
     fn finish_check(&mut self) {
         let PurgeState::Check(check) = std::mem::replace(&mut self.state, PurgeState::Idle) else { return };
-        let GroupCheck { mut plan, partial_totals, any_removed, .. } = check;
-        match &mut plan.action {
-            action if any_removed => *action = GroupAction::Write,
-            GroupAction::Copy(slot) => *slot = partial_totals,
-            _ => {}
+        let GroupCheck { mut plan, any_removed } = check;
+        if any_removed {
+            plan.action = GroupAction::Write;
         }
         self.queue_plan(plan, any_removed);
     }
 
-    /// Re-encodes the next retained rows.
-    fn write_rows(&mut self) -> Result<PendingFetch> {
+    /// Passes the next retained rows to the output, which encodes them unless they were copied.
+    fn emit_rows(&mut self) -> Result<PendingFetch> {
         let cursor = &mut self.cursor;
         let Some(span) = cursor.current_span()? else {
             self.state = PurgeState::Idle;
             return Ok(None);
         };
         if self.stream.replace(span.ordinal) != Some(span.ordinal) {
-            self.output.start_stream(span.labels.clone(), span.id, span.old_totals);
+            self.output.start_stream(span.labels.clone(), span.id);
         }
         match cursor.peek()? {
             Position::NeedsFetch => return cursor.plan_fetch().map(Some),
             Position::End => cursor.next_span(),
+            Position::At(_) if matches!(self.state, PurgeState::Count) => {
+                cursor.emit_rows(Timestamp::MAX, &mut CopiedRows(&mut self.output), &mut self.stats)?;
+            }
             Position::At(_) => cursor.emit_rows(Timestamp::MAX, &mut self.output, &mut self.stats)?,
         }
         Ok(None)
     }
 
-    /// Starts copying a row group. The cursor must be at its first row.
-    fn start_copy(&mut self, group_index: usize, partial_totals: &[(u32, RowTotals)]) -> Result<()> {
-        let group = self.groups.get_mut(group_index).and_then(Option::take);
-        let group = group.ok_or_else(|| corrupt("footer", "row group is not at its recorded offset"))?;
-        let cursor = &mut self.cursor;
-        self.output.copy_group(&group, cursor.meta())?;
-        let Window { rows, first_stream, .. } = cursor.window();
-        let (mut ordinal, mut row) = (first_stream, rows.start);
-        while row < rows.end {
-            let stream = cursor.window_stream(ordinal)?;
-            row = stream.rows.end;
-            let totals = match partial_totals.iter().find(|(candidate, _)| *candidate == ordinal) {
-                Some((_, checked_totals)) => *checked_totals,
-                None if stream.totals_mode.is_some() => RowTotals::with_row_count(stream.rows.len() as u32),
-                None => RowTotals::from_stream(&stream.info),
-            };
-            if self.stream.replace(ordinal) != Some(ordinal) {
-                let old_totals = stream.old_totals();
-                self.output.start_stream(stream.info.labels, stream.info.id, old_totals);
-            }
-            self.output.add_copied_rows(&totals)?;
-            ordinal += 1;
-        }
-        self.stats.rows_written += group.meta.num_rows;
-        self.stats.rows_copied += group.meta.num_rows;
-        self.state = PurgeState::Copy(GroupCopy { pages: group.pages(), next_page: 0 });
-        Ok(())
-    }
-
-    /// Copies pages, verifying their checksums, until the output is full or bytes must be fetched.
-    fn copy_pages(&mut self) -> Result<PendingFetch> {
-        let (cursor, PurgeState::Copy(copy)) = (&mut self.cursor, &mut self.state) else {
-            return Ok(None);
+    /// Copies a row group, after verifying the checksums of its pages.
+    fn copy_group(&mut self) -> Result<PendingFetch> {
+        let PurgeState::Copy(group) = &self.state else { return Ok(None) };
+        let fetched = self.cursor.fetched();
+        let Some(bytes) = fetched.get_bytes(&group.bytes) else {
+            return Ok(Some(vec![group.bytes.clone()]));
         };
-        while let Some(PageRange { column, bytes }) = copy.pages.get(copy.next_page) {
-            if self.output.is_full() {
-                return Ok(None);
-            }
-            let Some(page) = cursor.fetched().get_bytes(bytes) else {
-                return Ok(Some(vec![copy.next_range(self.options.fetch_bytes)]));
-            };
-            // The block's totals include the decoded size of its structured metadata, so those pages are
-            // decoded to measure it. For other pages, reading only verifies the checksum.
-            let packed = match column {
-                Some(Column::MetadataKey | Column::MetadataValue) if cursor.meta().has_metadata() => {
-                    cursor.packed_bytes(&page)?
-                }
-                _ => page::read(&page).map(|_| 0)?,
-            };
-            self.output.copy_bytes(&page, packed)?;
-            copy.next_page += 1;
+        for range in group.pages() {
+            page::read(fetched.get(range)?)?;
         }
-        self.state = PurgeState::Idle;
-        Ok(None)
-    }
-}
 
-impl GroupCopy {
-    /// Returns the byte range of the next pages: up to `limit` bytes, but at least one page.
-    fn next_range(&self, limit: u64) -> Range<u64> {
-        let mut pages = self.pages[self.next_page..].iter().map(|p| &p.bytes);
-        let mut range = pages.next().cloned().unwrap_or_default();
-        for page in pages {
-            if page.end - range.start > limit {
-                break;
-            }
-            range.end = page.end;
-        }
-        range
+        self.output.copy_group(group, &bytes, self.cursor.meta())?;
+        self.stats.rows_copied += group.meta.num_rows;
+        self.state = PurgeState::Count;
+        Ok(None)
     }
 }
 

@@ -200,7 +200,7 @@ impl RollupBuilder {
     }
 
     /// Discards all state. The block gets no rollup.
-    pub(crate) fn disable(&mut self) {
+    fn disable(&mut self) {
         *self = Self { is_disabled: true, ..Self::default() };
     }
 

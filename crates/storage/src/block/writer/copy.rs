@@ -1,11 +1,10 @@
-//! Copies row groups of other blocks into a block without decoding them.
-//!
-//! A stream's *totals* are its statistics in the stream index. The writer does not see copied rows, so the
-//! caller supplies their totals.
+//! Copies row groups of other blocks into a block without re-encoding them.
 
 use std::io::Write;
 
-use super::{BlockWriter, RowTotals};
+use skald_model::{EntryHash, LabelsRef, Timestamp};
+
+use super::BlockWriter;
 use crate::block::error::{Error, Result, corrupt};
 use crate::block::footer::RowGroupMeta;
 use crate::block::format::MAX_BLOCK_ROWS;
@@ -13,10 +12,14 @@ use crate::block::meta::BlockMeta;
 use crate::block::row_groups::RowGroupLayout;
 
 impl<W: Write> BlockWriter<W> {
-    /// Starts copying row group `group` of block `source`, whose indexes must be loaded. The caller then
-    /// supplies the bytes with [`BlockWriter::copy_bytes`] and the row totals with
-    /// [`BlockWriter::add_copied_rows`].
-    pub(crate) fn copy_row_group(&mut self, group: &RowGroupLayout, source: &BlockMeta) -> Result<()> {
+    /// Copies the `bytes` of row group `group` of block `source`, whose indexes must be loaded. The caller must
+    /// then pass each of its rows to [`BlockWriter::count_copied_row`].
+    pub(crate) fn copy_row_group(
+        &mut self,
+        group: &RowGroupLayout,
+        bytes: &[u8],
+        source: &BlockMeta,
+    ) -> Result<()> {
         self.flush_row_group()?;
         self.flush_full_index_part()?;
         let rows = group.meta.num_rows;
@@ -31,10 +34,8 @@ impl<W: Write> BlockWriter<W> {
             index.copy_pages(&group.line_pages, &mut **builder)?;
         }
         let directory = source.column_directory().ok_or_else(|| corrupt("columns", "not loaded"))?;
-        self.columns.copy_row_group(directory.part_bytes(group.ordinal));
-        // The rollup (precomputed row counts by time and labels) covers a whole block, so the share of one
-        // row group cannot be copied from it. The new block therefore gets no rollup.
-        self.rollup.disable();
+        self.columns.copy_row_group(directory, group.ordinal)?;
+
         let relocate = |offset: u64| offset - group.bytes.start + self.output.position;
         let mut chunks = group.meta.chunks.clone();
         for chunk in &mut chunks {
@@ -43,41 +44,22 @@ impl<W: Write> BlockWriter<W> {
         }
         self.row_groups.push(RowGroupMeta { num_rows: rows, chunks });
         self.rows += rows;
-        Ok(())
+        Ok(self.output.write_all(bytes)?)
     }
 
-    /// Accounts for the current stream's rows in the copied row group.
-    pub(crate) fn add_copied_rows(&mut self, totals: &RowTotals) -> Result<()> {
-        let stream = self.stream.as_mut();
-        let stream = stream.ok_or_else(|| Error::OutOfOrder("rows before the first stream".into()))?;
-        stream.added.merge(totals);
-        Ok(())
-    }
-
-    /// Sets the current stream's final totals to those that it has in the source block.
-    ///
-    /// The writer then stores these totals instead of the ones that it sums up itself, so the caller need not
-    /// hash any entries, and may report only a row count for copied rows. If the caller later
-    /// [subtracts](BlockWriter::subtract_rows) rows, it must also report the timestamps of the remaining
-    /// rows, from which the writer recomputes the stream's time range.
-    pub(crate) fn set_stream_totals(&mut self, totals: RowTotals) {
-        if let Some(stream) = &mut self.stream {
-            stream.precomputed = Some(totals);
-        }
-    }
-
-    /// Subtracts removed rows from the totals set by [`BlockWriter::set_stream_totals`].
-    pub(crate) fn subtract_rows(&mut self, removed: &RowTotals) {
-        if let Some(stream) = &mut self.stream {
-            stream.precomputed = stream.precomputed.map(|totals| totals.without(removed, &stream.added));
-        }
-    }
-
-    /// Writes the next bytes of the copied row group. `metadata_bytes` is the packed size of the structured
-    /// metadata that they contain.
-    pub(crate) fn copy_bytes(&mut self, bytes: &[u8], metadata_bytes: u64) -> Result<()> {
-        self.output.write_all(bytes)?;
-        self.metadata_bytes += metadata_bytes;
+    /// Adds a copied row of the current stream to the stream index and the rollup.
+    pub(crate) fn count_copied_row(
+        &mut self,
+        timestamp: Timestamp,
+        line: &[u8],
+        metadata: LabelsRef<'_>,
+    ) -> Result<()> {
+        let Some(stream) = &mut self.stream else {
+            return Err(Error::OutOfOrder("row before the first stream".into()));
+        };
+        stream.totals.add_row(timestamp, line, metadata, EntryHash::new(timestamp, line, metadata));
+        self.rollup.add_row(timestamp, line.len(), metadata);
+        self.metadata_bytes += metadata.packed().len() as u64;
         Ok(())
     }
 }

@@ -1,7 +1,6 @@
 //! Compares a purged block with a block written from scratch from the retained rows.
 //!
-//! A purge removes rows from one block, and copies the unaffected row groups without decoding them. A
-//! stream's *totals* are its statistics in the stream index.
+//! A purge removes rows from one block, and copies the unaffected row groups without re-encoding them.
 //!
 //! The *line indexes* tell which pages cannot contain a string, and the *rollup* holds pre-aggregated row
 //! counts. A row is `(stream, timestamp, line, metadata)`. A rewrite returns `(files, their descriptions,
@@ -146,22 +145,17 @@ proptest! {
         for stream in 0..fresh.streams().len() as u32 {
             prop_assert_eq!(meta.streams().get(stream).unwrap(), fresh.streams().get(stream).unwrap());
         }
+        let rollup_checksum = |summary: &BlockSummary| summary.sections.get(ROLLUP).unwrap().crc;
+        prop_assert_eq!(rollup_checksum(actual), rollup_checksum(&summary));
         assert_sections_match_rows(purged);
     }
 
-    /// The row groups and the line indexes are byte-identical. The rollup, which follows them in the file, is
-    /// left out, because building it would require decoding the rows.
     #[test]
-    fn keeping_all_rows_copies_pages_and_indexes(rows in arb_rows(), options in arb_options()) {
+    fn keeping_all_rows_reproduces_the_file(rows in arb_rows(), options in arb_options()) {
         let (file, summary) = write_block(&rows, &options.block);
         let (files, blocks, stats) = purge(&file, &RemovalSpec::KEEP_ALL, &copy_all_groups(&options));
         prop_assert_eq!(stats.rows_copied as usize, rows.len());
-        prop_assert_eq!(stats.rows_read, 0);
-        let rollup_offset = summary.sections.get(ROLLUP).unwrap().offset as usize;
-        prop_assert_eq!(&files[0][..rollup_offset], &file[..rollup_offset]);
-        // Without a rollup, the page index and the footer are reproduced too.
-        let (again, ..) = purge(&files[0], &RemovalSpec::KEEP_ALL, &copy_all_groups(&options));
-        prop_assert_eq!(&again, &files);
+        prop_assert_eq!(files, [file]);
         prop_assert_eq!((blocks[0].summary.digest, &blocks[0].summary.fields), (summary.digest, &summary.fields));
     }
 }
@@ -182,17 +176,17 @@ fn four_groups() -> (Bytes, Vec<Row>, MergeOptions) {
 #[test]
 fn reencodes_only_affected_row_groups() {
     let (file, _, options) = four_groups();
-    // Returns the number of rows copied, written (including those copied), and decoded.
+    // Returns the number of rows copied, written (including those copied), and decoded other than for a copy.
     let row_counts = |spec: RemovalSpec| {
         let (_, _, stats) = purge(&file, &spec, &options);
-        (stats.rows_copied, stats.rows_written, stats.rows_read)
+        (stats.rows_copied, stats.rows_written, stats.rows_read - stats.rows_copied)
     };
     assert_eq!(row_counts(RemovalSpec::KEEP_ALL), (400, 400, 0));
     // An entire row group is dropped without reading any rows.
     assert_eq!(row_counts(RemovalSpec { dropped_stream: 2, ..RemovalSpec::KEEP_ALL }), (300, 300, 0));
-    // The second of a stream's two row groups is dropped. The first is read to recompute the stream's totals.
+    // The second of a stream's two row groups is dropped.
     let truncated = RemovalSpec { truncated_stream: 0, cutoff: 100_000, ..RemovalSpec::KEEP_ALL };
-    assert_eq!(row_counts(truncated), (300, 300, 100));
+    assert_eq!(row_counts(truncated), (300, 300, 0));
     // A row filter on the lines.
     let with_needle = |needle| RemovalSpec { filtered_stream: 0, needle, ..RemovalSpec::KEEP_ALL };
     assert_eq!(row_counts(with_needle("nowhere")), (400, 400, 200));
@@ -205,39 +199,30 @@ fn reencodes_only_affected_row_groups() {
     // The same filter, with page pruning by the line index.
     let indexed = |needle| RemovalSpec { use_line_index: true, ..with_needle(needle) };
     assert_eq!(row_counts(indexed("nowhere")), (400, 400, 0));
-    // The stream's totals are not recomputed. Only each row group's first and last timestamps are read.
     let (copied, written, read) = row_counts(indexed("id00000150"));
     assert_eq!((copied, written), (300, 399));
-    assert!(
-        (104..150).contains(&read),
-        "read {read} rows, expected 3 boundary rows, part of a page and the rewrite"
-    );
+    assert!((100..150).contains(&read), "read {read} rows, expected part of a page and the rewrite");
     let single_group = |needle| RemovalSpec { filtered_stream: 3, ..indexed(needle) };
     let (copied, written, read) = row_counts(single_group("id00000350"));
     assert_eq!((copied, written), (300, 399));
     assert!((100..150).contains(&read), "read {read} rows, expected the check to read one page");
 }
 
-/// A block written by another tool may contain duplicates, and the stream's totals then include them. A purge
-/// that reuses those totals must keep the duplicates, or the totals would disagree with the rows.
+/// A block written by another tool may contain duplicates. Only a re-encoded row group loses them.
 #[test]
-fn preserves_duplicates_when_reusing_totals() {
+fn counts_duplicates_of_copied_row_groups() {
     let (_, mut rows, options) = four_groups();
-    // The second row group is re-encoded. It holds the end of the first stream, including the duplicates.
-    rows.truncate(180);
+    rows[50] = rows[49].clone();
     rows[150] = rows[149].clone();
-    rows.extend((180..250).map(|n| (2, n * 1000, "goes".to_owned(), Labels::empty())));
     let file = write_block(&rows, &options.block).0;
-    let spec = RemovalSpec { dropped_stream: 2, ..RemovalSpec::KEEP_ALL };
+
+    let spec = RemovalSpec { filtered_stream: 0, needle: "id00000160", ..RemovalSpec::KEEP_ALL };
     let (files, blocks, stats) = purge(&file, &spec, &options);
-    assert_eq!(read_rows(&files[0]), rows[..180]);
-    assert_eq!((stats.rows_copied, blocks[0].summary.digest.count), (100, 180));
-    // The duplicates are also kept if other rows of the stream are removed.
-    let spec = RemovalSpec { filtered_stream: 0, needle: "id00000160", use_line_index: true, ..spec };
-    let (files, blocks, stats) = purge(&file, &spec, &options);
+
     rows.remove(160);
-    assert_eq!(read_rows(&files[0]), rows[..179]);
-    assert_eq!((stats.rows_copied, blocks[0].summary.digest.count), (100, 179));
+    rows.remove(150);
+    assert_eq!(read_rows(&files[0]), rows);
+    assert_eq!((stats.rows_copied, blocks[0].summary.digest.count), (300, 398));
 }
 
 #[test]
@@ -275,7 +260,7 @@ fn fails_on_corrupt_page() {
     let (file, _, options) = four_groups();
     for page in open_for_copy(&file, u64::MAX).row_group_layouts[2].as_ref().unwrap().pages() {
         let mut corrupted = file.to_vec();
-        corrupted[page.bytes.end as usize - 1] ^= 1;
+        corrupted[page.end as usize - 1] ^= 1;
         let corrupted = Bytes::from(corrupted);
         let mut purge = new_purge(&corrupted, &RemovalSpec::KEEP_ALL, false, &options);
         let error = loop {
@@ -284,7 +269,7 @@ fn fails_on_corrupt_page() {
                     purge.supply_bytes(0, FetchedBytes::from_file(corrupted.clone()))
                 }
                 Ok(MergeStep::Output(_)) => {}
-                Ok(step) => panic!("unexpected {step:?} for a corrupt page of {:?}", page.column),
+                Ok(step) => panic!("unexpected {step:?} for a corrupt page at {page:?}"),
                 Err(error) => break error,
             }
         };
