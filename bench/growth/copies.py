@@ -160,7 +160,7 @@ class CopiedIndex:
         header = {"blocks": blocks, "streams": located[0], "counts": located[1], "terms": located[2:], "ids_offset": len(body)}
         unsealed = json.dumps(header | {"skaldChecksum": ""}, separators=",:").encode()
         sealed = unsealed[:-2] + b'%08x"}' % zlib.crc32(bytes(8) + unsealed)
-        self.name = f"{format_date(day)}-{int(time.time())}-{0:016x}-{len(sealed)}.index1"
+        self.name = f"{format_date(day)}-{int(time.time())}-{0:016x}-{len(sealed)}.index2"
         self.real, self.front = real, sealed + body
 
         columns = collections.defaultdict(list)

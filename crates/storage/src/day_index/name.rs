@@ -6,9 +6,10 @@ use crate::table::{format_date, parse_date};
 
 const DATE_LEN: usize = "YYYY-MM-DD".len();
 /// Includes the format version, so that a build ignores the indexes of any other.
-const SUFFIX: &str = ".index1";
+const SUFFIX: &str = ".index2";
+const PREVIOUS_SUFFIX: &str = ".index1";
 
-/// The name `<date>-<created>-<random ID>-<header length>.index1`. It is never reused, so caches need no
+/// The name `<date>-<created>-<random ID>-<header length>.index2`. It is never reused, so caches need no
 /// invalidation. Names sort by date, and then by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DayIndexName {
@@ -39,8 +40,12 @@ impl DayIndexName {
     }
 }
 
-/// Returns `true` for `<date>-<128 bits in hexadecimal>`, the name of the stream lists that earlier versions wrote.
+/// Returns `true` for the names that earlier versions wrote: indexes of the previous format, and stream lists named
+/// `<date>-<128 bits in hexadecimal>`.
 pub(super) fn is_legacy(name: &str) -> bool {
+    if let Some(stem) = name.strip_suffix(PREVIOUS_SUFFIX) {
+        return DayIndexName::parse(&format!("{stem}{SUFFIX}")).is_some();
+    }
     name.rsplit_once('-').is_some_and(|(date, hash)| {
         parse_date(date).is_some() && hash.len() == 32 && u128::from_str_radix(hash, 16).is_ok()
     })

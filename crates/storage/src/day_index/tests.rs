@@ -43,6 +43,10 @@ fn keys(text: &str) -> LineIndexKeys {
 impl Fixture {
     /// Writes one block per element of `rows`, each with line indexes in several parts.
     async fn new(rows: &[usize]) -> Self {
+        Self::with_lines(rows, line).await
+    }
+
+    async fn with_lines(rows: &[usize], line: impl Fn(usize, usize) -> String) -> Self {
         let catalog =
             Catalog::new(&CatalogConfig::default(), Arc::new(InMemory::new()), "", &Registry::new()).unwrap();
         let tenant = TenantId::new("t").unwrap();
@@ -133,6 +137,26 @@ async fn prunes_blocks_by_terms_and_ids() {
         false_positives += fixture.search(&index, &trace_id(9, row)).await.len();
     }
     assert!(false_positives <= 12, "{false_positives} of 6,000");
+}
+
+#[tokio::test]
+async fn blob_is_searchable_and_does_not_prevent_pruning() {
+    let blob: String = (0..150).map(|row| trace_id(8, row)).collect();
+    let fixture =
+        Fixture::with_lines(&[4000], |block, row| if row == 7 { blob.clone() } else { line(block, row) })
+            .await;
+    let index = fixture.write(0..1, &[], 32 << 20).await;
+
+    for start in (0..blob.len() - 50).step_by(13) {
+        let text = &blob[start..][..8 + start % 41];
+        assert_eq!(fixture.search(&index, text).await, [0], "{text}");
+    }
+
+    let mut false_positives = 0;
+    for row in 0..2000 {
+        false_positives += fixture.search(&index, &trace_id(9, row)).await.len();
+    }
+    assert!(false_positives <= 20, "{false_positives} of 2,000");
 }
 
 #[tokio::test]

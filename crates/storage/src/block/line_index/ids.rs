@@ -44,12 +44,14 @@
 
 pub(super) mod blocks;
 mod build;
+mod sampling;
 
 use std::ops::{BitAnd, Range};
 
 use bytes::Bytes;
 use skald_model::Step;
 
+use self::sampling::Sampling;
 use super::keys::{Literal, LiteralKind};
 use super::tokenizer::MIN_ID_LEN;
 use super::{IndexKind, PageIndex, PageMasks, PageSet};
@@ -63,7 +65,7 @@ pub(super) static ID_FILTER: IndexKind = IndexKind {
     data: Some(SectionKind { name: "id_slices", version: 1 }),
     step: Step::IdFilter,
     requirement: "no filter requires an ID of eight or more letters and digits",
-    can_prune: |literal| !id_tokens(literal).is_empty(),
+    can_prune: |literal| !id_tokens(literal, Sampling::ByHash).is_empty(),
     new_builder: || Box::<build::IdFilterBuilder>::default(),
     open: |header, data_offset| Ok(Box::new(IdFilter::open(header, data_offset)?)),
 };
@@ -150,18 +152,20 @@ impl IdToken {
     }
 }
 
-fn id_tokens(literal: &Literal) -> Vec<IdToken> {
+fn id_tokens(literal: &Literal, sampling: Sampling) -> Vec<IdToken> {
     let (text, is_whole) = (&literal.text[..], literal.kind == LiteralKind::Value);
     let (mut masks, mut tokens) = (PageMasks::default(), Vec::new());
     masks.fill(text, &[]);
     masks.for_each_id(|start, end| {
         let (is_start, is_end) = (is_whole || start > 0, is_whole || end < text.len());
-        let sampled = if is_start && is_end { 0 } else { MAX_SAMPLED_ANCHORS };
+        let mut sampled = Vec::new();
+        sampling.add_anchors(&text[start..end], &mut sampled);
+        sampled.truncate(if is_start && is_end { 0 } else { MAX_SAMPLED_ANCHORS });
         tokens.push(IdToken {
             len: end - start,
             first: anchor_hash(load_u64_le(text, start)),
             last: anchor_hash(load_u64_le(text, end - MIN_ID_LEN)),
-            sampled: sampled_anchors(&text[start..end]).take(sampled).collect(),
+            sampled,
             is_start,
             is_end,
         });
@@ -183,16 +187,6 @@ fn anchor_hash(anchor: u64) -> u64 {
     x ^= x >> 32;
     x = x.wrapping_mul(0xd6e8_feb8_6659_fd93);
     x ^ (x >> 32)
-}
-
-/// Returns the hashes of a token's sampled anchors.
-#[inline]
-fn sampled_anchors(token: &[u8]) -> impl Iterator<Item = u64> {
-    let anchors = token.windows(MIN_ID_LEN).map(|bytes| load_u64_le(bytes, 0));
-    anchors
-        // Selects one anchor in eight: those for which the top three bits of a multiplicative hash are zero.
-        .filter(|anchor| fold_case(*anchor).wrapping_mul(0xa076_1d64_78bd_642f) >> 61 == 0)
-        .map(anchor_hash)
 }
 
 impl IdFilter {
@@ -290,7 +284,7 @@ impl PageIndex for IdFilter {
 
     fn data_ranges(&self, literal: &Literal) -> Vec<Range<u64>> {
         let mut ranges = Vec::new();
-        for token in id_tokens(literal) {
+        for token in id_tokens(literal, Sampling::ByHash) {
             for anchor in [token.first, token.last].iter().chain(token.needed_samples(&self.page_flags)) {
                 let slices =
                     self.windows.iter().filter_map(|w| self.slice_range(w, w.locate_anchor(*anchor).0));
@@ -301,7 +295,8 @@ impl PageIndex for IdFilter {
     }
 
     fn candidate_pages(&self, literal: &Literal, data: &FetchedBytes) -> PageSet {
-        let sets = id_tokens(literal).into_iter().map(|token| self.pages_with_token(&token, data));
+        let sets =
+            id_tokens(literal, Sampling::ByHash).into_iter().map(|token| self.pages_with_token(&token, data));
         let found = sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages()).collect());
         let may_be_escaped =
             |page: &usize| literal.kind == LiteralKind::Value && self.page_flags[*page] & HAS_ESCAPES != 0;

@@ -1,7 +1,7 @@
 //! The ID filters of a [day index](crate::day_index), which prune entire blocks.
 //!
-//! Each block has one Bloom filter of the same anchors as its page-level filter, so the proof in the parent module
-//! applies with blocks in place of pages. The filter has *partitions* of equal width, and an anchor sets bits in
+//! Each block has one Bloom filter of anchors. Only their [`Sampling`] differs from the page-level filter, so the proof
+//! in the parent module applies to blocks. The filter has *partitions* of equal width, and an anchor sets bits in
 //! only one. A day index stores the same partition of all its blocks side by side, as one *row* of a matrix. A
 //! lookup therefore reads one row per anchor, however many blocks there are.
 //!
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::build::PageAnchors;
 use super::{
-    FoundAnchors, HAS_ESCAPES, ID_FILTER, IdToken, LENGTH_MASK, bucket_index, bucket_key, id_tokens,
+    FoundAnchors, HAS_ESCAPES, ID_FILTER, IdToken, LENGTH_MASK, Sampling, bucket_index, bucket_key, id_tokens,
 };
 use crate::block::error::{Result, corrupt};
 use crate::block::line_index::keys::{Literal, LiteralKind};
@@ -74,11 +74,14 @@ fn bit_positions(hash: u64, width: usize) -> [usize; BITS_PER_ANCHOR] {
 pub(crate) struct BlockFilter {
     pub(crate) shape: FilterShape,
     bits: Vec<u8>,
+    /// The bytes of blobs that can still be sampled.
+    blob_budget: usize,
 }
 
 impl BlockFilter {
     pub(crate) fn new(shape: FilterShape) -> Self {
-        Self { shape, bits: vec![0; shape.bytes()] }
+        // One byte of blobs per byte of the filter adds at most a sixth to its load.
+Self { shape, bits: vec![0; shape.bytes()], blob_budget: shape.bytes() }
     }
 
     /// Adds the IDs in `rows`. `fetched` must contain their [`RowSelection::entry_ranges`].
@@ -109,7 +112,8 @@ impl BlockFilter {
             })?;
 
             masks.fill(&lines, &[]);
-            let flags = anchors.extract(&PageText { lines: &lines, masks: &masks, metadata: &metadata });
+            let text = PageText { lines: &lines, masks: &masks, metadata: &metadata };
+            let flags = anchors.extract(&text, Sampling::Minimizers, &mut self.blob_budget);
             self.add_page(&anchors.hashes, flags);
         }
         Ok(())
@@ -181,7 +185,7 @@ impl FilterMatrices {
     /// Returns the rows that a lookup of `keys` reads.
     pub(crate) fn ranges(&self, keys: &LineIndexKeys) -> Vec<Range<u64>> {
         let mut ranges = Vec::new();
-        for token in keys.literals().flat_map(id_tokens) {
+        for token in keys.literals().flat_map(|literal| id_tokens(literal, Sampling::Minimizers)) {
             for anchor in [token.first, token.last].iter().chain(token.needed_samples(&self.flags)) {
                 for matrix in self.matrices.values() {
                     let row = matrix.row_for(*anchor);
@@ -204,7 +208,7 @@ impl FilterMatrices {
 
     fn candidates(&self, literal: &Literal, fetched: &FetchedBytes) -> Result<PageSet> {
         let mut found: PageSet = (0..self.flags.len()).collect();
-        for token in id_tokens(literal) {
+        for token in id_tokens(literal, Sampling::Minimizers) {
             found = found & self.blocks_with_token(&token, fetched)?;
         }
 

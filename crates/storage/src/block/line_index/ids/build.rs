@@ -15,8 +15,8 @@ use skald_model::RequiredValue;
 
 use super::{
     HAS_ESCAPES, HAS_LONG_TOKENS, IdFilter, MAX_HASH_LEN, MAX_SAMPLED_BLOB_BYTES, MAX_SHORT_TOKEN_LEN,
-    MAX_WINDOW_PAGES, MIN_ID_LEN, SLICE_CAPACITY, UNBOUNDED_LEN, WINDOW_ENTRY_LEN, anchor_hash, bucket_index,
-    bucket_key, buckets_per_slice, for_each_posting, sampled_anchors,
+    MAX_WINDOW_PAGES, MIN_ID_LEN, SLICE_CAPACITY, Sampling, UNBOUNDED_LEN, WINDOW_ENTRY_LEN, anchor_hash,
+    bucket_index, bucket_key, buckets_per_slice, for_each_posting,
 };
 use crate::block::delta::load_u64_le;
 use crate::block::error::{Result, corrupt};
@@ -63,10 +63,11 @@ pub(super) struct PageAnchors {
 
 impl PageAnchors {
     /// Replaces the hashes with those of `page`. Returns the page's token length and flags.
-    pub(super) fn extract(&mut self, page: &PageText<'_>) -> u8 {
+    ///
+    /// The sampled blobs are subtracted from `blob_budget`, which is in bytes.
+    pub(super) fn extract(&mut self, page: &PageText<'_>, sampling: Sampling, blob_budget: &mut usize) -> u8 {
         self.hashes.clear();
         let (mut max_short_len, mut flags) = (0, if has_escapes(page.lines) { HAS_ESCAPES } else { 0 });
-        let mut blob_bytes = 0;
         self.metadata_masks.fill(page.metadata, &[]);
         for (text, masks) in [(page.lines, page.masks), (page.metadata, &self.metadata_masks)] {
             masks.for_each_id(|start, end| {
@@ -74,15 +75,16 @@ impl PageAnchors {
                 if end - start > MIN_ID_LEN {
                     self.hashes.push(anchor_hash(load_u64_le(text, end - MIN_ID_LEN)));
                 }
-                // Sampling a very long token (a *blob*) is expensive. Once the page has used up its
-                // allowance, it records an unbounded token length instead, which tells lookups that any
+                // Sampling a very long token (a *blob*) is expensive. Once the budget is used up,
+                // the page records an unbounded token length instead, which tells lookups that any
                 // string may occur inside a token.
-                let is_blob = end - start > MAX_HASH_LEN;
-                blob_bytes += if is_blob { end - start } else { 0 };
-                if is_blob && blob_bytes > MAX_SAMPLED_BLOB_BYTES {
+                let blob_bytes = if end - start > MAX_HASH_LEN { end - start } else { 0 };
+                if blob_bytes > *blob_budget {
+                    *blob_budget = 0;
                     max_short_len = UNBOUNDED_LEN;
                 } else if end - start > MAX_SHORT_TOKEN_LEN {
-                    self.hashes.extend(sampled_anchors(&text[start..end]));
+                    *blob_budget -= blob_bytes;
+                    sampling.add_anchors(&text[start..end], &mut self.hashes);
                     flags |= HAS_LONG_TOKENS;
                 } else {
                     max_short_len = max_short_len.max(end - start);
@@ -95,7 +97,8 @@ impl PageAnchors {
 
 impl IndexBuilder for IdFilterBuilder {
     fn add_page(&mut self, page: &PageText<'_>) {
-        let flags = self.anchors.extract(page);
+        let mut blob_budget = MAX_SAMPLED_BLOB_BYTES;
+        let flags = self.anchors.extract(page, Sampling::ByHash, &mut blob_budget);
         if self.copied.is_some() {
             self.flush_window();
         }
