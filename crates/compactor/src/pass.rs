@@ -297,7 +297,7 @@ impl Compactor {
 
     /// Returns `true` if any compactor may run `task`, and not just the owner of the table.
     fn is_shared(&self, task: &Task, removals: &RemovalPlan) -> bool {
-        task.priority() == Priority::Merge && task.is_large() && !self.may_archive(task, removals)
+        task.priority() == Priority::Merge && self.is_large(task) && !self.may_archive(task, removals)
     }
 
     fn may_archive(&self, task: &Task, removals: &RemovalPlan) -> bool {
@@ -319,7 +319,7 @@ impl Compactor {
         let reads_blocks = task.priority() != Priority::Drop || self.may_archive(task, removals);
         // The semaphore is never closed.
         let _memory =
-            if task.is_large() && reads_blocks { self.large_tasks.acquire().await.ok() } else { None };
+            if self.is_large(task) && reads_blocks { self.large_tasks.acquire().await.ok() } else { None };
         self.turns.run(tenant, || self.execute(tenant, table, removals, task).map(Ok).boxed()).await
     }
 

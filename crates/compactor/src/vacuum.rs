@@ -18,6 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::{StreamExt as _, stream};
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,7 @@ use crate::pass::store_error;
 
 /// The directory of the vacuum state files. No tenant can have this name.
 const DIRECTORY: &str = "_skald/vacuum";
+const MAX_CONCURRENT_DELETIONS: usize = 16;
 
 /// The persistent vacuum state of a table: its unreferenced files, each with the Unix second at which it was
 /// marked.
@@ -264,13 +266,21 @@ impl Compactor {
         files.retain(|path, _| !referenced.contains(*path));
         crate::day_indexes::erase_covering(catalog, tenant, files.keys().copied().collect()).await?;
 
+        let mut deletions = Vec::new();
+        for (path, size) in files {
+            deletions.push(async move {
+                let started = Instant::now();
+                let removed = Box::pin(catalog.remove_file(tenant, path)).await;
+                self.metrics.removal.record_file_deletion(started.elapsed(), removed.is_ok());
+                (path, size, removed)
+            });
+        }
+        let mut deletions = stream::iter(deletions).buffered(MAX_CONCURRENT_DELETIONS);
+
         let mut count = 0;
         let mut bytes = 0;
         let mut result = Ok(());
-        for (path, size) in files {
-            let started = Instant::now();
-            let removed = catalog.remove_file(tenant, path).await;
-            self.metrics.removal.record_file_deletion(started.elapsed(), removed.is_ok());
+        while let Some((path, size, removed)) = deletions.next().await {
             if removed.is_ok() {
                 count += 1;
                 bytes += size;

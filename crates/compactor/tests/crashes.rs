@@ -34,13 +34,14 @@ use skald_model::{
 use skald_rpc::Compaction as _;
 use skald_runtime::{Clock, Deterministic, random};
 use skald_storage::block::{self, BlockMeta, BlockOptions, BlockWriter};
+use skald_storage::day_index::{DayIndex, DayIndexes};
 use skald_storage::rewrite::{ExportOptions, KeepAll};
 use skald_storage::store::fault::{FaultConfig, FaultStore};
 use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::table::check::CheckReport;
 use skald_storage::table::{
-    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, RepairOptions, Snapshot,
-    VerifyDepth, block_path,
+    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, RepairOptions, RewriteCommit,
+    Snapshot, VerifyDepth, block_path,
 };
 
 const HOUR: i64 = 3600;
@@ -80,6 +81,8 @@ struct Simulation {
     /// The snapshots that running queries still read, each with the second at which the query started.
     open_snapshots: Vec<(i64, Arc<Snapshot>)>,
     faults: FaultConfig,
+    /// At 0, the day keeps its slices, and so has enough blocks for a day index.
+    min_block_bytes: u64,
 }
 
 fn chance(numerator: u64, denominator: u64) -> bool {
@@ -101,6 +104,7 @@ impl Simulation {
             flushed: BTreeSet::new(),
             duplicated: BTreeSet::new(),
             flush_count: 0,
+            min_block_bytes: Config::default().min_block_bytes,
             open_snapshots: Vec::new(),
             // These are the probabilities that a request fails (`error`), takes effect but reports a failure
             // (`lost`), stops halfway through an upload (`torn`), or is delayed (`slow`).
@@ -156,6 +160,7 @@ impl Simulation {
     ) -> Arc<Compactor> {
         let config = Config {
             min_blocks: 3,
+            min_block_bytes: self.min_block_bytes,
             memory_budget: 32 << 20,
             target_block_bytes: 4 << 10,
             retention_delete_delay: Duration::from_secs(DELAY as u64),
@@ -295,6 +300,24 @@ impl Simulation {
         quarantined
     }
 
+    /// Returns the intact day indexes.
+    async fn day_indexes(&self) -> Vec<Arc<DayIndex>> {
+        // Opening a torn index deletes it, which is the compactor's job.
+        let catalog = open_catalog(&Arc::new(self.store.fork()));
+        let indexes = DayIndexes::new(&catalog, &self.tenant);
+        let listing = indexes.list(Duration::ZERO).await.unwrap();
+        indexes.open_day(&listing, epoch_day(self.day_start)).await.unwrap().into_iter().flatten().collect()
+    }
+
+    /// Checks that no day index has the labels and terms of a block that vacuum has deleted.
+    async fn check_index_erasure(&self) {
+        let files = self.files().await;
+        for index in self.day_indexes().await {
+            let existing = files.iter().filter(|path| index.ordinal(path).is_some()).count();
+            assert_eq!(existing, index.block_count(), "{} covers a deleted block", index.name());
+        }
+    }
+
     fn advance_clock(&self, seconds: i64) {
         self.clock.0.fetch_add(seconds, Ordering::Relaxed);
     }
@@ -346,6 +369,68 @@ fn crashes_leave_no_loss_duplicates_or_orphans() {
             assert_converges(&mut sim, seed).await;
         });
     }
+}
+
+#[test]
+fn day_indexes_converge_after_crashes() {
+    for seed in 0..seed_count() {
+        simulate(seed, || async move {
+            let mut sim = Simulation::with_flushes(8).await;
+            sim.min_block_bytes = 0;
+            for _ in 0..16 {
+                if chance(1, 3) {
+                    sim.flush().await;
+                }
+                sim.advance_clock((random() % DELAY as u64) as i64);
+                let compactor = sim.compactor(sim.faulty_catalog(&sim.store));
+                let _ =
+                    tokio::time::timeout(Duration::from_millis(random() % 5000), compactor.run_round()).await;
+                sim.check_index_erasure().await;
+            }
+
+            sim.run_past_delays().await;
+            sim.check_invariants().await;
+            let indexes = sim.day_indexes().await;
+            assert_eq!(
+                sim.store.list(Some(&"_skald/days".into())).count().await,
+                indexes.len(),
+                "seed {seed}"
+            );
+            for block in sim.snapshot().await.blocks.iter().filter(|block| block.origin.level > 0) {
+                let covering = indexes.iter().filter(|index| index.ordinal(&block.path).is_some()).count();
+                assert_eq!(covering, 1, "seed {seed}: {}", block.path);
+            }
+        });
+    }
+}
+
+#[test]
+fn vacuum_deletes_index_along_with_its_block() {
+    simulate(8, || async {
+        let mut sim = Simulation::with_flushes(20).await;
+        sim.min_block_bytes = 0;
+        sim.advance_clock(2 * HOUR);
+        let compactor = sim.compactor(sim.catalog());
+        compactor.run_round().await;
+        assert_eq!(sim.day_indexes().await.len(), 1);
+
+        let base = sim.snapshot().await;
+        let removed = base.blocks[0].path.clone();
+        let commit = RewriteCommit {
+            base,
+            removes: vec![removed.clone()],
+            adds: Vec::new(),
+            data_change: true,
+            extra_txn: None,
+        };
+        sim.catalog().commit_rewrite(&sim.tenant, &commit).await.unwrap();
+        // This deletes the file before the index is due to be rewritten.
+        compactor.report_disk_pressure(true);
+        compactor.run_round().await;
+
+        assert!(!sim.files().await.contains(&removed));
+        sim.check_index_erasure().await;
+    });
 }
 
 /// Checks that, without faults, compaction converges and leaves no duplicates, orphans or corruption.

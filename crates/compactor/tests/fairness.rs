@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use object_store::memory::InMemory;
 use prometheus::Registry;
-use skald_cluster::{Ownership, Role};
+use skald_cluster::{Ownership, Role, Topology, View};
 use skald_compactor::{Compactor, Config, Dependencies, RemovalPlan, RemovalPolicy};
 use skald_model::time::{DAY, SECOND};
 use skald_model::{Error, Labels, LabelsRef, Result, StreamId, TenantId, Timestamp};
@@ -23,6 +23,13 @@ use skald_storage::table::{
 const TODAY: i32 = 20_000;
 /// The number of days in a backlog. Each needs one merge.
 const BACKLOG: usize = 60;
+const PEERS: [&str; 2] = ["c0", "c1"];
+
+fn peer_ownership(name: &str) -> Ownership {
+    let view =
+        View::new(Vec::new(), Vec::new(), 1).with_active(Role::Compactor, PEERS.map(str::to_owned).into());
+    Ownership::new(Topology::new(view), Role::Compactor, name.to_owned())
+}
 
 #[derive(Debug)]
 struct FixedClock;
@@ -66,20 +73,36 @@ impl Fixture {
     }
 
     fn start_compactor(&self) {
+        let config = Config { compaction_interval: Duration::from_secs(1), ..Config::default() };
+        self.start("c", Ownership::sole_owner(Role::Compactor), &config);
+    }
+
+    /// Starts one of the [`PEERS`], for which every merge is large.
+    fn start_peer(&self, name: &str) {
+        let config = Config {
+            compaction_interval: Duration::from_secs(1),
+            max_compaction_parallelism: 1,
+            target_block_bytes: 16 << 10,
+            retention_delete_delay: Duration::from_secs(120),
+            ..Config::default()
+        };
+        self.start(name, peer_ownership(name), &config)
+    }
+
+    fn start(&self, name: &str, ownership: Ownership, config: &Config) {
         let faults =
             FaultConfig { slow: 1.0, max_delay: Duration::from_millis(40), ..FaultConfig::default() };
         let store = Arc::new(FaultStore::new(self.store.clone(), faults));
         let deps = Dependencies {
-            name: "c".into(),
+            name: name.into(),
             clock: Arc::new(FixedClock),
             catalog: Arc::new(Catalog::new(&CatalogConfig::default(), store, "", &Registry::new()).unwrap()),
-            ownership: Ownership::sole_owner(Role::Compactor),
+            ownership,
             removal_policy: Arc::new(PolicyByName),
             archive: None,
             push_list_retention: Duration::ZERO,
         };
-        let config = Config { compaction_interval: Duration::from_secs(1), ..Config::default() };
-        Compactor::new(&config, deps, &Registry::new()).unwrap().start(&self.tasks);
+        Compactor::new(config, deps, &Registry::new()).unwrap().start(&self.tasks);
     }
 
     /// Flushes two blocks for each of `days` past days.
@@ -164,4 +187,30 @@ async fn merge_that_removes_entries_precedes_the_backlog() {
     fixture.flush("deletes-oldest", BACKLOG).await;
     fixture.start_compactor();
     assert_eq!(fixture.wait_for_merges("deletes-oldest", 1).await[0], TODAY - 1 - BACKLOG as i32);
+}
+
+#[tokio::test(start_paused = true)]
+async fn peers_share_the_backlog_of_one_tenant() {
+    let fixture = Fixture::new();
+    fixture.flush("a", BACKLOG).await;
+    for name in PEERS {
+        fixture.start_peer(name);
+    }
+    fixture.wait_for_merges("a", BACKLOG).await;
+
+    let snapshot = fixture.catalog.snapshot(&TenantId::new("a").unwrap()).await.unwrap();
+    assert_eq!(snapshot.blocks.len(), BACKLOG);
+    for name in PEERS {
+        let merged = snapshot.blocks.iter().filter(|block| block.origin.writer == name).count();
+        assert!(merged >= BACKLOG / 3, "{name} has merged {merged} days");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn owner_finishes_the_merges_of_an_idle_peer() {
+    let fixture = Fixture::new();
+    fixture.flush("a", 20).await;
+    let owner = PEERS.into_iter().find(|name| peer_ownership(name).owns("a")).unwrap();
+    fixture.start_peer(owner);
+    fixture.wait_for_merges("a", 20).await;
 }

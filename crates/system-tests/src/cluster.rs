@@ -39,7 +39,7 @@ use self::pusher::PusherProgress;
 use crate::table_test;
 
 /// Short intervals, so that flushes, compaction and vacuum run often, and a replica soon takes over the flush
-/// of a failed one.
+/// of a failed one. Small blocks, so that days get indexes and the compactors share merges.
 const SETTINGS: &str = "\
 ingester:
   instance_id: {name}
@@ -52,6 +52,8 @@ ingester:
 compactor:
   compaction_interval: 2s
   min_blocks: 4
+  min_block_bytes: 0
+  target_block_bytes: 256KB
   delete_request_cancel_period: 0s
   max_compaction_parallelism: 1
   retention_delete_delay: 40s
@@ -249,6 +251,7 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
     checker::count_all(shared, "after a flush")?;
     checker::read_all(shared)?;
     deleter::finish(shared)?;
+    expirer::await_day_index(shared)?;
     expirer::finish(shared)?;
     members.stop_all_but_compactors()?;
     table::await_convergence(members, archive, shared)?;

@@ -22,7 +22,7 @@ use crate::removal::RemovalPlan;
 
 /// Planning skips the remaining days once it has this many tasks, which bounds the blocks that it holds.
 const MAX_PLANNED_TASKS: usize = 1024;
-/// A task with more input is *large*: it needs a full share of the memory budget.
+/// A task with more input needs a full share of the memory budget.
 const MAX_SMALL_TASK_BYTES: u64 = 8 << 20;
 /// A time at which every delay has passed, in Unix seconds.
 const FAR_FUTURE: i64 = i64::MAX / 2;
@@ -90,10 +90,6 @@ impl Task {
 
     pub(super) fn input_bytes(&self) -> u64 {
         self.inputs().iter().map(|block| block.size()).sum()
-    }
-
-    pub(super) fn is_large(&self) -> bool {
-        self.input_bytes() > MAX_SMALL_TASK_BYTES
     }
 
     pub(super) fn priority(&self) -> Priority {
@@ -258,6 +254,11 @@ impl Compactor {
             })));
         }
         tasks
+    }
+
+    /// Returns `true` if `task` is *large*: it takes a share of the memory budget, and is worth sharing with peers.
+    pub(super) fn is_large(&self, task: &Task) -> bool {
+        task.input_bytes() > MAX_SMALL_TASK_BYTES.min(self.config.target_block_bytes / 16)
     }
 
     fn plan_settings(&self) -> PlanSettings {

@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use skald_harness::clock::now;
 use skald_harness::push::{Entry, Stream};
 use skald_harness::python::Row;
@@ -37,6 +37,10 @@ const HOUR: i64 = 60 * MINUTE;
 /// entries in a block until the cutoff has passed the block's newest entry.
 const RETENTION_PERIOD: i64 = 48 * HOUR;
 const ENTRIES_PER_PUSH: usize = 30;
+/// Expired entries are spread over this many compaction slices, so that one day has enough blocks for an index.
+const OLD_SLICES: i64 = 5;
+const SLICE: i64 = 2 * HOUR;
+const DAY_INDEX_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whether a stream matches the retention rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +52,7 @@ enum Retention {
 /// The age of an entry when it is pushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Age {
-    /// Expired minutes ago.
+    /// Expired minutes or hours ago.
     Old,
     /// About to expire, or just expired.
     Due,
@@ -130,7 +134,9 @@ fn age_label(age: Age) -> String {
 fn random_entry(shared: &Shared, now: i64, random: &mut Random) -> AgingEntry {
     let mut within = |from: i64, to: i64| from + random.within(0..(to - from).cast_unsigned()).cast_signed();
     let (age, timestamp) = match within(0, 10) {
-        0..3 => (Age::Old, now - RETENTION_PERIOD - within(MINUTE, 10 * MINUTE)),
+        0..3 => {
+            (Age::Old, now - RETENTION_PERIOD - within(0, OLD_SLICES) * SLICE - within(MINUTE, 10 * MINUTE))
+        }
         // Cap the timestamp so that the entry expires by `last_expiry`. The compactor then has no further
         // work coming, and the test can check the final table.
         3..8 => {
@@ -200,7 +206,7 @@ fn query_with_expectation<T>(
 fn count(shared: &Shared, gateway: &Client, retention: Retention) -> Result<Option<String>> {
     let now = now();
     let end = (now + 2 * HOUR) / SECOND;
-    let range_seconds = end - (shared.start - RETENTION_PERIOD - HOUR) / SECOND;
+    let range_seconds = end - (shared.start - RETENTION_PERIOD - OLD_SLICES * SLICE) / SECOND;
     let query = format!(
         "sum(count_over_time({{job=\"expiring\", retention=\"{}\"}}[{range_seconds}s]))",
         retention_label(retention)
@@ -248,6 +254,20 @@ fn read(shared: &Shared, gateway: &Client, age: Age) -> Result<Option<String>> {
             unexpected.first()
         )
     }))
+}
+
+/// Waits until every gateway uses a day index for the old entries, so that the checks that follow cover it.
+pub(super) fn await_day_index(shared: &Shared) -> Result<()> {
+    let parameters = [("query", r#"{job="expiring"} |= "Xylophone""#), ("since", "72h"), ("explain", "true")];
+    let started = Instant::now();
+    for gateway in &shared.gateways {
+        while !gateway.get("/loki/api/v1/query_range", &parameters)?.json()?.to_string().contains("day_index")
+        {
+            ensure!(started.elapsed() < DAY_INDEX_TIMEOUT, "no day index within {DAY_INDEX_TIMEOUT:?}");
+            sleep(Duration::from_millis(500));
+        }
+    }
+    Ok(())
 }
 
 /// Runs after the cluster has recovered. Keeps verifying until all `Old` and `Due` entries have expired.
