@@ -151,6 +151,10 @@ const MAX_EXTRA_TIES: usize = 5000;
 /// Maximum number of blocks in a [grouped](WaveSchedule::is_grouped) wave, across all queriers.
 const MAX_WAVE_BLOCKS: usize = 1024;
 
+/// Maximum uncompressed bytes per querier in a wave. A querier reads them well within the default timeout, so a search
+/// makes progress even if the indexes prune nothing.
+const MAX_WAVE_BYTES_PER_QUERIER: u64 = 24 << 30;
+
 /// Minimum page size of a query with `interval`, which discards most of the entries it reads.
 pub(crate) const MIN_SAMPLING_PAGE_ENTRIES: usize = 1000;
 
@@ -339,11 +343,14 @@ impl BlockQueue {
     }
 
     /// Removes and returns the next `count` blocks that overlap `range`, and prunes those that do not.
-    fn take(&mut self, range: TimeRange, count: usize) -> Vec<Arc<BlockEntry>> {
+    /// Stops early once they have `max_bytes` of lines.
+    fn take(&mut self, range: TimeRange, count: usize, max_bytes: u64) -> Vec<Arc<BlockEntry>> {
         let mut taken = Vec::with_capacity(count);
-        while taken.len() < count {
+        let mut bytes = 0;
+        while taken.len() < count && bytes < max_bytes {
             let Some(block) = self.blocks.pop_front() else { break };
             if range.overlaps(block.summary.min_ts, block.summary.max_ts) {
+                bytes += block.summary.raw_bytes;
                 taken.push(block);
             }
         }

@@ -12,7 +12,7 @@ use skald_rpc::tasks::{LogResult, LogTask, StreamsTask};
 use skald_rpc::{Ingester, Querier};
 use skald_storage::table::{BlockEntry, Snapshot, TableView};
 
-use super::{ArrivalOrder, BlockQueue, LogPage, WaveSchedule};
+use super::{ArrivalOrder, BlockQueue, LogPage, MAX_WAVE_BYTES_PER_QUERIER, WaveSchedule};
 use crate::admission::ReadLimit;
 use crate::day_index::{self, Prune, Scan};
 use crate::metadata::{fan_out_to_queriers, group_by_querier};
@@ -158,9 +158,10 @@ impl Search<'_> {
 
         let mut queue = BlockQueue::new(&pruned.remaining, running.task.direction);
         self.narrow_by_streams(&queue, running).await?;
+        let max_bytes = MAX_WAVE_BYTES_PER_QUERIER * self.replicas.view().queriers().len().max(1) as u64;
         while let Some(next) = queue.blocks.front() {
             self.record_progress(&running.task, next);
-            let wave = queue.take(running.remaining_range(), running.waves.next_size());
+            let wave = queue.take(running.remaining_range(), running.waves.next_size(), max_bytes);
             self.search_wave(&wave, &queue.order, running).await?;
         }
         Ok(())

@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skald_model::{Direction, Result, TimeRange};
+use skald_cluster::Topology;
+use skald_model::{Direction, Kind, Limits, Result, TimeRange};
 use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::{QueryData, RangeQuery};
 
-use crate::Frontend;
-use crate::fakes::{FakeEntry, FakeIngester, cluster, tenant};
+use crate::fakes::{
+    FakeEntry, FakeIngester, FakeQuerier, build_frontend, cluster, create_table, tenant, view,
+};
+use crate::{Config, Frontend};
 
 fn query(range: TimeRange, limit: usize, direction: Direction, interval: i64) -> RangeQuery {
     RangeQuery {
@@ -129,4 +132,26 @@ async fn fails_without_read_quorum() {
     *ingesters[2].remaining_responses.lock() = Some(0);
     let error = run_query(&frontend, all()).await.unwrap_err();
     assert!(error.message.contains("i0 (connection refused), i2 (connection refused)"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeout_says_where_to_continue() {
+    let cases = [
+        (Direction::Backward, "from start=21 to end=100", "continue with end=21"),
+        (Direction::Forward, "from start=0 to end=40", "continue with start=40"),
+    ];
+    for (direction, searched, rest) in cases {
+        let blocks =
+            [10, 20, 30, 40, 50].map(|timestamp| vec![FakeEntry { stream: 0, timestamp, number: 0 }]);
+        let (catalog, blocks) = create_table(&blocks).await;
+        // The querier hangs after three blocks.
+        let gate = Some(Arc::new(tokio::sync::Semaphore::new(3)));
+        let querier = Arc::new(FakeQuerier { blocks, gate, ..FakeQuerier::default() });
+        let topology = Topology::new(view(&[FakeIngester::new([])], &[querier], 1, &[]));
+        let frontend = build_frontend(&Config::default(), catalog, topology, Limits::default());
+
+        let error = run_query(&frontend, query(TimeRange::new(0, 100), 10, direction, 0)).await.unwrap_err();
+        assert_eq!(error.kind, Kind::Timeout);
+        assert!(error.message.contains(searched) && error.message.ends_with(rest), "{}", error.message);
+    }
 }

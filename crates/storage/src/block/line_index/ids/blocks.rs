@@ -81,7 +81,7 @@ pub(crate) struct BlockFilter {
 impl BlockFilter {
     pub(crate) fn new(shape: FilterShape) -> Self {
         // One byte of blobs per byte of the filter adds at most a sixth to its load.
-Self { shape, bits: vec![0; shape.bytes()], blob_budget: shape.bytes() }
+        Self { shape, bits: vec![0; shape.bytes()], blob_budget: shape.bytes() }
     }
 
     /// Adds the IDs in `rows`. `fetched` must contain their [`RowSelection::entry_ranges`].
