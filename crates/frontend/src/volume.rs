@@ -37,6 +37,14 @@ const MILLISECOND: i64 = 1_000_000;
 const PENDING_DELETE_WARNING: &str = "a delete request with a filter is pending; the lines that it deletes are \
     still stored, and count until the compactor removes them";
 
+#[derive(Default)]
+struct Volumes {
+    groups: Vec<GroupVolume>,
+    /// The number of blocks that the Delta log selects.
+    blocks: u64,
+    warnings: Vec<String>,
+}
+
 pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -> Result<IndexStats> {
     let limits = frontend.limits.for_tenant(&request.tenant);
     let [text] = &request.selectors[..] else {
@@ -48,7 +56,8 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
         return Ok(IndexStats::default());
     };
-    let (groups, _) = tenant_volumes(frontend, &limits, &request.tenant, &selector, range, spec).await?;
+    let Volumes { groups, .. } =
+        tenant_volumes(frontend, &limits, &request.tenant, &selector, range, spec).await?;
     let mut stats = IndexStats { streams: groups.len() as u64, ..IndexStats::default() };
     for step in groups.iter().flat_map(|g| &g.steps) {
         stats.chunks += step.chunks;
@@ -78,7 +87,7 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
     }
     let range = apply_range_limits(TimeRange::new(query.start, query.end), &limits, frontend.clock.now())?;
     let spec = VolumeSpec { step: query.step, groups, round_to_kib: limits.loki_strict, stored: false };
-    let (volumes, warnings) = match range {
+    let Volumes { groups, blocks, warnings } = match range {
         Some(range) => {
             sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec.clone()).await?
         }
@@ -86,8 +95,8 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
     };
     let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit };
     let limit = if limits.volume_max_series == 0 { limit } else { limit.min(limits.volume_max_series) };
-    let data = build_result(&query, &spec, top_by_bytes(volumes, limit));
-    Ok(QueryResponse { warnings, ..QueryResponse::new(data, QueryStats::default()) })
+    let data = build_result(&query, &spec, top_by_bytes(groups, limit));
+    Ok(QueryResponse { warnings, ..QueryResponse::new(data, QueryStats { blocks, ..QueryStats::default() }) })
 }
 
 pub(crate) async fn stored_volumes(
@@ -107,7 +116,8 @@ pub(crate) async fn stored_volumes(
     };
     let groups = VolumeGroups::Labels(vec![label.to_owned()]);
     let spec = VolumeSpec { step: 0, groups, round_to_kib: false, stored: true };
-    let (groups, warnings) = sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec).await?;
+    let Volumes { groups, warnings, .. } =
+        sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec).await?;
     Ok(StoredVolumes { groups, warnings })
 }
 
@@ -193,24 +203,25 @@ async fn sum_tenant_volumes(
     selector: &Selector,
     range: TimeRange,
     spec: VolumeSpec,
-) -> Result<(Vec<GroupVolume>, Vec<String>)> {
+) -> Result<Volumes> {
     if let [tenant] = tenants {
         return tenant_volumes(frontend, limits, tenant, selector, range, spec).await;
     }
     let mut collector = VolumeCollector::new(spec.clone(), range);
-    let mut all_warnings = BTreeSet::new();
+    let mut blocks = 0;
+    let mut warnings = BTreeSet::new();
     for tenant in tenants {
-        let (groups, warnings) =
-            tenant_volumes(frontend, limits, tenant, selector, range, spec.clone()).await?;
-        all_warnings.extend(warnings);
-        for group in groups {
+        let volumes = tenant_volumes(frontend, limits, tenant, selector, range, spec.clone()).await?;
+        blocks += volumes.blocks;
+        warnings.extend(volumes.warnings);
+        for group in volumes.groups {
             collector.merge(group)?;
         }
     }
-    Ok((collector.finish(), all_warnings.into_iter().collect()))
+    Ok(Volumes { groups: collector.finish(), blocks, warnings: warnings.into_iter().collect() })
 }
 
-/// Returns the volumes of one tenant, and any warnings.
+/// Returns the volumes of one tenant.
 async fn tenant_volumes(
     frontend: &Frontend,
     limits: &Limits,
@@ -218,7 +229,7 @@ async fn tenant_volumes(
     selector: &Selector,
     range: TimeRange,
     spec: VolumeSpec,
-) -> Result<(Vec<GroupVolume>, Vec<String>)> {
+) -> Result<Volumes> {
     let selector = Selector { policy: selector.policy.for_tenant(tenant), ..selector.clone() };
     let (tenant, selectors) = (tenant.clone(), [selector].into());
     let task = VolumesTask { streams: StreamsTask { tenant, range, selectors, removals: None }, spec };
@@ -226,7 +237,8 @@ async fn tenant_volumes(
     let query = frontend.with_snapshot(&task.streams.tenant, &warnings, |replicas, snapshot, rules| {
         volumes_at(frontend, &task, replicas, snapshot, rules, &warnings)
     });
-    Ok((with_timeout(limits, query).await?, warnings.to_vec()))
+    let volumes = with_timeout(limits, query).await?;
+    Ok(Volumes { warnings: warnings.to_vec(), ..volumes })
 }
 
 /// Computes volumes against one table snapshot. Applies the delete and retention `rules` instead of those in
@@ -238,7 +250,7 @@ async fn volumes_at(
     snapshot: TableView,
     rules: RemovalRules,
     warnings: &Warnings,
-) -> Result<Vec<GroupVolume>> {
+) -> Result<Volumes> {
     let VolumesTask { streams, spec } = task;
 
     let mut collector = VolumeCollector::new(spec.clone(), streams.range);
@@ -248,15 +260,17 @@ async fn volumes_at(
         collector.merge(group)?;
     }
 
+    let mut blocks = 0;
     for dates in batches::largest(&snapshot, streams.range) {
         let batch = snapshot.load(dates).await?;
         let remaining =
             RemainingBlocks::new(batch.select(streams.range, &streams.selectors), &rules, streams.range);
+        blocks += remaining.blocks.len() as u64;
         for group in block_volumes(frontend, task, &replicas, remaining, warnings).await?.iter() {
             collector.merge(group.clone())?;
         }
     }
-    Ok(collector.finish())
+    Ok(Volumes { groups: collector.finish(), blocks, warnings: Vec::new() })
 }
 
 fn narrow_task(

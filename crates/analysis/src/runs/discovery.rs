@@ -7,6 +7,7 @@ use skald_logql::syntax::quote;
 use skald_model::time::SECOND;
 use skald_model::{Labels, Result, SummarySpec, TimeRange};
 use skald_patterns::{Extent, Summary};
+use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 
 use super::events::Level;
 use crate::patterns::LEVEL;
@@ -20,6 +21,8 @@ const FALLBACK_KEYS: [&str; 6] = ["job_id", "job_name", "k8s_job_name", "job", "
 const JOB_KEYS: usize = 3;
 /// Reading more than this takes a querier most of the default query timeout.
 const MAX_SCANNED_BYTES: u64 = 16 << 30;
+/// Each block takes about five requests, however small it is.
+const MAX_SCANNED_BLOCKS: u64 = 512;
 const SERVICE: &str = "service_name";
 /// Labels that tell processes apart. The service comes first.
 const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
@@ -138,14 +141,33 @@ pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&
     analyzer.compute(build).await
 }
 
-/// Returns `true` if `selection` is a plain stream selector with more than [`MAX_SCANNED_BYTES`].
+/// Returns `true` if `selection` is a plain stream selector with more than [`MAX_SCANNED_BYTES`] or
+/// [`MAX_SCANNED_BLOCKS`].
 async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> bool {
     if !selection.query.trim_end().ends_with('}') {
         return false;
     }
-    let request = analyzer.metadata_request(selection.range, vec![selection.query.clone()]);
+    // The volume of the most common label name is the total, and needs no list of all streams.
+    let query = VolumeQuery {
+        tenant: analyzer.tenant.clone(),
+        policy: analyzer.policy.clone(),
+        query: selection.query.clone(),
+        start: selection.range.start,
+        end: selection.range.end,
+        step: 0,
+        limit: 1,
+        target_labels: Vec::new(),
+        by_name: true,
+    };
     // If this fails, the scan reports why.
-    analyzer.frontend.index_stats(request).await.is_ok_and(|stats| stats.bytes > MAX_SCANNED_BYTES)
+    let Ok(QueryResponse { data: QueryData::Vector(names), stats, .. }) =
+        analyzer.frontend.volume(query).await
+    else {
+        return false;
+    };
+
+    let bytes: f64 = names.iter().flat_map(|name| &name.samples).map(|(_, bytes)| bytes).sum();
+    bytes as u64 > MAX_SCANNED_BYTES || stats.blocks > MAX_SCANNED_BLOCKS
 }
 
 /// Finds the runs that one of the stream labels `keys` identifies, without reading entries.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use skald_model::time::SECOND;
+use skald_model::time::{DAY, SECOND};
 
 use crate::support::{Server, assert_contains, now, run, skald};
 use crate::url;
@@ -254,4 +254,20 @@ fn names_bad_parameters() {
         let (status, body) = server.get(&url(path, &[(name, value), ("query", ALL)]));
         assert!(status == 400 && body.contains(&format!("'{name}'")), "{name}={value}: {status} {body}");
     }
+}
+
+#[test]
+fn lists_runs_of_large_selection_from_labels() {
+    let (_dir, server) = Server::start_temp(&["--set", "limits_config.reject_old_samples=false"]);
+    let start = now() - 600 * SECOND;
+    // One block per day.
+    server.push_lines(&json!({ "app": "web" }), start - 520 * DAY, DAY, ["ok"; 520]);
+    server.push_lines(&json!({ "app": "train", "run_id": "labeled" }), start, SECOND, TRACEBACK);
+    server.push_lines(&json!({ "app": "etl" }), start - SECOND, SECOND, ["run_id=inline"]);
+    server.flush();
+    assert_eq!(columns(&server.runs(&[]), &["id"]), ["labeled", "inline"]);
+
+    let list = server.get_json(&url("/api/v1/runs", &[("query", ALL), ("since", "14400h")]));
+    assert_eq!(columns(list["runs"].as_array().unwrap(), &["id", "status", "lines"]), ["labeled failed 3"]);
+    assert_contains(&list["warnings"].to_string(), &["only runs with a stream label"]);
 }
