@@ -68,7 +68,7 @@ def queries(month):
     for name, text, count in [*absent_ids, ("trace ID, present", lines.RARE_ID, 1), ("word, absent", "Zeppelin", 0), ("word, present", lines.RARE_WORD, 1)]:
         yield name, "query_range", {"query": f'{ALL} |= "{text}"', **span}, line_count, count
     runs = lambda response: response.get("data", response)["total_runs"]
-    yield "runs", "/api/v1/runs", {"query": ALL, "by": "run_id", **span}, runs, sum("run_id" in pod for pod in labels)
+    yield "runs", "/api/v1/runs", {"query": ALL, **span}, runs, sum("run_id" in pod for pod in labels)
 
 
 def measure_queries(o, store, month, title):

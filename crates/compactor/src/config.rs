@@ -170,7 +170,7 @@ impl Config {
 
     /// Returns the time between two passes over a table with large merges, whose flushed blocks pile up quickly.
     pub(crate) fn busy_interval(&self) -> Duration {
-        (self.compaction_interval / 8).max(Duration::from_millis(100))
+        (self.compaction_interval / 6).max(Duration::from_millis(100))
     }
 
     /// Returns the number of large tasks that run concurrently.

@@ -17,6 +17,7 @@ use skald_storage::day_index::{DayIndex, DayIndexes, Listing, MIN_BLOCKS, filter
 use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, DaySummary, partition_date};
 
 use crate::Compactor;
+use crate::plan::FINAL_LEVEL;
 
 /// Bounds the header, the rows and the bitmaps of an index.
 const MAX_BLOCKS: usize = 1024;
@@ -79,25 +80,36 @@ impl Compactor {
     }
 
     /// Plans the indexes for the `blocks` of a day, and deletes those that cover none. Errors are only logged.
-    pub(crate) async fn plan_day_index(
+    /// `rewritten` has the paths of those that a due task will replace.
+pub(crate) async fn plan_day_index(
         &self,
         tenant: &TenantId,
         listing: &Listing,
         date: i32,
         blocks: &[Arc<BlockEntry>],
+rewritten: &BTreeSet<String>,
     ) -> IndexWork {
         let mut uncovered: Vec<_> = blocks.iter().filter(|block| is_indexable(block)).cloned().collect();
         if uncovered.len() < MIN_BLOCKS {
             uncovered.clear();
         }
 
-        match self.take_covered(tenant, listing, date, &mut uncovered).await {
-            Ok(existing) => self.plan_index(date, existing, uncovered),
-            Err(error) => {
-                self.report_index_failure(tenant, &error);
-                IndexWork::Later
-            }
-        }
+        let existing = match self.take_covered(tenant, listing, date, &mut uncovered).await {
+    Ok(existing) => existing,
+    Err(error) => {
+        self.report_index_failure(tenant, &error);
+        return IndexWork::Later;
+    }
+};
+
+// Waiting for the rewrites saves work, but a busy day always has some. Its final blocks must not wait.
+if !rewritten.is_empty() {
+    uncovered.retain(|block| block.origin.level >= FINAL_LEVEL && !rewritten.contains(&block.path));
+    if uncovered.len() < MIN_NEW_BLOCKS {
+        return IndexWork::Later;
+    }
+}
+self.plan_index(date, existing, uncovered)
     }
 
     /// Moves each of `blocks` to the newest index that covers it. Deletes the indexes that get none.

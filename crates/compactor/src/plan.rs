@@ -37,7 +37,7 @@ use skald_storage::rewrite::{slice_index, slices};
 use skald_storage::table::BlockEntry;
 
 /// Blocks at or above this level are final.
-const FINAL_LEVEL: u8 = 2;
+pub(crate) const FINAL_LEVEL: u8 = 2;
 /// A merge of late runs must produce a run at least this many times as large as its largest input.
 const MIN_GROWTH_FACTOR: u64 = 4;
 /// A large slice is written as about this many final blocks, by raising the target block size.

@@ -53,7 +53,7 @@ compactor:
   compaction_interval: 2s
   min_blocks: 4
   min_block_bytes: 0
-  target_block_bytes: 256KB
+  target_block_bytes: 1MB
   delete_request_cancel_period: 0s
   max_compaction_parallelism: 1
   retention_delete_delay: 40s

@@ -7,7 +7,6 @@
 use std::ops::Range;
 
 use skald_model::labels::pack_pair_bytes;
-use skald_model::varint::varint_len;
 use skald_model::{LabelsRef, Timestamp};
 
 use super::delta;

@@ -7,6 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 
 use super::counts::encode_record;
 use super::records::RecordsBuilder;
@@ -27,6 +29,9 @@ const ROW_BATCH_BYTES: u64 = 4 << 20;
 /// A term dictionary is stored if it takes at most this fraction of the blocks' size, plus [`BASE_DICTIONARY_BYTES`].
 const MAX_DICTIONARY_FRACTION: f64 = 0.002;
 const BASE_DICTIONARY_BYTES: usize = 64 << 10;
+
+/// The reads that are in flight at a time, so that the store's latency overlaps with decoding.
+const CONCURRENT_READS: usize = 3;
 
 /// Where the ID filter of a block comes from.
 enum FilterSource {
@@ -128,8 +133,8 @@ impl IndexWriter<'_> {
     async fn add_streams(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let max_bytes = self.section_bytes;
         let mut builder = StreamsBuilder::default();
-        for block in self.blocks {
-            let meta = self.read_meta(block).await?;
+        let mut metas = read_ahead(self.blocks.iter().collect(), |block| self.read_meta(block).boxed());
+while let Some((block, meta)) = metas.try_next().await? {
             let entry = block.clone();
             match self.decode(block, move || builder.add_block(&entry, meta.streams(), max_bytes)).await? {
                 Some(extended) => builder = extended,
@@ -149,12 +154,14 @@ impl IndexWriter<'_> {
 
     async fn add_counts(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let mut records = RecordsBuilder::default();
-        for block in self.blocks {
-            let mut record = Vec::new();
+        let mut rollups = read_ahead(self.blocks.iter().collect(), |block| {
+    self.fetch(block, block.summary.sections.get(ROLLUP).map(Section::byte_range).into_iter().collect())
+});
+while let Some((block, fetched)) = rollups.try_next().await? {
+let mut record = Vec::new();
             if let Some(section) = block.summary.sections.get(ROLLUP)
                 && records.memory_bytes() < self.section_bytes
             {
-                let fetched = self.fetch(block, &[section.byte_range()]).await?;
                 let rollup =
                     self.decode(block, move || Rollup::read(&section.read(ROLLUP, &fetched)?)).await?;
                 record = encode_record(block, &rollup, &mut records);
@@ -167,20 +174,21 @@ impl IndexWriter<'_> {
     }
 
     async fn add_terms(&self, header: &mut Header, body: &mut Body) -> Result<()> {
-        let mut builder = DictionariesBuilder::new(self.blocks.len(), self.section_bytes);
-        for (ordinal, block) in self.blocks.iter().enumerate() {
-            let Some(parts) = DictionariesBuilder::locate(&block.summary.sections) else {
-                header.blocks[ordinal].term_overflow = Overflow::MAX;
-                continue;
-            };
-            for part in parts {
-                let fetched = self.fetch(block, &[part.byte_range()]).await?;
-                let (overflow, extended) = self
-                    .decode(block, move || Ok((builder.add_part(ordinal, part, &fetched)?, builder)))
-                    .await?;
-                header.blocks[ordinal].term_overflow |= overflow;
-                builder = extended;
-            }
+        let mut parts = Vec::new();
+for (ordinal, block) in self.blocks.iter().enumerate() {
+    match DictionariesBuilder::locate(&block.summary.sections) {
+        Some(sections) => parts.extend(sections.into_iter().map(|part| (ordinal, part))),
+        None => header.blocks[ordinal].term_overflow = Overflow::MAX,
+    }
+}
+
+let mut builder = DictionariesBuilder::new(self.blocks.len(), self.section_bytes);
+let mut parts = read_ahead(parts, |(ordinal, part)| self.fetch(&self.blocks[*ordinal], vec![part.byte_range()]));
+while let Some(((ordinal, part), fetched)) = parts.try_next().await? {
+    let add_part = move || Ok((builder.add_part(ordinal, part, &fetched)?, builder));
+    let (overflow, extended) = self.decode(&self.blocks[ordinal], add_part).await?;
+    header.blocks[ordinal].term_overflow |= overflow;
+    builder = extended;
         }
 
         let block_bytes: u64 = self.blocks.iter().map(|block| block.size()).sum();
@@ -217,10 +225,10 @@ impl IndexWriter<'_> {
         let groups = self.decode(block, move || Ok(select_all(&shared)?.split_by_row_group(&shared))).await?;
 
         let mut filter = BlockFilter::new(shape);
-        for (_, rows) in groups {
-            let request =
-                block::coalesce(&block::sort_and_dedup(rows.entry_ranges(&meta)), u64::MAX, u64::MAX);
-            let fetched = self.fetch(block, &request).await?;
+        let mut groups = read_ahead(groups, |(_, rows)| {
+    self.fetch(block, block::coalesce(&block::sort_and_dedup(rows.entry_ranges(&meta)), u64::MAX, u64::MAX))
+});
+while let Some(((_, rows), fetched)) = groups.try_next().await? {
             let meta = meta.clone();
             filter =
                 self.decode(block, move || filter.add_rows(&meta, &rows, &fetched).map(|()| filter)).await?;
@@ -310,8 +318,8 @@ impl IndexWriter<'_> {
         Ok(meta)
     }
 
-    async fn fetch(&self, block: &BlockEntry, ranges: &[Range<u64>]) -> Result<FetchedBytes> {
-        self.indexes.catalog.fetch(self.indexes.tenant, &block.path, ranges).await
+    fn fetch<'s>(&'s self, block: &'s BlockEntry, ranges: Vec<Range<u64>>) -> BoxFuture<'s, Result<FetchedBytes>> {
+    async move { self.indexes.catalog.fetch(self.indexes.tenant, &block.path, &ranges).await }.boxed()
     }
 
     /// Runs `work` on a blocking thread. Its error means that `block` is corrupt.
@@ -336,4 +344,13 @@ impl IndexWriter<'_> {
     fn encode_error(&self, error: impl std::fmt::Display) -> Error {
         Error::Encode { file: "a day index", tenant: self.indexes.tenant.clone(), reason: error.to_string() }
     }
+}
+
+/// Yields each of `items` in order with the result of its `read`, while the next reads are in flight.
+fn read_ahead<'a, I: Send + 'a, T: Send + 'a>(
+    items: Vec<I>,
+    read: impl Fn(&I) -> BoxFuture<'a, Result<T>> + Send + 'a,
+) -> BoxStream<'a, Result<(I, T)>> {
+    let reads = stream::iter(items).map(move |item| read(&item).map_ok(|value| (item, value)));
+    reads.buffered(CONCURRENT_READS).boxed()
 }
