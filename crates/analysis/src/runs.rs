@@ -18,7 +18,7 @@ use futures::StreamExt as _;
 use serde::Serialize;
 use skald_model::{Cancellation, Result, Timestamp};
 
-use self::discovery::{Candidate, Discovery};
+use self::discovery::{Candidate, Discovery, Wanted};
 use self::evidence::Depth;
 use crate::{Analyzer, Rfc3339, Selection};
 
@@ -174,8 +174,8 @@ pub async fn list(
     limit: usize,
     now: Timestamp,
 ) -> Result<RunList> {
-    let Discovery { keys, runs: candidates, is_from_labels, mut warnings } =
-        discovery::run(analyzer, selection, by).await?;
+    let Discovery { keys, runs: candidates, total_runs, is_from_labels, mut warnings } =
+        discovery::run(analyzer, selection, by, Wanted::Newest(limit)).await?;
     let mut max_diagnosed = MAX_DIAGNOSED_RUNS;
     if is_from_labels {
         max_diagnosed = MAX_DIAGNOSED_RUNS_OF_LARGE_SELECTION;
@@ -208,15 +208,14 @@ pub async fn list(
             "only the latest {max_diagnosed} runs have a status; open an older run to diagnose it"
         ));
     }
-    if candidates.len() > limit {
+    if total_runs > limit {
         warnings.push(format!(
-            "only the latest {limit} of {} runs are listed; narrow the query or the time range",
-            candidates.len()
+            "only the latest {limit} of {total_runs} runs are listed; narrow the query or the time range"
         ));
     }
     warnings.sort();
     warnings.dedup();
-    Ok(RunList { keys, total_runs: candidates.len(), runs, warnings })
+    Ok(RunList { keys, total_runs, runs, warnings })
 }
 
 /// Diagnoses the run `id`, or returns `None` if `selection` has no such run. See [`list`] for `by`.
@@ -230,17 +229,8 @@ pub async fn diagnose(
     id: &str,
     now: Timestamp,
 ) -> Result<Option<RunReport>> {
-    let Discovery { runs, is_from_labels, warnings, .. } = discovery::run(analyzer, selection, by).await?;
-    let run = match runs.iter().find(|run| run.id == id) {
-        Some(run) => run,
-        None if is_from_labels => {
-            return Err(skald_model::Error::invalid(
-                "no stream label has this run ID, and the selection is too large to search its lines; narrow the \
-                 query or the time range",
-            ));
-        }
-        None => return Ok(None),
-    };
+    let Discovery { runs, warnings, .. } = discovery::run(analyzer, selection, by, Wanted::Id(id)).await?;
+    let Some(run) = runs.iter().find(|run| run.id == id) else { return Ok(None) };
     let mut report = report(analyzer, selection, run, &runs, Depth::Full, now).await?;
     report.warnings.extend(warnings);
     report.warnings.sort();

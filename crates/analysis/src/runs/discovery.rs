@@ -1,5 +1,7 @@
 //! Finds the runs of a selection, and builds the queries for their lines.
 
+mod labels;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +9,6 @@ use skald_logql::syntax::quote;
 use skald_model::time::SECOND;
 use skald_model::{Labels, Result, SummarySpec, TimeRange};
 use skald_patterns::{Extent, Summary};
-use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 
 use super::events::Level;
 use crate::patterns::LEVEL;
@@ -19,10 +20,6 @@ const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_i
 const FALLBACK_KEYS: [&str; 6] = ["job_id", "job_name", "k8s_job_name", "job", "pod", SERVICE];
 /// The number of leading [`FALLBACK_KEYS`] that only jobs have, and services do not.
 const JOB_KEYS: usize = 3;
-/// Reading more than this takes a querier most of the default query timeout.
-const MAX_SCANNED_BYTES: u64 = 16 << 30;
-/// Each block takes about five requests, however small it is.
-const MAX_SCANNED_BLOCKS: u64 = 512;
 const SERVICE: &str = "service_name";
 /// Labels that tell processes apart. The service comes first.
 const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
@@ -35,10 +32,19 @@ pub(super) const MAX_ERROR_DELAY: i64 = 35 * 60 * SECOND;
 /// The maximum number of alternatives in a generated matcher.
 const MAX_MATCHER_VALUES: usize = 256;
 
+/// The runs that a discovery must return. It may return others too.
+#[derive(Clone, Copy)]
+pub(super) enum Wanted<'a> {
+    Newest(usize),
+    Id(&'a str),
+}
+
 pub(super) struct Discovery {
     pub(super) keys: Vec<String>,
     /// Most recently active first.
     pub(super) runs: Vec<Candidate>,
+    /// Includes the runs that were found, but are too old to be [`Wanted`].
+    pub(super) total_runs: usize,
     /// Whether the selection was too large to read, so that only stream labels identified the runs.
     pub(super) is_from_labels: bool,
     pub(super) warnings: Vec<String>,
@@ -81,7 +87,12 @@ pub(super) struct Scope {
     pub(super) context: Selection,
 }
 
-pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&str>) -> Result<Discovery> {
+pub(super) async fn run(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    by: Option<&str>,
+    wanted: Wanted<'_>,
+) -> Result<Discovery> {
     let custom = by.filter(|by| !ID_KEYS.contains(by) && !FALLBACK_KEYS.contains(by));
     let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
     let keys: Vec<_> = id_keys.iter().chain(&FALLBACK_KEYS).map(|key| (*key).to_owned()).collect();
@@ -92,8 +103,8 @@ pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&
         by.map_or_else(|| [&ID_KEYS[..], &FALLBACK_KEYS[..JOB_KEYS]].concat(), |by| vec![by]);
     let run_labels: Vec<&str> =
         run_labels.into_iter().filter(|key| labels.iter().any(|label| label == key)).collect();
-    if !run_labels.is_empty() && is_too_large(analyzer, selection).await {
-        let labeled = from_labels(analyzer, selection, &run_labels).await?;
+    if !run_labels.is_empty() && labels::is_too_large(analyzer, selection).await {
+        let labeled = labels::discover(analyzer, selection, &run_labels, wanted).await?;
         if !labeled.runs.is_empty() {
             return Ok(labeled);
         }
@@ -133,68 +144,11 @@ pub(super) async fn run(analyzer: &Analyzer, selection: &Selection, by: Option<&
         runs.sort_by_key(|run| Reverse(run.extent.last));
         Ok(Discovery {
             keys,
+            total_runs: runs.len(),
             runs,
             is_from_labels: false,
             warnings: [&stored.warnings[..], &parsed.warnings[..]].concat(),
         })
-    };
-    analyzer.compute(build).await
-}
-
-/// Returns `true` if `selection` is a plain stream selector with more than [`MAX_SCANNED_BYTES`] or
-/// [`MAX_SCANNED_BLOCKS`].
-async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> bool {
-    if !selection.query.trim_end().ends_with('}') {
-        return false;
-    }
-    // The volume of the most common label name is the total, and needs no list of all streams.
-    let query = VolumeQuery {
-        tenant: analyzer.tenant.clone(),
-        policy: analyzer.policy.clone(),
-        query: selection.query.clone(),
-        start: selection.range.start,
-        end: selection.range.end,
-        step: 0,
-        limit: 1,
-        target_labels: Vec::new(),
-        by_name: true,
-    };
-    // If this fails, the scan reports why.
-    let Ok(QueryResponse { data: QueryData::Vector(names), stats, .. }) =
-        analyzer.frontend.volume(query).await
-    else {
-        return false;
-    };
-
-    let bytes: f64 = names.iter().flat_map(|name| &name.samples).map(|(_, bytes)| bytes).sum();
-    bytes as u64 > MAX_SCANNED_BYTES || stats.blocks > MAX_SCANNED_BLOCKS
-}
-
-/// Finds the runs that one of the stream labels `keys` identifies, without reading entries.
-async fn from_labels(analyzer: &Analyzer, selection: &Selection, keys: &[&str]) -> Result<Discovery> {
-    let range = selection.range;
-    let selectors = keys.iter().map(|key| add_matcher(&selection.query, &format!("{key}!=\"\""))).collect();
-    let streams = analyzer.frontend.series(analyzer.metadata_request(range, selectors)).await?;
-
-    let keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
-    let build = move |_: &_| {
-        let mut stored = Vec::with_capacity(streams.len());
-        for stream in streams {
-            let extent = Extent {
-                lines: stream.entries,
-                first: stream.min_ts.max(range.start),
-                last: stream.max_ts.min(range.end - 1),
-            };
-            stored.push((stream.labels, Summary { extent, ..Summary::default() }));
-        }
-
-        let mut runs = match &keys[..] {
-            [key] => group(key, true, &stored, &[]),
-            keys => choose(keys.iter().map(|key| (key.clone(), group(key, true, &stored, &[]))).collect()),
-        };
-        runs.iter_mut().for_each(|run| run.selects_streams = true);
-        runs.sort_by_key(|run| Reverse(run.extent.last));
-        Ok(Discovery { keys, runs, is_from_labels: true, warnings: Vec::new() })
     };
     analyzer.compute(build).await
 }

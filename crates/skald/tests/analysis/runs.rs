@@ -270,4 +270,10 @@ fn lists_runs_of_large_selection_from_labels() {
     let list = server.get_json(&url("/api/v1/runs", &[("query", ALL), ("since", "14400h")]));
     assert_eq!(columns(list["runs"].as_array().unwrap(), &["id", "status", "lines"]), ["labeled failed 3"]);
     assert_contains(&list["warnings"].to_string(), &["only runs with a stream label"]);
+
+    for (id, lines) in [("labeled", 3), ("inline", 1)] {
+        let report = server
+            .get_json(&url("/api/v1/runs/diagnosis", &[("query", ALL), ("since", "14400h"), ("run", id)]));
+        assert_eq!(report["lines"], lines, "{report:#}");
+    }
 }
