@@ -11,7 +11,7 @@ use skald_model::{Chunk, Error, QueryStats, Result, Selector, TenantId, TimeRang
 use skald_removal::{EntrySource, RemovalRules};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{FieldColumnStats, StreamStats};
-use skald_runtime::memory::MemoryBudget;
+use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_storage::block::format::ROLLUP;
 use skald_storage::block::{
     self, BlockMeta, BlockOptions, FetchedBytes, IndexLocation, LoadedIndex, Rollup, Section,
@@ -30,6 +30,9 @@ const MAX_CONVERTED_BYTES: u64 = 512 << 20;
 const MAX_CONCURRENT_OPENS: u64 = 32;
 /// Larger sections take milliseconds to decode, which is too long for an async worker.
 const MAX_INLINE_SECTION_BYTES: u64 = 1 << 20;
+/// The approximate ratio of a line index's decoded size to its stored size.
+const INDEX_EXPANSION: usize = 2;
+const MIN_INDEX_MEMORY_BYTES: u64 = 32 << 20;
 
 /// Opens blocks and fetches their pages.
 #[derive(Clone)]
@@ -39,6 +42,8 @@ pub(crate) struct BlockLoader {
     cache: ByteCache<(TenantId, Arc<str>, &'static str), CachedSection>,
     /// Limits the fetched bytes held in memory.
     memory: MemoryBudget,
+    /// Limits the large line indexes that are in use. The cache does not count those that it has evicted.
+    index_memory: MemoryBudget,
 }
 
 /// A block whose tail (indexes and Parquet footer) has been read.
@@ -69,6 +74,7 @@ impl BlockLoader {
             catalog,
             cache: ByteCache::new("block", config.block_cache_bytes, metrics),
             memory: MemoryBudget::new(config.max_fetch_bytes.max(1) as usize),
+            index_memory: MemoryBudget::new(config.block_cache_bytes.max(MIN_INDEX_MEMORY_BYTES) as usize),
         }
     }
 
@@ -88,6 +94,15 @@ impl BlockLoader {
         };
         let opened = self.cached(tenant, block, "tail", tail_bytes(block), load, stats).await?;
         opened.ok_or_else(|| Error::internal("section cache key collision"))
+    }
+
+    /// Waits until there is memory for using the line index at `location`. A small one never waits.
+    pub(crate) async fn reserve_index(&self, location: &IndexLocation) -> Option<Reservation> {
+        if location.header_bytes() <= MAX_INLINE_SECTION_BYTES {
+            return None;
+        }
+        let bytes = INDEX_EXPANSION * location.header_bytes() as usize;
+        Some(self.index_memory.reserve_clamped(bytes).await)
     }
 
     /// Returns a line index of a block, which prunes pages by the strings in their lines, or `None` if it is

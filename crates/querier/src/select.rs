@@ -151,6 +151,7 @@ impl BlockTask<'_> {
     ) -> Result<Vec<PageProbe>> {
         let (started, bytes_before, blocks) =
             (Instant::now(), self.stats.compressed_bytes, &self.querier.blocks);
+        let _reservation = blocks.reserve_index(&location).await;
         let Some(index) = blocks.line_index(self.tenant, block, location.clone(), &mut self.stats).await?
         else {
             self.stats.explain.reject(location.kind.step, "the index is corrupt");
