@@ -7,15 +7,16 @@
   upkeep      flushes, idle time, warm queries and memory, by the age of such a table
   compaction  one tenant's backlog on one core, on two cores, and on two compactors
   replicas    blocks per GB and a cold histogram, with one replica and with three
+  steady      one process that ingests 10 MB/s in real time and compacts, while a dashboard refreshes
 
 Every result of `pushed` and `full` is checked. The object store is an S3 server in this process that counts and delays requests.
 Cells read: CPU time, requests, bytes read, wall time. Needs Linux, Python 3.11 and `pip install zstandard`.
 """
-import argparse, dataclasses, os, pathlib, random, statistics, tempfile, time
+import argparse, concurrent.futures, dataclasses, os, pathlib, random, statistics, tempfile, time
 
 import copies, lines
 from lines import DAY, S, SLICE
-from rig import Meter, Skald, Store, cluster_of, live_blocks, print_table, replicas, wait_for
+from rig import Meter, Skald, Store, cluster_of, live_blocks, print_table, read_log, replicas, wait_for
 
 ALL = '{service_name=~".+"}'
 NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
@@ -50,7 +51,10 @@ def line_count(response):
 
 def queries(month):
     """Yields the name, path and parameters of each query, a function that reduces its response, and the right value."""
-    span, labels = {"start": month.end - month.days * DAY, "end": month.end}, month.labels()
+    labels = month.labels()
+    # Like "the last 30 days", the range starts within a block.
+    span = {"start": month.end - month.days * DAY + 437 * S + 1, "end": month.end}
+    whole_days = span | {"start": month.end - month.days * DAY}
     data = lambda response: set(response["data"])
     newest = lambda response: sum(int(value[0]) >= month.end - SLICE for stream in response["data"]["result"] for value in stream["values"])
     yield "newest 100 lines", "query_range", {"query": ALL, "limit": 100, **span}, newest, 100
@@ -59,8 +63,8 @@ def queries(month):
     yield "values of pod", "label/pod/values", span, data, {pod["pod"] for pod in labels}
     team = {pod["pod"] for pod in labels if pod["namespace"] == "team-3"}
     yield "values of pod in a namespace", "label/pod/values", {"query": '{namespace="team-3"}', **span}, data, team
-    yield "histogram by level", "query_range", histogram(ALL, **span, step=3600), total, month.rows
-    yield "histogram by level of all jobs", "query_range", histogram('{job=~".+"}', **span, step=3600), total, month.rows
+    yield "histogram by level", "query_range", histogram(ALL, **whole_days, step=3600), total, month.rows
+    yield "histogram by level of all jobs", "query_range", histogram('{job=~".+"}', **whole_days, step=3600), total, month.rows
     services = lambda response: {series["metric"]["service_name"] for series in response["data"]["result"]}
     yield "volume by service", "index/volume", {"query": ALL, "limit": 1000, **span}, services, {pod["app"] for pod in labels}
 
@@ -197,6 +201,14 @@ def upkeep(o):
     print_table("Upkeep, by days", {days: measure_upkeep(o, days) for days in o.days})
 
 
+def is_compacted(store):
+    """Tells whether every block is final and in a day index."""
+    with store.lock:
+        headers = b"".join(store.objects[key][0][:copies.header_length(key)] for key in store.find("^_skald/days/t/"))
+    commits = (store.objects[key][0] for key in store.find(r"^t/_delta_log/\d+\.json"))
+    return headers and all(tag["origin"]["level"] == 2 and add["path"].encode() in headers for add, tag in read_log(commits)[1])
+
+
 def compaction(o):
     """The backlog has many slices of 180 MB, so that it has many merges, as hours at the full rate would."""
     backlog, end, columns = Store(0), last_midnight(), {}
@@ -211,13 +223,10 @@ def compaction(o):
                     store.put(key, backlog.objects[key][0])
             wait_for(lambda: store.counts["read"] > 5e6, pause=.01)
             with Meter(store, *members) as meter:
-                wait_for(lambda: store.find("^_skald/days/t/"), pause=.1)
-        # The index follows the last merge.
-        last_commit = max(store.objects[key][2] for key in store.find(r"^t/_delta_log/\d+\.json"))
-        index_seconds = (min(store.objects[key][2] for key in store.find("^_skald/days/t/")) - last_commit) / S
-        columns[name] = {"merging, seconds": meter["wall"] - index_seconds, "indexing, seconds": index_seconds, "CPU seconds": meter["cpu"]}
+                wait_for(lambda: is_compacted(store), pause=.25)
+        columns[name] = {"seconds until merged and indexed": meter["wall"], "CPU seconds": meter["cpu"]}
     for column in columns.values():
-        column["speedup of merging"] = f'{columns["one core"]["merging, seconds"] / column["merging, seconds"]:.2f}'
+        column["speedup"] = f'{columns["one core"]["seconds until merged and indexed"] / column["seconds until merged and indexed"]:.2f}'
     print_table("A backlog of 2.2 GB", columns)
 
 
@@ -249,13 +258,54 @@ def replicated(o):
     print_table(f"{o.seconds} s at 10 MB/s, by replicas", columns)
 
 
+def refresh_dashboard(skald):
+    """Returns the seconds that the slowest panel takes."""
+    end, seconds = time.time_ns(), []
+    span = {"start": end - 3600 * S, "end": end}
+    trace = f'{ALL} |= "{random.getrandbits(128):032x}"'
+    for params in [{"query": ALL, **span}, histogram(ALL, **span, step=60), {"query": trace, **span}]:
+        started = time.time()
+        skald.get("query_range", **params)
+        seconds.append(time.time() - started)
+    return max(seconds)
+
+
+def steady(o):
+    """Slices close after a minute instead of an hour, so that a short run includes a final merge."""
+    store, columns, rows = Store(o.latency), {}, 0
+    lines.templates()
+    settings = {"compactor.close_after": "1m", "compactor.slice_duration": "15m"}
+    with Skald(o, store, settings) as skald, concurrent.futures.ThreadPoolExecutor(1) as dashboard:
+        start = time.time_ns()
+        for minute in range(0, o.minutes, 5):
+            at, refreshes = start + minute * 60 * S, []
+            with Meter(store, skald) as meter:
+                for n, push in enumerate(lines.pushes_at_rate(at, 300)):
+                    time.sleep(max(0, at / S + n / 10 - time.time()))
+                    skald.push(push)
+                    rows += push.count(b'["')
+                    if n % 300 == 0:
+                        refreshes.append(dashboard.submit(refresh_dashboard, skald))
+
+            levels = [tag["origin"]["level"] for tag in live_blocks(store)]
+            columns[f"{minute}–{minute + 5}"] = {
+                "cores": meter["cpu"] / meter["wall"], "peak RSS so far, MB": skald.megabytes("VmHWM"),
+                "flushed, gathered and final blocks": ", ".join(str(levels.count(level)) for level in range(3)),
+                "PUT and LIST requests": meter["PUT"] + meter["LIST"], "GET requests": meter["GET"],
+                "slowest panel, seconds": max(refresh.result() for refresh in refreshes),
+                "pushes behind, seconds": max(0, round(time.time() - at / S - 300))}
+        print_table("Minutes", columns)
+        assert total(skald.get("query_range", **histogram(ALL, start, start + (o.minutes + 10) * 60 * S, 60))) == rows
+
+
 def main():
-    experiments = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated}
+    experiments = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated, "steady": steady}
     p = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("experiments", nargs="+", metavar="EXPERIMENT", choices=experiments)
     p.add_argument("--skald", required=True, type=os.path.abspath)
     p.add_argument("--days", type=lambda text: [int(n) for n in text.split(",")], default=[1, 30, 365], help="table sizes for `upkeep`")
     p.add_argument("--seconds", type=int, default=80, help="how long `replicas` pushes")
+    p.add_argument("--minutes", type=int, default=30, help="how long `steady` pushes; each takes 350 MB of memory")
     p.add_argument("--latency-ms", type=float, default=30)
     p.add_argument("--cache", type=pathlib.Path, help="keeps the real slice, about 6 GB, for later runs")
     p.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every process")

@@ -4,7 +4,7 @@ The newest slice is the real one. Each copy has its own time, pods and ID filter
 module writes in the format of docs/internals/day-index.md. A copy's filter is the real one with its partitions rotated: it is as full,
 but has other false positives. A query that opens a copy reads the real block, so a false positive costs what it would cost.
 """
-import collections, json, mmap, random, re, struct, time, zlib
+import collections, json, mmap, pathlib, random, re, struct, time, zlib
 
 import zstandard
 
@@ -55,6 +55,10 @@ def decompress_parts(section):
         section = section[8 + stored:]
 
 
+def header_length(index_path):
+    return int(pathlib.Path(index_path).stem.rpartition("-")[2])
+
+
 def format_date(at):
     return time.strftime("%F", time.gmtime(at // S))
 
@@ -80,7 +84,7 @@ class RealIndex:
     """The day index that the compactor wrote for the real slice."""
 
     def __init__(self, path, start):
-        data, length = path.read_bytes(), int(path.stem.rpartition("-")[2])
+        data, length = path.read_bytes(), header_length(path)
         self.header, self.body = json.loads(data[:length]), data[length:]
         self.blocks = self.header["blocks"]
 
@@ -108,7 +112,7 @@ class RealIndex:
         while at < len(record):
             key, start = read_varint(record, at)
             at = start
-            for _ in range(5):
+            for _ in range(6):
                 _, at = read_varint(record, at)
             yield key, record[start:at]
 

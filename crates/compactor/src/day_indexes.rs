@@ -81,13 +81,13 @@ impl Compactor {
 
     /// Plans the indexes for the `blocks` of a day, and deletes those that cover none. Errors are only logged.
     /// `rewritten` has the paths of those that a due task will replace.
-pub(crate) async fn plan_day_index(
+    pub(crate) async fn plan_day_index(
         &self,
         tenant: &TenantId,
         listing: &Listing,
         date: i32,
         blocks: &[Arc<BlockEntry>],
-rewritten: &BTreeSet<String>,
+        rewritten: &BTreeSet<String>,
     ) -> IndexWork {
         let mut uncovered: Vec<_> = blocks.iter().filter(|block| is_indexable(block)).cloned().collect();
         if uncovered.len() < MIN_BLOCKS {
@@ -95,21 +95,21 @@ rewritten: &BTreeSet<String>,
         }
 
         let existing = match self.take_covered(tenant, listing, date, &mut uncovered).await {
-    Ok(existing) => existing,
-    Err(error) => {
-        self.report_index_failure(tenant, &error);
-        return IndexWork::Later;
-    }
-};
+            Ok(existing) => existing,
+            Err(error) => {
+                self.report_index_failure(tenant, &error);
+                return IndexWork::Later;
+            }
+        };
 
-// Waiting for the rewrites saves work, but a busy day always has some. Its final blocks must not wait.
-if !rewritten.is_empty() {
-    uncovered.retain(|block| block.origin.level >= FINAL_LEVEL && !rewritten.contains(&block.path));
-    if uncovered.len() < MIN_NEW_BLOCKS {
-        return IndexWork::Later;
-    }
-}
-self.plan_index(date, existing, uncovered)
+        // Waiting for the rewrites saves work, but a busy day always has some. Its final blocks must not wait.
+        if !rewritten.is_empty() {
+            uncovered.retain(|block| block.origin.level >= FINAL_LEVEL && !rewritten.contains(&block.path));
+            if uncovered.len() < MIN_NEW_BLOCKS {
+                return IndexWork::Later;
+            }
+        }
+        self.plan_index(date, existing, uncovered)
     }
 
     /// Moves each of `blocks` to the newest index that covers it. Deletes the indexes that get none.

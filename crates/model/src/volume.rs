@@ -13,6 +13,11 @@ use crate::time::{TimeRange, Timestamp};
 /// Maximum number of (group, step) points in a result. Each uses about 40 bytes, excluding labels.
 const MAX_POINTS: usize = 1 << 20;
 
+/// From this size on, the timestamps of a block take dozens of requests to read.
+const MIN_PRORATED_ROWS: u64 = 1 << 20;
+/// A block is prorated only if the time range is this many times as long, which bounds the error.
+const MIN_RANGE_TO_BLOCK_RATIO: u64 = 32;
+
 /// How streams are grouped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum VolumeGroups {
@@ -89,6 +94,14 @@ impl VolumeSpec {
     /// Returns the exclusive end timestamp of step `index`.
     pub fn step_end(&self, index: i64) -> Timestamp {
         if self.step > 0 { index.saturating_add(1).saturating_mul(self.step) } else { Timestamp::MAX }
+    }
+
+    /// Returns `true` if a query over `range` prorates the chunks of a block instead of counting their timestamps.
+    /// The block has `rows` rows in the time range `span`.
+    pub fn prorates_block(&self, range: TimeRange, rows: u64, span: TimeRange) -> bool {
+        let is_small_part =
+            span.end.abs_diff(span.start) <= range.end.abs_diff(range.start) / MIN_RANGE_TO_BLOCK_RATIO;
+        self.round_to_kib || (rows >= MIN_PRORATED_ROWS && is_small_part)
     }
 
     fn round_bytes(&self, bytes: u64) -> u64 {
@@ -254,6 +267,15 @@ mod tests {
 
     fn collector(step: i64, groups: VolumeGroups, range: TimeRange) -> VolumeCollector {
         VolumeCollector::new(VolumeSpec { step, groups, round_to_kib: false, stored: false }, range)
+    }
+
+    #[test]
+    fn prorates_only_large_blocks_of_long_queries() {
+        let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
+        let span = TimeRange::new(0, 10);
+        assert!(spec.prorates_block(TimeRange::new(5, 325), MIN_PRORATED_ROWS, span));
+        assert!(!spec.prorates_block(TimeRange::new(5, 324), MIN_PRORATED_ROWS, span));
+        assert!(!spec.prorates_block(TimeRange::ALL, MIN_PRORATED_ROWS - 1, span));
     }
 
     #[test]

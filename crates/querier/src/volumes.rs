@@ -3,7 +3,7 @@
 //! A block's stream index has the total entries and bytes of each stream. These suffice for a stream that
 //! lies within one step and within the time range. For any other stream, the task reads the timestamps to
 //! count the entries per step, and divides the bytes in proportion to those counts. Stored bytes are divided
-//! in the same way.
+//! in the same way. Long queries [prorate](VolumeSpec::prorates_block) large blocks instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +32,8 @@ impl BlockTask<'_> {
         let (streams, spec, rules, source) =
             (task.streams.clone(), task.spec.clone(), rules.clone(), entry_source(reference));
         let stored = if spec.stored { self.stream_sizes(reference, &block).await? } else { Vec::new() };
+        let span = TimeRange::inclusive(reference.min_ts, reference.max_ts);
+        let is_prorated = spec.prorates_block(streams.range, block.meta.rows().into(), span);
         let opened = block.clone();
         let add_totals = move |cancellation: &Cancellation| {
             let (index, mut split_rows) = (opened.meta.streams(), RowSelection::default());
@@ -46,9 +48,8 @@ impl BlockTask<'_> {
                     || spec.step_index(info.min_ts) != spec.step_index(info.max_ts);
                 // `add_chunk` does not read timestamps: like Loki, it spreads the totals evenly over the
                 // stream's time span. That is exact for a stream that is not split. It also serves as an
-                // estimate when Skald emulates Loki (`round_to_kib`), or if some of the entries are deleted
-                // or expired.
-                if is_split && !spec.round_to_kib && chunk.entries == info.rows.len() as u64 {
+                // estimate for a prorated block, or if some of the entries are deleted or expired.
+                if is_split && !is_prorated && chunk.entries == info.rows.len() as u64 {
                     opened.check(split_rows.add_stream(&opened.meta, stream, streams.range))?;
                 } else {
                     collector.add_chunk(&info.labels, &chunk)?;

@@ -187,7 +187,7 @@ impl Compactor {
                 all.iter().filter(|block| !pass.skipped.contains(&block.path)).cloned().collect();
             let day_tasks = self.plan_day(&usable, &due.unwrap_or_default(), &pass.removals);
             let rewritten: BTreeSet<String> = day_tasks.iter().flat_map(Task::paths).collect();
-tasks.extend(day_tasks);
+            tasks.extend(day_tasks);
             let index_work = match &listing {
                 Some(listing) => self.plan_day_index(tenant, listing, date, &usable, &rewritten).await,
                 None => IndexWork::None,
@@ -195,7 +195,8 @@ tasks.extend(day_tasks);
             match index_work {
                 IndexWork::Due(task) => tasks.push(Task::Index(task)),
                 IndexWork::None
-                    if rewritten.is_empty() && usable.len() == all.len()
+                    if rewritten.is_empty()
+                        && usable.len() == all.len()
                         && plan(&all, FAR_FUTURE, &self.plan_settings()).is_empty() =>
                 {
                     self.settled_days.with(tenant, |settled| settled.insert(date, version));

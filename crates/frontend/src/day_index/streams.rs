@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use skald_model::{Cancellation, Chunk, Digest, GroupVolume, StepVolume, VolumeCollector};
+use skald_model::{Cancellation, Chunk, Digest, GroupVolume, StepVolume, TimeRange, VolumeCollector};
 use skald_removal::{EntrySource, estimate_remaining};
 use skald_rpc::tasks::{StreamStats, StreamsTask, VolumesTask};
 use skald_storage::block::{self, FetchedBytes};
@@ -17,7 +17,7 @@ use crate::table_cache::volumes_memory_bytes;
 /// Finds the matching streams. Their digests are left empty.
 pub(crate) struct ListStreams(pub(crate) StreamsTask);
 
-/// Sums the volumes of the blocks in which no matching stream crosses the boundary of a step.
+/// Sums the volumes of the blocks whose pages need not be read.
 pub(crate) struct SumVolumes(pub(crate) VolumesTask);
 
 /// The streams of an index that a task selects.
@@ -120,6 +120,17 @@ impl Operator for ListStreams {
 }
 
 impl SumVolumes {
+    fn prorates(&self, block: &CoveredBlock) -> bool {
+        let summary = &block.entry.summary;
+        let span = TimeRange::inclusive(summary.min_ts, summary.max_ts);
+        self.0.spec.prorates_block(self.0.streams.range, summary.rows, span)
+    }
+
+    /// Returns `true` if only the pages of `block` can tell the volume of `chunk`.
+    fn needs_pages(&self, block: &CoveredBlock, chunk: &Chunk) -> bool {
+        (self.splits(chunk) && !self.prorates(block)) || (self.0.spec.stored && chunk.stored_bytes == 0)
+    }
+
     /// Returns `true` if the time range or a step divides `chunk`.
     fn splits(&self, chunk: &Chunk) -> bool {
         let VolumesTask { streams, spec } = &self.0;
@@ -131,9 +142,8 @@ impl SumVolumes {
 impl Operator for SumVolumes {
     type Output = Vec<GroupVolume>;
 
-    /// Stored bytes need the page sizes of each block.
     fn applies_to(&self, _: &BlockEntry) -> bool {
-        !self.0.spec.stored
+        true
     }
 
     fn ranges(&self, input: &Input) -> Vec<Range<u64>> {
@@ -142,7 +152,8 @@ impl Operator for SumVolumes {
 
     fn cache_key(&self, input: &Input) -> Option<Xxh3> {
         let VolumesTask { streams, spec } = &self.0;
-        Some(hash_key(("volumes", &streams.selectors, input.clamp(streams.range), spec)))
+        let prorated: Vec<bool> = input.blocks.iter().map(|block| self.prorates(block)).collect();
+        Some(hash_key(("volumes", &streams.selectors, input.clamp(streams.range), spec, prorated)))
     }
 
     fn evaluate(
@@ -162,15 +173,16 @@ impl Operator for SumVolumes {
         for block in &input.blocks {
             cancellation.check()?;
             let chunks = selection.chunks(block)?;
-            if !spec.round_to_kib && chunks.iter().any(|chunk| self.splits(&chunk.totals)) {
+            if chunks.iter().any(|chunk| self.needs_pages(block, &chunk.totals)) {
                 continue;
             }
 
             ordinals.push(block.ordinal);
             for StreamChunk { stream, totals, metadata_bytes } in chunks {
-                let totals = Chunk { bytes: totals.bytes + metadata_bytes, ..totals };
+                let stored_bytes = if spec.stored { totals.stored_bytes } else { 0 };
+                let totals = Chunk { bytes: totals.bytes + metadata_bytes, stored_bytes, ..totals };
                 match selection.remaining(block, stream, totals) {
-                    Some(remaining) if remaining == totals && !spec.round_to_kib => {
+                    Some(remaining) if remaining == totals && !spec.round_to_kib && !self.splits(&totals) => {
                         add_to_step(&mut steps_by_stream[stream], spec.step_index(totals.min_ts), &totals);
                     }
                     Some(remaining) => collector.add_chunk(&streams[stream].labels, &remaining)?,
@@ -193,5 +205,6 @@ fn add_to_step(steps: &mut Vec<StepVolume>, step: i64, chunk: &Chunk) {
     volume.chunks += 1;
     volume.entries += chunk.entries;
     volume.bytes += chunk.bytes;
+    volume.stored_bytes += chunk.stored_bytes;
     steps.push(volume);
 }

@@ -138,5 +138,6 @@ async fn describe_metadata(frontend: &dyn QueryFrontend, request: &MetadataReque
     series.iter_mut().for_each(|stream| stream.digest = Default::default());
     let pods = frontend.label_values(request.clone(), "pod").await.unwrap();
     let stats = frontend.index_stats(request.clone()).await.unwrap();
-    format!("{series:?}\n{pods:?}\n{stats:?}")
+    let stored = frontend.stored_volumes(request.clone(), "app").await.unwrap();
+    format!("{series:?}\n{pods:?}\n{stats:?}\n{stored:?}")
 }

@@ -134,9 +134,9 @@ impl IndexWriter<'_> {
         let max_bytes = self.section_bytes;
         let mut builder = StreamsBuilder::default();
         let mut metas = read_ahead(self.blocks.iter().collect(), |block| self.read_meta(block).boxed());
-while let Some((block, meta)) = metas.try_next().await? {
+        while let Some((block, meta)) = metas.try_next().await? {
             let entry = block.clone();
-            match self.decode(block, move || builder.add_block(&entry, meta.streams(), max_bytes)).await? {
+            match self.decode(block, move || builder.add_block(&entry, &meta, max_bytes)).await? {
                 Some(extended) => builder = extended,
                 None => {
                     tracing::warn!(tenant = %self.indexes.tenant, block = block.path, "too many streams for a day index, so stream queries will open its blocks; raise compactor.memory_budget");
@@ -155,10 +155,13 @@ while let Some((block, meta)) = metas.try_next().await? {
     async fn add_counts(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let mut records = RecordsBuilder::default();
         let mut rollups = read_ahead(self.blocks.iter().collect(), |block| {
-    self.fetch(block, block.summary.sections.get(ROLLUP).map(Section::byte_range).into_iter().collect())
-});
-while let Some((block, fetched)) = rollups.try_next().await? {
-let mut record = Vec::new();
+            self.fetch(
+                block,
+                block.summary.sections.get(ROLLUP).map(Section::byte_range).into_iter().collect(),
+            )
+        });
+        while let Some((block, fetched)) = rollups.try_next().await? {
+            let mut record = Vec::new();
             if let Some(section) = block.summary.sections.get(ROLLUP)
                 && records.memory_bytes() < self.section_bytes
             {
@@ -175,20 +178,21 @@ let mut record = Vec::new();
 
     async fn add_terms(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let mut parts = Vec::new();
-for (ordinal, block) in self.blocks.iter().enumerate() {
-    match DictionariesBuilder::locate(&block.summary.sections) {
-        Some(sections) => parts.extend(sections.into_iter().map(|part| (ordinal, part))),
-        None => header.blocks[ordinal].term_overflow = Overflow::MAX,
-    }
-}
+        for (ordinal, block) in self.blocks.iter().enumerate() {
+            match DictionariesBuilder::locate(&block.summary.sections) {
+                Some(sections) => parts.extend(sections.into_iter().map(|part| (ordinal, part))),
+                None => header.blocks[ordinal].term_overflow = Overflow::MAX,
+            }
+        }
 
-let mut builder = DictionariesBuilder::new(self.blocks.len(), self.section_bytes);
-let mut parts = read_ahead(parts, |(ordinal, part)| self.fetch(&self.blocks[*ordinal], vec![part.byte_range()]));
-while let Some(((ordinal, part), fetched)) = parts.try_next().await? {
-    let add_part = move || Ok((builder.add_part(ordinal, part, &fetched)?, builder));
-    let (overflow, extended) = self.decode(&self.blocks[ordinal], add_part).await?;
-    header.blocks[ordinal].term_overflow |= overflow;
-    builder = extended;
+        let mut builder = DictionariesBuilder::new(self.blocks.len(), self.section_bytes);
+        let mut parts =
+            read_ahead(parts, |(ordinal, part)| self.fetch(&self.blocks[*ordinal], vec![part.byte_range()]));
+        while let Some(((ordinal, part), fetched)) = parts.try_next().await? {
+            let add_part = move || Ok((builder.add_part(ordinal, part, &fetched)?, builder));
+            let (overflow, extended) = self.decode(&self.blocks[ordinal], add_part).await?;
+            header.blocks[ordinal].term_overflow |= overflow;
+            builder = extended;
         }
 
         let block_bytes: u64 = self.blocks.iter().map(|block| block.size()).sum();
@@ -226,9 +230,12 @@ while let Some(((ordinal, part), fetched)) = parts.try_next().await? {
 
         let mut filter = BlockFilter::new(shape);
         let mut groups = read_ahead(groups, |(_, rows)| {
-    self.fetch(block, block::coalesce(&block::sort_and_dedup(rows.entry_ranges(&meta)), u64::MAX, u64::MAX))
-});
-while let Some(((_, rows), fetched)) = groups.try_next().await? {
+            self.fetch(
+                block,
+                block::coalesce(&block::sort_and_dedup(rows.entry_ranges(&meta)), u64::MAX, u64::MAX),
+            )
+        });
+        while let Some(((_, rows), fetched)) = groups.try_next().await? {
             let meta = meta.clone();
             filter =
                 self.decode(block, move || filter.add_rows(&meta, &rows, &fetched).map(|()| filter)).await?;
@@ -318,8 +325,12 @@ while let Some(((_, rows), fetched)) = groups.try_next().await? {
         Ok(meta)
     }
 
-    fn fetch<'s>(&'s self, block: &'s BlockEntry, ranges: Vec<Range<u64>>) -> BoxFuture<'s, Result<FetchedBytes>> {
-    async move { self.indexes.catalog.fetch(self.indexes.tenant, &block.path, &ranges).await }.boxed()
+    fn fetch<'s>(
+        &'s self,
+        block: &'s BlockEntry,
+        ranges: Vec<Range<u64>>,
+    ) -> BoxFuture<'s, Result<FetchedBytes>> {
+        async move { self.indexes.catalog.fetch(self.indexes.tenant, &block.path, &ranges).await }.boxed()
     }
 
     /// Runs `work` on a blocking thread. Its error means that `block` is corrupt.

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! key:    u64 stream ID · packed labels
-//! record: per stream, varints: key, rows, line bytes, metadata bytes, min timestamp − block's min, max − min
+//! record: per stream, varints: key, rows, line bytes, metadata bytes, stored bytes, min timestamp − block's min, max − min
 //! ```
 
 use skald_model::varint::{put_varint, take_varint};
 use skald_model::{Chunk, Labels, StreamId, Timestamp};
 
 use super::records::{Records, RecordsBuilder, malformed};
-use crate::block::{Result, StreamIndex, StreamReader};
+use crate::block::{BlockMeta, FetchedBytes, Result, StreamReader, StreamSizes};
 use crate::table::BlockEntry;
 
 /// The streams of all blocks of an index.
@@ -30,7 +30,8 @@ pub struct IndexedStream {
 pub struct StreamChunk {
     /// The position in [`StreamTable::streams`].
     pub stream: usize,
-    /// The time bounds, the number of entries and the size of their lines.
+    /// The time bounds, the number of entries and the size of their lines. The stored bytes are 0 if they
+    /// depend on the contents of the block's pages.
     pub totals: Chunk,
     /// The size of the structured metadata names and values, in bytes.
     pub metadata_bytes: u64,
@@ -73,11 +74,12 @@ fn take_chunk(rest: &mut &[u8], base: Timestamp) -> Option<StreamChunk> {
     let entries = take_varint(rest)?;
     let bytes = take_varint(rest)?;
     let metadata_bytes = take_varint(rest)?;
+    let stored_bytes = take_varint(rest)?;
     let min_ts = base.checked_add_unsigned(take_varint(rest)?)?;
     let max_ts = min_ts.checked_add_unsigned(take_varint(rest)?)?;
     Some(StreamChunk {
         stream,
-        totals: Chunk { min_ts, max_ts, entries, bytes, stored_bytes: 0 },
+        totals: Chunk { min_ts, max_ts, entries, bytes, stored_bytes },
         metadata_bytes,
     })
 }
@@ -103,19 +105,33 @@ impl StreamsBuilder {
     pub(super) fn add_block(
         mut self,
         block: &BlockEntry,
-        index: &StreamIndex,
+        meta: &BlockMeta,
         max_bytes: usize,
     ) -> Result<Option<Self>> {
+        let index = meta.streams();
+        let sizes = StreamSizes::plan(meta)?;
+        let stored = if sizes.ranges(meta).is_empty() {
+            sizes.compute(meta, &FetchedBytes::new(), block.size())?
+        } else {
+            vec![0; index.len()]
+        };
+
         let mut reader = StreamReader::default();
         let mut record = Vec::new();
-        for ordinal in 0..index.len() as u32 {
+        for (ordinal, stored_bytes) in (0..).zip(stored) {
             let info = reader.info(index, ordinal)?;
             let stream = self.records.intern(&[&info.id.0.to_le_bytes()[..], info.labels.packed()].concat());
             let start = info.min_ts.abs_diff(block.summary.min_ts);
             let length = info.max_ts.abs_diff(info.min_ts);
-            for value in
-                [stream.into(), info.rows.len() as u64, info.bytes, info.metadata_bytes, start, length]
-            {
+            for value in [
+                stream.into(),
+                info.rows.len() as u64,
+                info.bytes,
+                info.metadata_bytes,
+                stored_bytes,
+                start,
+                length,
+            ] {
                 put_varint(&mut record, value);
             }
 
