@@ -32,6 +32,7 @@
 )]
 
 pub mod backoff;
+mod blocking_thread;
 pub mod clock;
 pub mod deterministic;
 mod error_chain;
@@ -52,6 +53,7 @@ pub mod tls;
 pub mod units;
 
 pub use backoff::Backoff;
+pub use blocking_thread::BlockingThread;
 pub use clock::{Clock, SystemClock};
 pub use deterministic::{Deterministic, blocking, random};
 pub use error_chain::format_error_chain;

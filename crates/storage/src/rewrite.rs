@@ -21,6 +21,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skald_model::{TenantId, TimeRange};
+use skald_runtime::BlockingThread;
 
 pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
@@ -266,9 +267,10 @@ impl Rewrite<'_> {
         if self.output.blocks.is_empty() {
             merge.set_pushes(pushes.clone());
         }
+        let thread = BlockingThread::start();
         let mut upload = None;
         loop {
-            let (rewriter, next) = step(merge).await.map_err(|e| self.unreadable(&inputs, &e))?;
+            let (rewriter, next) = step(&thread, merge).await.map_err(|e| self.unreadable(&inputs, &e))?;
             merge = rewriter;
             match next {
                 MergeStep::Open { input } => {
@@ -389,10 +391,11 @@ impl Rewrite<'_> {
     }
 }
 
-/// Runs the next merge step on a blocking thread.
-async fn step(mut merge: Box<dyn Rewriter>) -> block::Result<(Box<dyn Rewriter>, MergeStep)> {
-    match skald_runtime::blocking(move || merge.step().map(|step| (merge, step))).await {
-        Ok(result) => result,
-        Err(e) => Err(block::Error::Corrupt { what: "input", detail: format!("the merge panicked: {e}") }),
-    }
+/// Runs the next merge step on `thread`.
+async fn step(
+    thread: &BlockingThread,
+    mut merge: Box<dyn Rewriter>,
+) -> block::Result<(Box<dyn Rewriter>, MergeStep)> {
+    let result = thread.run(move || merge.step().map(|step| (merge, step))).await;
+    result.unwrap_or_else(|| Err(block::corrupt("input", "the merge panicked")))
 }
