@@ -7,6 +7,7 @@
   upkeep      flushes, idle time, warm queries and memory, by the age of such a table
   compaction  one tenant's backlog on one core, on two cores, and on two compactors
   replicas    blocks per GB and a cold histogram, with one replica and with three
+  commits     the commits per second that one table takes, by the number of ingesters
   steady      one process that ingests 10 MB/s in real time and compacts, while a dashboard refreshes
 
 Every result of `pushed` and `full` is checked. The object store is an S3 server in this process that counts and delays requests.
@@ -71,14 +72,18 @@ def queries(month):
     absent_ids = [(f"trace ID, absent ({n})", f"{random.Random(n).getrandbits(128):032x}"[::-1], 0) for n in range(1, 6)]
     for name, text, count in [*absent_ids, ("trace ID, present", lines.RARE_ID, 1), ("word, absent", "Zeppelin", 0), ("word, present", lines.RARE_WORD, 1)]:
         yield name, "query_range", {"query": f'{ALL} |= "{text}"', **span}, line_count, count
+    ranking = lambda response: response.get("data", response)["total_groups"]
+    yield "cost by service", "/api/v1/cost", {"query": ALL, "patterns": 0, **span}, ranking, len({pod["app"] for pod in labels})
     runs = lambda response: response.get("data", response)["total_runs"]
     yield "runs", "/api/v1/runs", {"query": ALL, **span}, runs, sum("run_id" in pod for pod in labels)
 
 
-def measure_queries(o, store, month, title):
+def measure_queries(o, store, month, title, skipped=()):
     """Runs each query twice in a new process with default settings."""
     store.latency, columns = o.latency, {"cold": {}, "again": {}, "peak RSS, MB": {}}
     for name, path, params, reduce, expected in queries(month):
+        if name in skipped:
+            continue
         with Skald(o, store, NO_COMPACTION) as skald:
             for column in ("cold", "again"):
                 with Meter(store, skald) as meter:
@@ -123,7 +128,8 @@ def pushed(o):
     # The slices of a full-size month.
     compact(o, store, {"compactor.slice_duration": "15m", "compactor.min_block_bytes": 0})
     sizes = [tag["summary"]["file_size"] for tag in live_blocks(store)]
-    measure_queries(o, store, Month(end, pods, len(starts) * len(pods) * rows + 1), describe(store, sizes))
+    # A cost report reads the pages of blocks that are this small.
+    measure_queries(o, store, Month(end, pods, len(starts) * len(pods) * rows + 1), describe(store, sizes), ["cost by service"])
 
 
 def real_slice(o):
@@ -258,6 +264,29 @@ def replicated(o):
     print_table(f"{o.seconds} s at 10 MB/s, by replicas", columns)
 
 
+def flush_until(ingester, deadline):
+    while time.time() < deadline:
+        ingester.flush()
+        time.sleep(.005)
+
+
+def commits(o):
+    columns, r = {}, random.Random(1)
+    lines.templates()
+    for count in (1, 4, 16):
+        store, settings = Store(o.latency), {"common.replication_factor": 1, "ingester.wal.fsync": False}
+        with cluster_of(o, store, ["distributor"] + ["ingester"] * count, settings) as (distributor, *ingesters):
+            deadline = time.time() + 15
+            with Meter(store) as meter, concurrent.futures.ThreadPoolExecutor(count) as threads:
+                flushes = threads.map(flush_until, ingesters, [deadline] * count)
+                while time.time() < deadline:
+                    distributor.push(lines.push(r, range(160), time.time_ns(), S // 100, 1))
+                    time.sleep(.05)
+                list(flushes)
+        columns[count] = {"commits per second": meter["commits"] / meter["wall"], "conflicts per commit": meter["conflicts"] / meter["commits"]}
+    print_table("Ingesters", columns)
+
+
 def refresh_dashboard(skald):
     """Returns the seconds that the slowest panel takes."""
     end, seconds = time.time_ns(), []
@@ -299,7 +328,8 @@ def steady(o):
 
 
 def main():
-    experiments = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated, "steady": steady}
+    experiments = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated, "commits": commits,
+                   "steady": steady}
     p = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("experiments", nargs="+", metavar="EXPERIMENT", choices=experiments)
     p.add_argument("--skald", required=True, type=os.path.abspath)

@@ -2,7 +2,7 @@
 
   engines.py SKALD TRINO_DIR [LOG_DIR]
 
-The comparison runs after a flush, a compaction, deletes, a restore and a repair.
+The comparison runs after a flush, a compaction, deletes, a restore and a repair, and on a checkpoint without its commits.
 Requires Java, DuckDB's delta extension, and the packages duckdb, pytz, pyspark and trino.
 """
 import contextlib
@@ -66,7 +66,7 @@ class Skald:
 
     @contextlib.contextmanager
     def serving(self, compactor=("compaction_interval=10000h",)):
-        command = [self.binary, "serve", "--listen", self.address, "--data", self.home / "data"]
+        command = [self.binary, "serve", "--listen", self.address, "--data", self.home / "data", "--set=table.checkpoint_interval=1"]
         with running(command + [f"--set=compactor.{setting}" for setting in compactor], self.home / "log"):
             wait_for("Skald", lambda: self.request("/ready"))
             yield
@@ -85,6 +85,12 @@ class Skald:
     def total(self, function, selector='{app=~".+"}'):
         response = json.loads(self.request("/loki/api/v1/query", query=f"sum({function}({selector}[20d]))"))
         return sum(int(float(series["value"][1])) for series in response["data"]["result"])
+
+    def commits(self):
+        return sorted(self.table.glob("_delta_log/*[0-9].json"))
+
+    def is_checkpointed(self):
+        return self.commits()[-1].with_suffix(".checkpoint.parquet").exists()
 
     def is_compacted(self):
         status = self.request("/compactor/status").decode()
@@ -176,6 +182,12 @@ def main(binary, trino_installation, logs=None):
             wait_for("deletes", lambda: skald.request("/loki/api/v1/delete").count(b"processed") == 3)
             assert compare("deleted", skald, spark, cursor) == rows
             skald.run("backup", "--to", f"{root}/backup")
+            # The days without deletes were copied from the previous checkpoint.
+            wait_for("a checkpoint", skald.is_checkpointed)
+        for commit in skald.commits()[:-1]:
+            commit.unlink()
+        with skald.serving():
+            assert compare("checkpointed", skald, spark, cursor) == rows
         restored.run("restore", "--from", f"{root}/backup")
         with restored.serving():
             assert compare("restored", restored, spark, cursor) == rows
