@@ -10,6 +10,8 @@ use crate::{Deterministic, blocking};
 type Step = Box<dyn FnOnce() + Send>;
 
 /// Occupies one thread of the blocking pool until it is dropped.
+///
+/// Tokio does not advance a paused clock meanwhile, so a test that pauses it must be [`Deterministic`].
 #[derive(Debug)]
 pub struct BlockingThread {
     /// `None` in deterministic mode, where steps run inline.

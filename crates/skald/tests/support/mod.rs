@@ -21,6 +21,11 @@ const JSON_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/json");
 pub(crate) fn skald(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_skald"));
     command.args(arguments).env_clear().stdin(Stdio::null());
+    // Under `faketime`, the process must have the same clock as the test.
+    command.envs(
+        std::env::vars_os()
+            .filter(|(name, _)| name == "LD_PRELOAD" || name.to_string_lossy().contains("FAKE")),
+    );
     command
 }
 

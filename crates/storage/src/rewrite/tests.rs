@@ -259,6 +259,7 @@ async fn failed_rewrite_deletes_its_output() {
         CatalogConfig { commit_timeout: std::time::Duration::from_millis(200), ..Default::default() };
     let short_timeout = Catalog::new(&config, fixture.catalog.store().clone(), "", &Registry::new()).unwrap();
     // Only backoff may count toward the timeout, so that the first upload always gets its retries.
+    let _deterministic = skald_runtime::Deterministic::enter(1);
     tokio::time::pause();
     let error = rewrite(&short_timeout, &fixture.tenant, &inputs, &keep_all(), &options()).await.unwrap_err();
     assert!(error.to_string().contains("failed to upload"), "{error}");
