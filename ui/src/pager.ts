@@ -1,11 +1,11 @@
 /** Fetches the pages of a log query. Each request covers one time window, so that a slow search shows progress. */
 
-import { type Entry, type QueryParams, fetchEntries, isTimeout } from './api'
+import { ApiError, type Entry, type QueryParams, fetchEntries, isTimeout } from './api'
 import { MS, SECOND, type TimeSpan, now } from './time'
 import { WindowSizer } from './window'
 
-/** A page fails after this many timeouts, each with a shorter window. */
-const MAX_TIMEOUTS = 4
+/** A page fails after this many timeouts or limit errors, each with a shorter window. */
+const MAX_ATTEMPTS = 4
 
 export type Direction = 'forward' | 'backward'
 
@@ -55,9 +55,11 @@ export class Pager {
       try {
         return await this.fetchWindow(range, window, direction, cursor, limit, abort)
       } catch (error) {
-        if (!isTimeout(error) || !this.canSplit(direction)) throw error
+        // The server has accepted the same query before, so this window has probably grown beyond one of its limits.
+        const isOverLimit = cursor !== '' && error instanceof ApiError && error.status === 400
+        if (!(isTimeout(error) || isOverLimit) || !this.canSplit(direction)) throw error
         this.windows.recordTimeout(lengthMs(window))
-        if (attempt === MAX_TIMEOUTS) throw error
+        if (attempt === MAX_ATTEMPTS) throw error
       }
     }
   }

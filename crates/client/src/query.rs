@@ -195,10 +195,15 @@ async fn run_range(args: &Args, session: &mut Session, diagnostics: &mut Diagnos
 
     // An unfinished search prints its matches too, because its continuation will not find them again.
     if !matches.is_empty() {
-        let write = context::write(session, &mut printer, args.output, args.context, matches);
+        let write = context::write(session, &mut printer, args.output, args.context, matches.clone());
         if interrupt.is_cancelled() {
             write.await?;
         } else if until_interrupted(&interrupt, write).await? == Outcome::Interrupted {
+            print_entries(session, &mut printer, &matches)?;
+            session
+                .reporter
+                .warn("interrupted while fetching context, so the matches are printed without it");
+            report_ending(session, args, range, &query, ending)?;
             return Ok(Outcome::Interrupted);
         }
     }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use http::StatusCode;
 use skald_logql::Expr;
 use skald_model::time::{Direction, TimeRange};
 use skald_push::Error;
@@ -14,6 +15,9 @@ use super::{Args, fetch_next_page};
 use crate::http::{Client, RetryMode, is_timeout};
 use crate::pagination::{PageRequest, Pager};
 use crate::response::Entry;
+
+/// How often a refused window is retried at a shorter length.
+const MAX_REFUSALS: u32 = 3;
 
 /// The requests of one range query, and its position in the time range.
 #[derive(Debug)]
@@ -58,7 +62,7 @@ impl<'a> RangeQuery<'a> {
         Self { args, range, pager, held_back: Vec::new(), matches: 0 }
     }
 
-    /// Returns the next page, or `None` after the last. Retries a timeout with a shorter window.
+    /// Returns the next page, or `None` after the last. Retries a timeout or a limit error with a shorter window.
     ///
     /// If the future is dropped or fails, the position stays the same.
     pub(super) async fn fetch(&mut self, client: &Client) -> Result<Option<Page>> {
@@ -66,6 +70,7 @@ impl<'a> RangeQuery<'a> {
         let mode = if self.pager.has_windows() { RetryMode::ExceptTimeouts } else { RetryMode::FailFast };
 
         let mut timeouts = 0;
+        let mut refusals = 0;
         loop {
             let started = Instant::now();
             let error =
@@ -76,6 +81,13 @@ impl<'a> RangeQuery<'a> {
                     }
                     Err(error) => error.downcast::<Error>()?,
                 };
+            // The server has accepted the same query before, so this window has probably grown beyond one of its limits.
+            let has_progressed = self.progress().is_some_and(|progress| !progress.searched().is_empty());
+            if has_progressed && error.status() == Some(StatusCode::BAD_REQUEST) && refusals < MAX_REFUSALS {
+                refusals += 1;
+                self.pager.shrink_window();
+                continue;
+            }
             if !self.pager.has_windows() || !is_timeout(&error) {
                 return Err(error.into());
             }
@@ -132,7 +144,6 @@ mod tests {
     use axum::extract::RawQuery;
     use axum::routing::get;
     use clap::Parser;
-    use http::StatusCode;
     use serde_json::json;
     use skald_model::Timestamp;
     use skald_model::time::{DAY, MINUTE};
@@ -159,6 +170,14 @@ mod tests {
 
     impl FakeServer {
         async fn start(timestamps: &[Timestamp], times_out: fn(TimeRange) -> bool) -> Self {
+            Self::failing_with(StatusCode::GATEWAY_TIMEOUT, timestamps, times_out).await
+        }
+
+        async fn failing_with(
+            status: StatusCode,
+            timestamps: &[Timestamp],
+            fails: fn(TimeRange) -> bool,
+        ) -> Self {
             let requests = Arc::new(Mutex::new(Vec::new()));
             let recorded = requests.clone();
             let timestamps = timestamps.to_vec();
@@ -168,8 +187,8 @@ mod tests {
                 let range =
                     TimeRange::new(parameters["start"].parse().unwrap(), parameters["end"].parse().unwrap());
                 recorded.lock().unwrap().push(range);
-                if times_out(range) {
-                    return (StatusCode::GATEWAY_TIMEOUT, [("retry-after", "0")], String::new());
+                if fails(range) {
+                    return (status, [("retry-after", "0")], String::new());
                 }
 
                 let mut found: Vec<_> =
@@ -230,6 +249,15 @@ mod tests {
             server.requests()[..2],
             [TimeRange::new(NOW - HOUR, NOW), TimeRange::new(NOW - HOUR / 8, NOW)]
         );
+    }
+
+    #[tokio::test]
+    async fn shrinks_window_that_has_grown_beyond_a_limit() {
+        let server = FakeServer::failing_with(StatusCode::BAD_REQUEST, &[NOW - 5 * DAY], |range| {
+            range.end - range.start > DAY
+        })
+        .await;
+        assert_eq!(server.search(r#"{a="b"} --since 6d"#, 100).await.lines, ["0"]);
     }
 
     #[tokio::test]
