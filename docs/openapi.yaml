@@ -776,7 +776,7 @@ components:
       schema: {$ref: "#/components/schemas/Time"}}
     End: {name: end, in: query, description: Exclusive for log entries. Defaults to now., schema: {$ref: "#/components/schemas/Time"}}
     Since: {name: since, in: query, description: A Prometheus duration. Ignored if `start` is set., schema: {type: string, default: 1h}}
-    Step: {name: step, in: query, description: "Defaults to 1/250 of the range in whole seconds, at least 1.",
+    Step: {name: step, in: query, description: "Defaults to 1/250 of the range in whole seconds, at least 1. `query_range` rounds one above a minute down to whole minutes.",
       schema: {$ref: "#/components/schemas/Duration"}}
     Baseline: {name: baseline, in: query, description: "The log query to compare with. Defaults to `query`.", schema: {type: string}}
     BaselineStart:

@@ -90,6 +90,9 @@ pub(crate) async fn query_range(State(state): State<QueryState>, request: Reques
     let (scope, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
     let mut query = request::range_query(&params, scope, now)?;
+    if params.first("step").is_empty() && !state.limits.for_query(&query.tenant).loki_strict {
+        query.step = request::round_to_minutes(query.step);
+    }
     query.tags = tags_from_headers(&parts.headers);
     let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
     limits.apply_to_range(&mut query, now)?;

@@ -19,7 +19,11 @@ impl Frontend {
         skald_logql::limits::check(expr, limits)?;
         if is_blocked(text, expr, &limits.blocked_queries) {
             self.metrics.blocked_queries.with_label_values(&[tenant.as_str()]).inc();
-            return Err(Error::invalid("query blocked by policy"));
+            return Err(skald_logql::limits::refusal(
+                limits,
+                "blocked_queries",
+                "query blocked by policy".into(),
+            ));
         }
         Ok(())
     }

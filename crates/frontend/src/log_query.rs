@@ -263,12 +263,15 @@ pub(crate) fn apply_range_limits(
     }
     let length = range.end.saturating_sub(range.start);
     if limits.max_query_length > 0 && length > limits.max_query_length {
-        let setting = if limits.loki_strict { "" } else { " (limits_config.max_query_length)" };
-        return Err(Error::invalid(format!(
-            "the query time range exceeds the limit (query length: {}, limit: {}){setting}",
-            skald_logql::units::format_go_duration(length),
-            skald_logql::units::format_prometheus_duration(limits.max_query_length)
-        )));
+        return Err(skald_logql::limits::refusal(
+            limits,
+            "max_query_length",
+            format!(
+                "the query time range exceeds the limit (query length: {}, limit: {})",
+                skald_logql::units::format_go_duration(length),
+                skald_logql::units::format_prometheus_duration(limits.max_query_length)
+            ),
+        ));
     }
     Ok(Some(range))
 }

@@ -20,14 +20,28 @@ pub fn check(expr: &Expr, limits: &Limits) -> Result<()> {
     }
     try_for_each_range(metric, &mut |range| {
         if limits.max_query_range > 0 && range.interval > limits.max_query_range {
-            return Err(Error::invalid(format!(
-                "[interval] value exceeds limit: [{}] > [{}]",
-                format_prometheus_duration(range.interval),
-                format_prometheus_duration(limits.max_query_range)
-            )));
+            return Err(refusal(
+                limits,
+                "max_query_range",
+                format!(
+                    "[interval] value exceeds limit: [{}] > [{}]",
+                    format_prometheus_duration(range.interval),
+                    format_prometheus_duration(limits.max_query_range)
+                ),
+            ));
         }
         Ok(())
     })
+}
+
+/// Returns the error for a query that violates `setting` of `limits_config`. `message` is Loki's, and is followed by
+/// the name of the setting unless `loki_strict` is set.
+pub fn refusal(limits: &Limits, setting: &str, message: String) -> Error {
+    if limits.loki_strict {
+        Error::invalid(message)
+    } else {
+        Error::invalid(format!("{message} (limits_config.{setting})"))
+    }
 }
 
 fn check_approximations(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
@@ -53,9 +67,11 @@ fn check_approximations(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
 fn check_selector(selector: &Selector, limits: &Limits) -> Result<()> {
     let (count, max) = (selector.matchers.len(), limits.max_streams_matchers_per_query);
     if max > 0 && count > max {
-        return Err(Error::invalid(format!(
-            "max streams matchers per query exceeded, matchers-count > limit ({count} > {max})"
-        )));
+        return Err(refusal(
+            limits,
+            "max_streams_matchers_per_query",
+            format!("max streams matchers per query exceeded, matchers-count > limit ({count} > {max})"),
+        ));
     }
     let present = || {
         let names: Vec<&str> = selector.matchers.iter().map(|m| &*m.name).collect();
@@ -68,19 +84,27 @@ fn check_selector(selector: &Selector, limits: &Limits) -> Result<()> {
         .filter(|name| !selector.matchers.iter().any(|m| &*m.name == *name))
         .collect();
     if !missing.is_empty() {
-        return Err(Error::invalid(format!(
-            "stream selector is missing required matchers [{}], labels present in the query were [{}]",
-            missing.join(", "),
-            present()
-        )));
+        return Err(refusal(
+            limits,
+            "required_labels",
+            format!(
+                "stream selector is missing required matchers [{}], labels present in the query were [{}]",
+                missing.join(", "),
+                present()
+            ),
+        ));
     }
     if count < limits.minimum_labels_number {
-        return Err(Error::invalid(format!(
-            "stream selector has less label matchers than required: (present: [{}], number_label_matchers: {count}, \
+        return Err(refusal(
+            limits,
+            "minimum_labels_number",
+            format!(
+                "stream selector has less label matchers than required: (present: [{}], number_label_matchers: {count}, \
              required_number_label_matchers: {})",
-            present(),
-            limits.minimum_labels_number
-        )));
+                present(),
+                limits.minimum_labels_number
+            ),
+        ));
     }
     Ok(())
 }
@@ -91,8 +115,12 @@ mod tests {
 
     #[track_caller]
     fn assert_rejected(query: &str, limits: &Limits, expected: &str) {
-        let error = check(&crate::parse(query).unwrap(), limits).unwrap_err();
-        assert_eq!(error.message, expected);
+        let expr = crate::parse(query).unwrap();
+        let strict = Limits { loki_strict: true, ..limits.clone() };
+        assert_eq!(check(&expr, &strict).unwrap_err().message, expected);
+        assert!(
+            check(&expr, limits).unwrap_err().message.starts_with(&format!("{expected} (limits_config."))
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Builds query frontend requests from HTTP parameters. The checks run in Loki's order, because clients see
 //! only the first error.
 
-use skald_model::time::SECOND;
+use skald_model::time::{MINUTE, SECOND};
 use skald_model::{Direction, TimeRange, Timestamp};
 use skald_rpc::frontend::{InstantQuery, MetadataRequest, RangeQuery};
 
@@ -122,6 +122,11 @@ pub(crate) fn step(params: &Params, start: Timestamp, end: Timestamp) -> Result<
         ));
     }
     Ok(step)
+}
+
+/// Rounds a default step of more than a minute down to whole minutes, so that rollups can serve it.
+pub(crate) fn round_to_minutes(step: i64) -> i64 {
+    if step > MINUTE { step - step % MINUTE } else { step }
 }
 
 pub(crate) fn limit(params: &Params) -> Result<usize> {

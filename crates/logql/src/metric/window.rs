@@ -46,10 +46,10 @@ impl Steps {
     /// Like [`Self::range`], but moves the steps by less than a minute, so that counts per minute can serve steps of
     /// whole minutes. The last step is not before `end`, so that the newest entries count.
     ///
-    /// The result equals [`Self::aligned`] if that moves them as little. A client that splits a query at multiples of
-    /// the step, as Grafana does, therefore gets the same points as from Loki.
+    /// The result equals [`Self::aligned`] for steps of up to a minute, and if `start` is a multiple of the step. A client
+    /// that splits a query at such multiples, as Grafana does, therefore gets the same points as from Loki.
     pub fn minute_aligned(start: Timestamp, end: Timestamp, step: i64) -> Self {
-        if step <= 0 || start.rem_euclid(step) < MINUTE {
+        if step <= MINUTE {
             return Self::aligned(start, end, step);
         }
 
@@ -209,6 +209,7 @@ mod tests {
         };
         assert_eq!(seconds(57_600, 144_000, 86_400), [57_600, 144_000], "days from local midnight");
         assert_eq!(seconds(90, 690, 300), [120, 420, 720]);
+        assert_eq!(seconds(17, 617, 300), [60, 360, 660]);
         assert_eq!(seconds(300, 700, 300), [300, 600, 900], "the last step is partial");
         assert_eq!(seconds(20, 40, 15), [15, 30, 45]);
     }
