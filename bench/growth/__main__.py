@@ -66,6 +66,9 @@ def queries(month):
     yield "values of pod in a namespace", "label/pod/values", {"query": '{namespace="team-3"}', **span}, data, team
     yield "histogram by level", "query_range", histogram(ALL, **whole_days, step=3600), total, month.rows
     yield "histogram by level of all jobs", "query_range", histogram('{job=~".+"}', **whole_days, step=3600), total, month.rows
+    by_pod = {"query": f"topk(10, sum by (pod) (count_over_time({ALL}[1d])))", "step": 86400, **whole_days}
+    points = lambda response: sum(len(series["values"]) for series in response["data"]["result"])
+    yield "top 10 pods per day", "query_range", by_pod, points, 10 * month.days
     services = lambda response: {series["metric"]["service_name"] for series in response["data"]["result"]}
     yield "volume by service", "index/volume", {"query": ALL, "limit": 1000, **span}, services, {pod["app"] for pod in labels}
 

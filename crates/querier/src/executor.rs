@@ -167,7 +167,7 @@ impl<'q> BlockTask<'q> {
                 try_join(querier.pool.run_for(tenant, process), fetch_next).await?;
             scan.stats.merge(&QueryStats { queue_seconds, ..read_ahead_stats });
             if scan.stats.block_bytes > self.max_bytes {
-                return Err(crate::bytes_limit_error(scan.stats.block_bytes));
+                return Err(crate::bytes_limit_error());
             }
             // If the operator stopped early to ask for other bytes, the rest of this fetch was wasted. The
             // next fetch then shrinks to the number of units that were used.

@@ -151,12 +151,12 @@ impl Querier {
     }
 }
 
-/// Returns the error for a query that has exceeded its limit after reading `bytes` bytes of lines.
-fn bytes_limit_error(bytes: u64) -> Error {
-    Error::invalid(format!(
-        "query read {bytes} bytes of lines, exceeding limits_config.max_query_bytes_read or \
-         limits_config.max_querier_bytes_read; narrow the time range or the selector"
-    ))
+/// Returns the error for a task that has exceeded its byte limit. It does not know what other tasks have read.
+fn bytes_limit_error() -> Error {
+    Error::invalid(
+        "query read too many bytes of lines, exceeding limits_config.max_query_bytes_read or \
+         limits_config.max_querier_bytes_read; narrow the time range or the selector",
+    )
 }
 
 #[async_trait]

@@ -71,7 +71,7 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
         concurrency = max_concurrency.min(2 * concurrency);
         stats.merge(&output.stats);
         if stats.block_bytes > task.max_bytes {
-            return Err(crate::bytes_limit_error(stats.block_bytes));
+            return Err(crate::bytes_limit_error());
         }
         if output.entries.is_empty() && output.range.covers(output.block.min_ts, output.block.max_ts) {
             empty.insert(output.block);

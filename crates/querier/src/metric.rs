@@ -184,7 +184,7 @@ impl Aggregation<'_> {
         while let Some((input, partial, block_stats)) = aggregates.try_next().await? {
             stats.merge(&block_stats);
             if bytes_read + stats.block_bytes > self.max_bytes {
-                return Err(crate::bytes_limit_error(bytes_read + stats.block_bytes));
+                return Err(crate::bytes_limit_error());
             }
             let Some((mut partial, block_reservation)) = partial else { continue };
             partial.set_sequence(input.block.sequence);
@@ -255,6 +255,9 @@ impl Aggregation<'_> {
             task.stats.blocks_pruned = 1;
             return Ok(None);
         };
+        if selected.delete_filter.is_some() && self.leaf.predicate.is_trivial() {
+            Box::pin(task.narrow_delete_filter(block, &mut selected)).await?;
+        }
         let duplicates = match duplicates {
             Some(found) => found,
             None => task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?,

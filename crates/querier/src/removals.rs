@@ -1,14 +1,18 @@
 //! Applies removal rules (delete requests and retention) to blocks: hides deleted and expired streams and
 //! rows from tasks.
 
-use rustc_hash::FxHashMap;
+use std::sync::Arc;
+
+use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{Chunk, Labels, Result, TimeRange, Timestamp, Verdict};
 use skald_removal::{DeleteFilter, Entry, EntrySource, RemovalRules, RowRules, estimate_remaining};
 use skald_rpc::querier::BlockRef;
 use skald_storage::block::{Row, StreamInfo};
 
 use crate::blocks::Block;
+use crate::executor::BlockTask;
 use crate::results::hash128;
+use crate::select::{RowFilter, SelectedRows};
 
 /// Returns the properties of a block that decide which delete requests still apply to it.
 pub(crate) fn entry_source(block: &BlockRef) -> EntrySource {
@@ -37,7 +41,15 @@ pub(crate) struct RemainingStreams {
 pub(crate) struct BlockDeleteFilter {
     filter: DeleteFilter,
     /// The rules of the streams that need row-level filtering, by ordinal.
-    streams: FxHashMap<u32, RowRules>,
+    streams: FxHashMap<u32, FilteredStream>,
+}
+
+/// The rules for a stream whose rows are in `min..=max`.
+#[derive(Debug)]
+struct FilteredStream {
+    min: Timestamp,
+    max: Timestamp,
+    rules: RowRules,
 }
 
 /// The removal verdict for a stream that has remaining entries.
@@ -84,10 +96,12 @@ impl RemainingStreams {
         // A stream's rules have a `range` if they do nothing but cut off its ends. If there is a common range, the
         // scan applies those rules by reading only that range. All other rules must check each row.
         let row_rules = |v: StreamVerdict| match v.verdict {
-            Verdict::Check(rules) if common.is_none() || rules.range().is_none() => Some((v.ordinal, rules)),
+            Verdict::Check(rules) if common.is_none() || rules.range().is_none() => {
+                Some((v.ordinal, FilteredStream { min: v.min, max: v.max, rules }))
+            }
             _ => None,
         };
-        let row_rules: FxHashMap<u32, RowRules> = verdicts.into_iter().filter_map(row_rules).collect();
+        let row_rules: FxHashMap<_, _> = verdicts.into_iter().filter_map(row_rules).collect();
         let delete_filter = (!row_rules.is_empty())
             .then(|| BlockDeleteFilter { filter: DeleteFilter::new(rules.clone()), streams: row_rules });
         Ok(Self { streams, range: common.map_or(range, |c| range.intersect(&c)), delete_filter })
@@ -121,6 +135,43 @@ fn common_range(verdicts: &[StreamVerdict]) -> Option<TimeRange> {
     verdicts.iter().all(fits).then_some(common)
 }
 
+impl BlockTask<'_> {
+    /// Exempts the streams in which the line indexes find no match of a delete request from the delete filter, so
+    /// that their lines need not be read.
+    pub(crate) async fn narrow_delete_filter(
+        &mut self,
+        block: &BlockRef,
+        selected: &mut SelectedRows,
+    ) -> Result<()> {
+        let Some(BlockDeleteFilter { filter, streams }) = &mut selected.delete_filter else { return Ok(()) };
+        let deletes: Vec<_> =
+            filter.rules().searchable_deletes(entry_source(block), block.min_ts, block.max_ts).collect();
+        if deletes.is_empty() {
+            return Ok(());
+        }
+
+        // These lookups must not appear in the plan as those of the query.
+        let mut lookup = BlockTask::new(self.querier, self.tenant, self.max_bytes);
+        let mut candidates: FxHashMap<usize, FxHashSet<u32>> = FxHashMap::default();
+        for (position, query) in deletes {
+            let matches = Arc::new(RowFilter::new(&query.selector, &query.predicate, &query.required_values));
+            let found = lookup.select_rows(block, &matches, TimeRange::ALL, &RemovalRules::default()).await?;
+            candidates.insert(
+                position,
+                found.iter().flat_map(|found| found.rows.runs()).map(|run| run.stream).collect(),
+            );
+        }
+        self.stats.compressed_bytes += lookup.stats.compressed_bytes;
+
+        streams.retain(|stream, FilteredStream { min, max, rules }| {
+            !rules.keeps_all(*min, *max, |delete| {
+                candidates.get(&delete).is_none_or(|found| found.contains(stream))
+            })
+        });
+        Ok(())
+    }
+}
+
 impl BlockDeleteFilter {
     /// Returns `true` if the stream needs row-level filtering.
     pub(crate) fn applies_to(&self, stream: u32) -> bool {
@@ -129,7 +180,7 @@ impl BlockDeleteFilter {
 
     /// Returns `true` if `row`, from the stream with `labels`, is neither deleted nor expired.
     pub(crate) fn keeps(&mut self, labels: &Labels, row: &Row<'_>) -> bool {
-        let Some(rules) = self.streams.get(&row.stream) else { return true };
+        let Some(FilteredStream { rules, .. }) = self.streams.get(&row.stream) else { return true };
         let Row { timestamp, line, metadata, .. } = *row;
         self.filter.keeps(rules, labels, Entry { timestamp, received: None, line, metadata })
     }

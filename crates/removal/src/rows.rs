@@ -24,6 +24,13 @@ impl RowRules {
         }
     }
 
+    /// Returns `true` if a stream with rows in `min..=max` keeps all of them, given that only some of the
+    /// [searchable deletes](crate::RemovalRules::searchable_deletes) `may_match` one.
+    pub fn keeps_all(&self, min: Timestamp, max: Timestamp, may_match: impl Fn(usize) -> bool) -> bool {
+        self.kept_ranges.iter().any(|range| range.covers(min, max))
+            && !self.delete_indexes.iter().any(|index| may_match(*index as usize))
+    }
+
     /// Returns the inclusive bounds of the rows that may be kept, for a stream whose last row is at `max`.
     pub fn bounds(&self, max: Timestamp) -> Option<(Timestamp, Timestamp)> {
         Some((self.kept_ranges.first()?.start, self.kept_ranges.last()?.end.saturating_sub(1).min(max)))

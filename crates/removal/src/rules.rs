@@ -7,6 +7,7 @@
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
+use skald_logql::LogQuery;
 use skald_model::label_text::parse_selector;
 use skald_model::removal::{CutoffRule, NEVER, RemovalSpec};
 use skald_model::retention::{Retention, cutoff};
@@ -18,6 +19,9 @@ use crate::query_cache::CompiledQueryCache;
 use crate::ranges::{Ranges, subtract};
 use crate::rows::RowRules;
 use crate::source::EntrySource;
+
+/// Bounds the index lookups that pending delete requests add to a query.
+const MAX_SEARCHED_DELETES: usize = 64;
 
 /// A tenant's retention rules and delete requests at one point in time. The default removes nothing. Cheap to
 /// clone.
@@ -143,6 +147,22 @@ impl RemovalRules {
     pub fn may_affect(&self, source: &EntrySource, min: Timestamp, max: Timestamp) -> bool {
         self.latest_cutoff() > min
             || self.deletes.iter().any(|d| d.applies_to(source) && d.rule.range.overlaps(min, max))
+    }
+
+    /// Returns the position and the query of the delete requests that apply to the entries of `source` in
+    /// `min..=max`, and whose matches an index may locate. Returns at most 64.
+    pub fn searchable_deletes(
+        &self,
+        source: EntrySource,
+        min: Timestamp,
+        max: Timestamp,
+    ) -> impl Iterator<Item = (usize, &LogQuery)> {
+        let searchable = self.deletes.iter().enumerate().filter(move |(_, delete)| {
+            let has_keys =
+                !delete.compiled.keys.is_empty() || !delete.compiled.query.required_values.is_empty();
+            has_keys && delete.applies_to(&source) && delete.rule.range.overlaps(min, max)
+        });
+        searchable.map(|(position, delete)| (position, &delete.compiled.query)).take(MAX_SEARCHED_DELETES)
     }
 
     /// Hashes the rules that affect the entries of `source` in `min..=max`, for use in cache keys. Rules that

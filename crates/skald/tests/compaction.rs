@@ -9,7 +9,7 @@ mod support;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use support::{Server, WAIT_TIMEOUT, list_files, now, poll_until, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
@@ -288,4 +288,68 @@ fn creates_columns_for_queried_fields() {
     // Cells 0, 1 and 4 of the row are the field's name, its query count, and the number of blocks that have a
     // column for it.
     assert_eq!((took[0], took[1], took[4]), ("took", "1", "1"), "{output}");
+}
+
+/// The result of a metric query over one day.
+struct DayCounts {
+    series: usize,
+    total: u64,
+    /// The blocks that a day index has counted.
+    indexed_blocks: u64,
+}
+
+fn count_day(server: &Server, day: i64, grouping: &str, selector: &str) -> DayCounts {
+    let query = url_encode(&format!("sum by ({grouping}) (count_over_time({selector}[1d]))"));
+    let response =
+        server.get_json(&format!("/loki/api/v1/query?query={query}&time={}&explain=true", day + 24 * HOUR));
+    let series = response["data"]["result"].as_array().unwrap();
+    let steps = response["data"]["stats"]["explain"]["steps"].as_array().unwrap();
+    let indexed = steps.iter().find(|step| step["step"] == "day_index");
+    DayCounts {
+        series: series.len(),
+        total: series.iter().map(|series| series["value"][1].as_str().unwrap().parse::<u64>().unwrap()).sum(),
+        indexed_blocks: indexed.map_or(0, |step| step["blocks"].as_u64().unwrap()),
+    }
+}
+
+#[test]
+fn day_index_counts_many_pods_despite_pending_deletes() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = "compactor: {compaction_interval: 100ms, close_after: 0s, min_block_bytes: 0, retention_enabled: true}\n";
+    let server = start_with(dir.path(), config, "limits_config: {reject_old_samples: false}");
+    let day = (now() / (24 * HOUR) - 3) * 24 * HOUR;
+
+    // Four blocks with 300 pods each, too many for a rollup. In one, `pod` is also structured metadata.
+    let time = |hour: i64| (day + hour * HOUR).to_string();
+    let mut streams =
+        vec![json!({ "stream": { "app": "agent" }, "values": [[time(1), "secret", { "pod": "extra" }]] })];
+    for pod in 0..300 {
+        let labels = json!({ "app": format!("app-{}", pod % 3), "pod": pod.to_string() });
+        streams.push(
+            json!({ "stream": labels, "values": ([1, 7, 13, 19].map(|hour| json!([time(hour), "open"]))) }),
+        );
+    }
+    assert_eq!(
+        server.post("/loki/api/v1/push", "application/json", &json!({ "streams": streams }).to_string()).0,
+        204
+    );
+    server.flush();
+
+    let all = r#"{app=~".+"}"#;
+    poll_until(|| count_day(&server, day, "app", all).indexed_blocks == 4, || server.log());
+    let check = |grouping, selector, expected| {
+        let DayCounts { series, total, indexed_blocks } = count_day(&server, day, grouping, selector);
+        assert_eq!((series, total, indexed_blocks), expected, "{selector} by {grouping}");
+    };
+    check("pod", all, (301, 1201, 3));
+    check("app", r#"{pod="7"}"#, (1, 4, 4));
+    check("detected_level", r#"{pod="7"}"#, (1, 4, 0));
+
+    delete(&server, r#"{app=~".+"} |= "secret""#, day / SECOND);
+    check("detected_level", all, (1, 1200, 3));
+    delete(&server, r#"{app="app-0"}"#, day / SECOND);
+    check("detected_level", all, (1, 800, 3));
+    delete(&server, r#"{pod="7"}"#, day / SECOND);
+    check("pod", all, (199, 796, 3));
+    check("detected_level", all, (1, 796, 0));
 }

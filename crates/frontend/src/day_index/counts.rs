@@ -1,25 +1,28 @@
 //! Aggregates the rollups in a day index.
 //!
-//! A block is resolved only if its counts are exact: no earlier block can have one of its entries, no rule removes
-//! an entry of a matching stream, and its rollup has the resolution and the labels that the query needs.
+//! A block is resolved only if its counts are exact: no earlier block can have one of its entries, and the index has
+//! a [`Source`] for the streams that remain.
+
+mod source;
 
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use skald_logql::metric::{MetricQuery, RangeLeaf, Steps};
-use skald_model::{Cancellation, QueryBounds, QueryStats, Result, Step, Timestamp, Verdict};
-use skald_removal::EntrySource;
+use skald_model::{Cancellation, LabelsRef, QueryBounds, QueryStats, Result, Step, Timestamp, Verdict};
 use skald_rpc::tasks::MetricResult;
 use skald_storage::block::{FetchedBytes, Rollup};
-use skald_storage::day_index::{
-    BlockCounts, CountTable, DayIndex, IndexedStream, StreamChunk, StreamTable, is_indexable,
-};
+use skald_storage::day_index::{BlockCounts, ClassCounts, DayIndex, StreamChunk, is_indexable};
 use skald_storage::table::BlockEntry;
 use xxhash_rust::xxh3::Xxh3;
 
+use self::source::{Sections, Source, SourcePlanner, delete_scans};
 use super::{CoveredBlock, Evaluation, Input, Operator, Resolved, hash_key};
 use crate::log_query::arrival;
+
+/// A rollup may lack a label with more values than this in one block.
+const MAX_ROLLUP_VALUES: usize = 32;
 
 /// Computes the partial aggregates of a query that only counts lines or bytes.
 pub(crate) struct Count {
@@ -29,14 +32,6 @@ pub(crate) struct Count {
     bounds: QueryBounds,
     /// For each block by path, the earlier blocks that may share entries with it.
     earlier: HashMap<String, Vec<Arc<BlockEntry>>>,
-}
-
-/// Which classes of a block a range aggregation counts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Classes {
-    None,
-    Matching,
-    All,
 }
 
 impl Count {
@@ -61,11 +56,26 @@ impl Count {
         })
     }
 
-    /// Returns `true` if only the streams of `block` can tell whether its rollup serves the query.
+    /// Returns `true` if the rollup of `block` may not serve the query without the block's streams.
     fn needs_streams(&self, input: &Input, block: &BlockEntry) -> bool {
         input.rules.block_verdict(block) != Verdict::Keep
-            || self.leaves.iter().any(|leaf| !block.summary.lists_labels(&leaf.selector))
+            || self
+                .leaves
+                .iter()
+                .any(|leaf| !block.summary.lists_labels(&leaf.selector) || reads_diverse_label(leaf, block))
     }
+}
+
+/// Returns `true` if `leaf` tells the streams of `block` apart by a label with many values.
+fn reads_diverse_label(leaf: &RangeLeaf, block: &BlockEntry) -> bool {
+    let labels = &block.summary.label_values;
+    let mut diverse = labels
+        .names()
+        .filter(|name| labels.values(name).is_none_or(|values| values.count() > MAX_ROLLUP_VALUES));
+    diverse.any(|name| {
+        leaf.labels().includes(name)
+            || (leaf.selector.reads(name) && !block.summary.matches_all(&leaf.selector))
+    })
 }
 
 /// Finds the earlier blocks that overlap each compacted block in time, and that another compaction wrote.
@@ -114,6 +124,7 @@ impl Operator for Count {
             if input.blocks.iter().any(|block| self.needs_streams(input, &block.entry)) {
                 ranges.extend(input.index.streams_range());
             }
+            ranges.extend(delete_scans(input).values().flat_map(|scan| scan.search_ranges(&input.index)));
         }
         ranges
     }
@@ -128,25 +139,23 @@ impl Operator for Count {
         fetched: &FetchedBytes,
         cancellation: &Cancellation,
     ) -> Evaluation<MetricResult> {
-        let Some(counts) = input.index.counts(fetched)? else { return Ok(Resolved::default()) };
-        let streams = input.index.streams(fetched)?;
-        let selections: Vec<_> =
-            self.leaves.iter().map(|leaf| LeafSelection::new(leaf, input, streams.as_ref())).collect();
+        let Some(sections) = Sections::decode(input, fetched, cancellation)? else {
+            return Ok(Resolved::default());
+        };
+        let planners: Vec<_> =
+            self.leaves.iter().map(|leaf| SourcePlanner::new(leaf, self.steps, input, &sections)).collect();
 
         // A querier evaluates all range aggregations of a block, so the index must serve all of them or none.
         let mut ordinals = Vec::new();
         let mut served = Vec::new();
-        for block in &input.blocks {
+        for (position, block) in input.blocks.iter().enumerate() {
             cancellation.check()?;
-            let Some(rollup) = counts.block(block.ordinal, &block.entry)? else { continue };
-            let chunks =
-                streams.as_ref().map(|streams| streams.chunks(block.ordinal, &block.entry)).transpose()?;
-            let classes = selections
-                .iter()
-                .map(|selection| selection.classes(&block.entry, &rollup, chunks.as_deref()));
-            if let Some(classes) = classes.collect() {
+            let Some(rollup) = sections.counts.block(block.ordinal, &block.entry)? else { continue };
+            let chunks = sections.chunks(block)?;
+            let sources = planners.iter().map(|planner| planner.plan(position, &rollup, chunks.as_deref()));
+            if let Some(sources) = sources.collect() {
                 ordinals.push(block.ordinal);
-                served.push(ServedBlock { entry: &block.entry, rollup, classes });
+                served.push(ServedBlock { entry: &block.entry, rollup, sources });
             }
         }
 
@@ -154,7 +163,7 @@ impl Operator for Count {
         let mut partials = Vec::new();
         for leaf in 0..self.leaves.len() {
             cancellation.check()?;
-            partials.push(self.aggregate(leaf, &counts, &served, &mut stats, cancellation)?);
+            partials.push(self.aggregate(leaf, &sections, &served, &mut stats, cancellation)?);
         }
         stats.post_filter_lines = stats.block_lines;
         stats.explain.step(Step::DayIndex).rows = stats.block_lines;
@@ -168,11 +177,14 @@ impl Operator for Count {
     }
 }
 
+/// Numbers of rows or bytes, each with a timestamp that is in the same windows as those rows.
+type Sums = Vec<(Timestamp, u64)>;
+
 struct ServedBlock<'a> {
     entry: &'a BlockEntry,
     rollup: BlockCounts<'a>,
     /// By range aggregation.
-    classes: Vec<Classes>,
+    sources: Vec<Source>,
 }
 
 impl Count {
@@ -180,114 +192,66 @@ impl Count {
     fn aggregate(
         &self,
         leaf_index: usize,
-        counts: &CountTable,
+        sections: &Sections,
         blocks: &[ServedBlock<'_>],
         stats: &mut QueryStats,
         cancellation: &Cancellation,
     ) -> Result<Vec<u8>> {
         let leaf = &self.leaves[leaf_index];
         let range = leaf.time_range(self.steps);
-        let matches: Vec<bool> =
-            counts.classes().iter().map(|class| leaf.selector.matches(class.labels.as_ref())).collect();
+        let classes = sections.counts.classes();
 
-        let mut sums_by_class: Vec<Vec<(Timestamp, u64)>> = vec![Vec::new(); matches.len()];
-        for ServedBlock { entry, rollup, classes } in blocks {
-            let summary = &entry.summary;
-            if classes[leaf_index] == Classes::None || !range.overlaps(summary.min_ts, summary.max_ts) {
-                continue;
-            }
-
-            // If no window edge falls within the block, the edges need not be aligned, and the end of a minute may
-            // lie in another window than its entries.
-            let is_undivided = leaf.window_granularity(self.steps, summary.min_ts, summary.max_ts).is_none();
-            for class in rollup
-                .classes
-                .iter()
-                .filter(|class| classes[leaf_index] == Classes::All || matches[class.class])
-            {
-                let sums = class.sums(leaf.needs_line_length());
-                if is_undivided {
-                    let total =
-                        if leaf.needs_line_length() { sums.map(|(_, sum)| sum).sum() } else { class.rows };
-                    sums_by_class[class.class].push((summary.min_ts, total));
-                } else {
-                    sums_by_class[class.class].extend(sums);
+        let mut sums_by_class: Vec<Sums> = vec![Vec::new(); classes.len()];
+        let mut sums_by_stream: Vec<Sums> = vec![Vec::new(); sections.streams().len()];
+        for block in blocks
+            .iter()
+            .filter(|block| range.overlaps(block.entry.summary.min_ts, block.entry.summary.max_ts))
+        {
+            match &block.sources[leaf_index] {
+                Source::Classes(positions) => {
+                    for class in positions.iter().map(|position| &block.rollup.classes[*position]) {
+                        self.add_class_sums(leaf, block.entry, class, &mut sums_by_class[class.class]);
+                        stats.streams += class.streams;
+                        stats.block_lines += class.rows;
+                    }
                 }
-                stats.streams += class.streams;
-                stats.block_lines += class.rows;
+                Source::Chunks(chunks) => {
+                    for StreamChunk { stream, totals, .. } in chunks {
+                        let total = if leaf.needs_line_length() { totals.bytes } else { totals.entries };
+                        sums_by_stream[*stream].push((totals.min_ts, total));
+                        stats.streams += 1;
+                        stats.block_lines += totals.entries;
+                    }
+                }
             }
         }
-        if sums_by_class.iter().all(Vec::is_empty) {
+        if sums_by_class.iter().chain(&sums_by_stream).all(Vec::is_empty) {
             return Ok(Vec::new());
         }
 
         let mut observer = leaf.observer(self.steps)?;
         observer.set_bounds(self.bounds, cancellation);
-        for (class, mut sums) in counts.classes().iter().zip(sums_by_class) {
+        let classes = classes.iter().map(|class| (&class.labels, class.metadata.as_ref())).zip(sums_by_class);
+        let streams =
+            sections.streams().iter().map(|stream| (&stream.labels, LabelsRef::EMPTY)).zip(sums_by_stream);
+        for ((labels, metadata), mut sums) in classes.chain(streams) {
             sums.sort_by_key(|(timestamp, _)| *timestamp);
-            observer.observe_sums(&class.labels, class.metadata.as_ref(), sums.into_iter())?;
+            observer.observe_sums(labels, metadata, sums.into_iter())?;
         }
         Ok(observer.finish().encode())
     }
-}
 
-/// The streams of an index that one range aggregation selects.
-struct LeafSelection<'a> {
-    leaf: &'a RangeLeaf,
-    input: &'a Input,
-    /// Empty if the streams were not read.
-    streams: &'a [IndexedStream],
-    is_selected: Vec<bool>,
-}
-
-impl<'a> LeafSelection<'a> {
-    fn new(leaf: &'a RangeLeaf, input: &'a Input, streams: Option<&'a StreamTable>) -> Self {
-        let streams = streams.map_or(&[][..], StreamTable::streams);
-        let is_selected =
-            streams.iter().map(|stream| leaf.selector.matches(stream.labels.as_ref())).collect();
-        Self { leaf, input, streams, is_selected }
-    }
-
-    /// Returns the classes to count, or `None` if the rollup cannot serve the aggregation.
-    fn classes(
-        &self,
-        block: &BlockEntry,
-        rollup: &BlockCounts<'_>,
-        chunks: Option<&[StreamChunk]>,
-    ) -> Option<Classes> {
-        let selector = &self.leaf.selector;
-        if chunks.is_some_and(|chunks| !chunks.iter().any(|chunk| self.is_selected[chunk.stream])) {
-            return Some(Classes::None);
+    fn add_class_sums(&self, leaf: &RangeLeaf, block: &BlockEntry, class: &ClassCounts<'_>, sums: &mut Sums) {
+        let summary = &block.summary;
+        let by_time = class.sums(leaf.needs_line_length());
+        if leaf.window_granularity(self.steps, summary.min_ts, summary.max_ts).is_some() {
+            sums.extend(by_time);
+            return;
         }
 
-        let is_intact = self.input.rules.block_verdict(block) == Verdict::Keep
-            || chunks.is_some_and(|chunks| !chunks.iter().any(|chunk| self.loses_entries(block, chunk)));
-        if !is_intact || rollup.excluded_names.iter().any(|name| self.leaf.labels().includes(name)) {
-            return None;
-        }
-
-        if !rollup.excluded_names.iter().any(|name| selector.reads(name)) {
-            return Some(Classes::Matching);
-        }
-        let selects_all = match chunks {
-            Some(chunks) => chunks.iter().all(|chunk| self.is_selected[chunk.stream]),
-            None => block.summary.matches_all(selector),
-        };
-        selects_all.then_some(Classes::All)
-    }
-
-    /// Returns `true` if the stream is selected, and a rule may remove some of its entries.
-    fn loses_entries(&self, block: &BlockEntry, chunk: &StreamChunk) -> bool {
-        if !self.is_selected[chunk.stream] {
-            return false;
-        }
-        let labels = self.streams[chunk.stream].labels.as_ref();
-        let verdict = self.input.rules.stream_verdict(
-            &EntrySource::from(&block.origin),
-            labels,
-            chunk.totals.min_ts,
-            chunk.totals.max_ts,
-        );
-        !matches!(verdict, Verdict::Keep)
+        // No window edge falls within the block. The edges then need not be aligned, and the end of a minute may lie in
+        // another window than its entries.
+        let total = if leaf.needs_line_length() { by_time.map(|(_, sum)| sum).sum() } else { class.rows };
+        sums.push((summary.min_ts, total));
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use skald_model::{Cancellation, LinePredicate, RequiredValue, Selector};
 use skald_storage::block::{self, FetchedBytes, LineIndexKeys};
-use skald_storage::day_index::StreamTable;
+use skald_storage::day_index::{DayIndex, StreamTable};
 use skald_storage::table::BlockEntry;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -53,8 +53,13 @@ impl Scan {
             || self.searches.iter().any(|search| !search.applies_to_all_streams(block))
     }
 
+    /// Returns the byte ranges of `index` that the searches read.
+    pub(super) fn search_ranges(&self, index: &DayIndex) -> Vec<Range<u64>> {
+        self.searches.iter().flat_map(|search| index.search_ranges(&search.keys)).collect()
+    }
+
     /// Returns for each block of `input` whether it may have a matching entry.
-    fn candidates(
+    pub(super) fn candidates(
         &self,
         input: &Input,
         streams: Option<&StreamTable>,
@@ -123,9 +128,7 @@ impl Operator for Prune {
     }
 
     fn ranges(&self, input: &Input) -> Vec<Range<u64>> {
-        let searches = self.0.iter().flat_map(|scan| &scan.searches);
-        let mut ranges: Vec<_> =
-            searches.flat_map(|search| input.index.search_ranges(&search.keys)).collect();
+        let mut ranges: Vec<_> = self.0.iter().flat_map(|scan| scan.search_ranges(&input.index)).collect();
         if input.is_dense()
             && input.blocks.iter().any(|block| self.0.iter().any(|scan| scan.needs_streams(&block.entry)))
         {

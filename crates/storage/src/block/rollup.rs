@@ -22,7 +22,7 @@ mod build;
 use skald_model::time::MINUTE;
 use skald_model::{Labels, Timestamp};
 
-pub(crate) use build::RollupBuilder;
+pub(crate) use build::{LEVEL_NAMES, RollupBuilder};
 
 use super::codec::{take_length_prefixed, take_string};
 use super::error::{Error, Result, corrupt};

@@ -12,7 +12,7 @@ use skald_model::{Labels, Timestamp};
 
 use super::records::{Records, RecordsBuilder, malformed};
 use crate::block::codec::{put_length_prefixed, take_length_prefixed};
-use crate::block::{Result, Rollup};
+use crate::block::{LEVEL_NAMES, Result, Rollup};
 use crate::table::BlockEntry;
 
 /// The rollups of all blocks of an index.
@@ -74,6 +74,22 @@ impl CountTable {
             [] => Ok(None),
             record => self.decode_record(record, block.summary.min_ts).ok_or_else(malformed).map(Some),
         }
+    }
+
+    /// Returns `false` if no row of a block has structured metadata called `name`. `streams` are the labels of the
+    /// block's streams.
+    pub fn may_have_metadata<'l>(
+        &self,
+        block: &BlockCounts<'_>,
+        mut streams: impl Iterator<Item = &'l Labels>,
+        name: &str,
+    ) -> bool {
+        // A rollup lists a name once if it excludes that label, and once if it is structured metadata other than a level.
+        let listings = block.excluded_names.iter().filter(|excluded| **excluded == name).count();
+        let is_in_classes =
+            block.classes.iter().any(|class| self.classes()[class.class].labels.get(name).is_some());
+        let is_excluded_label = !is_in_classes && streams.any(|labels| labels.get(name).is_some());
+        LEVEL_NAMES.contains(&name) || listings > usize::from(is_excluded_label)
     }
 
     fn decode_record<'a>(&self, mut rest: &'a [u8], block_start: Timestamp) -> Option<BlockCounts<'a>> {

@@ -18,7 +18,7 @@ use crate::block::error::Result;
 use crate::block::page::{Compressor, put_compressed};
 
 /// The structured metadata that classes distinguish, because Grafana groups its log volume histogram by it.
-const LEVEL_NAMES: [&str; 2] = ["detected_level", "level"];
+pub(crate) const LEVEL_NAMES: [&str; 2] = ["detected_level", "level"];
 /// A block with more high-cardinality names than this gets no rollup.
 const MAX_EXCLUDED_NAMES: usize = 16;
 /// The rollup may take 1/500 of the block size, plus [`BASE_BUDGET_BYTES`].
