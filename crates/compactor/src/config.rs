@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skald_model::time::DAY;
 use skald_storage::block::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
+use skald_storage::day_index::DEFAULT_ID_FILTER_PERCENT;
 
 /// The `compactor` configuration section. Settings that also exist in Loki have Loki's names.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,6 +44,9 @@ pub struct Config {
     pub preferred_field_columns: Vec<String>,
     /// Fields that never get a column, for example because they are large and rarely queried.
     pub excluded_field_columns: Vec<String>,
+    /// The size budget for the ID filters of day indexes, as a percentage of the blocks. Logs with several IDs or a hash
+    /// in most lines need more, or a search for an ID opens many blocks that lack it. A filter takes only what it needs.
+    pub id_filter_percent: f64,
     /// The number of flushed blocks that triggers a merge. A smaller value keeps recent data in fewer blocks.
     /// Each entry is rewritten just as often, but in more and smaller commits.
     pub min_blocks: usize,
@@ -101,6 +105,7 @@ impl Default for Config {
             field_columns_percent: DEFAULT_COLUMN_BUDGET_PERCENT,
             preferred_field_columns: DEFAULT_PREFERRED_FIELDS.map(str::to_owned).to_vec(),
             excluded_field_columns: Vec::new(),
+            id_filter_percent: DEFAULT_ID_FILTER_PERCENT,
             min_blocks: 8,
             close_after: 60 * MINUTE,
             late_after: 24 * 60 * MINUTE,
@@ -152,6 +157,12 @@ impl Config {
             return Err(format!(
                 "compactor.slice_duration is {:?}; it must divide 24h evenly, such as 1h, 4h or 6h",
                 self.slice_duration
+            ));
+        }
+        if !(0.0..=100.0).contains(&self.id_filter_percent) {
+            return Err(format!(
+                "compactor.id_filter_percent is {}; it must be between 0 and 100",
+                self.id_filter_percent
             ));
         }
         if self.min_blocks < 2 {
@@ -213,6 +224,7 @@ mod tests {
         check("compactor.memory_budget is 1 bytes", |c| c.memory_budget = 1);
         check("compactor.target_block_bytes", |c| c.target_block_bytes = 0);
         check("compactor.slice_duration is 25200s", |c| c.slice_duration = Duration::from_secs(7 * 3600));
+        check("compactor.id_filter_percent is NaN", |c| c.id_filter_percent = f64::NAN);
         check("compactor.min_blocks is 1", |c| c.min_blocks = 1);
         check("compactor.vacuum_interval", |c| c.vacuum_interval = Duration::ZERO);
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use skald_model::time::SECOND;
 use skald_model::{TenantId, TimeRange};
-use skald_storage::day_index::{DayIndex, DayIndexes, Listing, MIN_BLOCKS, filter_bytes, is_indexable};
+use skald_storage::day_index::{DayIndex, DayIndexes, IndexOptions, Listing, MIN_BLOCKS, is_indexable};
 use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, DaySummary, partition_date};
 
 use crate::Compactor;
@@ -144,8 +144,7 @@ impl Compactor {
         let is_closed =
             day_end.saturating_add_unsigned(self.config.close_after.as_secs()) <= self.now_seconds();
         let is_deferred = self.has_disk_pressure() || (!is_closed && blocks.len() < MIN_NEW_BLOCKS);
-        let new_blocks =
-            if is_deferred { 0 } else { count_within_memory(&blocks, self.rewrite_memory_bytes() / 2) };
+        let new_blocks = if is_deferred { 0 } else { count_within_memory(&blocks, self.index_options()) };
         let is_complete = is_closed && new_blocks == blocks.len();
         blocks.truncate(new_blocks);
 
@@ -188,13 +187,20 @@ impl Compactor {
         // A new index must sort after those that it replaces, also within one second.
         let created =
             replaced.iter().map(|index| index.name().created + 1).fold(self.now_seconds(), i64::max);
-        let name = indexes.write(*date, blocks, replaced, self.rewrite_memory_bytes(), created).await?;
+        let name = indexes.write(*date, blocks, replaced, self.index_options(), created).await?;
         tracing::info!(%tenant, index = %name, blocks = blocks.len(), replaced = replaced.len(), "wrote day index");
 
         for index in replaced {
             indexes.remove(index.name()).await?;
         }
         Ok(())
+    }
+
+    fn index_options(&self) -> IndexOptions {
+        IndexOptions {
+            memory_bytes: self.rewrite_memory_bytes(),
+            id_filter_percent: self.config.id_filter_percent,
+        }
     }
 
     fn report_index_failure(&self, tenant: &TenantId, error: &table::Error) {
@@ -227,12 +233,12 @@ pub(crate) async fn erase_covering(
     Ok(())
 }
 
-/// Returns how many of `blocks` one index can scan within `memory_bytes`. The first always counts.
-fn count_within_memory(blocks: &[Arc<BlockEntry>], memory_bytes: u64) -> usize {
+/// Returns how many of `blocks` one index can scan within its memory. The first always counts.
+fn count_within_memory(blocks: &[Arc<BlockEntry>], options: IndexOptions) -> usize {
     let mut bytes = 0;
     for (count, block) in blocks.iter().enumerate() {
-        bytes += filter_bytes(block);
-        if count == MAX_BLOCKS || (count > 0 && bytes > memory_bytes) {
+        bytes += options.filter_bytes(block);
+        if count == MAX_BLOCKS || (count > 0 && bytes > options.memory_bytes / 2) {
             return count;
         }
     }

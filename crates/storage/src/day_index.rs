@@ -43,6 +43,8 @@ use crate::table::BlockEntry;
 
 /// With fewer blocks, reading them directly is as fast as reading an index.
 pub const MIN_BLOCKS: usize = 3;
+/// The default for [`IndexOptions::id_filter_percent`]. It suffices for about one trace ID per line.
+pub const DEFAULT_ID_FILTER_PERCENT: f64 = 3.2;
 
 const SECTION: SectionKind = SectionKind { name: "day index", version: 1 };
 
@@ -51,9 +53,20 @@ pub fn is_indexable(block: &BlockEntry) -> bool {
     block.origin.level > 0 && !block.summary.is_legacy()
 }
 
-/// Returns the memory that indexing `block` for the first time holds until the index is written, in bytes.
-pub fn filter_bytes(block: &BlockEntry) -> u64 {
-    FilterShape::for_block(&block.summary).bytes() as u64
+/// The budgets for writing an index.
+#[derive(Clone, Copy, Debug)]
+pub struct IndexOptions {
+    /// Half of this is for the ID filters of newly indexed blocks, and half for one other section at a time.
+    pub memory_bytes: u64,
+    /// The maximum size of a block's ID filter, as a percentage of the block's size.
+    pub id_filter_percent: f64,
+}
+
+impl IndexOptions {
+    /// Returns the memory that indexing `block` for the first time holds until the index is written, in bytes.
+    pub fn filter_bytes(self, block: &BlockEntry) -> u64 {
+        FilterShape::for_block(&block.summary, self.id_filter_percent).bytes() as u64
+    }
 }
 
 /// The stored header. Offsets count from its end. A section that exceeded its budget is `None`.

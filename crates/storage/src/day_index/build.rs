@@ -13,7 +13,7 @@ use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as
 use super::counts::encode_record;
 use super::records::RecordsBuilder;
 use super::streams::StreamsBuilder;
-use super::{DayIndex, DayIndexName, DayIndexes, Header, IndexedBlock};
+use super::{DayIndex, DayIndexName, DayIndexes, Header, IndexOptions, IndexedBlock};
 use crate::block::format::ROLLUP;
 use crate::block::{
     self, BlockFilter, BlockMeta, DictionariesBuilder, FetchedBytes, FilterMatrices, FilterShape, Matrix,
@@ -58,8 +58,8 @@ impl Body {
 impl DayIndexes<'_> {
     /// Writes an index of `blocks`, which must belong to `date` and be sorted by path. `now` is in Unix seconds.
     ///
-    /// The blocks that none of the `previous` indexes covers are scanned. Their [`filter_bytes`](super::filter_bytes)
-    /// should fit into half of `memory_bytes`.
+    /// The blocks that none of the `previous` indexes covers are scanned. Their [`IndexOptions::filter_bytes`]
+    /// should fit into half of the memory.
     ///
     /// # Errors
     /// [`Error::Unreadable`] if a block is corrupt, and [`Error::Conflict`] if a previous index is gone or corrupt.
@@ -69,11 +69,16 @@ impl DayIndexes<'_> {
         date: i32,
         blocks: &'s [Arc<BlockEntry>],
         previous: &'s [Arc<DayIndex>],
-        memory_bytes: u64,
+        options: IndexOptions,
         now: i64,
     ) -> BoxFuture<'s, Result<DayIndexName>> {
-        let writer =
-            IndexWriter { indexes: *self, blocks, previous, section_bytes: memory_bytes as usize / 2 };
+        let writer = IndexWriter {
+            indexes: *self,
+            blocks,
+            previous,
+            section_bytes: options.memory_bytes as usize / 2,
+            id_filter_percent: options.id_filter_percent,
+        };
         Box::pin(writer.write(date, now))
     }
 }
@@ -84,6 +89,7 @@ struct IndexWriter<'a> {
     previous: &'a [Arc<DayIndex>],
     /// The memory for building one section. They are built one after the other.
     section_bytes: usize,
+    id_filter_percent: f64,
 }
 
 impl IndexWriter<'_> {
@@ -91,7 +97,7 @@ impl IndexWriter<'_> {
         let blocks = self.blocks.iter().map(|block| IndexedBlock {
             path: block.path.clone(),
             overlaps: true,
-            ids: FilterShape::for_block(&block.summary),
+            ids: FilterShape::for_block(&block.summary, self.id_filter_percent),
             term_overflow: 0,
         });
         let mut header = Header {
@@ -139,7 +145,7 @@ impl IndexWriter<'_> {
             match self.decode(block, move || builder.add_block(&entry, &meta, max_bytes)).await? {
                 Some(extended) => builder = extended,
                 None => {
-                    tracing::warn!(tenant = %self.indexes.tenant, block = block.path, "too many streams for a day index, so stream queries will open its blocks; raise compactor.memory_budget");
+                    tracing::warn!(tenant = %self.indexes.tenant, block = block.path, "too many streams for a day index, so stream queries will open its blocks; raise compactor.memory_budget, and delete the index to rebuild it");
                     return Ok(());
                 }
             }
@@ -204,6 +210,7 @@ impl IndexWriter<'_> {
 
     async fn collect_filters(&self, header: &mut Header) -> Result<Vec<FilterSource>> {
         let mut filters = Vec::with_capacity(self.blocks.len());
+        let mut overloaded_blocks = 0;
         for (block, indexed) in self.blocks.iter().zip(&mut header.blocks) {
             let covering = self
                 .previous
@@ -216,8 +223,13 @@ impl IndexWriter<'_> {
             } else {
                 let filter = self.scan(block, indexed.ids).await?;
                 indexed.ids = filter.shape;
+                overloaded_blocks += usize::from(filter.is_overloaded());
                 filters.push(FilterSource::Scanned(filter));
             }
+        }
+
+        if overloaded_blocks > 0 {
+            tracing::warn!(tenant = %self.indexes.tenant, blocks = overloaded_blocks, "too many IDs for a day index, so ID searches will open more blocks; raise compactor.id_filter_percent");
         }
         Ok(filters)
     }

@@ -15,6 +15,8 @@ use crate::block::{BlockOptions, BlockWriter};
 use crate::table::{BlockOrigin, Catalog, CatalogConfig, Error, block_path};
 
 const WORDS: [&str; 4] = ["Apricot", "Blueberry", "Cherry", "Durian"];
+const OPTIONS: IndexOptions =
+    IndexOptions { memory_bytes: 32 << 20, id_filter_percent: DEFAULT_ID_FILTER_PERCENT };
 
 struct Fixture {
     catalog: Catalog,
@@ -89,8 +91,17 @@ impl Fixture {
         previous: &[Arc<DayIndex>],
         memory_bytes: u64,
     ) -> Arc<DayIndex> {
+        self.write_with(blocks, previous, IndexOptions { memory_bytes, ..OPTIONS }).await
+    }
+
+    async fn write_with(
+        &self,
+        blocks: Range<usize>,
+        previous: &[Arc<DayIndex>],
+        options: IndexOptions,
+    ) -> Arc<DayIndex> {
         let indexes = self.indexes();
-        let name = indexes.write(0, &self.blocks[blocks], previous, memory_bytes, 0).await.unwrap();
+        let name = indexes.write(0, &self.blocks[blocks], previous, options, 0).await.unwrap();
         let opened = indexes.open_day(&indexes.list(Duration::MAX).await.unwrap(), 0).await.unwrap();
         opened.into_iter().flatten().find(|index| index.name == name).unwrap()
     }
@@ -137,6 +148,21 @@ async fn prunes_blocks_by_terms_and_ids() {
         false_positives += fixture.search(&index, &trace_id(9, row)).await.len();
     }
     assert!(false_positives <= 12, "{false_positives} of 6,000");
+}
+
+#[tokio::test]
+async fn larger_budget_prunes_blocks_with_a_hash_in_every_line() {
+    let line = |block, row| format!("{} {}{}", trace_id(block, row), trace_id(5, row), trace_id(6, row));
+    let fixture = Fixture::with_lines(&[4000], line).await;
+
+    for (id_filter_percent, expected) in [(DEFAULT_ID_FILTER_PERCENT, 50..=500), (25.0, 0..=5)] {
+        let index = fixture.write_with(0..1, &[], IndexOptions { id_filter_percent, ..OPTIONS }).await;
+        let mut false_positives = 0;
+        for row in 0..500 {
+            false_positives += fixture.search(&index, &trace_id(9, row)).await.len();
+        }
+        assert!(expected.contains(&false_positives), "{false_positives} of 500 with {id_filter_percent}%");
+    }
 }
 
 #[tokio::test]
@@ -202,7 +228,7 @@ async fn deletes_corrupt_index_instead_of_copying_it() {
     file[index.ids.end() as usize - 10] ^= 1;
     fixture.catalog.store().put(&indexes.path(index.name), file.into()).await.unwrap();
 
-    let error = indexes.write(0, &fixture.blocks, &[index], 32 << 20, 0).await.unwrap_err();
+    let error = indexes.write(0, &fixture.blocks, &[index], OPTIONS, 0).await.unwrap_err();
     assert!(matches!(error, Error::Conflict { .. }), "{error}");
     assert_eq!(indexes.list(Duration::MAX).await.unwrap().names().count(), 0);
 }

@@ -28,8 +28,8 @@ use crate::block::{BlockDecoder, BlockMeta, BlockSummary, FetchedBytes, RowSelec
 
 /// The bits that an anchor sets. At 9 bits per anchor, the false positive rate is 1.4%, and an ID has two anchors.
 const BITS_PER_ANCHOR: usize = 6;
-/// A filter takes at most this fraction of its block's size.
-const MAX_FRACTION: f64 = 0.032;
+/// With this fraction of its bits set, a filter matches one absent ID in 170 instead of one in 5,000.
+const OVERLOADED_FILL: f64 = 0.65;
 /// In narrower partitions, the load would vary too much.
 const MIN_PARTITION_BYTES: u64 = 64;
 const CHECKSUM_BYTES: usize = size_of::<u32>();
@@ -45,10 +45,11 @@ pub(crate) struct FilterShape {
 }
 
 impl FilterShape {
-    /// Sizes a filter from the block's page-level filter, which spends about 6 bits per anchor and page.
-    pub(crate) fn for_block(block: &BlockSummary) -> Self {
+    /// Sizes a filter from the block's page-level filter, which spends about 6 bits per anchor and page. It takes at
+    /// most `max_percent` of the block's size.
+    pub(crate) fn for_block(block: &BlockSummary, max_percent: f64) -> Self {
         let page_level_bytes = ID_FILTER.locate(&block.sections).map_or(0, |index| index.data_bytes());
-        let max_bytes = (block.file_size as f64 * MAX_FRACTION) as u64;
+        let max_bytes = (block.file_size as f64 * max_percent / 100.0) as u64;
         let bytes = (page_level_bytes * 3 / 2).min(max_bytes).max(MIN_PARTITION_BYTES);
 
         let partitions = 16u32.pow((bytes / MIN_PARTITION_BYTES).ilog(16));
@@ -130,6 +131,12 @@ impl BlockFilter {
                 self.bits[start + bit / 8] |= 1 << (bit % 8);
             }
         }
+    }
+
+    /// Returns `true` if the filter has too many IDs for its size, and so has many false positives.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        let set_bits: u64 = self.bits.iter().map(|byte| u64::from(byte.count_ones())).sum();
+        set_bits as f64 > OVERLOADED_FILL * 8.0 * self.bits.len() as f64
     }
 
     pub(crate) fn partition(&self, index: u32) -> &[u8] {
