@@ -61,8 +61,9 @@ impl QuerierPool {
             return Err(Error::unavailable("no querier is available yet; retry the query"));
         }
         let count = untried.len();
-        let (_permit, queue_time) =
-            self.queue.acquire(route.tenant, self.max_tasks.saturating_mul(count)).await?;
+        let acquired = self.queue.acquire(route.tenant, self.max_tasks.saturating_mul(count)).await;
+        let (_permit, queue_time) = acquired.map_err(name_queue_setting)?;
+
         let mut result = Err(Error::internal("task was never attempted"));
         for _ in 0..MAX_ATTEMPTS.min(count) {
             let member = untried.remove(self.choose(&untried));
@@ -114,6 +115,14 @@ impl Drop for RunningTask {
     }
 }
 
+/// Adds the setting that bounds the queue to the error of a full one.
+fn name_queue_setting(mut error: Error) -> Error {
+    if error.kind == Kind::LimitExceeded {
+        error.message.push_str(" (frontend.max_outstanding_per_tenant)");
+    }
+    error
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,6 +168,22 @@ mod tests {
         // An invalid request is not retried, because it would fail on every querier.
         let invalid = |_| async { Err::<(), _>(Error::invalid("no")) };
         assert_eq!(pool.run(&view, route, invalid).await.unwrap_err().message, "no");
+    }
+
+    #[tokio::test]
+    async fn full_queue_names_its_setting() {
+        let gate = Arc::new(Semaphore::new(0));
+        let members = [Arc::new(FakeQuerier { gate: Some(gate), ..FakeQuerier::default() })];
+        let view = view(&[], &members, 1, &[]);
+        let pool = QuerierPool::new(FairQueue::new(0, None), 1);
+        let tenant = tenant();
+        let route = Route { tenant: &tenant, key: "k" };
+
+        let mut running = pool.run(&view, route, list_streams).boxed();
+        assert!((&mut running).now_or_never().is_none());
+
+        let error = pool.run(&view, route, list_streams).await.unwrap_err();
+        assert_eq!(error.message, "too many outstanding requests (frontend.max_outstanding_per_tenant)");
     }
 
     #[tokio::test]

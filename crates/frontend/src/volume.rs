@@ -7,11 +7,11 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use skald_logql::ParseOptions;
 use skald_logql::tenants::TENANT_LABEL;
+use skald_logql::{ParseOptions, Steps};
 use skald_model::{
     Error, GroupVolume, LabelPolicy, Limits, MatchOp, Matcher, QueryStats, Result, Selector, StreamId,
-    TenantId, TimeRange, VolumeCollector, VolumeGroups, VolumeSpec,
+    TenantId, TimeRange, Timestamp, VolumeCollector, VolumeGroups, VolumeSpec,
 };
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
@@ -52,7 +52,8 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
     };
     let (selector, _reservation) =
         parse_selector(frontend, &request.tenant, &request.policy, text, &limits, false).await?;
-    let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
+    let spec =
+        VolumeSpec { step: 0, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
         return Ok(IndexStats::default());
     };
@@ -86,7 +87,13 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
         }
     }
     let range = apply_range_limits(TimeRange::new(query.start, query.end), &limits, frontend.clock.now())?;
-    let spec = VolumeSpec { step: query.step, groups, round_to_kib: limits.loki_strict, stored: false };
+    let spec = VolumeSpec {
+        step: query.step,
+        origin: step_origin(&query, &limits),
+        groups,
+        round_to_kib: limits.loki_strict,
+        stored: false,
+    };
     let Volumes { groups, blocks, warnings } = match range {
         Some(range) => {
             sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec.clone()).await?
@@ -115,7 +122,7 @@ pub(crate) async fn stored_volumes(
         return Ok(StoredVolumes::default());
     };
     let groups = VolumeGroups::Labels(vec![label.to_owned()]);
-    let spec = VolumeSpec { step: 0, groups, round_to_kib: false, stored: true };
+    let spec = VolumeSpec { step: 0, origin: 0, groups, round_to_kib: false, stored: true };
     let Volumes { groups, warnings, .. } =
         sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec).await?;
     Ok(StoredVolumes { groups, warnings })
@@ -133,6 +140,15 @@ async fn parse_selector(
     let (mut selectors, memory) =
         frontend.parse_selectors(tenant, policy, &[text.to_owned()], options, allow_empty).await?;
     Ok((selectors.pop().unwrap_or_default(), memory))
+}
+
+/// Returns the first step boundary from the Unix epoch on. The boundaries are the points of a metric query with the
+/// same range, so that daily volumes can start at local midnight. Loki uses multiples of the step.
+fn step_origin(query: &VolumeQuery, limits: &Limits) -> Timestamp {
+    if query.step <= 0 || limits.loki_strict {
+        return 0;
+    }
+    Steps::minute_aligned(query.start, query.end, query.step).start().rem_euclid(query.step)
 }
 
 /// Returns how streams are grouped: by label name, by the values of the target labels, or else by the values

@@ -34,8 +34,10 @@ pub enum VolumeGroups {
 /// Parameters of a volume aggregation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VolumeSpec {
-    /// Step length in nanoseconds. Steps are aligned to the Unix epoch. 0 means a single unbounded step.
+    /// Step length in nanoseconds. 0 means a single unbounded step.
     pub step: i64,
+    /// The timestamp at which step 0 starts.
+    pub origin: Timestamp,
     /// How streams are grouped.
     pub groups: VolumeGroups,
     /// Rounds each chunk's bytes to the nearest KiB, like Loki's index.
@@ -47,7 +49,7 @@ pub struct VolumeSpec {
 /// The volume of a group in one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StepVolume {
-    /// The step index: its start timestamp divided by the step length.
+    /// The step index; see [`VolumeSpec::step_index`].
     pub step: i64,
     /// Number of chunks that overlap the step.
     pub chunks: u64,
@@ -88,12 +90,15 @@ pub struct Chunk {
 impl VolumeSpec {
     /// Returns the index of the step that contains `t`.
     pub fn step_index(&self, t: Timestamp) -> i64 {
-        if self.step > 0 { t.div_euclid(self.step) } else { 0 }
+        if self.step > 0 { t.saturating_sub(self.origin).div_euclid(self.step) } else { 0 }
     }
 
     /// Returns the exclusive end timestamp of step `index`.
     pub fn step_end(&self, index: i64) -> Timestamp {
-        if self.step > 0 { index.saturating_add(1).saturating_mul(self.step) } else { Timestamp::MAX }
+        if self.step <= 0 {
+            return Timestamp::MAX;
+        }
+        index.saturating_add(1).saturating_mul(self.step).saturating_add(self.origin)
     }
 
     /// Returns `true` if a query over `range` prorates the chunks of a block instead of counting their timestamps.
@@ -266,12 +271,21 @@ mod tests {
     }
 
     fn collector(step: i64, groups: VolumeGroups, range: TimeRange) -> VolumeCollector {
-        VolumeCollector::new(VolumeSpec { step, groups, round_to_kib: false, stored: false }, range)
+        VolumeCollector::new(
+            VolumeSpec { step, origin: 0, groups, round_to_kib: false, stored: false },
+            range,
+        )
     }
 
     #[test]
     fn prorates_only_large_blocks_of_long_queries() {
-        let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
+        let spec = VolumeSpec {
+            step: 0,
+            origin: 0,
+            groups: VolumeGroups::Streams,
+            round_to_kib: false,
+            stored: false,
+        };
         let span = TimeRange::new(0, 10);
         assert!(spec.prorates_block(TimeRange::new(5, 325), MIN_PRORATED_ROWS, span));
         assert!(!spec.prorates_block(TimeRange::new(5, 324), MIN_PRORATED_ROWS, span));
@@ -291,6 +305,19 @@ mod tests {
             StepVolume { step: 2, chunks: 1, entries: 10, bytes: 100, ..StepVolume::default() },
         ];
         assert_eq!(c.finish(), [GroupVolume { labels: a, steps }]);
+    }
+
+    #[test]
+    fn steps_start_at_the_origin() {
+        let spec = VolumeSpec {
+            step: 10,
+            origin: 3,
+            groups: VolumeGroups::Streams,
+            round_to_kib: false,
+            stored: false,
+        };
+        assert_eq!([2, 3, 12, 13].map(|t| spec.step_index(t)), [-1, 0, 0, 1]);
+        assert_eq!([-1, 0].map(|index| spec.step_end(index)), [3, 13]);
     }
 
     #[test]
@@ -316,7 +343,13 @@ mod tests {
 
     #[test]
     fn rounds_each_chunk_to_kib() {
-        let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: true, stored: false };
+        let spec = VolumeSpec {
+            step: 0,
+            origin: 0,
+            groups: VolumeGroups::Streams,
+            round_to_kib: true,
+            stored: false,
+        };
         let mut c = VolumeCollector::new(spec, TimeRange::ALL);
         for bytes in [511, 512, 2000] {
             c.add_chunk(

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{Chunk, Labels, Result, TimeRange, Timestamp, Verdict};
 use skald_removal::{DeleteFilter, Entry, EntrySource, RemovalRules, RowRules, estimate_remaining};
@@ -13,6 +14,9 @@ use crate::blocks::Block;
 use crate::executor::BlockTask;
 use crate::results::hash128;
 use crate::select::{RowFilter, SelectedRows};
+
+/// The delete requests that are looked up in one block at a time. Each lookup waits for a few small reads.
+const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
 /// Returns the properties of a block that decide which delete requests still apply to it.
 pub(crate) fn entry_source(block: &BlockRef) -> EntrySource {
@@ -50,6 +54,15 @@ struct FilteredStream {
     min: Timestamp,
     max: Timestamp,
     rules: RowRules,
+}
+
+/// Where the indexes of a block locate the entries that a delete request matches.
+struct DeleteMatches {
+    /// The position of the request in the removal rules.
+    delete: usize,
+    /// The ordinals of the streams that may have a match.
+    streams: FxHashSet<u32>,
+    bytes_read: u64,
 }
 
 /// The removal verdict for a stream that has remaining entries.
@@ -144,24 +157,32 @@ impl BlockTask<'_> {
         selected: &mut SelectedRows,
     ) -> Result<()> {
         let Some(BlockDeleteFilter { filter, streams }) = &mut selected.delete_filter else { return Ok(()) };
-        let deletes: Vec<_> =
-            filter.rules().searchable_deletes(entry_source(block), block.min_ts, block.max_ts).collect();
+        let referenced: FxHashSet<usize> =
+            streams.values().flat_map(|stream| stream.rules.deletes()).collect();
+        let deletes = filter.rules().searchable_deletes(
+            entry_source(block),
+            block.min_ts,
+            block.max_ts,
+            |position, _| referenced.contains(&position),
+        );
         if deletes.is_empty() {
             return Ok(());
         }
 
-        // These lookups must not appear in the plan as those of the query.
-        let mut lookup = BlockTask::new(self.querier, self.tenant, self.max_bytes);
-        let mut candidates: FxHashMap<usize, FxHashSet<u32>> = FxHashMap::default();
+        let mut lookups = Vec::new();
         for (position, query) in deletes {
-            let matches = Arc::new(RowFilter::new(&query.selector, &query.predicate, &query.required_values));
-            let found = lookup.select_rows(block, &matches, TimeRange::ALL, &RemovalRules::default()).await?;
-            candidates.insert(
-                position,
-                found.iter().flat_map(|found| found.rows.runs()).map(|run| run.stream).collect(),
-            );
+            // These lookups must not appear in the plan as those of the query.
+            let task = BlockTask::new(self.querier, self.tenant, self.max_bytes);
+            let matches = RowFilter::new(&query.selector, &query.predicate, &query.required_values);
+            lookups.push(task.locate_matches(block, position, matches));
         }
-        self.stats.compressed_bytes += lookup.stats.compressed_bytes;
+        let mut lookups = stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_LOOKUPS);
+
+        let mut candidates = FxHashMap::default();
+        while let Some(matches) = lookups.try_next().await? {
+            self.stats.compressed_bytes += matches.bytes_read;
+            candidates.insert(matches.delete, matches.streams);
+        }
 
         streams.retain(|stream, FilteredStream { min, max, rules }| {
             !rules.keeps_all(*min, *max, |delete| {
@@ -169,6 +190,19 @@ impl BlockTask<'_> {
             })
         });
         Ok(())
+    }
+
+    /// Looks up the `filter` of the delete request at position `delete` in the indexes of `block`.
+    async fn locate_matches(
+        mut self,
+        block: &BlockRef,
+        delete: usize,
+        filter: RowFilter,
+    ) -> Result<DeleteMatches> {
+        let found =
+            self.select_rows(block, &Arc::new(filter), TimeRange::ALL, &RemovalRules::default()).await?;
+        let streams = found.iter().flat_map(|found| found.rows.runs()).map(|run| run.stream).collect();
+        Ok(DeleteMatches { delete, streams, bytes_read: self.stats.compressed_bytes })
     }
 }
 

@@ -229,6 +229,7 @@ fn streams_task(range: TimeRange) -> StreamsTask {
 fn volume_spec(step_seconds: i64) -> VolumeSpec {
     VolumeSpec {
         step: step_seconds * SECOND,
+        origin: 7 * SECOND,
         groups: VolumeGroups::Streams,
         round_to_kib: false,
         stored: false,

@@ -24,11 +24,15 @@ impl RowRules {
         }
     }
 
+    /// Returns the positions of the delete requests that must be evaluated on each row.
+    pub fn deletes(&self) -> impl Iterator<Item = usize> {
+        self.delete_indexes.iter().map(|index| *index as usize)
+    }
+
     /// Returns `true` if a stream with rows in `min..=max` keeps all of them, given that only some of the
     /// [searchable deletes](crate::RemovalRules::searchable_deletes) `may_match` one.
     pub fn keeps_all(&self, min: Timestamp, max: Timestamp, may_match: impl Fn(usize) -> bool) -> bool {
-        self.kept_ranges.iter().any(|range| range.covers(min, max))
-            && !self.delete_indexes.iter().any(|index| may_match(*index as usize))
+        self.kept_ranges.iter().any(|range| range.covers(min, max)) && !self.deletes().any(may_match)
     }
 
     /// Returns the inclusive bounds of the rows that may be kept, for a stream whose last row is at `max`.

@@ -150,19 +150,24 @@ impl RemovalRules {
     }
 
     /// Returns the position and the query of the delete requests that apply to the entries of `source` in
-    /// `min..=max`, and whose matches an index may locate. Returns at most 64.
+    /// `min..=max`, and whose matches an index may locate. Returns the first 64 of them that are `is_relevant`.
     pub fn searchable_deletes(
         &self,
         source: EntrySource,
         min: Timestamp,
         max: Timestamp,
-    ) -> impl Iterator<Item = (usize, &LogQuery)> {
+        is_relevant: impl Fn(usize, &LogQuery) -> bool,
+    ) -> Vec<(usize, &LogQuery)> {
         let searchable = self.deletes.iter().enumerate().filter(move |(_, delete)| {
             let has_keys =
                 !delete.compiled.keys.is_empty() || !delete.compiled.query.required_values.is_empty();
             has_keys && delete.applies_to(&source) && delete.rule.range.overlaps(min, max)
         });
-        searchable.map(|(position, delete)| (position, &delete.compiled.query)).take(MAX_SEARCHED_DELETES)
+        searchable
+            .map(|(position, delete)| (position, &delete.compiled.query))
+            .filter(|(position, query)| is_relevant(*position, query))
+            .take(MAX_SEARCHED_DELETES)
+            .collect()
     }
 
     /// Hashes the rules that affect the entries of `source` in `min..=max`, for use in cache keys. Rules that

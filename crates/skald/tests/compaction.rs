@@ -353,3 +353,59 @@ fn day_index_counts_many_pods_despite_pending_deletes() {
     check("pod", all, (199, 796, 3));
     check("detected_level", all, (1, 796, 0));
 }
+
+/// Pushes one line every six hours of the UTC day before yesterday to each of 600 streams. Returns the day's start.
+///
+/// The streams have 600 values of `pod`, 30 of `app` and 20 of `node`, which are too many combinations for a rollup.
+fn push_old_day(server: &Server) -> i64 {
+    let day = (now() / (24 * HOUR) - 2) * 24 * HOUR;
+    let values: Vec<_> = (0..4).map(|n| json!([(day + n * 6 * HOUR + 1).to_string(), "x"])).collect();
+
+    let mut streams = Vec::new();
+    for pod in 0..600 {
+        let labels =
+            json!({"pod": pod.to_string(), "app": (pod / 20).to_string(), "node": (pod % 20).to_string()});
+        streams.push(json!({"stream": labels, "values": values}));
+    }
+    let (status, body) =
+        server.post("/loki/api/v1/push", "application/json", &json!({"streams": streams}).to_string());
+    assert_eq!(status, 204, "{body}");
+
+    server.flush();
+    day
+}
+
+#[test]
+fn day_index_counts_by_a_label_that_rollups_lack() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = "compactor: {compaction_interval: 100ms, close_after: 1s, min_block_bytes: 0, id_filter_percent: 10}\n";
+    let server = start_with(dir.path(), config, "query_range: {cache_results: false}");
+    let day = push_old_day(&server);
+
+    let query = url_encode(r#"sum by (app, node) (count_over_time({app=~".+"}[1d])) == 4"#);
+    let path = format!("/loki/api/v1/query?explain=true&time={}&query={query}", day + 24 * HOUR);
+    let opens_no_block = || {
+        let response = server.get_json(&path);
+        assert_eq!(response["data"]["result"].as_array().unwrap().len(), 600);
+        !response.to_string().contains("stream_index")
+    };
+    poll_until(opens_no_block, || server.get(&path).1);
+}
+
+#[test]
+fn daily_volumes_start_at_local_midnight() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let day = push_old_day(&server);
+    let midnight = day + 5 * HOUR + HOUR / 2;
+
+    let start = midnight - 24 * HOUR;
+    let end = midnight + 24 * HOUR;
+    let query = url_encode(r#"{pod="0"}"#);
+    let response = server
+        .get_json(&format!("/loki/api/v1/index/volume_range?query={query}&start={start}&end={end}&step=1d"));
+
+    let samples = response["data"]["result"][0]["values"].as_array().unwrap();
+    let bytes: Vec<u64> = samples.iter().map(|sample| sample[1].as_str().unwrap().parse().unwrap()).collect();
+    assert_eq!(bytes, [bytes[0], 3 * bytes[0]], "{response}");
+    assert_eq!(samples[0][0].as_f64().unwrap().round() as i64, midnight / SECOND);
+}

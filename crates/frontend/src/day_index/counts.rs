@@ -21,17 +21,25 @@ use self::source::{Sections, Source, SourcePlanner, delete_scans};
 use super::{CoveredBlock, Evaluation, Input, Operator, Resolved, hash_key};
 use crate::log_query::arrival;
 
-/// A rollup may lack a label with more values than this in one block.
-const MAX_ROLLUP_VALUES: usize = 32;
-
 /// Computes the partial aggregates of a query that only counts lines or bytes.
+#[derive(Clone)]
 pub(crate) struct Count {
     text: Arc<str>,
     leaves: Vec<Arc<RangeLeaf>>,
     steps: Steps,
     bounds: QueryBounds,
     /// For each block by path, the earlier blocks that may share entries with it.
-    earlier: HashMap<String, Vec<Arc<BlockEntry>>>,
+    earlier: Arc<HashMap<String, Vec<Arc<BlockEntry>>>>,
+    pass: Pass,
+}
+
+/// Only a rollup tells which labels it lacks, and the streams are far larger. They are therefore read in a second pass.
+#[derive(Clone, Copy, Hash)]
+enum Pass {
+    /// Reads the rollups, and the streams only if the Delta log shows that they are needed.
+    Rollups,
+    /// Also reads the streams, unless the first pass did.
+    Streams,
 }
 
 impl Count {
@@ -52,30 +60,21 @@ impl Count {
             leaves: leaves.to_vec(),
             steps,
             bounds,
-            earlier: earlier_overlaps(blocks),
+            earlier: Arc::new(earlier_overlaps(blocks)),
+            pass: Pass::Rollups,
         })
+    }
+
+    /// Returns the operators to apply in order, each to the blocks that remain.
+    pub(crate) fn into_passes(self) -> [Self; 2] {
+        [self.clone(), Self { pass: Pass::Streams, ..self }]
     }
 
     /// Returns `true` if the rollup of `block` may not serve the query without the block's streams.
     fn needs_streams(&self, input: &Input, block: &BlockEntry) -> bool {
         input.rules.block_verdict(block) != Verdict::Keep
-            || self
-                .leaves
-                .iter()
-                .any(|leaf| !block.summary.lists_labels(&leaf.selector) || reads_diverse_label(leaf, block))
+            || self.leaves.iter().any(|leaf| !block.summary.lists_labels(&leaf.selector))
     }
-}
-
-/// Returns `true` if `leaf` tells the streams of `block` apart by a label with many values.
-fn reads_diverse_label(leaf: &RangeLeaf, block: &BlockEntry) -> bool {
-    let labels = &block.summary.label_values;
-    let mut diverse = labels
-        .names()
-        .filter(|name| labels.values(name).is_none_or(|values| values.count() > MAX_ROLLUP_VALUES));
-    diverse.any(|name| {
-        leaf.labels().includes(name)
-            || (leaf.selector.reads(name) && !block.summary.matches_all(&leaf.selector))
-    })
 }
 
 /// Finds the earlier blocks that overlap each compacted block in time, and that another compaction wrote.
@@ -118,19 +117,25 @@ impl Operator for Count {
     }
 
     fn ranges(&self, input: &Input) -> Vec<Range<u64>> {
-        let mut ranges = Vec::new();
-        if input.is_dense() {
-            ranges.extend(input.index.counts_range());
-            if input.blocks.iter().any(|block| self.needs_streams(input, &block.entry)) {
-                ranges.extend(input.index.streams_range());
-            }
-            ranges.extend(delete_scans(input).values().flat_map(|scan| scan.search_ranges(&input.index)));
+        if !input.is_dense() {
+            return Vec::new();
         }
+
+        let needs_streams = input.blocks.iter().any(|block| self.needs_streams(input, &block.entry));
+        let streams = match (self.pass, input.index.streams_range()) {
+            (Pass::Rollups, streams) if needs_streams => streams,
+            (Pass::Rollups, _) => None,
+            (Pass::Streams, Some(streams)) if !needs_streams => Some(streams),
+            (Pass::Streams, _) => return Vec::new(),
+        };
+
+        let mut ranges: Vec<_> = input.index.counts_range().into_iter().chain(streams).collect();
+        ranges.extend(delete_scans(input).values().flat_map(|scan| scan.search_ranges(&input.index)));
         ranges
     }
 
     fn cache_key(&self, _: &Input) -> Option<Xxh3> {
-        Some(hash_key(("counts", &self.text, self.steps)))
+        Some(hash_key(("counts", &self.text, self.steps, self.pass)))
     }
 
     fn evaluate(

@@ -57,9 +57,11 @@ impl Attempt<'_> {
         if let Some(count) =
             Count::new(self.query, &task.query, *steps, frontend.memory.bounds(), &candidates)
         {
-            let counted = day_index::apply(frontend, &task.tenant, count, blocks, &rules, stats).await?;
-            results.extend(counted.results.iter().map(|result| result.output.clone()));
-            blocks = counted.remaining;
+            for pass in count.into_passes() {
+                let counted = day_index::apply(frontend, &task.tenant, pass, blocks, &rules, stats).await?;
+                results.extend(counted.results.iter().map(|result| result.output.clone()));
+                blocks = counted.remaining;
+            }
         }
 
         let uncounted = blocks.len();

@@ -179,7 +179,7 @@ proptest! {
         let listed: BTreeMap<_, _> =
             listed.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.entries as usize)).collect();
         prop_assert_eq!(listed, counts.clone());
-        let volume = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
+        let volume = VolumeSpec { step: 0, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task, spec: volume };
         let found = volumes(&segments, task, &HashSet::new(), &cancellation).unwrap();
         let found: BTreeMap<_, _> = found.iter().map(|g| {

@@ -343,7 +343,8 @@ fn computes_exact_volumes() {
         segment(2, &[("a", &[(13, "zzz", "")]), ("b", &[(14, "q", "")])]),
     ];
     let count = |step, selector: &str, range| {
-        let spec = VolumeSpec { step, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
+        let spec =
+            VolumeSpec { step, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task(&[selector], range), spec };
         volumes(&segments, task, &HashSet::new(), &Cancellation::default()).unwrap()
     };

@@ -161,6 +161,8 @@ pub struct VolumeSpec {
     pub whole_kib: bool,
     #[prost(bool, tag = "5")]
     pub stored: bool,
+    #[prost(int64, tag = "6")]
+    pub origin: i64,
 }
 /// The volume of a group, as columns with one value per step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -322,7 +322,7 @@ fn volumes() -> Vec<GroupVolume> {
 }
 
 fn volume_spec(groups: VolumeGroups) -> VolumeSpec {
-    VolumeSpec { step: 60, groups, round_to_kib: true, stored: true }
+    VolumeSpec { step: 60, origin: 7, groups, round_to_kib: true, stored: true }
 }
 
 fn policy() -> skald_model::LabelPolicy {

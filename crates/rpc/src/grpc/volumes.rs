@@ -54,13 +54,13 @@ fn missing_field() -> Error {
 }
 
 fn spec_to_proto(spec: VolumeSpec) -> proto::VolumeSpec {
-    let VolumeSpec { step, groups, round_to_kib, stored } = spec;
+    let VolumeSpec { step, origin, groups, round_to_kib, stored } = spec;
     let (grouping, names) = match groups {
         VolumeGroups::Streams => (proto::VolumeGrouping::Streams, Vec::new()),
         VolumeGroups::Labels(names) => (proto::VolumeGrouping::Labels, names),
         VolumeGroups::Names(names) => (proto::VolumeGrouping::Names, names),
     };
-    proto::VolumeSpec { step, grouping: grouping.into(), names, whole_kib: round_to_kib, stored }
+    proto::VolumeSpec { step, origin, grouping: grouping.into(), names, whole_kib: round_to_kib, stored }
 }
 
 fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {
@@ -69,7 +69,13 @@ fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {
         proto::VolumeGrouping::Labels => VolumeGroups::Labels(spec.names),
         proto::VolumeGrouping::Names => VolumeGroups::Names(spec.names),
     };
-    VolumeSpec { step: spec.step, groups, round_to_kib: spec.whole_kib, stored: spec.stored }
+    VolumeSpec {
+        step: spec.step,
+        origin: spec.origin,
+        groups,
+        round_to_kib: spec.whole_kib,
+        stored: spec.stored,
+    }
 }
 
 pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_logql::metric::{RangeLeaf, Steps};
-use skald_model::{Cancellation, Chunk, LabelProjection, Labels, Verdict};
+use skald_model::{Cancellation, Chunk, LabelProjection, Labels, TimeRange, Verdict};
 use skald_removal::EntrySource;
 use skald_storage::block::{self, FetchedBytes};
 use skald_storage::day_index::{BlockCounts, CountTable, IndexedStream, StreamChunk, StreamTable};
@@ -31,9 +31,11 @@ pub(super) fn delete_scans(input: &Input) -> BTreeMap<usize, Scan> {
     let mut scans = BTreeMap::new();
     for CoveredBlock { entry, .. } in &input.blocks {
         let source = EntrySource::from(&entry.origin);
-        for (position, query) in
-            input.rules.searchable_deletes(source, entry.summary.min_ts, entry.summary.max_ts)
-        {
+        let summary = &entry.summary;
+        let deletes = input.rules.searchable_deletes(source, summary.min_ts, summary.max_ts, |_, query| {
+            summary.may_contain(&query.selector, TimeRange::ALL)
+        });
+        for (position, query) in deletes {
             scans
                 .entry(position)
                 .or_insert_with(|| Scan::new(&query.selector, &query.predicate, &query.required_values));

@@ -19,6 +19,8 @@ use crate::block::page::{Compressor, put_compressed};
 
 /// The structured metadata that classes distinguish, because Grafana groups its log volume histogram by it.
 pub(crate) const LEVEL_NAMES: [&str; 2] = ["detected_level", "level"];
+/// A level with more values than this is excluded like any label.
+const MAX_LEVEL_VALUES: usize = 16;
 /// A block with more high-cardinality names than this gets no rollup.
 const MAX_EXCLUDED_NAMES: usize = 16;
 /// The rollup may take 1/500 of the block size, plus [`BASE_BUDGET_BYTES`].
@@ -172,7 +174,8 @@ impl RollupBuilder {
         index
     }
 
-    /// Excludes the name with the most distinct values, and merges the classes that differed only in it.
+    /// Excludes the name with the most distinct values, and merges the classes that differed only in it. Levels go
+    /// after the other names that vary, because no other index can count by them.
     fn exclude_highest_cardinality_name(&mut self) {
         let mut values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (labels, metadata) in self.classes.iter().map(ClassBuilder::labels_and_metadata) {
@@ -180,7 +183,10 @@ impl RollupBuilder {
                 values.entry(name).or_default().insert(value);
             }
         }
-        let highest = values.into_iter().max_by_key(|(_, values)| values.len());
+        let highest = values.into_iter().max_by_key(|(name, values)| {
+            let is_level = LEVEL_NAMES.contains(name) && values.len() <= MAX_LEVEL_VALUES;
+            (values.len() > 1, !is_level, values.len())
+        });
         let Some((name, _)) = highest.filter(|_| self.excluded_names.len() < MAX_EXCLUDED_NAMES) else {
             return self.disable();
         };

@@ -109,6 +109,14 @@ fn excludes_high_cardinality_name() {
 }
 
 #[test]
+fn excludes_labels_before_a_level_with_more_values() {
+    // 5 apps with 5 pods each and 12 levels are 300 classes.
+    let rows: Vec<TestRow> = (2..14).map(|level| (7, level, 10)).collect();
+    let streams: Vec<_> = (0..25).map(|n| (n / 5, u16::from(n % 5), rows.clone())).collect();
+    assert_eq!(build(&streams, u64::MAX).unwrap().excluded_names(), ["pod", "user"]);
+}
+
+#[test]
 fn oversized_rollup_excludes_names_or_is_omitted() {
     let rows =
         |app: u8| (0..1440).map(|minute| (60 * minute, 0, usize::from(app) * 99 + minute as usize)).collect();
