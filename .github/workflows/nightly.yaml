@@ -33,6 +33,19 @@ jobs:
       - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
       - run: cargo ${{ matrix.command }}
 
+  midnight:
+    strategy:
+      fail-fast: false
+      matrix:
+        start: ["23:57", "00:25"]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
+      - run: cargo test --workspace --profile ci --no-run
+      - run: TZ=UTC faketime -m --exclude-monotonic "tomorrow ${{ matrix.start }}" cargo test --workspace --profile ci
+
   advisories:
     runs-on: ubuntu-24.04
     steps:

@@ -16,6 +16,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::builder::RangedU64ValueParser;
 use skald_harness::process::Process;
 use skald_harness::python::{self, Reader};
 use skald_harness::random::Random;
@@ -26,7 +27,7 @@ use skald_harness::{clock, workspace};
 use self::check::FoundEntries;
 use self::ledger::Ledger;
 use self::pusher::Shared;
-use self::workload::Workload;
+use self::workload::{SLICE_MINUTES, Workload};
 use crate::table_test;
 
 /// Options of `crash`.
@@ -38,8 +39,8 @@ pub(crate) struct Args {
     /// Number of times that the server is killed.
     #[arg(long, default_value_t = 50)]
     kills: u32,
-    /// Number of pusher threads.
-    #[arg(long, default_value_t = 4)]
+    /// Number of pusher threads. Each adds a block to the previous day, which needs three for an index.
+    #[arg(long, default_value_t = 4, value_parser = RangedU64ValueParser::<usize>::new().range(3..))]
     pushers: usize,
     /// Inject object store faults: latency, errors, torn uploads and lost responses.
     #[arg(long)]
@@ -217,7 +218,7 @@ impl Run<'_> {
         Ok(count)
     }
 
-    /// Verifies all entries after the pushers have stopped: from memory, from the table, and with SQL.
+    /// Verifies all entries after the pushers have stopped: from memory, the table and a day index, and with SQL.
     fn finish(&self, server: Process, readers: &[Reader]) -> Result<()> {
         let mut random = Random::new(self.shared.workload.seed, 0xe0d);
         let count = self.check(&self.first_entries, &mut random)?;
@@ -228,7 +229,8 @@ impl Run<'_> {
         self.check(&self.first_entries, &mut random).context("after the last flush")?;
         server.stop()?;
         let server = self.setup.start()?;
-        self.check(&self.first_entries, &mut random).context("after the last restart")?;
+        let count = self.check(&self.first_entries, &mut random).context("after the last restart")?;
+        check::count_with_day_index(self.shared, count)?;
         self.check_table(readers)?;
         server.stop()?;
         if self.setup.data_dir().join("tables").is_dir() {
@@ -288,7 +290,7 @@ fn ensure_no_violations(violations: &[String]) -> Result<()> {
     bail!("{} violations:\n  {}", violations.len(), shown.join("\n  "))
 }
 
-/// Uses small segments and short intervals, so that flushes, compaction and vacuum all run often.
+/// Uses small segments and short intervals, so that flushes, checkpoints, compaction, indexing and vacuum all run often.
 fn config(store: Option<&Seaweed>) -> String {
     let storage = store.map(Seaweed::config).unwrap_or_default();
     format!(
@@ -306,12 +308,14 @@ auth_enabled: false
     segment_bytes: 256KB
 table:
   commit_timeout: 4s
+  checkpoint_interval: 5
 compactor:
   compaction_interval: 500ms
   min_blocks: 3
   close_after: 2s
   late_after: 5s
-  slice_duration: 1h
+  slice_duration: {SLICE_MINUTES}m
+  min_block_bytes: 0
   target_block_bytes: 1MB
   retention_delete_delay: 30s
   vacuum_interval: 2s

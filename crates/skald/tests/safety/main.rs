@@ -6,6 +6,7 @@
 
 mod backup;
 mod corruption;
+mod day_index;
 mod erasure;
 mod operations;
 #[path = "../support/mod.rs"]
@@ -31,6 +32,12 @@ const ALL_STREAMS: &str = r#"{app=~".+"}"#;
 
 fn start_compacting(data: &Path, extra_args: &[&str]) -> Server {
     Server::start(data, &[&FAST_COMPACTION, extra_args].concat())
+}
+
+fn start_of_day(days_ago: i64) -> i64 {
+    // Fixed once, so that `days_ago` means the same day before and after midnight.
+    static TODAY: LazyLock<i64> = LazyLock::new(|| now() / DAY);
+    (*TODAY - days_ago) * DAY
 }
 
 fn wait_until(description: &str, condition: impl FnMut() -> bool) {
@@ -106,9 +113,12 @@ fn backdate(data: &Path) {
 impl Server {
     /// Pushes to `{app="…"}`, timestamped at the start of the day `days_ago`, or now if that is 0.
     fn push_lines(&self, app: &str, days_ago: i64, lines: &[impl AsRef<str>]) -> &Self {
-        // Fixed once, so that `days_ago` means the same day before and after midnight.
-        static TODAY: LazyLock<i64> = LazyLock::new(|| now() / DAY);
-        let start = if days_ago == 0 { now() } else { (*TODAY - days_ago) * DAY };
+        let start = if days_ago == 0 { now() } else { start_of_day(days_ago) };
+        self.push_lines_at(app, start, lines)
+    }
+
+    /// Pushes to `{app="…"}`, with consecutive nanoseconds from `start`.
+    fn push_lines_at(&self, app: &str, start: i64, lines: &[impl AsRef<str>]) -> &Self {
         let values: Vec<_> =
             lines.iter().zip(start..).map(|(line, time)| json!([time.to_string(), line.as_ref()])).collect();
         let body = json!({"streams": [{"stream": {"app": app}, "values": values}]}).to_string();

@@ -1,8 +1,10 @@
 //! Reads entries back and verifies them against the ledger, the record of what was sent and acknowledged.
 
 use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skald_harness::push::Entry;
 use skald_harness::random::Random;
@@ -11,12 +13,13 @@ use skald_harness::server::Client;
 
 use super::ledger::State;
 use super::pusher::Shared;
-use super::workload::{STREAMS_PER_PUSHER, Workload};
+use super::workload::{DAY, STREAMS_PER_PUSHER, Workload};
 
 /// Maximum number of entries per query, which is Loki's default. A time range with more entries is split.
 const QUERY_LIMIT: usize = 5000;
 /// Target number of entries per time range before any splitting.
 const ENTRIES_PER_RANGE: usize = 3000;
+const DAY_INDEX_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Counts how often each entry was found, and collects violations.
 pub(crate) struct FoundEntries {
@@ -101,12 +104,12 @@ pub(crate) fn read_back(
     let before = shared.ledger.snapshot();
     let mut found = FoundEntries::new(*workload);
     let direction = if random.percent(50) { "forward" } else { "backward" };
-    for (crosses_midnight, operator) in [(true, "=~"), (false, "!~")] {
-        // The first stream of each pusher has timestamps around the previous midnight, and the other streams
+    for (starts_before_midnight, operator) in [(true, "=~"), (false, "!~")] {
+        // The first stream of each pusher starts shortly before the previous midnight, and the other streams
         // start half an hour before the run. The two groups may be hours apart, so each is read over its own
         // time range.
-        let streams =
-            (0..workload.streams()).filter(|s| s.is_multiple_of(STREAMS_PER_PUSHER) == crosses_midnight);
+        let streams = (0..workload.streams())
+            .filter(|s| s.is_multiple_of(STREAMS_PER_PUSHER) == starts_before_midnight);
         let (mut low, mut high, mut expected) = (i64::MAX, i64::MIN, 0);
         for stream in streams {
             low = low.min(workload.time_bounds(stream, since[stream]).0);
@@ -134,7 +137,26 @@ pub(crate) fn read_back(
     Ok((violations, count))
 }
 
-/// Returns a selector for the streams that cross midnight (`operator` is `=~`), or for the others (`!~`).
+/// Counts all entries until a day index serves the count. It must be `expected` every time.
+pub(crate) fn count_with_day_index(shared: &Shared, expected: usize) -> Result<()> {
+    let time = (shared.workload.start + DAY).to_string();
+    let query = r#"sum(count_over_time({job="crash-test"}[3d]))"#;
+    let parameters = [("query", query), ("time", &time), ("explain", "true")];
+
+    let started = Instant::now();
+    loop {
+        let response = shared.client.get("/loki/api/v1/query", &parameters)?.json()?;
+        let count = &response["data"]["result"][0]["value"][1];
+        ensure!(*count == expected.to_string(), "counted {count} entries instead of {expected}");
+        if response.to_string().contains("day_index") {
+            return Ok(());
+        }
+        ensure!(started.elapsed() < DAY_INDEX_TIMEOUT, "no day index within {DAY_INDEX_TIMEOUT:?}");
+        sleep(Duration::from_millis(200));
+    }
+}
+
+/// Returns a selector for the streams that start before midnight (`operator` is `=~`), or for the others (`!~`).
 fn midnight_selector(workload: &Workload, operator: &str) -> String {
     let streams: Vec<String> =
         (0..workload.pushers).map(|pusher| (pusher * STREAMS_PER_PUSHER).to_string()).collect();

@@ -12,7 +12,9 @@ const MILLISECOND: i64 = 1_000_000;
 const STEP: i64 = 20 * MILLISECOND;
 /// Maximum number of steps by which an out-of-order entry is late.
 const MAX_LATE_ENTRIES: usize = 30;
-const DAY: i64 = 24 * 3600 * 1000 * MILLISECOND;
+pub(crate) const DAY: i64 = 24 * 3600 * 1000 * MILLISECOND;
+/// The length of a compaction slice.
+pub(crate) const SLICE_MINUTES: i64 = 10;
 
 /// The entries of a run, as a pure function of the seed and the start time.
 #[derive(Clone, Copy, Debug)]
@@ -79,11 +81,13 @@ impl Workload {
         base + tied as i64 * STEP - late.min(tied as i64 * STEP)
     }
 
-    /// Returns the timestamp of a stream's first entry. Each pusher's first stream crosses midnight; the
-    /// others start half an hour before the run.
+    /// Returns the timestamp of a stream's first entry. Each pusher's first stream starts in another slice of the
+    /// previous day, so that the day gets an index. That of the first pusher crosses midnight. The other streams start
+    /// half an hour before the run.
     fn base_timestamp(&self, stream: usize) -> i64 {
+        let earlier_slices = (stream / STREAMS_PER_PUSHER) as i64;
         match stream % STREAMS_PER_PUSHER {
-            0 => self.start / DAY * DAY - 10_000 * MILLISECOND,
+            0 => self.start / DAY * DAY - (10_000 + earlier_slices * SLICE_MINUTES * 60_000) * MILLISECOND,
             _ => self.start - 30 * 60_000 * MILLISECOND,
         }
     }
