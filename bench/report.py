@@ -42,13 +42,16 @@ and are not counted. To reproduce the run, see
 def version(name, binary):
     output = subprocess.run([binary, "--version"], capture_output=True, text=True)
     found = re.search(r"\d+\.\d+\.\d+", output.stdout + output.stderr)
-    return f"{name} {found[0]}" if found else name
+    # A Go binary lists its build settings. Without cgo, VictoriaLogs uses another zstd library and stores far more bytes.
+    cgo = re.search(rb"build\tCGO_ENABLED=([01])", pathlib.Path(binary).read_bytes())
+    build = "" if not cgo else " with cgo" if cgo[1] == b"1" else " without cgo"
+    return f"{name} {found[0] if found else 'of unknown version'}{build}"
 
 
 def table(result):
     servers = {name: result["servers"][name] for name in SERVERS if name in result["servers"]}
     rows = [["", *(SERVERS[name] for name in servers)], ["---", *["---:"] * len(servers)]]
-    for key, title in {"background_cpu_s": "Ingestion or compaction, CPU s", "stored_mb": "Stored, MB", "peak_rss_mb": "Peak RSS, MB"}.items():
+    for key, title in {"background_cpu_s": "Ingestion or compaction, CPU s", "stored_mb": "Stored, with indexes, MB", "peak_rss_mb": "Peak RSS, MB"}.items():
         rows.append([title, *(str(server[key]) for server in servers.values())])
     for query in servers["skald"]["queries"]:
         runs = {name: server["queries"][query] for name, server in servers.items()}

@@ -17,7 +17,7 @@ import argparse, concurrent.futures, dataclasses, os, pathlib, random, statistic
 
 import copies, lines
 from lines import DAY, S, SLICE
-from rig import Meter, Skald, Store, cluster_of, live_blocks, print_table, read_log, replicas, wait_for
+from rig import Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
 
 ALL = '{service_name=~".+"}'
 NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
@@ -78,12 +78,14 @@ def queries(month):
     ranking = lambda response: response.get("data", response)["total_groups"]
     yield "cost by service", "/api/v1/cost", {"query": ALL, "patterns": 0, **span}, ranking, len({pod["app"] for pod in labels})
     runs = lambda response: response.get("data", response)["total_runs"]
-    yield "runs", "/api/v1/runs", {"query": ALL, **span}, runs, sum("run_id" in pod for pod in labels)
+    # A block at the edge of the range would be opened, and a copy has the streams of its original.
+    yield "runs", "/api/v1/runs", {"query": ALL, **whole_days}, runs, sum("run_id" in pod for pod in labels)
 
 
 def measure_queries(o, store, month, title, skipped=()):
     """Runs each query twice in a new process with default settings."""
     store.latency, columns = o.latency, {"cold": {}, "again": {}, "peak RSS, MB": {}}
+    wrong = []
     for name, path, params, reduce, expected in queries(month):
         if name in skipped:
             continue
@@ -91,10 +93,12 @@ def measure_queries(o, store, month, title, skipped=()):
             for column in ("cold", "again"):
                 with Meter(store, skald) as meter:
                     response = skald.get(path, **params)
-                assert reduce(response) == expected, f"{name}: {str(reduce(response))[:300]} instead of {str(expected)[:300]}"
+                if reduce(response) != expected:
+                    wrong.append(f"{name}, {column}: {str(reduce(response))[:300]} instead of {str(expected)[:300]}")
                 columns[column][name] = meter.text()
             columns["peak RSS, MB"][name] = skald.megabytes("VmHWM")
     print_table(title, columns)
+    assert not wrong, "\n".join(wrong)
 
 
 def describe(store, sizes):
@@ -254,12 +258,15 @@ def replicated(o):
                 members[0].flush()
         flushed, gigabytes = live_blocks(store), o.seconds * lines.RATE / 1e9
         columns[size] = {"flushed blocks per GB": len(flushed) / gigabytes, "CPU seconds per GB": meter["cpu"] / gigabytes,
+                         "PUT and LIST requests per GB": (meter["PUT"] + meter["LIST"]) / gigabytes, "GET requests per GB": meter["GET"] / gigabytes,
                          "stored copies of a line": f'{sum(tag["summary"]["rows"] for tag in flushed) / rows:.2f}'}
 
         # Only the table is kept, or queries would wait for the ingesters that are gone.
         for key in store.find("^(?!t/)"):
             store.delete(key)
-        compact(o, store, {"compactor.close_after": "1h"})
+        with Meter(store) as meter:
+            compact(o, store, {"compactor.close_after": "1h"})
+        columns[size]["PUT, LIST and GET requests per GB of one pass"] = ", ".join(number(meter[kind] / gigabytes) for kind in ("PUT", "LIST", "GET"))
         columns[size]["blocks after one pass"] = len(live_blocks(store))
         with replicas(o, store, size, NO_COMPACTION) as members, Meter(store, *members) as meter:
             assert total(members[0].get("query_range", **histogram(ALL, start, start + (o.seconds + 60) * S, 60))) == rows
