@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use skald_model::{LabelsRef, TenantId, Timestamp, Verdict};
-use skald_storage::rewrite::{KeepAll, Removal, RowFilter, block_name, rewrite_into};
+use skald_storage::rewrite::{Removal, RowFilter, block_name, rewrite_into};
 use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, NewBlock, Snapshot, block_path};
 use tokio::time::Instant;
 
@@ -106,8 +106,6 @@ impl Compactor {
         let (catalog, writer) = (&self.deps.catalog, &self.deps.name);
         let removal = match verdict {
             Verdict::Drop => return Ok(Vec::new()),
-            // A block in an older format is rewritten instead of copied, which upgrades it.
-            Verdict::Keep if block.summary.is_legacy() => Arc::new(KeepAll::default()),
             Verdict::Keep => {
                 // The copy gets a random name, so that no other attempt writes or commits the same file. If
                 // the caller's commit conflicts, the file stays unreferenced and vacuum deletes it.

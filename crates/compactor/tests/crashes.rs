@@ -737,27 +737,3 @@ fn disk_pressure_skips_deletion_delay() {
         sim.check_invariants().await;
     });
 }
-
-#[test]
-fn upgrades_legacy_block() {
-    simulate(7, || async {
-        let sim = Simulation::new();
-        let (catalog, tenant) = (sim.catalog(), &sim.tenant);
-        let file = Bytes::from_static(include_bytes!("../../storage/tests/golden/v1.parquet"));
-        let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
-        let path = block_path(epoch_day(meta.streams().totals().min_ts), "1-old-c2-0000000000000001-0000");
-        // The block was written for another tenant, so repair adopts it only into an existing table.
-        let create = FlushCommit { blocks: vec![], app_id: "test".into(), app_version: 1 };
-        catalog.commit_flush(tenant, &create).await.unwrap();
-        catalog.put_block(tenant, &path, file).await.unwrap();
-        repair(&catalog, tenant).await;
-        let old = catalog.snapshot(tenant).await.unwrap().blocks[0].summary.clone();
-        sim.compactor(sim.catalog()).run_round().await;
-        let new = catalog.snapshot(tenant).await.unwrap().blocks[0].clone();
-        assert!(old.is_legacy() && !new.summary.is_legacy());
-        assert_eq!(new.summary.digest, old.digest);
-        assert_eq!(new.summary.fields, ["ip", "level", "run", "sha"]);
-        let depth = VerifyDepth::Rows(skald_logql::field_readers());
-        catalog.verify_block(tenant, &new, depth).await.unwrap();
-    });
-}

@@ -385,9 +385,7 @@ impl Drop for Wal {
 
 /// Returns the table version of each tenant's last flush, according to the watermarks persisted in `dir`.
 pub fn flushed_versions(dir: &std::path::Path) -> Vec<(TenantId, i64)> {
-    // `i64::MAX` stands for a watermark that was persisted without a version.
-    let watermarks =
-        watermarks::read(dir).flushed.into_iter().filter(|(_, watermark)| watermark.version < i64::MAX);
+    let watermarks = watermarks::read(dir).flushed.into_iter();
     watermarks.map(|(tenant, watermark)| (tenant, watermark.version)).collect()
 }
 

@@ -14,8 +14,7 @@
 //! ```
 //!
 //! `metadata` is `length << 1` if the entry has its own metadata. It is `slot << 1 | 1` if the entry reuses
-//! an earlier entry's metadata, where `slot` indexes a ring buffer of the 16 most recent values. Version 1,
-//! in which `metadata` is the plain length, can still be decoded.
+//! an earlier entry's metadata, where `slot` indexes a ring buffer of the 16 most recent values.
 //!
 //! A Snappy-compressed client request is reused as the body, so a WAL append needs no compression.
 
@@ -146,8 +145,6 @@ pub enum DecodeError {
 pub type Decompress<'a> = &'a dyn Fn(&[u8], usize) -> Option<Vec<u8>>;
 
 const VERSION: u8 = 2;
-/// The format version without shared metadata.
-const VERSION_UNSHARED: u8 = 1;
 // Body codecs.
 const PLAIN: u8 = 0;
 const SNAPPY: u8 = 1;
@@ -348,7 +345,7 @@ fn decode(
 ) -> Result<Entries, DecodeError> {
     let mut reader = Reader { bytes, pos: 0 };
     let version = reader.u8()?;
-    if !matches!(version, VERSION | VERSION_UNSHARED) {
+    if version != VERSION {
         return Err(DecodeError::Unknown(version));
     }
     let codec = reader.u8()?;
@@ -372,11 +369,10 @@ fn decode(
             time = time.wrapping_add(unzigzag(reader.varint()?));
             let start = end.checked_add(unzigzag(reader.varint()?)).ok_or(DecodeError::Truncated)?;
             let line_len = reader.len()?;
-            let (meta_start, meta_len) = match (version, reader.varint()?) {
-                (VERSION, slot) if slot & 1 == 1 => recent.get((slot >> 1) as usize),
-                (version, len) => {
-                    let len = if version == VERSION { len >> 1 } else { len };
-                    let len = u32::try_from(len).map_err(|_| DecodeError::Truncated)?;
+            let (meta_start, meta_len) = match reader.varint()? {
+                slot if slot & 1 == 1 => recent.get((slot >> 1) as usize),
+                shifted_len => {
+                    let len = u32::try_from(shifted_len >> 1).map_err(|_| DecodeError::Truncated)?;
                     let start = u32::try_from(metadata_len).map_err(|_| DecodeError::Truncated)?;
                     metadata_len = metadata_len.checked_add(len as usize).ok_or(DecodeError::Truncated)?;
                     recent.add(start, len);
@@ -525,24 +521,9 @@ mod tests {
     }
 
     #[test]
-    fn decodes_version_1() {
-        // One stream with two entries that do not share metadata.
-        // Version, codec, body length, decoded length, stream count, label kind.
-        let mut bytes = vec![1, 0, 2, 2, 1, 1];
-        let labels = Labels::from_pairs([("app", "a")]);
-        bytes.push(labels.packed().len() as u8);
-        bytes.extend_from_slice(labels.packed());
-        bytes.extend_from_slice(&[0; 8]);
-        // The entry count, then per entry: timestamp delta, line offset, line length, metadata length.
-        bytes.extend_from_slice(&[2, 2, 0, 1, 4, 2, 0, 1, 4]);
-        bytes.extend_from_slice(b"\x01k\x01v\x01k\x01wxy");
-        let b = Batch::decode(&bytes.into(), &no_decompress).unwrap();
-        let entries: Vec<_> = b
-            .stream_entries(&b.streams[0])
-            .iter()
-            .map(|e| (e.timestamp, b.entries.line(e), b.entries.metadata(e).get("k")))
-            .collect();
-        assert_eq!(entries, [(1, &b"x"[..], Some("v")), (2, &b"y"[..], Some("w"))]);
+    fn rejects_version_1() {
+        let empty = Bytes::from_static(&[1, 0, 0, 0, 0]);
+        assert!(matches!(Batch::decode(&empty, &no_decompress), Err(DecodeError::Unknown(1))));
     }
 
     fn no_decompress(_: &[u8], _: usize) -> Option<Vec<u8>> {

@@ -18,7 +18,6 @@ use crate::removals::entry_source;
 /// it also serves later queries.
 const MAX_INDEX_TO_PAGES_RATIO: u64 = 8;
 const DISABLED: &str = "disabled";
-const LEGACY_BLOCK: &str = "the block has an older format; compaction upgrades it";
 
 /// The optimizations that a querier may use. None of them changes a result, which tests verify by disabling them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +61,6 @@ impl Optimizations {
             leaf.predicate.is_trivial() && leaf.is_line_independent(),
             "the query reads lines or unwraps a label",
         )?;
-        require(!block.sections.is_empty(), LEGACY_BLOCK)?;
         let is_affected = rules.may_affect(&entry_source(block), block.min_ts, block.max_ts);
         require(!is_affected, "a delete request or retention applies to the block")?;
         // A pre-aggregated count cannot be split between two windows, so every window edge within the block
@@ -79,7 +77,6 @@ impl Optimizations {
     /// Parquet file, and `block.sections` lists their positions.
     pub(crate) fn plan_index(self, kind: &'static IndexKind, block: &BlockRef) -> Decision<IndexLocation> {
         require(self.line_indexes, DISABLED)?;
-        require(!block.sections.is_empty(), LEGACY_BLOCK)?;
         kind.locate(&block.sections.clone().into()).ok_or_else(|| "the block has none".to_owned())
     }
 
@@ -133,12 +130,11 @@ pub(crate) fn check_fields(projection: &ColumnProjection, columns: &RowGroupColu
 }
 
 fn check_columns(projection: &ColumnProjection, columns: &RowGroupColumns) -> Decision {
-    let reject = |reason: String| Err(if columns.is_legacy() { LEGACY_BLOCK.to_owned() } else { reason });
     if let Some(name) = columns.unavailable_metadata(projection) {
-        return reject(format!("structured metadata {name} has no column"));
+        return Err(format!("structured metadata {name} has no column"));
     }
     if projection.fields.is_some() && !columns.has_fields() {
-        return reject("the block was written without field columns".to_owned());
+        return Err("the block was written without field columns".to_owned());
     }
     Ok(())
 }

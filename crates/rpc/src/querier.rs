@@ -20,8 +20,7 @@ pub struct BlockRef {
     /// The file offset of the block's tail (indexes and Parquet footer). One read from here to the end of the
     /// file is enough to open the block.
     pub tail_offset: u64,
-    /// The encoded section directory, which locates the indexes that Skald adds to the Parquet file. Empty
-    /// for blocks of format version 1.
+    /// The encoded section directory, which locates the indexes that Skald adds to the Parquet file.
     pub sections: Arc<str>,
     /// The ID of the compaction that wrote the block, or 0 for a flushed block. A compaction deduplicates its
     /// output, so queries do not look for duplicates between blocks with the same nonzero ID.

@@ -48,9 +48,9 @@ pub const DEFAULT_ID_FILTER_PERCENT: f64 = 3.2;
 
 const SECTION: SectionKind = SectionKind { name: "day index", version: 1 };
 
-/// Returns `true` if an index may cover `block`. Flushed and legacy blocks are about to be rewritten.
+/// Returns `true` if an index may cover `block`. Flushed blocks are about to be rewritten.
 pub fn is_indexable(block: &BlockEntry) -> bool {
-    block.origin.level > 0 && !block.summary.is_legacy()
+    block.origin.level > 0
 }
 
 /// The budgets for writing an index.

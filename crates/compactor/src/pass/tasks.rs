@@ -48,7 +48,6 @@ pub(super) struct RewriteTask {
 pub(super) enum RewriteKind {
     Removal,
     Merge(Reason),
-    Upgrade,
 }
 
 /// The order in which tasks run. Removals go first, so that a backlog of merges does not delay a delete.
@@ -58,7 +57,6 @@ pub(super) enum Priority {
     Removal,
     RemovingMerge,
     Merge,
-    Upgrade,
     Index,
 }
 
@@ -70,7 +68,6 @@ impl RewriteKind {
             Self::Merge(Reason::Gather) => "gather",
             Self::Merge(Reason::Close) => "close",
             Self::Merge(Reason::Late) => "late",
-            Self::Upgrade => "upgrade",
         }
     }
 }
@@ -99,7 +96,6 @@ impl Task {
                 RewriteKind::Removal => Priority::Removal,
                 RewriteKind::Merge(_) if rewrite.removes_entries => Priority::RemovingMerge,
                 RewriteKind::Merge(_) => Priority::Merge,
-                RewriteKind::Upgrade => Priority::Upgrade,
             },
             Self::Index(_) => Priority::Index,
         }
@@ -232,13 +228,11 @@ impl Compactor {
             jobs.retain(|job| !removes_entries(job));
         }
 
-        // A merge also removes entries and upgrades its inputs. Any other block is rewritten on its own.
+        // A merge also removes entries. Any other block is rewritten on its own.
         let merged: BTreeSet<&str> = jobs.iter().flat_map(Job::inputs).map(|b| b.path.as_str()).collect();
         for block in usable.iter().filter(|block| !merged.contains(&*block.path)) {
             if due.rewrite.contains(&*block.path) {
-                tasks.push(self.single_block_task(block, RewriteKind::Removal));
-            } else if block.summary.is_legacy() {
-                tasks.push(self.single_block_task(block, RewriteKind::Upgrade));
+                tasks.push(self.removal_task(block));
             }
         }
 
@@ -291,12 +285,12 @@ impl Compactor {
     }
 
     /// Plans the rewrite of a single block, which keeps its position in its run.
-    fn single_block_task(&self, block: &Arc<BlockEntry>, kind: RewriteKind) -> Task {
+    fn removal_task(&self, block: &Arc<BlockEntry>) -> Task {
         Task::Rewrite(Box::new(RewriteTask {
-            kind,
+            kind: RewriteKind::Removal,
             runs: vec![vec![block.clone()]],
             options: self.single_block_options(block),
-            removes_entries: kind == RewriteKind::Removal,
+            removes_entries: true,
         }))
     }
 

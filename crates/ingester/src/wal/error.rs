@@ -33,6 +33,18 @@ pub enum Error {
         reason: String,
     },
 
+    /// A segment file is intact, but has another format. Unlike corruption, it is never skipped.
+    #[error(
+        "write-ahead log: {path} has the unsupported format version {version}; flush it with the build that wrote it",
+        path = path.display()
+    )]
+    UnsupportedVersion {
+        /// The segment file.
+        path: PathBuf,
+        /// The version in its header.
+        version: u32,
+    },
+
     /// Another process holds the lock on the WAL directory.
     #[error(
         "write-ahead log: {path} is in use by another process; give each ingester its own directory (ingester.wal.dir)",

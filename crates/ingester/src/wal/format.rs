@@ -19,7 +19,7 @@ use skald_model::{PushStamp, TenantId};
 
 use super::Lsn;
 
-/// The format version that this build writes.
+/// The format version that this build reads and writes.
 pub(crate) const VERSION: u32 = 2;
 /// Size of a file header in bytes.
 pub(crate) const FILE_HEADER_LEN: usize = 32;
@@ -64,11 +64,7 @@ impl FileHeader {
         if crc32fast::hash(&bytes[..28]) != u32_at(bytes, 28) {
             return Err("file header checksum mismatch".into());
         }
-        let version = u32_at(bytes, 8);
-        if !(1..=VERSION).contains(&version) {
-            return Err(format!("unsupported format version: expected 1 to {VERSION}, got {version}"));
-        }
-        Ok(Self { version, sequence: u64_at(bytes, 12), first_lsn: u64_at(bytes, 20) })
+        Ok(Self { version: u32_at(bytes, 8), sequence: u64_at(bytes, 12), first_lsn: u64_at(bytes, 20) })
     }
 }
 
@@ -119,18 +115,13 @@ pub(crate) fn encode_prefix(tenant: &TenantId, stamp: &PushStamp) -> Vec<u8> {
     out
 }
 
-/// Splits a payload into tenant, stamp and encoded batch. `version` is the file's format version.
-pub(crate) fn decode_payload(payload: &Bytes, version: u32) -> Option<(TenantId, PushStamp, Bytes)> {
+/// Splits a payload into tenant, stamp and encoded batch.
+pub(crate) fn decode_payload(payload: &Bytes) -> Option<(TenantId, PushStamp, Bytes)> {
     let name_end = 1 + usize::from(*payload.first()?);
     let name = std::str::from_utf8(payload.get(1..name_end)?).ok()?;
     let rest = payload.get(name_end..)?;
-    // Version 1 stores an epoch number instead of a stamp. The epoch length is not recorded, so the push gets
-    // the default stamp and counts as very old.
-    let (stamp, len) = match version {
-        1 => (rest.first_chunk::<8>().map(|_| PushStamp::default())?, 8),
-        _ => (PushStamp::decode(rest.first_chunk()?), PushStamp::ENCODED_LEN),
-    };
-    Some((TenantId::new(name).ok()?, stamp, payload.slice(name_end + len..)))
+    let stamp = PushStamp::decode(rest.first_chunk()?);
+    Some((TenantId::new(name).ok()?, stamp, payload.slice(name_end + PushStamp::ENCODED_LEN..)))
 }
 
 fn u32_at(bytes: &[u8], offset: usize) -> u32 {
@@ -170,9 +161,9 @@ mod tests {
             let mut bytes = encode_prefix(&tenant, &stamp);
             bytes.extend_from_slice(b"batch");
             let bytes = Bytes::from(bytes);
-            prop_assert_eq!(decode_payload(&bytes, VERSION), Some((tenant, stamp, Bytes::from_static(b"batch"))));
+            prop_assert_eq!(decode_payload(&bytes), Some((tenant, stamp, Bytes::from_static(b"batch"))));
             let truncated = bytes.slice(..truncated_len.min(bytes.len()));
-            let _ = (decode_payload(&truncated, VERSION), decode_payload(&truncated, 1));
+            let _ = decode_payload(&truncated);
         }
     }
 }

@@ -52,7 +52,6 @@ pub struct Replay {
 #[derive(Debug)]
 struct OpenFile {
     sequence: u64,
-    version: u32,
     reader: BufReader<File>,
     offset: u64,
     len: u64,
@@ -170,10 +169,14 @@ impl Replay {
         let mut header = Vec::with_capacity(FILE_HEADER_LEN);
         reader.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(io_error)?;
         let decoded = FileHeader::decode(&header);
-        let version = decoded.as_ref().map_or(VERSION, |h| h.version);
+        if let Ok(FileHeader { version, .. }) = decoded
+            && version != VERSION
+        {
+            return Err(Error::UnsupportedVersion { path, version });
+        }
+
         let offset = header.len() as u64;
-        let mut file =
-            OpenFile { sequence, version, reader, offset, len, is_last, truncation_reported: false };
+        let mut file = OpenFile { sequence, reader, offset, len, is_last, truncation_reported: false };
         if let Err(reason) = decoded {
             if is_last && len <= FILE_HEADER_LEN as u64 && self.files.recovered_synced_len(sequence) == 0 {
                 // Older builds could crash while creating a file, before writing any record. Remove it now:
@@ -273,7 +276,7 @@ impl OpenFile {
         if header.lsn <= last_lsn {
             return Ok(Err(format!("out-of-order record: LSN {} follows {last_lsn}", header.lsn)));
         }
-        let Some((tenant, stamp, batch)) = decode_payload(&Bytes::from(payload), self.version) else {
+        let Some((tenant, stamp, batch)) = decode_payload(&Bytes::from(payload)) else {
             return Ok(Err(format!("invalid tenant or stamp in record {}", header.lsn)));
         };
         self.offset += RECORD_HEADER_LEN as u64 + payload_len;
@@ -292,7 +295,7 @@ pub fn count_unflushed(dir: &std::path::Path) -> Result<usize> {
         // A file that was deleted concurrently had been flushed.
         let bytes = Bytes::from(std::fs::read(files.path(sequence)).unwrap_or_default());
         let is_unflushed = |(offset, header): &(usize, RecordHeader)| {
-            let payload = decode_payload(&bytes.slice(offset + RECORD_HEADER_LEN..), VERSION);
+            let payload = decode_payload(&bytes.slice(offset + RECORD_HEADER_LEN..));
             let watermark = payload.and_then(|(tenant, ..)| files.recovered_watermark(&tenant));
             watermark.is_none_or(|watermark| watermark.lsn < header.lsn)
         };

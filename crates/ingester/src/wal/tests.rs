@@ -89,6 +89,22 @@ fn record_offsets(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
+fn refuses_other_format_version_even_if_corruption_is_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = WalConfig { corrupt_action: CorruptAction::Skip, ..config(dir.path()) };
+    write(&config, &["one"]);
+
+    let path = first_file(dir.path());
+    let mut bytes = std::fs::read(&path).unwrap();
+    let header = format::FileHeader { version: 1, ..format::FileHeader::decode(&bytes).unwrap() };
+    bytes[..FILE_HEADER_LEN].copy_from_slice(&header.encode());
+    std::fs::write(&path, &bytes).unwrap();
+
+    assert!(matches!(read(&config), Err(Error::UnsupportedVersion { version: 1, .. })));
+    assert_eq!(std::fs::read(&path).unwrap(), bytes);
+}
+
+#[test]
 fn replays_in_order_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());

@@ -100,12 +100,11 @@ fn decode(contents: &str) -> Option<Watermarks> {
     let mut watermarks = Watermarks::default();
     for line in lines.lines() {
         let (name, numbers) = line.split_once(' ')?;
-        // Older builds omit the version. `i64::MAX` ensures that no table validates such a watermark.
-        let (first, second) = numbers.split_once(' ').map_or((numbers, None), |(a, b)| (a, Some(b)));
+        let (first, second) = numbers.split_once(' ')?;
         if name == END_KEY {
-            watermarks.end = Some(WalEnd { sequence: first.parse().ok()?, synced: second?.parse().ok()? });
+            watermarks.end = Some(WalEnd { sequence: first.parse().ok()?, synced: second.parse().ok()? });
         } else {
-            let version = second.map_or(Some(i64::MAX), |version| version.parse().ok())?;
+            let version = second.parse().ok()?;
             watermarks
                 .flushed
                 .insert(TenantId::new(name).ok()?, WalWatermark { lsn: first.parse().ok()?, version });

@@ -59,7 +59,6 @@ pub(crate) struct ColumnDirectory {
 /// The metadata names and fields of one row group.
 #[derive(Debug)]
 pub struct RowGroupColumns {
-    is_legacy: bool,
     lists_all_metadata: bool,
     entries: Vec<ColumnEntry>,
 }
@@ -81,9 +80,9 @@ pub(crate) struct ColumnEntry {
 
 /// The columns of a row group in a block without a column directory, with and without structured metadata.
 pub(crate) static UNLISTED_METADATA: RowGroupColumns =
-    RowGroupColumns { is_legacy: true, lists_all_metadata: false, entries: Vec::new() };
+    RowGroupColumns { lists_all_metadata: false, entries: Vec::new() };
 pub(crate) static NO_METADATA: RowGroupColumns =
-    RowGroupColumns { is_legacy: true, lists_all_metadata: true, entries: Vec::new() };
+    RowGroupColumns { lists_all_metadata: true, entries: Vec::new() };
 
 fn corrupt_columns(detail: impl Into<String>) -> Error {
     corrupt("columns", detail)
@@ -148,7 +147,7 @@ impl RowGroupColumns {
                 non_null_count,
             });
         }
-        rest.is_empty().then_some(Self { is_legacy: false, lists_all_metadata, entries })
+        rest.is_empty().then_some(Self { lists_all_metadata, entries })
     }
 
     /// Returns a structured metadata name that `projection` reads and that may occur in the row group, but
@@ -166,11 +165,6 @@ impl RowGroupColumns {
                 names.iter().find(|name| metadata().all(|entry| entry.name != **name)).map(String::as_str)
             }
         }
-    }
-
-    /// Returns `true` if the block has no column directory, as in format version 1.
-    pub fn is_legacy(&self) -> bool {
-        self.is_legacy
     }
 
     /// Returns `true` if the lines were parsed when the row group was written.

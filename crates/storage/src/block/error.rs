@@ -1,5 +1,7 @@
 //! Error type for reading and writing blocks.
 
+use super::format::{MIN_VERSION, VERSION};
+
 /// An error while reading or writing a block.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -7,12 +9,10 @@ pub enum Error {
     #[error("not a Skald block: {0}")]
     Foreign(&'static str),
     /// This build cannot read the block's format version.
-    #[error("unsupported block format version {found}: this build reads versions up to {supported}")]
+    #[error("unsupported block format version {found}: this build reads versions {MIN_VERSION} to {VERSION}")]
     UnsupportedVersion {
         /// The version in the file.
         found: u32,
-        /// The newest version that this build reads.
-        supported: u32,
     },
     /// The supplied tail is too short. The caller must fetch from `offset` to the end of the file and retry.
     #[error("incomplete block tail: need bytes from offset {offset}")]

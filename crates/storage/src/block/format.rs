@@ -21,14 +21,15 @@
 //! its own *sections* through the [`SectionDirectory`](super::SectionDirectory). Pages carry the standard Parquet CRC.
 //!
 //! # Compatibility
-//! All later builds can read version 2. Version 1 has the same pages and stream index. Its other sections are
-//! ignored, and compaction rewrites such blocks.
+//! All later builds can read version 2.
 
 use super::error::{Error, Result, corrupt};
 use super::sections::SectionKind;
 
 /// The format version that this build writes.
 pub const VERSION: u32 = 2;
+/// The oldest format version that this build reads.
+pub const MIN_VERSION: u32 = 2;
 
 /// Footer key for the format version.
 pub const KEY_VERSION: &str = "skald.version";
@@ -165,8 +166,8 @@ impl PageIndexCrc {
 /// Parses the format version and rejects unsupported ones.
 pub(crate) fn check_version(value: &str) -> Result<u32> {
     let found = value.parse().map_err(|_| corrupt("footer", format!("invalid format version {value:?}")))?;
-    if found == 0 || found > VERSION {
-        return Err(Error::UnsupportedVersion { found, supported: VERSION });
+    if !(MIN_VERSION..=VERSION).contains(&found) {
+        return Err(Error::UnsupportedVersion { found });
     }
     Ok(found)
 }

@@ -203,15 +203,10 @@ impl BlockMeta {
         let version = check_version(version)?;
         let pages_crc = footer_value(KEY_PAGES).and_then(|crc| crc.parse::<u32>().ok());
         let sections = SectionDirectory::from(footer_value(KEY_SECTIONS).unwrap_or_default().to_owned());
-        let locate = |kind: SectionKind| {
-            // Version 1 has one footer key per section.
-            let legacy = || Section::parse(footer_value(&format!("skald.{}", kind.name))?);
-            if version == 1 { legacy() } else { sections.get(kind) }
-        };
-        let streams_section = locate(STREAMS).ok_or_else(|| corrupt("footer", "no stream index"))?;
+        let streams_section = sections.get(STREAMS).ok_or_else(|| corrupt("footer", "no stream index"))?;
         let tail_offset = streams_section.offset;
         let mut streams = StreamIndex::open(tail.section(streams_section, STREAMS)?)?;
-        if let Some(section) = locate(METADATA_SIZES) {
+        if let Some(section) = sections.get(METADATA_SIZES) {
             streams.set_metadata_sizes(tail.section(section, METADATA_SIZES)?)?;
         }
         let columns = sections.get(COLUMNS).filter(|_| mode != LoadMode::Minimal);

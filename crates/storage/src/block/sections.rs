@@ -46,7 +46,7 @@ impl Section {
     }
 
     /// Parses `offset:length:crc32`.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let (offset, rest) = text.split_once(':')?;
         let (length, crc) = rest.split_once(':')?;
         Some(Self { offset: offset.parse().ok()?, length: length.parse().ok()?, crc: crc.parse().ok()? })
@@ -72,7 +72,6 @@ impl Section {
 }
 
 /// The sections of a block. It is kept in its encoded form, which the Delta log and query tasks pass on unchanged.
-/// It is empty for blocks of format version 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct SectionDirectory(Arc<str>);

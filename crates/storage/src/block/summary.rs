@@ -70,11 +70,6 @@ impl BlockSummary {
         })
     }
 
-    /// Returns `true` if the block has an older format version, which compaction upgrades.
-    pub fn is_legacy(&self) -> bool {
-        self.sections.is_empty()
-    }
-
     /// Returns `true` if the block may contain rows in `range` from streams that match `selector`.
     pub fn may_contain(&self, selector: &Selector, range: TimeRange) -> bool {
         self.rows > 0

@@ -373,11 +373,11 @@ fn rejects_foreign_file_and_newer_version() {
     let mut newer = one_row().write(&BlockOptions::default()).output;
     let offset = memchr::memmem::find(&newer, b"skald.version").unwrap() + "skald.version".len();
     // Skip the value's Thrift field header and length, and overwrite its only digit.
-    newer[offset + 2] = b'3';
+    newer[offset + 2] = b'9';
     let newer = Bytes::from(newer);
     assert!(matches!(
         BlockMeta::parse(&newer, newer.len() as u64),
-        Err(Error::UnsupportedVersion { found: 3, supported: 2 })
+        Err(Error::UnsupportedVersion { found: 9 })
     ));
 }
 
@@ -468,10 +468,10 @@ fn records_metadata_size_per_stream() {
 
     // Early blocks have no metadata sizes section. Renaming the section simulates that, because readers
     // ignore unknown names. They then divide the block's total among the streams by row count, here 2:1:1.
-    let mut legacy = file.to_vec();
-    let offset = memchr::memmem::find(&legacy, b"metadata:1:").unwrap();
-    legacy[offset] = b'x';
-    let meta = BlockMeta::parse(&Bytes::from(legacy), file.len() as u64).unwrap();
+    let mut unsized_file = file.to_vec();
+    let offset = memchr::memmem::find(&unsized_file, b"metadata:1:").unwrap();
+    unsized_file[offset] = b'x';
+    let meta = BlockMeta::parse(&Bytes::from(unsized_file), file.len() as u64).unwrap();
     let packed = metadata.packed().len() as u64 * 3;
     assert_eq!(sizes(&meta), [packed / 2, packed / 4, packed / 4]);
 }

@@ -54,10 +54,7 @@ impl Catalog {
             if verdict == Verdict::Drop || !range.overlaps(summary.min_ts, summary.max_ts) {
                 continue;
             }
-            if verdict == Verdict::Keep
-                && !summary.is_legacy()
-                && range.covers(summary.min_ts, summary.max_ts)
-            {
+            if verdict == Verdict::Keep && range.covers(summary.min_ts, summary.max_ts) {
                 blocks.push(self.copy_block(tenant, &block, target, &block.path).await?);
                 continue;
             }

@@ -35,8 +35,6 @@ use super::space::{Reserve, UseReserve};
 use crate::table::BlockOrigin;
 
 const STORE: &str = "LocalStore";
-/// Earlier versions staged uploads here, as `PID-RANDOM#N`.
-const LEGACY_STAGING_DIR: &str = ".staging";
 /// Every this many writes, [`LocalStore::housekeep`] runs.
 const WRITES_PER_HOUSEKEEPING: u64 = 16;
 /// Staging files older than this were left by a killed process. Newer ones may belong to a running process
@@ -83,8 +81,6 @@ impl LocalStore {
         if last_cleanup.is_none_or(|last| last.elapsed() > MAX_STAGING_AGE) {
             *last_cleanup = Some(Instant::now());
             delete_abandoned_uploads(&self.root);
-            // Fails unless the directory is empty.
-            let _ = fs::remove_dir(self.root.join(LEGACY_STAGING_DIR));
         }
     }
 
@@ -115,10 +111,9 @@ fn delete_abandoned_uploads(dir: &FsPath) {
 fn is_staged_block(path: &FsPath) -> Option<bool> {
     let (name, suffix) = path.file_name()?.to_str()?.rsplit_once('#')?;
     let partition = path.parent()?.file_name()?.to_str()?;
-    let is_legacy = partition == LEGACY_STAGING_DIR && name.trim_matches(|c: char| c.is_ascii_digit()) == "-";
     let is_block = BlockOrigin::from_path(&format!("{partition}/{name}")).is_some();
     let is_index = crate::day_index::DayIndexName::parse(name).is_some();
-    Some(suffix.parse::<u64>().is_ok() && (is_block || is_index || is_legacy))
+    Some(suffix.parse::<u64>().is_ok() && (is_block || is_index))
 }
 
 /// Maps `EACCES` to [`Error::PermissionDenied`], which is not retried.

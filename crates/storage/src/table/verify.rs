@@ -52,7 +52,8 @@ impl Catalog {
     /// Verifies a block, bypassing caches, and returns its footer.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] if the block is missing or corrupt; [`Error::Store`] if the store fails.
+    /// [`Error::Unreadable`] if the block is missing or corrupt; [`Error::Foreign`] if it is intact, but has a format
+    /// that this build does not read; [`Error::Store`] if the store fails.
     pub async fn verify_block(
         &self,
         tenant: &TenantId,
@@ -66,7 +67,11 @@ impl Catalog {
         if size != block.size() {
             return Err(corrupt(format!("invalid file size: expected {} bytes, got {size}", block.size())));
         }
-        let meta = self.open_block(tenant, block).await?.map_err(|e| corrupt(e.to_string()))?;
+
+        let meta = match self.open_block(tenant, block).await? {
+            Ok(meta) => meta,
+            Err(error) => return Err(self.classify_open_error(tenant, block, &error).await?),
+        };
         let found = BlockSummary::from_footer(&meta).map_err(|e| corrupt(e.to_string()))?;
         if let Some(property) = first_mismatch(&found, summary) {
             return Err(corrupt(format!("the file and the Delta log disagree on {property}")));
@@ -98,6 +103,25 @@ impl Catalog {
             crc.update(&self.read_range(tenant, &block.path, start..end).await?);
         }
         Ok(crc.finalize())
+    }
+
+    /// Tells an intact block in an unsupported format from a corrupt one, which a repair would discard.
+    async fn classify_open_error(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        error: &block::Error,
+    ) -> Result<Error> {
+        if matches!(error, block::Error::UnsupportedVersion { .. }) {
+            let checksum = self.checksum(tenant, block).await?;
+            if block.summary.crc32.is_none_or(|expected| expected == checksum) {
+                return Ok(Error::Foreign {
+                    table: tenant.to_string(),
+                    reason: format!("{}: {error}", block.path),
+                });
+            }
+        }
+        Ok(Error::unreadable(tenant, &block.path, error))
     }
 
     /// Verifies the checksums of the sections that [`Self::open_block`] does not read.

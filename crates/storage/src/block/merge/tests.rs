@@ -230,21 +230,6 @@ proptest! {
 }
 
 #[test]
-fn upgrades_version_1() {
-    for old in golden::EARLY_V1.into_iter().chain([golden::V1]) {
-        let options = MergeOptions { fields: Some(field_options()), ..MergeOptions::default() };
-        // A purge declines a block of the old format, so the block goes through a merge, which upgrades it.
-        // The argument `true` would let the purge skip writing if it removes no rows.
-        let purge = Purge::new(parse_with_indexes(&old), Box::new(|_, _, _| Verdict::Keep), true, &options);
-        assert!(purge.is_none(), "row groups of version 1 must not be copied");
-        let (files, blocks, _) = merge(&[vec![old.clone()]], |_| Verdict::Keep, options);
-        assert!(!blocks[0].summary.is_legacy());
-        assert_eq!(read_entries(&files[0]), read_entries(&old));
-        assert_sections_match_rows(&files[0]);
-    }
-}
-
-#[test]
 fn deduplicates_equal_timestamps_in_order() {
     let row = |n: usize| (0, 5, format!("line {n}"), Labels::empty());
     let even: Vec<Row> = (0..300).step_by(2).map(row).collect();

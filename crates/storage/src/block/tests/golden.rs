@@ -8,14 +8,9 @@ use skald_model::time::SECOND;
 use super::*;
 
 /// The rows of [`entries`], with all sections of format version 1.
-pub(crate) const V1: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v1.parquet"));
+const V1: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v1.parquet"));
 /// The rows of [`entries`] in three row groups, with the fields that [`field_options`] extracts.
 const V2: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v2.parquet"));
-/// Earlier variants of version 1: the index of trace IDs is a Bloom filter per page, or lies next to the footer.
-pub(crate) const EARLY_V1: [Bytes; 2] = [
-    Bytes::from_static(include_bytes!("../../../tests/golden/old-id-filter.parquet")),
-    Bytes::from_static(include_bytes!("../../../tests/golden/id-filter-in-tail.parquet")),
-];
 
 fn entries() -> Vec<Entry> {
     let entry = |n: u64| {
@@ -35,23 +30,12 @@ fn entries() -> Vec<Entry> {
 }
 
 #[test]
-fn reads_version_1_without_its_indexes() {
-    assert_eq!(read_entries(&V1), entries());
-    for file in EARLY_V1.into_iter().chain([V1]) {
-        let (meta, mut digest) = (parse_with_indexes(&file), Digest::default());
-        for entry in read_entries(&file) {
-            digest.add(EntryHash::new(entry.timestamp, entry.line.as_bytes(), entry.metadata.as_ref()));
-        }
-        assert_eq!((meta.version(), digest), (1, meta.streams().totals().digest));
-        assert!(BlockSummary::from_footer(&meta).unwrap().is_legacy());
-        assert_eq!(meta.probe(&substring_keys("nowhere 0123456789")), None);
-        let columns = meta.row_group_columns(0).unwrap();
-        assert!(columns.is_legacy() && !columns.has_fields());
-        assert_eq!(columns.unavailable_metadata(&projection(&["user"], &[])).is_some(), meta.has_metadata());
-        assert!(inspect(&file, file.len() as u64).unwrap().starts_with("block format 1"));
-    }
-    // 20 rows of the first stream have structured metadata, each 30 bytes of names and values.
-    assert_eq!(parse_with_indexes(&V1).streams().get(0).unwrap().metadata_bytes, 20 * 30);
+fn rejects_version_1() {
+    let error = BlockMeta::parse(&V1, V1.len() as u64).unwrap_err().to_string();
+    assert!(
+        error.starts_with("unsupported block format version 1: this build reads versions 2 to"),
+        "{error}"
+    );
 }
 
 /// Fails if the encoding of a section changes but its version does not.

@@ -97,3 +97,25 @@ async fn detects_field_columns_that_differ_from_lines() {
         |(column, row)| format!("corrupt block: columns: {column} does not match row {row} of its row group");
     assert_eq!(found, Vec::from_iter(expected.into_iter().zip(1..).map(message)));
 }
+
+#[tokio::test]
+async fn unsupported_format_is_corruption_only_if_the_checksum_differs() {
+    let file = bytes::Bytes::from_static(include_bytes!("../../../tests/golden/v1.parquet"));
+
+    for is_intact in [true, false] {
+        let catalog = new_catalog(Arc::new(InMemory::new()));
+        let mut old = block("b");
+        old.summary.file_size = file.len() as u64;
+        old.summary.crc32 = Some(crc32fast::hash(&file) ^ u32::from(!is_intact));
+        catalog.put_block(&tenant(), &old.path, file.clone()).await.unwrap();
+        let flush = FlushCommit { blocks: vec![old], app_id: "i".into(), app_version: 1 };
+        catalog.commit_flush(&tenant(), &flush).await.unwrap();
+
+        let report = catalog.check(&tenant(), VerifyDepth::Footer, CODEC).await;
+        if is_intact {
+            assert!(report.err().unwrap().to_string().contains("unsupported block format version 1"));
+        } else {
+            assert_eq!(report.unwrap().unwrap().corrupt.len(), 1);
+        }
+    }
+}
