@@ -8,8 +8,9 @@ import collections, json, mmap, pathlib, random, re, struct, time, zlib
 
 import zstandard
 
-import lines, rig
-from lines import DAY, S, SLICE
+import rig
+from . import lines
+from .lines import DAY, S, SLICE
 
 # Blocks that compaction removes per day at 10 MB/s. Checkpoints keep their tombstones for seven days.
 TOMBSTONES_PER_DAY = 30_000

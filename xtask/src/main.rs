@@ -8,7 +8,6 @@
     reason = "developer tooling may spawn threads and read the system clock"
 )]
 
-mod bench;
 mod codegen;
 mod config_docs;
 mod deploy;
@@ -32,8 +31,6 @@ struct Cli {
 enum Command {
     /// Simulate a cluster with many seeds and check its invariants.
     Sim(sim::Args),
-    /// Run microbenchmarks, or end-to-end benchmarks with --product.
-    Bench(bench::Args),
     /// Check that docs/configuration.md lists every key with its actual default.
     ConfigDocs(config_docs::Args),
     /// Validate the Kubernetes manifests, the Docker Compose files and the configurations they contain.
@@ -49,7 +46,6 @@ enum Command {
 fn main() -> ExitCode {
     let passed = match Cli::parse().command {
         Command::Sim(args) => sim::run(&args),
-        Command::Bench(args) => bench::run(&args),
         Command::ConfigDocs(args) => config_docs::run(&args),
         Command::DeployCheck(args) => deploy::run(&args),
         Command::Dist(args) => dist::run(&args),

@@ -1,4 +1,4 @@
-//! Black-box test harness for integration tests, system tests and benchmarks.
+//! Black-box test harness for integration tests and system tests.
 //!
 //! [`server::Setup`] starts a real Skald process, [`server::Client`] sends it HTTP requests, and
 //! [`cluster::members::Members`] runs a local cluster with fault injection.

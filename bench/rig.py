@@ -1,8 +1,11 @@
-"""The test rig: an S3 server that counts and delays requests, Skald processes, and meters."""
+"""The test rig: an S3 server that counts and delays requests, processes, and meters."""
 import bisect, collections, contextlib, email.utils, json, pathlib, re, socket, socketserver, subprocess, sys, tempfile, threading, time
 import urllib.error, urllib.parse, urllib.request
 
 S = 10**9
+NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
+# Entries with old timestamps were received just now, and would otherwise wait for an hour.
+COMPACT_NOW = {"compactor.compaction_interval": "1s", "compactor.close_after": "1s"}
 
 
 class Store(socketserver.ThreadingTCPServer):
@@ -130,20 +133,15 @@ def wait_for(condition, seconds=600, pause=.05):
         time.sleep(pause)
 
 
-class Skald:
-    """One process with its own data directory. `store` is a Store, or a directory. As a context manager, it runs until it is killed."""
+class Process:
+    """A server with its own directory and HTTP port. A subclass sets `command`. As a context manager, it runs until it is killed."""
+    ready_path = "/ready"
 
-    def __init__(self, o, store, settings=(), target="all"):
-        self.directory, self.port, self.grpc_port = tempfile.TemporaryDirectory(), free_port(), free_port()
-        storage = {"filesystem.chunks_directory": store} if isinstance(store, pathlib.Path) else {
-            "s3.endpoint": f"http://127.0.0.1:{store.server_address[1]}", "s3.bucketnames": "logs", "s3.access_key_id": "a",
-            "s3.secret_access_key": "b", "s3.insecure": True, "s3.s3forcepathstyle": True}
-        settings = {"auth_enabled": True, "server.grpc_listen_port": self.grpc_port, "server.log_level": "warn",
-                    "limits_config.reject_old_samples": False, **{f"common.storage.{k}": v for k, v in storage.items()}, **dict(settings)}
-        pairs = [f"{k}={json.dumps(v) if isinstance(v, bool) else v}" for k, v in settings.items()] + o.set
-        self.command = [o.skald, "serve", "--target", target, "--listen", f"127.0.0.1:{self.port}", "--data", self.directory.name,
-                        *(word for pair in pairs for word in ("--set", pair))]
-        self.log, self.process = pathlib.Path(self.directory.name, "log"), None
+    def __init__(self):
+        self.directory = tempfile.TemporaryDirectory()
+        self.log = pathlib.Path(self.directory.name, "log")
+        self.port = free_port()
+        self.process = None
 
     def spawn(self):
         with self.log.open("ab") as log:
@@ -151,9 +149,9 @@ class Skald:
 
     def is_ready(self):
         if self.process.poll() is not None:
-            sys.exit("Skald exited: " + self.log.read_text()[-1000:])
+            sys.exit(f"{self.command[0]} exited: " + self.log.read_text()[-1000:])
         with contextlib.suppress(OSError):
-            return self.call("/ready")[0] == 200
+            return self.call(self.ready_path)[0] == 200
 
     def start(self):
         """Returns the seconds until the process is ready."""
@@ -167,9 +165,12 @@ class Skald:
         return self
 
     def __exit__(self, *_):
+        self.kill()
+        self.directory.cleanup()
+
+    def kill(self):
         self.process.kill()
         self.process.wait()
-        self.directory.cleanup()
 
     def cpu(self):
         return time.clock_gettime((~self.process.pid << 3) | 2)
@@ -177,14 +178,42 @@ class Skald:
     def megabytes(self, field="VmRSS"):
         return int(re.search(field + r":\s+(\d+)", pathlib.Path(f"/proc/{self.process.pid}/status").read_text())[1]) // 1000
 
-    def call(self, path, body=None, tenant="t", **params):
-        headers = {"X-Scope-OrgID": tenant, "Content-Type": "application/json", "Accept": "application/json"}
+    def call(self, path, body=None, tenant="t", content_type="application/json", **params):
+        headers = {"X-Scope-OrgID": tenant, "Content-Type": content_type, "Accept": "application/json"}
         request = urllib.request.Request(f"http://127.0.0.1:{self.port}{path}?{urllib.parse.urlencode(params)}", body, headers)
         try:
             with DIRECT.open(request, timeout=900) as response:
                 return response.status, response.read()
         except urllib.error.HTTPError as error:
             return error.code, error.read()
+
+    def push(self, body, tenant="t", path="/loki/api/v1/push", content_type="application/json"):
+        while (response := self.call(path, body, tenant, content_type))[0] in (429, 503):
+            time.sleep(.5)
+        assert response[0] < 300, response
+
+    def wait_until_idle(self, seconds):
+        """Waits until the process has used next to no CPU for `seconds`, so that its background work is counted."""
+        def is_idle():
+            before = self.cpu()
+            time.sleep(seconds)
+            return self.cpu() - before < .05 * seconds
+        wait_for(is_idle)
+
+
+class Skald(Process):
+    """A Skald server. `store` is a Store, or a directory."""
+
+    def __init__(self, o, store, settings=(), target="all"):
+        super().__init__()
+        storage = {"filesystem.chunks_directory": store} if isinstance(store, pathlib.Path) else {
+            "s3.endpoint": f"http://127.0.0.1:{store.server_address[1]}", "s3.bucketnames": "logs", "s3.access_key_id": "a",
+            "s3.secret_access_key": "b", "s3.insecure": True, "s3.s3forcepathstyle": True}
+        settings = {"auth_enabled": True, "server.grpc_listen_port": free_port(), "server.log_level": "warn",
+                    "limits_config.reject_old_samples": False, **{f"common.storage.{k}": v for k, v in storage.items()}, **dict(settings)}
+        pairs = [f"{k}={json.dumps(v) if isinstance(v, bool) else v}" for k, v in settings.items()] + o.set
+        self.command = [o.skald, "serve", "--target", target, "--listen", f"127.0.0.1:{self.port}", "--data", self.directory.name,
+                        *(word for pair in pairs for word in ("--set", pair))]
 
     def metrics(self):
         lines = self.call("/metrics")[1].decode().splitlines()
@@ -206,11 +235,6 @@ class Skald:
             wait_for(lambda: self.passes() >= passes + 3, 3600, .5)
             return self.cpu() - cpu < .25
         wait_for(is_idle, 3600)
-
-    def push(self, body, tenant="t"):
-        while (answer := self.call("/loki/api/v1/push", body, tenant))[0] in (429, 503):
-            time.sleep(.5)
-        assert answer[0] == 204, answer
 
     def flush(self):
         return self.call("/flush", b"")[0]

@@ -1,7 +1,5 @@
 """Measures how Skald's cost grows with a month or a year of logs at 10 MB/s.
 
-  python3 bench/growth --skald BIN [EXPERIMENT ...] [--cache DIR] [--set KEY=VALUE]
-
   pushed      cold queries over a scaled-down month that is really pushed and compacted
   full        cold queries over a full-size month, made of copies of 15 real minutes
   upkeep      flushes, idle time, warm queries and memory, by the age of such a table
@@ -11,18 +9,15 @@
   steady      one process that ingests 10 MB/s in real time and compacts, while a dashboard refreshes
 
 Every result of `pushed` and `full` is checked. The object store is an S3 server in this process that counts and delays requests.
-Cells read: CPU time, requests, bytes read, wall time. Needs Linux, Python 3.11 and `pip install zstandard`.
+Cells read: CPU time, requests, bytes read, wall time.
 """
-import argparse, concurrent.futures, dataclasses, os, pathlib, random, statistics, tempfile, time
+import concurrent.futures, dataclasses, pathlib, random, statistics, tempfile, time
 
-import copies, lines
-from lines import DAY, S, SLICE
-from rig import Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
+from rig import COMPACT_NOW, NO_COMPACTION, Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
+from . import copies, lines
+from .lines import DAY, S, SLICE
 
 ALL = '{service_name=~".+"}'
-NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
-# Entries with old timestamps were received just now, and would otherwise wait for an hour.
-COMPACT_NOW = {"compactor.compaction_interval": "1s", "compactor.close_after": "1s", "table.checkpoint_interval": 1}
 
 
 @dataclasses.dataclass
@@ -108,7 +103,7 @@ def describe(store, sizes):
 
 def compact(o, store, settings=()):
     """Runs a compactor until it is idle. Returns its CPU seconds and its peak RSS in MB."""
-    with Skald(o, store, COMPACT_NOW | dict(settings), "compactor") as compactor:
+    with Skald(o, store, COMPACT_NOW | {"table.checkpoint_interval": 1} | dict(settings), "compactor") as compactor:
         compactor.settle()
         return compactor.cpu(), compactor.megabytes("VmHWM")
 
@@ -337,23 +332,21 @@ def steady(o):
         assert total(skald.get("query_range", **histogram(ALL, start, start + (o.minutes + 10) * 60 * S, 60))) == rows
 
 
-def main():
-    experiments = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated, "commits": commits,
-                   "steady": steady}
-    p = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    p.add_argument("experiments", nargs="+", metavar="EXPERIMENT", choices=experiments)
-    p.add_argument("--skald", required=True, type=os.path.abspath)
+EXPERIMENTS = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated, "commits": commits,
+               "steady": steady}
+
+
+def add_arguments(p):
+    p.add_argument("experiments", nargs="+", metavar="EXPERIMENT", choices=EXPERIMENTS)
     p.add_argument("--days", type=lambda text: [int(n) for n in text.split(",")], default=[1, 30, 365], help="table sizes for `upkeep`")
     p.add_argument("--seconds", type=int, default=80, help="how long `replicas` pushes")
     p.add_argument("--minutes", type=int, default=30, help="how long `steady` pushes; each takes 350 MB of memory")
     p.add_argument("--latency-ms", type=float, default=30)
     p.add_argument("--cache", type=pathlib.Path, help="keeps the real slice, about 6 GB, for later runs")
-    p.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every process")
-    o = p.parse_args()
+
+
+def run(o):
     with tempfile.TemporaryDirectory() as scratch:
         o.latency, o.cache = o.latency_ms / 1000, (o.cache or pathlib.Path(scratch)).resolve()
         for name in o.experiments:
-            experiments[name](o)
-
-
-main()
+            EXPERIMENTS[name](o)

@@ -1,0 +1,22 @@
+"""Skald's end-to-end benchmarks. They need Linux, Python 3.11, the packages in requirements.txt, and an idle machine."""
+import argparse, os, pathlib
+
+import cluster, collector, compare, growth, report
+
+COMMANDS = {"workloads": compare, "report": report, "growth": growth, "cluster": cluster, "collector": collector}
+RELEASE = pathlib.Path(__file__).resolve().parents[1] / "target/release"
+
+parser = argparse.ArgumentParser(prog="python3 bench", description=__doc__)
+commands = parser.add_subparsers(required=True, dest="command")
+for name, module in COMMANDS.items():
+    command = commands.add_parser(name, help=module.__doc__.splitlines()[0], description=module.__doc__,
+                                  formatter_class=argparse.RawDescriptionHelpFormatter)
+    module.add_arguments(command)
+    if module is collector:
+        command.add_argument("--agent", default=f"{RELEASE}/skald-collector -config.file={{config}}", help="the command, with {config}")
+    else:
+        command.add_argument("--skald", type=os.path.abspath, default=str(RELEASE / "skald"), metavar="BIN")
+        command.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every Skald process")
+
+options = parser.parse_args()
+COMMANDS[options.command].run(options)
