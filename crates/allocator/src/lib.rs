@@ -13,6 +13,10 @@
 //! is never touched and uses no physical memory. This reduces resident memory to 90 MiB, at the cost of two
 //! thirds more time in the allocator and the kernel (0.5 s instead of 0.3 s per 500 MB).
 //!
+//! # Reuse
+//! Freed allocations of 64 KiB to 16 MiB go to a pool of up to [`set_pool_bytes`], which saves their page faults when
+//! they are needed again. Those that stay unused are returned to the OS within ten seconds.
+//!
 //! # Example
 //! ```
 //! #[global_allocator]
@@ -23,10 +27,23 @@
 //! }
 //! ```
 
+mod pool;
+
 use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::NonNull;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
+
+use crate::pool::{Buffer, Pool, SizeClass};
+
+static POOL: Mutex<Pool> = Mutex::new(Pool::new(0));
+/// The alignment of pooled buffers.
+const POOL_ALIGN: usize = 64;
+/// The number of purges for which a buffer must be unused to leave the pool. A busy ingester flushes more often.
+const PURGES_PER_EVICTION: usize = 5;
 
 /// mimalloc option ID: delay in milliseconds before freed memory is returned to the OS.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
@@ -60,10 +77,19 @@ pub fn configure() {
     disable_transparent_huge_pages();
 }
 
+/// Sets the total size of the freed buffers that are kept for reuse. It is 0 initially.
+pub fn set_pool_bytes(bytes: usize) {
+    pool().max_bytes = bytes;
+}
+
+fn pool() -> MutexGuard<'static, Pool> {
+    POOL.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// How often to call [`purge`].
 pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Forces mimalloc to return free memory to the OS.
+/// Evicts idle buffers from the pool, and forces mimalloc to return free memory to the OS.
 ///
 /// Works around a race in mimalloc 3.3, which stores the next purge deadline both per arena and globally. A
 /// purge that finds nothing clears the global deadline. If another thread frees memory at that moment, only
@@ -73,10 +99,29 @@ pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// The calling thread must have allocated before, so that it has a thread-local heap.
 pub fn purge() {
+    static PURGES: AtomicUsize = AtomicUsize::new(0);
+    if PURGES.fetch_add(1, Ordering::Relaxed).is_multiple_of(PURGES_PER_EVICTION) {
+        evict_idle_buffers();
+    }
+
     #[expect(unsafe_code, reason = "mimalloc has no safe way to collect")]
     // SAFETY: may be called at any time from any thread.
     unsafe {
         libmimalloc_sys::mi_collect(true);
+    }
+}
+
+fn evict_idle_buffers() {
+    for class in SizeClass::all() {
+        let idle = pool().end_interval(class);
+        for _ in 0..idle {
+            let Some(buffer) = pool().take(class) else { break };
+            #[expect(unsafe_code, reason = "frees memory")]
+            // SAFETY: mimalloc allocated the buffer, and the pool was its only owner.
+            unsafe {
+                libmimalloc_sys::mi_free(buffer.0.as_ptr().cast());
+            }
+        }
     }
 }
 
@@ -98,7 +143,7 @@ fn disable_transparent_huge_pages() {
     }
 }
 
-/// mimalloc, with a dedicated page for each allocation of 64 to 512 KiB.
+/// mimalloc, with a dedicated page for each allocation of 64 to 512 KiB, and a pool of large buffers.
 #[derive(Debug)]
 pub struct Allocator;
 
@@ -107,45 +152,80 @@ fn padded_size(size: usize) -> usize {
     if size > SHARED_PAGE_SIZES.0 && size <= SHARED_PAGE_SIZES.1 { SHARED_PAGE_SIZES.1 + 1 } else { size }
 }
 
-fn padded_layout(layout: Layout) -> Layout {
-    // Padded sizes are far below `isize::MAX`, so rounding up to the alignment cannot overflow. The fallback
-    // is the unpadded layout.
-    Layout::from_size_align(padded_size(layout.size()), layout.align()).unwrap_or(layout)
+/// Returns `None` if allocations with this size and alignment are not pooled.
+#[inline]
+fn size_class(size: usize, align: usize) -> Option<SizeClass> {
+    if align <= POOL_ALIGN { SizeClass::for_size(size) } else { None }
+}
+
+/// Returns a buffer of at least `class.bytes()`, or null.
+#[inline(never)]
+fn allocate_buffer(class: SizeClass) -> *mut u8 {
+    if let Some(buffer) = pool().take(class) {
+        return buffer.0.as_ptr();
+    }
+    #[expect(unsafe_code, reason = "allocates memory")]
+    // SAFETY: the alignment is a power of two.
+    unsafe {
+        libmimalloc_sys::mi_malloc_aligned(padded_size(class.bytes()), POOL_ALIGN).cast()
+    }
 }
 
 #[expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
-// SAFETY: mimalloc upholds the `GlobalAlloc` contract. Padding never shrinks an allocation, and mimalloc
-// ignores the old size passed to `dealloc` and `realloc`.
+// SAFETY: mimalloc upholds the `GlobalAlloc` contract, and ignores the layout passed to `dealloc`. Every allocation
+// whose layout has a size class comes from `allocate_buffer`, so it fits any other layout of that class.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller upholds the contract, and padding never reduces the size.
-        unsafe { MiMalloc.alloc(padded_layout(layout)) }
+        match size_class(layout.size(), layout.align()) {
+            Some(class) => allocate_buffer(class),
+            // SAFETY: the caller upholds the contract.
+            None => unsafe { MiMalloc.alloc(layout) },
+        }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if padded_size(layout.size()) == layout.size() {
+        let Some(class) = size_class(layout.size(), layout.align()) else {
             // SAFETY: the caller upholds the contract.
             return unsafe { MiMalloc.alloc_zeroed(layout) };
+        };
+
+        let ptr = allocate_buffer(class);
+        if !ptr.is_null() {
+            // SAFETY: `ptr` is valid for `layout.size()` bytes. The padding is not zeroed, so it stays non-resident.
+            unsafe { ptr.write_bytes(0, layout.size()) };
         }
-        // SAFETY: the caller upholds the contract, and `ptr` is valid for `layout.size()` bytes. The padding
-        // is not zeroed, so it stays non-resident.
-        unsafe {
-            let ptr = self.alloc(layout);
-            if !ptr.is_null() {
-                ptr.write_bytes(0, layout.size());
-            }
-            ptr
-        }
+        ptr
     }
 
     unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        if let Some(class) = size_class(layout.size(), layout.align())
+            && let Some(ptr) = NonNull::new(ptr)
+            && pool().put(class, Buffer(ptr)).is_none()
+        {
+            return;
+        }
         // SAFETY: the caller upholds the contract.
         unsafe { MiMalloc.dealloc(ptr, layout) }
     }
 
     unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: the caller upholds the contract, and padding never reduces the new size.
-        unsafe { MiMalloc.realloc(ptr, layout, padded_size(new_size)) }
+        let old_class = size_class(layout.size(), layout.align());
+        let new_class = size_class(new_size, layout.align());
+        match (old_class, new_class) {
+            // SAFETY: the caller upholds the contract.
+            (None, None) => unsafe { MiMalloc.realloc(ptr, layout, new_size) },
+            _ if old_class == new_class => ptr,
+            // SAFETY: the caller guarantees that the new layout is valid. The two allocations are distinct, and both
+            // have the copied length.
+            _ => unsafe {
+                let new_ptr = self.alloc(Layout::from_size_align_unchecked(new_size, layout.align()));
+                if !new_ptr.is_null() {
+                    new_ptr.copy_from_nonoverlapping(ptr, layout.size().min(new_size));
+                    self.dealloc(ptr, layout);
+                }
+                new_ptr
+            },
+        }
     }
 }
 
@@ -169,6 +249,7 @@ mod tests {
 
     #[test]
     fn zeroes_and_preserves_content_on_resize() {
+        set_pool_bytes(8 << 20);
         // Fresh memory is zero anyway, so leave a dirty allocation to be reused.
         drop(black_box(vec![7_u8; 100_000]));
         let mut bytes = black_box(vec![0_u8; 100_000]);

@@ -248,6 +248,7 @@ impl Node {
         let server = &config.server;
         let targets = Targets::parse(&config.target)?;
         let tasks = Tasks::new();
+        skald_allocator::set_pool_bytes(config.buffer_pool_bytes());
         tasks
             .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
         let load_tls = |section, config| -> Result<Option<ServerTls>> {

@@ -4,7 +4,6 @@
 //! durable local directory, S3, GCS or Azure), [`fault`] injection (tests only), [`instrumented`] for
 //! per-request metrics, and [`retry`] for retries and hedging. Callers see only an `Arc<dyn ObjectStore>`.
 
-mod buffer_pool;
 mod config;
 mod error;
 pub mod fault;

@@ -11,7 +11,7 @@ use skald_cluster::Role;
 use skald_runtime::units::{format_bytes, parse_bytes};
 
 const MIB: u64 = 1 << 20;
-/// Memory that no budget covers: the binary, connections and fragmentation (docs/security.md).
+/// Memory that no budget covers: the binary, connections, the buffer pool and fragmentation (docs/security.md).
 const OVERHEAD_BYTES: u64 = 150 * MIB;
 /// Below this factor, ordinary pushes and queries would be rejected.
 const MIN_FACTOR: f64 = 0.125;
@@ -91,6 +91,13 @@ pub(super) fn derive_budgets(
 /// Returns the memory usage, in bytes, of a process with `roles` when all its budgets are exhausted.
 pub(super) fn peak_bytes(roles: &[Role], tree: &Value) -> u64 {
     budget_keys(roles).map(|key| budget_bytes(tree, key)).fold(OVERHEAD_BYTES, u64::saturating_add)
+}
+
+impl super::Config {
+    /// Returns the size of the allocator's pool of freed buffers. It is smaller in a process with smaller budgets.
+    pub(crate) fn buffer_pool_bytes(&self) -> usize {
+        (self.peak_memory_bytes() / 32).min(48 * MIB) as usize
+    }
 }
 
 fn budget_keys(roles: &[Role]) -> impl Iterator<Item = &'static str> {

@@ -29,7 +29,6 @@ use object_store::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::buffer_pool::BufferPool;
 use super::error::io_error_kind;
 use super::space::{Reserve, UseReserve};
 use crate::table::BlockOrigin;
@@ -48,7 +47,6 @@ pub(crate) struct LocalStore {
     root: Arc<PathBuf>,
     writes: Arc<AtomicU64>,
     last_cleanup: Arc<Mutex<Option<Instant>>>,
-    buffers: Arc<BufferPool>,
     reserve: Arc<Reserve>,
 }
 
@@ -70,7 +68,6 @@ impl LocalStore {
             root: Arc::new(root),
             writes: Arc::default(),
             last_cleanup: Arc::default(),
-            buffers: Arc::default(),
         })
     }
 
@@ -185,14 +182,16 @@ impl ObjectStore for LocalStore {
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        let (path, ranges, buffers) =
-            (self.inner.path_to_filesystem(location)?, ranges.to_vec(), self.buffers.clone());
+        let path = self.inner.path_to_filesystem(location)?;
+        let ranges = ranges.to_vec();
         blocking(move || {
             let read = || {
                 let file = File::open(&path)?;
                 let read_range = |r: &Range<u64>| {
                     let length = usize::try_from(r.end.saturating_sub(r.start)).map_err(io::Error::other)?;
-                    buffers.read(length, |buffer| file.read_exact_at(buffer, r.start))
+                    let mut buffer = vec![0; length];
+                    file.read_exact_at(&mut buffer, r.start)?;
+                    Ok(Bytes::from(buffer))
                 };
                 ranges.iter().map(read_range).collect::<io::Result<Vec<_>>>()
             };
