@@ -33,11 +33,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use skald_model::time::{DAY, SECOND};
-use skald_storage::rewrite::{slice_index, slices};
+use skald_storage::block::Compression;
+use skald_storage::rewrite::{compression_for_level, slice_index, slices};
 use skald_storage::table::BlockEntry;
 
 /// Blocks at or above this level are final.
-pub(crate) const FINAL_LEVEL: u8 = 2;
+pub(crate) const FINAL_LEVEL: u8 = skald_storage::rewrite::FINAL_LEVEL;
 /// A merge of late runs must produce a run at least this many times as large as its largest input.
 const MIN_GROWTH_FACTOR: u64 = 4;
 /// A large slice is written as about this many final blocks, by raising the target block size.
@@ -91,6 +92,8 @@ pub struct Job {
     pub runs: Vec<Run>,
     /// The level of the output blocks.
     pub level: u8,
+    /// Strong if no further merge of the output is expected.
+    pub compression: Compression,
     /// The slice length for this day, in nanoseconds.
     pub slice_nanos: i64,
     /// The target size of the output blocks.
@@ -193,9 +196,10 @@ impl<'a> DayPlanner<'a> {
         let mut jobs = self.gather_flushed();
         // Rewriting an unaligned block on its own splits it, because every rewrite starts a new output block
         // at each slice boundary.
-        jobs.extend(
-            self.unaligned.iter().map(|block| self.job(Reason::Gather, vec![vec![block.clone()]], 1)),
-        );
+        for block in &self.unaligned {
+            let split = self.job(Reason::Gather, vec![vec![block.clone()]], 1);
+            jobs.push(Job { compression: compression_for_level(block.origin.level), ..split });
+        }
         let gathering: BTreeSet<i64> =
             jobs.iter().flat_map(Job::inputs).flat_map(|b| slice_range(b, self.slice_nanos)).collect();
         let slices = std::mem::take(&mut self.slices);
@@ -214,8 +218,33 @@ impl<'a> DayPlanner<'a> {
         let (closing, others): (Vec<_>, Vec<_>) =
             self.flushed.iter().cloned().partition(|b| self.is_in_closing_slice(b));
         let mut jobs = self.batch_into_jobs(closing, 1);
+        let flushed_by_slice = self.count_by_slice(&self.flushed);
+        for job in &mut jobs {
+            // The only run of a closed slice is not merged again.
+            let has_whole_slice = self.count_by_slice(job.inputs()).iter().any(|(slice, count)| {
+                self.is_closing(*slice)
+                    && flushed_by_slice[slice] == *count
+                    && !self.slices.contains_key(slice)
+            });
+            if has_whole_slice {
+                job.compression = Compression::Strong;
+            }
+        }
+
         jobs.extend(self.batch_into_jobs(others, self.settings.min_blocks));
         jobs
+    }
+
+    /// Returns how many of `blocks` overlap each slice.
+    fn count_by_slice<'b>(
+        &self,
+        blocks: impl IntoIterator<Item = &'b Arc<BlockEntry>>,
+    ) -> BTreeMap<i64, usize> {
+        let mut counts = BTreeMap::new();
+        for slice in blocks.into_iter().flat_map(|block| slice_range(block, self.slice_nanos)) {
+            *counts.entry(slice).or_default() += 1;
+        }
+        counts
     }
 
     /// Splits `blocks` into jobs that each have at least `min_count` blocks or reach the target size.
@@ -242,9 +271,11 @@ impl<'a> DayPlanner<'a> {
 
     /// Returns whether a flushed block overlaps a slice that closes now.
     fn is_in_closing_slice(&self, block: &BlockEntry) -> bool {
-        slice_range(block, self.slice_nanos).any(|slice| {
-            self.seconds_since_end(slice) >= self.settings.close_after && !self.active_slices.contains(&slice)
-        })
+        slice_range(block, self.slice_nanos).any(|slice| self.is_closing(slice))
+    }
+
+    fn is_closing(&self, slice: i64) -> bool {
+        self.seconds_since_end(slice) >= self.settings.close_after && !self.active_slices.contains(&slice)
     }
 
     /// Returns the job for the compacted blocks of a slice, if one is due.
@@ -287,7 +318,14 @@ impl<'a> DayPlanner<'a> {
                 .clamp(base_bytes, base_bytes.saturating_mul(MAX_TARGET_SIZE_FACTOR)),
             _ => base_bytes,
         };
-        Job { reason, runs, level, slice_nanos: self.slice_nanos, target_bytes }
+        Job {
+            reason,
+            runs,
+            level,
+            compression: compression_for_level(level),
+            slice_nanos: self.slice_nanos,
+            target_bytes,
+        }
     }
 
     fn seconds_since_end(&self, slice: i64) -> i64 {

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use crate::labels::{LabelsRef, pack_pair_bytes};
 use crate::time::Timestamp;
 
+/// The size of a value's length in Parquet's `PLAIN` encoding.
+const LENGTH_BYTES: usize = 4;
+
 /// What the values of a column are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ColumnSource {
@@ -26,6 +29,7 @@ pub enum ColumnSource {
 /// A dictionary-encoded column of nullable byte strings.
 #[derive(Clone, Debug, Default)]
 pub struct DictionaryColumn {
+    /// Each value follows [`LENGTH_BYTES`] unused bytes, so that a Parquet dictionary page needs no copy.
     values: Vec<u8>,
     value_ends: Vec<u32>,
     /// The code of each row: 0 for null, otherwise one plus the index of its value.
@@ -33,8 +37,21 @@ pub struct DictionaryColumn {
 }
 
 impl DictionaryColumn {
+    /// Creates a column without rows from `values`, each of which follows its length as a little-endian `u32`.
+    /// Returns `None` if they are truncated.
+    pub fn from_plain(values: Vec<u8>) -> Option<Self> {
+        let mut value_ends = Vec::with_capacity(values.len() / 10);
+        let mut end = 0;
+        while end < values.len() {
+            end += LENGTH_BYTES + u32::from_le_bytes(*values[end..].first_chunk()?) as usize;
+            value_ends.push(end as u32);
+        }
+        (end == values.len()).then_some(Self { values, value_ends, codes: Vec::new() })
+    }
+
     /// Appends the concatenation of `parts` to the dictionary and returns its code. Values need not be distinct.
     pub fn push_value<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
+        self.values.extend_from_slice(&[0; LENGTH_BYTES]);
         parts.into_iter().for_each(|part| self.values.extend_from_slice(part));
         self.value_ends.push(self.values.len() as u32);
         self.value_ends.len() as u32
@@ -50,7 +67,7 @@ impl DictionaryColumn {
     pub fn value(&self, code: u32) -> Option<&[u8]> {
         let index = code.checked_sub(1)? as usize;
         let start = index.checked_sub(1).map_or(0, |previous| self.value_ends[previous]);
-        Some(&self.values[start as usize..self.value_ends[index] as usize])
+        Some(&self.values[start as usize + LENGTH_BYTES..self.value_ends[index] as usize])
     }
 
     /// Returns the value of `row`, or `None` for null.
@@ -59,7 +76,8 @@ impl DictionaryColumn {
         self.value(self.codes[row as usize])
     }
 
-    fn memory_bytes(&self) -> usize {
+    /// Returns the approximate memory use in bytes.
+    pub fn memory_bytes(&self) -> usize {
         self.values.capacity() + 4 * (self.value_ends.capacity() + self.codes.capacity())
     }
 }

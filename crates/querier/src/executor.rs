@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures::future::try_join;
+use rustc_hash::FxHashSet;
 use skald_logql::ColumnFilter;
 use skald_model::{
     Cancellation, ColumnBatch, ColumnProjection, Labels, QueryBounds, QueryStats, Result, Step, TenantId,
@@ -184,11 +185,18 @@ impl<'q> BlockTask<'q> {
 
 /// Returns the number of units to fetch together after the first `skip`, and their byte ranges.
 fn plan_fetch<S>(queue: &Queue<S>, skip: usize, max_units: usize) -> (usize, Vec<Range<u64>>) {
-    let (mut count, mut bytes, mut ranges) = (0, 0, Vec::new());
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut ranges = Vec::new();
+    // The units of a row group share its metadata slots and some timestamp pages.
+    let mut planned = FxHashSet::default();
+
     for unit in queue.iter().skip(skip).take(max_units) {
         count += 1;
-        ranges.extend_from_slice(&unit.ranges);
-        bytes += total_bytes(unit.ranges.iter().cloned());
+        for range in unit.ranges.iter().filter(|range| planned.insert(*range)) {
+            bytes += range.end - range.start;
+            ranges.push(range.clone());
+        }
         if bytes >= FETCH_BYTES {
             break;
         }
@@ -220,7 +228,9 @@ impl<O: Operator> Scan<O> {
 
     fn memory_bytes(&self) -> usize {
         let unit_bytes = |unit: &Unit<O::Stage>| unit.rows.memory_bytes() + size_of_val(&unit.ranges[..]);
-        self.operator.memory_bytes() + self.queue.iter().map(unit_bytes).sum::<usize>()
+        // The headroom covers buffers of the usual size.
+        let buffer_bytes = self.buffers.memory_bytes().saturating_sub(SCAN_HEADROOM_BYTES / 2);
+        self.operator.memory_bytes() + buffer_bytes + self.queue.iter().map(unit_bytes).sum::<usize>()
     }
 }
 

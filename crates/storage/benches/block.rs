@@ -330,7 +330,7 @@ fn run_rewrite(rewriter: &mut dyn Rewriter, file: &Bytes) -> usize {
     loop {
         match rewriter.step().expect("valid block") {
             MergeStep::Open { input } => {
-                let meta = BlockMeta::parse_minimal(&fetched, size).expect("valid block");
+                let meta = BlockMeta::parse_fetched(&fetched, size).expect("valid block");
                 rewriter.supply_meta(input, meta);
             }
             MergeStep::Fetch { input, .. } => rewriter.supply_bytes(input, fetched.clone()),

@@ -46,15 +46,16 @@ pub(crate) mod tests;
 mod thrift;
 mod writer;
 
-pub(crate) use columns::verify_columns;
 pub use columns::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions, RowGroupColumns};
+pub(crate) use columns::{
+    FIELD_PREFIX, METADATA_SLOTS, SLOT_NAMES_COLUMN, field_column_name, slot_column_name, verify_columns,
+};
 pub use convert::convert_foreign;
 pub use decode::ScanBuffers;
 pub(crate) use error::corrupt;
 pub use error::{Error, Result};
 pub use fetched::FetchedBytes;
 pub(crate) use fetched::{coalesce, sort_and_dedup};
-pub(crate) use footer::{FIELD_PREFIX, field_column_name};
 pub use inspect::inspect;
 pub(crate) use line_index::{
     BlockFilter, Dictionaries, DictionariesBuilder, FilterMatrices, FilterShape, MAX_INDEX_PARTS, Matrix,
@@ -79,4 +80,4 @@ pub(crate) use stream_index::StreamReader;
 pub use stream_sizes::StreamSizes;
 pub use summary::BlockSummary;
 pub(crate) use summary::is_zero;
-pub use writer::{BlockOptions, BlockWriter, FinishedBlock};
+pub use writer::{BlockOptions, BlockWriter, Compression, FinishedBlock};

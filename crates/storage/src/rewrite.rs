@@ -25,17 +25,25 @@ use skald_runtime::BlockingThread;
 
 pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
-use crate::block::{self, BlockMeta, BlockOptions, FetchedBytes, FieldOptions, PushList};
+use crate::block::{self, BlockMeta, BlockOptions, Compression, FetchedBytes, FieldOptions, PushList};
 use crate::table::{BlockEntry, BlockOrigin, Catalog, Error, NewBlock, Result, block_path};
 pub use export::{ExportOptions, ExportTotals};
 pub use removal::{KeepAll, Removal, RowFilter};
 pub use slices::{slice_index, slices};
 
-/// Memory per input in addition to its fetched bytes: one decoded page per column, upcoming streams, and the
-/// page table.
+/// Memory per input in addition to its fetched bytes: one decoded page per column, the metadata slots of a row
+/// group, upcoming streams, and the page table.
 const INPUT_OVERHEAD_BYTES: u64 = 2 << 20;
 /// The smallest read from an input.
 const MIN_FETCH_BYTES: u64 = 256 << 10;
+
+/// The compaction level of the blocks that are kept until they expire.
+pub const FINAL_LEVEL: u8 = 2;
+
+/// Returns the compression of a compaction `level`. Only final blocks live long enough to repay a strong one.
+pub fn compression_for_level(level: u8) -> Compression {
+    if level >= FINAL_LEVEL { Compression::Strong } else { Compression::Fast }
+}
 
 /// Options for a rewrite.
 #[derive(Clone, Debug)]
@@ -98,7 +106,10 @@ impl RewriteOptions {
         writer: String,
     ) -> Self {
         Self {
-            block: BlockOptions::default(),
+            block: BlockOptions {
+                compression: compression_for_level(block.origin.level),
+                ..BlockOptions::default()
+            },
             fields: fields
                 .map(|fields| FieldOptions { queried: block.summary.fields.clone().into(), ..fields }),
             target_bytes: u64::MAX / 2,
@@ -367,7 +378,7 @@ impl Rewrite<'_> {
                 // The only input may use most of the inputs' half of the budget for its line indexes.
                 BlockMeta::parse_for_copy(fetched, size, self.options.memory_bytes / 5 * 2)
             } else {
-                BlockMeta::parse_minimal(fetched, size)
+                BlockMeta::parse_fetched(fetched, size)
             }
         };
         let (meta, bytes) = self.catalog.read_footer(self.tenant, &block.path, block.size(), parse).await?;

@@ -12,8 +12,9 @@ import sys
 import urllib.parse
 
 UNAVAILABLE = 3
-COLUMNS = "timestamp, nanos, labels, line, metadata"
-NANOSECONDS = "SELECT epoch_us(timestamp) * 1000 + nanos, labels, line, metadata FROM (%s)"
+SLOTS = ["metadata_names", *("metadata_%d" % n for n in range(1, 25))]
+COLUMNS = "timestamp, nanos, labels, line, metadata, " + ", ".join(SLOTS)
+NANOSECONDS = "SELECT epoch_us(timestamp) * 1000 + nanos, * EXCLUDE (timestamp, nanos) FROM (%s)"
 
 
 def unavailable(reason):
@@ -41,7 +42,9 @@ def query(source, table, condition, version):
     connection.execute("SET TimeZone = 'UTC'")
     if source == "duckdb-files":
         files = ["'%s/%s'" % (table.replace("'", "''"), path) for path in live_files(table, version)]
-        relation = "read_parquet([%s], hive_partitioning = true)" % ", ".join(files)
+        relation = "read_parquet([%s], hive_partitioning = true, union_by_name = true)" % ", ".join(files)
+        # A file has only the slots that it uses.
+        relation = "(FROM %s UNION ALL BY NAME SELECT %s WHERE false)" % (relation, ", ".join("NULL::VARCHAR AS " + slot for slot in SLOTS))
     elif source == "duckdb-delta":
         if version is not None:
             unavailable("delta_scan reads only the latest version")
@@ -64,10 +67,11 @@ def main():
     source, table, condition, *version = sys.argv[1:]
     version = int(version[0]) if version else None
     out = sys.stdout
-    for ts, labels, line, metadata in query(source, table, condition, version):
+    for ts, labels, line, metadata, names, *values in query(source, table, condition, version):
+        slots = {name: value for name, value in zip((names or "").split(","), values) if value is not None}
         if isinstance(line, (bytes, bytearray)):
             line = line.decode("utf-8")
-        json.dump({"timestamp": ts, "labels": labels, "line": line, "metadata": dict(metadata or {})}, out, ensure_ascii=True)
+        json.dump({"timestamp": ts, "labels": labels, "line": line, "metadata": dict(metadata or {}, **slots)}, out, ensure_ascii=True)
         out.write("\n")
 
 

@@ -14,6 +14,9 @@ pub(crate) struct Args {
     /// A directory of log files to push in addition to the generated lines.
     #[arg(long)]
     logs: Option<PathBuf>,
+    /// An earlier build that writes the table first.
+    #[arg(long)]
+    previous: Option<PathBuf>,
     /// A binary to use instead of building one.
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -24,6 +27,13 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let script = workspace::root().join("crates/system-tests/python/engines.py");
     let mut command = python::command();
-    command.arg(script).arg(binary).arg(&args.trino).args(&args.logs);
+    command.arg(script).arg(binary).arg(&args.trino);
+    if let Some(logs) = &args.logs {
+        command.arg("--logs").arg(logs);
+    }
+    if let Some(previous) = &args.previous {
+        command.arg("--previous").arg(previous);
+    }
+
     Ok(command.status().context("failed to start Python")?.success())
 }

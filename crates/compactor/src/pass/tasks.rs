@@ -269,7 +269,7 @@ impl Compactor {
 
     fn merge_options(&self, job: &Job) -> RewriteOptions {
         RewriteOptions {
-            block: BlockOptions::default(),
+            block: BlockOptions { compression: job.compression, ..BlockOptions::default() },
             fields: self.config.field_options(),
             target_bytes: job.target_bytes,
             memory_bytes: self.rewrite_memory_bytes(),

@@ -314,6 +314,23 @@ fn merges_blocks_with_push_lists_at_once() {
 }
 
 #[test]
+fn compresses_strongly_only_in_the_last_merge() {
+    use Compression::{Fast, Strong};
+
+    for (flushes, expected) in [(3, &[Strong][..]), (7, &[Fast, Fast, Strong])] {
+        let mut table = SimulatedTable::new(PlanSettings { max_runs: 4, ..settings() });
+        (0..flushes).for_each(|n| table.flush(600 + n, &[(n, 1000)], false));
+
+        let mut compressions = Vec::new();
+        while let Some(job) = plan(&table.blocks, START + 9 * HOUR, &table.settings).first() {
+            compressions.push(job.compression);
+            table.execute(job);
+        }
+        assert_eq!(compressions, expected);
+    }
+}
+
+#[test]
 fn skips_final_blocks() {
     let mut table = SimulatedTable::new(settings());
     table.flush(600, &[(0, 1000)], false);

@@ -1,7 +1,8 @@
 //! Value columns: structured metadata and the fields of lines, stored one column per name so that queries can
 //! filter and aggregate without reading lines or the `metadata` map.
 //!
-//! Lines and the map are stored unchanged, so any column may be omitted. For each row group, the *column
+//! The first [`METADATA_SLOTS`] metadata names of a row group get a *slot*: a column that holds their values instead
+//! of the map. Any other column is a *copy*, and may be omitted. For each row group, the *column
 //! directory* lists every metadata name and field that occurs, and locates those that have a column. A name
 //! that is not listed is therefore null in all rows. A *field* is a value that the `json` or `logfmt` stage
 //! extracts. The *format* column records how each line was parsed.
@@ -9,43 +10,62 @@
 //! ```text
 //! one part per row group (see `row_group_parts`), as u32 raw length · u32 compressed length · zstd:
 //!   u8 1 if all metadata names are listed · varint offset of the first chunk · varint count
-//!   · each: u8 source (0 metadata, 1 format, 2 field) · varint length, name
+//!   · each: u8 kind (0 metadata, 1 format, 2 field, 3 slot, 4 partial slot) · varint length, name
 //!           · u8 1, varint length, JSON path | u8 0
 //!           · varints: chunk length (0 without a column), dictionary page length, uncompressed length,
 //!             non-null count
 //! ```
 //!
-//! The [chunks](chunk) follow the fixed columns of their row group, in the order of the list. Their offset is
-//! relative to the row group's `line` chunk, so it stays valid when the row group is copied.
+//! The [chunks](chunk) follow the fixed columns of their row group, in the order of the list: first the slots, by
+//! name. Their offset is relative to the row group's `line` chunk, so it stays valid when the row group is copied.
 
 mod build;
 mod check;
 mod chunk;
+mod exposed;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 use skald_model::varint::take_varint;
-use skald_model::{ColumnProjection, ColumnSource, DictionaryColumn, FieldRef};
+use skald_model::{ColumnProjection, ColumnSource, FieldRef};
 
-pub(crate) use build::ColumnsBuilder;
+pub(crate) use build::{ColumnsBuilder, MAX_ROW_GROUP_ROWS};
 pub use build::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
 pub(crate) use check::verify_columns;
+pub(crate) use chunk::PackedColumn;
+pub(crate) use exposed::{FIELD_PREFIX, SLOT_NAMES_COLUMN, field_column_name, slot_column_name};
 
 use super::codec::take_string;
 use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
-use super::footer::FieldChunk;
 use super::page::{Decompressor, take_compressed};
 use super::row_group_parts::RowGroupParts;
 
-/// The sources that have stored columns, indexed by their code in the directory.
-const STORED_SOURCES: [ColumnSource; 3] = [ColumnSource::Metadata, ColumnSource::Format, ColumnSource::Field];
-/// Maximum number of field columns in the Parquet schema. Each enlarges the footer for every row group.
-const MAX_EXPOSED_FIELDS: usize = 32;
+/// The number of metadata slots. They are columns of every table, so this is part of the SQL schema.
+pub(crate) const METADATA_SLOTS: usize = 24;
+
+/// The kinds of directory entries, indexed by their code.
+const ENTRY_KINDS: [(ColumnSource, Storage); 5] = [
+    (ColumnSource::Metadata, Storage::Copy),
+    (ColumnSource::Format, Storage::Copy),
+    (ColumnSource::Field, Storage::Copy),
+    (ColumnSource::Metadata, Storage::Slot),
+    (ColumnSource::Metadata, Storage::PartialSlot),
+];
+
+/// Where a row group stores the values of a name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Storage {
+    /// In the lines or the map. A column, if there is one, repeats them.
+    #[default]
+    Copy,
+    /// Only in the column.
+    Slot,
+    /// The first in the column, and the rest in the map, because they turned out to be unique like trace IDs.
+    PartialSlot,
+}
 
 /// The column directory of a block. Row groups are decoded on first use.
 #[derive(Debug)]
@@ -60,6 +80,7 @@ pub(crate) struct ColumnDirectory {
 #[derive(Debug)]
 pub struct RowGroupColumns {
     lists_all_metadata: bool,
+    uses_metadata_map: bool,
     entries: Vec<ColumnEntry>,
 }
 
@@ -67,6 +88,7 @@ pub struct RowGroupColumns {
 #[derive(Debug)]
 pub(crate) struct ColumnEntry {
     pub(crate) source: ColumnSource,
+    storage: Storage,
     pub(crate) name: String,
     /// The JSON keys that lead to the field. Empty if the field occurs only in logfmt lines, and `None` if
     /// the column cannot answer a lookup by path. See [`skald_model::line_fields::Field::json_path`].
@@ -77,12 +99,6 @@ pub(crate) struct ColumnEntry {
     uncompressed_len: u64,
     non_null_count: u64,
 }
-
-/// The columns of a row group in a block without a column directory, with and without structured metadata.
-pub(crate) static UNLISTED_METADATA: RowGroupColumns =
-    RowGroupColumns { lists_all_metadata: false, entries: Vec::new() };
-pub(crate) static NO_METADATA: RowGroupColumns =
-    RowGroupColumns { lists_all_metadata: true, entries: Vec::new() };
 
 fn corrupt_columns(detail: impl Into<String>) -> Error {
     corrupt("columns", detail)
@@ -130,7 +146,7 @@ impl RowGroupColumns {
         let mut offset = base_offset.checked_add(take_varint(rest)?)?;
         let mut entries = Vec::new();
         for _ in 0..take_varint(rest)? {
-            let source = *STORED_SOURCES.get(usize::from(*rest.split_off_first()?))?;
+            let (source, storage) = *ENTRY_KINDS.get(usize::from(*rest.split_off_first()?))?;
             let name = take_string(rest)?;
             let json_path = if *rest.split_off_first()? == 1 { Some(take_string(rest)?) } else { None };
             let range = offset..offset.checked_add(take_varint(rest)?)?;
@@ -139,6 +155,7 @@ impl RowGroupColumns {
             let non_null_count = take_varint(rest)?;
             entries.push(ColumnEntry {
                 source,
+                storage,
                 name,
                 json_path,
                 range,
@@ -147,7 +164,22 @@ impl RowGroupColumns {
                 non_null_count,
             });
         }
-        rest.is_empty().then_some(Self { lists_all_metadata, entries })
+
+        let uses_metadata_map = !lists_all_metadata
+            || entries
+                .iter()
+                .any(|entry| entry.source == ColumnSource::Metadata && entry.storage != Storage::Slot);
+        rest.is_empty().then_some(Self { lists_all_metadata, uses_metadata_map, entries })
+    }
+
+    /// Returns the metadata slots in use, in name order.
+    pub(crate) fn slots(&self) -> &[ColumnEntry] {
+        &self.entries[..self.entries.partition_point(|entry| entry.storage != Storage::Copy)]
+    }
+
+    /// Returns `true` if the `metadata` map has any pair.
+    pub(crate) fn uses_metadata_map(&self) -> bool {
+        self.uses_metadata_map
     }
 
     /// Returns a structured metadata name that `projection` reads and that may occur in the row group, but
@@ -155,7 +187,7 @@ impl RowGroupColumns {
     /// all.
     pub fn unavailable_metadata<'a>(&'a self, projection: &'a ColumnProjection) -> Option<&'a str> {
         let metadata = || self.entries.iter().filter(|entry| entry.source == ColumnSource::Metadata);
-        if let Some(entry) = metadata().find(|e| e.range.is_empty() && projection.labels.includes(&e.name)) {
+        if let Some(entry) = metadata().find(|e| !e.is_complete() && projection.labels.includes(&e.name)) {
             return Some(&entry.name);
         }
         match &projection.labels {
@@ -197,11 +229,15 @@ impl RowGroupColumns {
 
     /// Iterates over the stored columns that `projection` reads.
     pub(crate) fn projected(&self, projection: &ColumnProjection) -> impl Iterator<Item = &ColumnEntry> {
-        self.stored().filter(|entry| match entry.source {
+        self.complete().filter(|entry| match entry.source {
             ColumnSource::Format => projection.fields.is_some(),
             ColumnSource::Field => projection.fields.iter().flatten().any(|field| field.name == entry.name),
             _ => projection.labels.includes(&entry.name),
         })
+    }
+
+    fn complete(&self) -> impl Iterator<Item = &ColumnEntry> {
+        self.entries.iter().filter(|entry| entry.is_complete())
     }
 
     /// Iterates over the stored columns, in file order.
@@ -221,8 +257,8 @@ impl ColumnEntry {
         fetched: &FetchedBytes,
         rows: usize,
         decompressor: &mut Decompressor,
-    ) -> Result<DictionaryColumn> {
-        chunk::read(fetched.get(self.range.clone())?, self.dictionary_len as usize, rows, decompressor)
+    ) -> Result<PackedColumn> {
+        PackedColumn::read(fetched.get(self.range.clone())?, self.dictionary_len as usize, rows, decompressor)
     }
 
     /// Returns the byte ranges of the dictionary page and the data page.
@@ -231,31 +267,10 @@ impl ColumnEntry {
         [self.range.start..data_offset, data_offset..self.range.end]
     }
 
-    fn to_field_chunk(&self) -> FieldChunk {
-        FieldChunk {
-            dictionary_offset: Some(self.range.start),
-            data_page_offset: self.range.start + self.dictionary_len,
-            compressed_size: self.range.end - self.range.start,
-            uncompressed_size: self.uncompressed_len,
-            non_null_count: self.non_null_count,
-        }
+    /// Returns `true` if the name has a column with all of its values.
+    fn is_complete(&self) -> bool {
+        !self.range.is_empty() && self.storage != Storage::PartialSlot
     }
-}
-
-/// Selects the fields to expose in the Parquet schema: those with the most non-null values. SQL names are
-/// case-insensitive, so only the most frequent of names that differ in case is exposed.
-fn select_exposed_fields(groups: &[RowGroupColumns]) -> Vec<&str> {
-    let mut rows: BTreeMap<&str, u64> = BTreeMap::new();
-    for entry in groups.iter().flat_map(RowGroupColumns::stored).filter(|e| e.source == ColumnSource::Field) {
-        *rows.entry(&entry.name).or_default() += entry.non_null_count;
-    }
-    let mut names: Vec<(&str, u64)> = rows.into_iter().collect();
-    names.sort_by_key(|(_, rows)| Reverse(*rows));
-    let mut seen = BTreeSet::new();
-    names.retain(|(name, _)| seen.insert(name.to_lowercase()));
-    names.truncate(MAX_EXPOSED_FIELDS);
-    names.sort_unstable();
-    names.into_iter().map(|(name, _)| name).collect()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::record::{Field, Row};
 use skald_model::{Labels, StreamId, Timestamp};
 
+use super::columns::{SLOT_NAMES_COLUMN, slot_column_name};
 use super::error::{Error, Result, corrupt};
 use super::writer::{BlockOptions, BlockWriter, FinishedBlock};
 
@@ -66,6 +67,7 @@ struct ForeignRow {
 fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
     let (mut timestamp, mut nanos, mut id, mut labels) = (None, 0, None, None);
     let (mut line, mut metadata) = (None, Labels::empty());
+    let mut strings = BTreeMap::new();
     for (name, field) in row.into_columns() {
         match (name.as_str(), field) {
             ("timestamp", Field::TimestampMicros(us)) => timestamp = us.checked_mul(1000),
@@ -82,9 +84,20 @@ fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
                 });
                 metadata = Labels::from_pairs(pairs);
             }
+            (_, Field::Str(text)) => {
+                strings.insert(name, text);
+            }
             _ => {}
         }
     }
+
+    if let Some(names) = strings.get(SLOT_NAMES_COLUMN) {
+        let slots = names.split(',').enumerate();
+        let pairs =
+            slots.filter_map(|(index, name)| Some((name, strings.get(&slot_column_name(index))?.as_str())));
+        metadata = Labels::from_pairs(metadata.iter().chain(pairs));
+    }
+
     let missing = Error::Foreign("row is missing timestamp, stream_id, labels or line");
     match (timestamp, id, labels, line) {
         (Some(t), Some(id), Some(labels), Some(line)) => {

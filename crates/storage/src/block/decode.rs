@@ -1,18 +1,20 @@
 //! Column page decoders. Each caches its current page, so reading rows in order decodes a page only once.
 //!
 //! A timestamp is stored in two columns: `timestamp` has the microseconds, and the dictionary-encoded `nanos`
-//! has the remaining 0 to 999 nanoseconds. Structured metadata is a Parquet map. It is decoded into the
-//! *packed* encoding of labels, in which each name and value is prefixed with its length as a varint.
+//! has the remaining 0 to 999 nanoseconds.
+
+mod metadata;
 
 use std::ops::Range;
 
-use skald_model::labels::pack_pair_bytes;
-use skald_model::{LabelsRef, Timestamp};
+use skald_model::Timestamp;
+
+use metadata::MetadataReader;
 
 use super::delta;
 use super::error::{Result, corrupt};
 use super::fetched::FetchedBytes;
-use super::format::Encoding;
+use super::format::{Column, Encoding};
 use super::hybrid;
 use super::meta::BlockMeta;
 use super::page::{self, Decompressor, PageHeader};
@@ -26,8 +28,15 @@ pub struct ScanBuffers {
     pub(crate) decompressor: Decompressor,
     pub(crate) lines: LinePage,
     pub(crate) timestamps: TimestampPage,
-    pub(crate) metadata: MetadataPage,
+    pub(crate) metadata: MetadataReader,
     pub(crate) lengths: LineLengths,
+}
+
+impl ScanBuffers {
+    /// Returns the memory of the decoded lines and metadata slots in bytes. The other buffers are small.
+    pub fn memory_bytes(&self) -> usize {
+        self.lines.buffer.capacity() + self.metadata.memory_bytes()
+    }
 }
 
 /// The line lengths of one page.
@@ -62,7 +71,8 @@ impl LineLengths {
         check_header(&header, Encoding::DeltaLengthByteArray, Some(rows.len()))?;
         let max_len =
             header.uncompressed_size.min(delta::max_encoded_lengths_size(rows.len() as u64) as usize);
-        decompressor.decompress_prefix(body, max_len, &mut self.buffer)?;
+        self.buffer.clear();
+        decompressor.start_frame(body)?.fill(&mut self.buffer, max_len)?;
         self.decoded.clear();
         let lengths_size = delta::decode(&self.buffer, rows.len(), &mut self.decoded)?;
         self.lengths.clear();
@@ -97,26 +107,54 @@ pub(crate) struct LinePage {
 }
 
 impl LinePage {
+    /// Decompresses a page, at least up to the row `end`.
     pub(crate) fn load(
         &mut self,
         meta: &BlockMeta,
         fetched: &FetchedBytes,
         page: usize,
+        end: u32,
         decompressor: &mut Decompressor,
     ) -> Result<()> {
         let rows = meta.pages.line.rows(page);
         let (header, body) = page::read(fetched.get(meta.pages.line.byte_range(page))?)?;
-        let n = (rows.end - rows.start) as usize;
-        check_header(&header, Encoding::DeltaLengthByteArray, Some(n))?;
-        decompressor.decompress(body, header.uncompressed_size, &mut self.buffer)?;
-        self.lengths.clear();
-        self.data_start = delta::decode(&self.buffer, n, &mut self.lengths)?;
+        check_header(&header, Encoding::DeltaLengthByteArray, Some(rows.len()))?;
         self.first_row = rows.start;
+
+        // A prefix costs a copy, so it must skip a good part of the page.
+        let needed_rows = (rows.start..end).len();
+        if 3 * needed_rows > 2 * rows.len() {
+            decompressor.decompress(body, header.uncompressed_size, &mut self.buffer)?;
+            return self.decode_lengths(rows.len(), header.uncompressed_size);
+        }
+
+        // Reading past the lengths may decompress a block of lines in vain, so try their usual size first.
+        let mut frame = decompressor.start_frame(body)?;
+        self.buffer.clear();
+        frame.fill(&mut self.buffer, 2 * rows.len())?;
+        if self.decode_lengths(rows.len(), header.uncompressed_size).is_err() {
+            frame.fill(&mut self.buffer, delta::max_encoded_lengths_size(rows.len() as u64) as usize)?;
+            self.decode_lengths(rows.len(), header.uncompressed_size)?;
+        }
+
+        let needed_bytes = self.data_start + self.offsets[needed_rows] as usize;
+        frame.fill(&mut self.buffer, needed_bytes)?;
+        if self.buffer.len() < needed_bytes {
+            return Err(corrupt("line page", "truncated"));
+        }
+        Ok(())
+    }
+
+    /// Decodes the lengths at the start of the buffer, which must add up to a page of `page_bytes`.
+    fn decode_lengths(&mut self, rows: usize, page_bytes: usize) -> Result<()> {
+        self.lengths.clear();
+        self.data_start = delta::decode(&self.buffer, rows, &mut self.lengths)?;
         prefix_sums(&self.lengths, 0, &mut self.offsets);
+
         let sum = self.offsets.last().map_or(0, |e| *e as usize);
-        if self.lengths.len() != n
+        if self.lengths.len() != rows
             || self.lengths.iter().any(|l| *l < 0 || *l > 1 << 30)
-            || self.data_start + sum != self.buffer.len()
+            || self.data_start + sum != page_bytes
         {
             return Err(corrupt("line page", "line lengths do not match the page size"));
         }
@@ -170,6 +208,8 @@ pub(crate) struct TimestampPage {
     nanos_indices: Vec<u32>,
     dictionary: [i64; 1 << NANOS_BIT_WIDTH],
     dictionary_range: Range<u64>,
+    /// The body of the page that was read last.
+    body: Vec<u8>,
 }
 
 impl Default for TimestampPage {
@@ -181,6 +221,7 @@ impl Default for TimestampPage {
             nanos_indices: vec![],
             dictionary: [0; 1 << NANOS_BIT_WIDTH],
             dictionary_range: 0..0,
+            body: vec![],
         }
     }
 }
@@ -193,9 +234,15 @@ impl TimestampPage {
 
     /// Returns the timestamp of `row`, decoding its page if necessary.
     #[inline]
-    pub(crate) fn get(&mut self, meta: &BlockMeta, fetched: &FetchedBytes, row: u32) -> Result<Timestamp> {
+    pub(crate) fn get(
+        &mut self,
+        meta: &BlockMeta,
+        fetched: &FetchedBytes,
+        row: u32,
+        decompressor: &mut Decompressor,
+    ) -> Result<Timestamp> {
         if !self.contains(row) {
-            self.load(meta, fetched, row)?;
+            self.load(meta, fetched, row, decompressor)?;
         }
         Ok(self.values[(row - self.rows.start) as usize])
     }
@@ -206,29 +253,37 @@ impl TimestampPage {
         meta: &BlockMeta,
         fetched: &FetchedBytes,
         rows: &Range<u32>,
+        decompressor: &mut Decompressor,
     ) -> Result<&[i64]> {
-        self.get(meta, fetched, rows.start)?;
+        self.get(meta, fetched, rows.start, decompressor)?;
         let (start, end) = (rows.start - self.rows.start, rows.end.min(self.rows.end) - self.rows.start);
         Ok(&self.values[start as usize..end as usize])
     }
 
-    fn load(&mut self, meta: &BlockMeta, fetched: &FetchedBytes, row: u32) -> Result<()> {
+    fn load(
+        &mut self,
+        meta: &BlockMeta,
+        fetched: &FetchedBytes,
+        row: u32,
+        decompressor: &mut Decompressor,
+    ) -> Result<()> {
         let page = meta.pages.timestamp.page_for_row(row);
         self.is_loaded = false;
         self.rows = meta.pages.timestamp.rows(page);
         let n = self.rows.len();
-        let (header, body) = page::read(fetched.get(meta.pages.timestamp.byte_range(page))?)?;
+        let header =
+            self.read_page(meta, fetched.get(meta.pages.timestamp.byte_range(page))?, decompressor)?;
         check_header(&header, Encoding::DeltaBinaryPacked, Some(n))?;
         self.values.clear();
-        delta::decode(body, n, &mut self.values)?;
+        delta::decode(&self.body, n, &mut self.values)?;
 
         let dictionary = &meta.row_group_for_row(row).nanos_dictionary;
         if self.dictionary_range != *dictionary {
-            self.load_dictionary(fetched, dictionary)?;
+            self.load_dictionary(meta, fetched, dictionary, decompressor)?;
         }
-        let (header, body) = page::read(fetched.get(meta.pages.nanos.byte_range(page))?)?;
+        let header = self.read_page(meta, fetched.get(meta.pages.nanos.byte_range(page))?, decompressor)?;
         check_header(&header, Encoding::RleDictionary, Some(n))?;
-        let (width, body) = body.split_first().ok_or_else(|| corrupt("nanos page", "empty page"))?;
+        let (width, body) = self.body.split_first().ok_or_else(|| corrupt("nanos page", "empty page"))?;
         self.nanos_indices.clear();
         if usize::from(*width) > NANOS_BIT_WIDTH {
             return Err(corrupt("nanos page", format!("invalid bit width {width}")));
@@ -245,135 +300,38 @@ impl TimestampPage {
         Ok(())
     }
 
-    fn load_dictionary(&mut self, fetched: &FetchedBytes, range: &Range<u64>) -> Result<()> {
+    fn read_page(
+        &mut self,
+        meta: &BlockMeta,
+        bytes: &[u8],
+        decompressor: &mut Decompressor,
+    ) -> Result<PageHeader> {
+        if Column::Timestamp.is_compressed(meta.version()) {
+            return decompressor.read_page(bytes, &mut self.body);
+        }
+        let (header, body) = page::read(bytes)?;
+        body.clone_into(&mut self.body);
+        Ok(header)
+    }
+
+    fn load_dictionary(
+        &mut self,
+        meta: &BlockMeta,
+        fetched: &FetchedBytes,
+        range: &Range<u64>,
+        decompressor: &mut Decompressor,
+    ) -> Result<()> {
         self.dictionary_range = 0..0;
-        let (header, body) = page::read(fetched.get(range.clone())?)?;
+        let header = self.read_page(meta, fetched.get(range.clone())?, decompressor)?;
         let count = header.num_values;
-        if !header.is_dictionary || count > 1 << NANOS_BIT_WIDTH || body.len() != count * 4 {
+        if !header.is_dictionary || count > 1 << NANOS_BIT_WIDTH || self.body.len() != count * 4 {
             return Err(corrupt("nanos dictionary", "page size does not match the value count"));
         }
         self.dictionary = [0; 1 << NANOS_BIT_WIDTH];
-        for (slot, v) in self.dictionary.iter_mut().zip(body.as_chunks::<4>().0) {
+        for (slot, v) in self.dictionary.iter_mut().zip(self.body.as_chunks::<4>().0) {
             *slot = i64::from(i32::from_le_bytes(*v));
         }
         self.dictionary_range = range.clone();
-        Ok(())
-    }
-}
-
-/// The decoded structured metadata of one page.
-#[derive(Default)]
-pub(crate) struct MetadataPage {
-    is_loaded: bool,
-    rows: Range<u32>,
-    /// The index of each row's first pair, followed by the number of pairs.
-    first_pairs: Vec<u32>,
-    /// The row that was assembled last, and its packed label set.
-    assembled: (Option<u32>, Vec<u8>),
-    /// The decompressed key page and value page.
-    buffers: [Vec<u8>; 2],
-    /// The repetition levels and the definition levels, which are the same in both pages.
-    levels: [Vec<u32>; 2],
-    /// The lengths of the keys or values that were decoded last.
-    lengths: Vec<i64>,
-    /// The offset of each key and each value in its buffer, followed by the buffer's length.
-    offsets: [Vec<u32>; 2],
-}
-
-impl MetadataPage {
-    /// Returns `true` if `row` is in the cached page.
-    pub(crate) fn contains(&self, row: u32) -> bool {
-        self.is_loaded && self.rows.contains(&row)
-    }
-
-    pub(crate) fn get(
-        &mut self,
-        meta: &BlockMeta,
-        fetched: &FetchedBytes,
-        row: u32,
-        decompressor: &mut Decompressor,
-    ) -> Result<LabelsRef<'_>> {
-        if !self.contains(row) {
-            self.load(meta, fetched, row, decompressor)?;
-        }
-        let (assembled_row, packed) = &mut self.assembled;
-        if assembled_row.replace(row) != Some(row) {
-            packed.clear();
-            let i = (row - self.rows.start) as usize;
-            for pair in self.first_pairs[i] as usize..self.first_pairs[i + 1] as usize {
-                let [key, value] = [0, 1].map(|column| {
-                    let offsets = &self.offsets[column];
-                    &self.buffers[column][offsets[pair] as usize..offsets[pair + 1] as usize]
-                });
-                pack_pair_bytes(packed, key, value);
-            }
-        }
-        Ok(LabelsRef::from_trusted(packed))
-    }
-
-    fn load(
-        &mut self,
-        meta: &BlockMeta,
-        fetched: &FetchedBytes,
-        row: u32,
-        decompressor: &mut Decompressor,
-    ) -> Result<()> {
-        let page = meta.pages.metadata_key.page_for_row(row);
-        self.is_loaded = false;
-        self.rows = meta.pages.metadata_key.rows(page);
-        self.assembled.0 = None;
-        for (column, pages) in [&meta.pages.metadata_key, &meta.pages.metadata_value].into_iter().enumerate()
-        {
-            let data_offset = self.decode_page(column, fetched.get(pages.byte_range(page))?, decompressor)?;
-            prefix_sums(&self.lengths, data_offset as u32, &mut self.offsets[column]);
-        }
-        self.locate_rows()?;
-        self.is_loaded = true;
-        Ok(())
-    }
-
-    /// Decodes the levels and lengths of a key page (`column` 0), or the lengths of its value page (`column` 1).
-    /// Returns the offset of the string data in that column's buffer.
-    fn decode_page(&mut self, column: usize, page: &[u8], decompressor: &mut Decompressor) -> Result<usize> {
-        let (header, body) = page::read(page)?;
-        check_header(&header, Encoding::DeltaLengthByteArray, None)?;
-        decompressor.decompress(body, header.uncompressed_size, &mut self.buffers[column])?;
-        let buffer = &self.buffers[column];
-        let mut offset = 0;
-        for level in &mut self.levels {
-            let len = buffer.get(offset..offset + 4).ok_or_else(|| corrupt("metadata page", "truncated"))?;
-            let len = u32::from_le_bytes(len.try_into().expect("four bytes")) as usize;
-            let runs = buffer.get(offset + 4..(offset + 4).saturating_add(len));
-            let runs = runs.ok_or_else(|| corrupt("metadata page", "truncated"))?;
-            if column == 0 {
-                level.clear();
-                hybrid::decode(runs, 1, header.num_values, level)?;
-            }
-            offset += 4 + len;
-        }
-        let (lengths, num_entries) = (&mut self.lengths, self.levels[1].iter().filter(|l| **l == 1).count());
-        lengths.clear();
-        let data_offset = offset + delta::decode(&buffer[offset..], num_entries, lengths)?;
-        let total: i64 = lengths.iter().fold(0, |sum, l| sum.saturating_add(*l));
-        let has_negative = lengths.iter().any(|l| *l < 0);
-        if lengths.len() != num_entries || has_negative || data_offset as i64 + total != buffer.len() as i64 {
-            return Err(corrupt("metadata page", "string lengths do not match the page size"));
-        }
-        Ok(data_offset)
-    }
-
-    /// Finds each row's pairs. Repetition level 0 starts a row, and definition level 1 marks a pair.
-    fn locate_rows(&mut self) -> Result<()> {
-        self.first_pairs.clear();
-        let mut pairs = 0;
-        for (repetition, definition) in self.levels[0].iter().zip(&self.levels[1]) {
-            self.first_pairs.extend((*repetition == 0).then_some(pairs));
-            pairs += u32::from(*definition == 1);
-        }
-        self.first_pairs.push(pairs);
-        if self.first_pairs.len() != self.rows.len() + 1 {
-            return Err(corrupt("metadata page", "row count does not match the page index"));
-        }
         Ok(())
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! Numeric field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
 //!
-//! Every block has the same *fixed columns*. They are followed by *field columns*, which hold values parsed
-//! from the lines. The footer also locates the *sections*, which are the indexes that Skald adds to the file.
-//! One of them, the *column directory*, is Skald's own list of the field columns.
+//! Every block has the same *fixed columns*. They are followed by *value columns*: metadata slots and parsed
+//! fields. The footer also locates the *sections*, which are the indexes that Skald adds to the file.
+//! One of them, the *column directory*, is Skald's own list of the value columns.
 
 use super::format::{
     Column, Encoding, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, PageIndexCrc, PhysicalType, READ_COLUMNS,
@@ -64,21 +64,17 @@ impl RowGroupMeta {
     }
 }
 
-/// Prefix of a field's column name in the Parquet schema.
-pub(crate) const FIELD_PREFIX: &str = "field_";
-
-/// Footer metadata of a field column. Only other engines read it; Skald uses the column directory.
+/// Footer metadata of a value column. Only other engines read it; Skald uses the column directory.
 #[derive(Clone, Debug)]
-pub(crate) struct FieldColumn {
-    /// Field name, without [`FIELD_PREFIX`].
+pub(crate) struct ValueColumn {
     pub(crate) name: String,
     /// One chunk per row group.
-    pub(crate) chunks: Vec<FieldChunk>,
+    pub(crate) chunks: Vec<ValueChunk>,
 }
 
-/// Metadata of a field's column chunk, which has a single data page.
+/// Metadata of a value column's chunk, which has a single data page.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FieldChunk {
+pub(crate) struct ValueChunk {
     /// `None` if all values are null.
     pub(crate) dictionary_offset: Option<u64>,
     pub(crate) data_page_offset: u64,
@@ -88,7 +84,7 @@ pub(crate) struct FieldChunk {
     pub(crate) non_null_count: u64,
 }
 
-impl FieldChunk {
+impl ValueChunk {
     fn end(&self) -> u64 {
         self.dictionary_offset.unwrap_or(self.data_page_offset) + self.compressed_size
     }
@@ -100,7 +96,7 @@ pub(crate) fn write(
     out: &mut Vec<u8>,
     position: u64,
     groups: &[RowGroupMeta],
-    fields: &[FieldColumn],
+    values: &[ValueColumn],
     sections: &SectionDirectory,
 ) {
     let mut locations = Vec::new();
@@ -118,26 +114,26 @@ pub(crate) fn write(
         write_offset_index(out, &chunk.pages);
         location.offset_index = index_location(position, start, out.len());
     }
-    let mut field_locations = Vec::with_capacity(groups.len());
+    let mut value_locations = Vec::with_capacity(groups.len());
     for group in 0..groups.len() {
-        let locations = fields.iter().map(|field| {
-            let (start, chunk) = (out.len(), &field.chunks[group]);
+        let locations = values.iter().map(|column| {
+            let (start, chunk) = (out.len(), &column.chunks[group]);
             let size = (chunk.end() - chunk.data_page_offset) as u32;
             write_offset_index(out, &[PageLocation { offset: chunk.data_page_offset, size, first_row: 0 }]);
             index_location(position, start, out.len())
         });
-        field_locations.push(locations.collect());
+        value_locations.push(locations.collect());
     }
     let start = out.len();
-    let fields = FieldColumnSet { columns: fields, offset_indexes: field_locations };
-    write_file_metadata(out, groups, &locations, &fields, sections);
+    let values = ValueColumnSet { columns: values, offset_indexes: value_locations };
+    write_file_metadata(out, groups, &locations, &values, sections);
     out.extend_from_slice(&((out.len() - start) as u32).to_le_bytes());
     out.extend_from_slice(MAGIC);
 }
 
-/// The field columns, with the offset and length of each offset index, by row group.
-struct FieldColumnSet<'a> {
-    columns: &'a [FieldColumn],
+/// The value columns, with the offset and length of each offset index, by row group.
+struct ValueColumnSet<'a> {
+    columns: &'a [ValueColumn],
     offset_indexes: Vec<Vec<(i64, i32)>>,
 }
 
@@ -181,10 +177,10 @@ fn write_file_metadata(
     out: &mut Vec<u8>,
     groups: &[RowGroupMeta],
     locations: &[PageIndexLocation],
-    fields: &FieldColumnSet<'_>,
+    values: &ValueColumnSet<'_>,
     sections: &SectionDirectory,
 ) {
-    let columns = fields.columns.len();
+    let columns = values.columns.len();
     let pairs = [
         (KEY_VERSION, VERSION.to_string()),
         (KEY_PAGES, page_index_crc(groups).to_string()),
@@ -196,11 +192,11 @@ fn write_file_metadata(
         w.list(2, ElementType::Struct, 0..SCHEMA.len() + columns, |i, n| match n {
             0 => write_schema_element(i, "schema", &group("schema", None, 6 + columns as i32)),
             _ if n < SCHEMA.len() => write_schema_element(i, SCHEMA[n].name, &SCHEMA[n]),
-            _ => write_schema_element(i, &field_column_name(&fields.columns[n - SCHEMA.len()].name), &FIELD),
+            _ => write_schema_element(i, &values.columns[n - SCHEMA.len()].name, &VALUE),
         });
         w.i64(3, groups.iter().map(|g| g.num_rows as i64).sum());
         w.list(4, ElementType::Struct, groups.iter().enumerate(), |i, (ordinal, g)| {
-            i.structure(|w| write_row_group(w, ordinal, g, &mut locations, fields));
+            i.structure(|w| write_row_group(w, ordinal, g, &mut locations, values));
         });
         w.list(5, ElementType::Struct, pairs.iter(), |i, (key, value)| {
             i.structure(|w| {
@@ -245,20 +241,20 @@ fn write_row_group<'a>(
     ordinal: usize,
     group: &RowGroupMeta,
     locations: &mut impl Iterator<Item = &'a PageIndexLocation>,
-    fields: &FieldColumnSet<'_>,
+    values: &ValueColumnSet<'_>,
 ) {
-    let field_chunks = fields.columns.iter().map(|field| &field.chunks[ordinal]);
+    let value_chunks = values.columns.iter().map(|column| &column.chunks[ordinal]);
     let sizes = group.chunks.iter().map(|c| (c.uncompressed_size, c.compressed_size));
-    let sizes = sizes.chain(field_chunks.map(|c| (c.uncompressed_size, c.compressed_size)));
+    let sizes = sizes.chain(value_chunks.map(|c| (c.uncompressed_size, c.compressed_size)));
     let (uncompressed, compressed) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
     let first = group.chunks.iter().map(first_offset).min().unwrap_or(0);
     let columns = group.chunks.len();
-    w.list(1, ElementType::Struct, 0..columns + fields.columns.len(), |i, index| {
+    w.list(1, ElementType::Struct, 0..columns + values.columns.len(), |i, index| {
         let Some(chunk) = group.chunks.get(index) else {
-            let (field, location) =
-                (&fields.columns[index - columns], fields.offset_indexes[ordinal][index - columns]);
+            let (column, location) =
+                (&values.columns[index - columns], values.offset_indexes[ordinal][index - columns]);
             return i.structure(|w| {
-                write_field_chunk(w, &field.name, &field.chunks[ordinal], group.num_rows, location)
+                write_value_chunk(w, &column.name, &column.chunks[ordinal], group.num_rows, location)
             });
         };
         let location = locations.next();
@@ -282,7 +278,7 @@ fn write_row_group<'a>(
     w.i16(7, ordinal as i16);
 }
 
-/// The fields of Parquet's `ColumnMetaData` that fixed columns and field columns share.
+/// The fields of Parquet's `ColumnMetaData` that fixed columns and value columns share.
 struct ColumnMetaData<'a> {
     physical_type: PhysicalType,
     encodings: &'a [Encoding],
@@ -311,8 +307,8 @@ impl ColumnMetaData<'_> {
     }
 }
 
-/// Writes a field's `ColumnChunk` struct. `location` is the offset and length of its offset index.
-fn write_field_chunk(w: &mut Writer<'_>, name: &str, chunk: &FieldChunk, rows: u64, location: (i64, i32)) {
+/// Writes a value column's `ColumnChunk` struct. `location` is the offset and length of its offset index.
+fn write_value_chunk(w: &mut Writer<'_>, name: &str, chunk: &ValueChunk, rows: u64, location: (i64, i32)) {
     let encodings: &[Encoding] = match chunk.dictionary_offset {
         Some(_) => &[Encoding::Plain, Encoding::RleDictionary, Encoding::Rle],
         None => &[Encoding::Plain, Encoding::Rle],
@@ -322,7 +318,7 @@ fn write_field_chunk(w: &mut Writer<'_>, name: &str, chunk: &FieldChunk, rows: u
         let metadata = ColumnMetaData {
             physical_type: PhysicalType::ByteArray,
             encodings,
-            path: &[&field_column_name(name)],
+            path: &[name],
             codec: CODEC_ZSTD,
             num_values: rows,
             uncompressed_size: chunk.uncompressed_size,
@@ -336,10 +332,6 @@ fn write_field_chunk(w: &mut Writer<'_>, name: &str, chunk: &FieldChunk, rows: u
     });
     w.i64(4, location.0);
     w.i32(5, location.1);
-}
-
-pub(crate) fn field_column_name(name: &str) -> String {
-    format!("{FIELD_PREFIX}{name}")
 }
 
 fn first_offset(chunk: &ColumnChunkMeta) -> u64 {
@@ -358,7 +350,7 @@ fn write_column_metadata(w: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
         physical_type: c.physical_type(),
         encodings: &encodings,
         path: c.path(),
-        codec: if c.is_compressed() { CODEC_ZSTD } else { CODEC_UNCOMPRESSED },
+        codec: if c.is_compressed(VERSION) { CODEC_ZSTD } else { CODEC_UNCOMPRESSED },
         num_values: chunk.num_values,
         uncompressed_size: chunk.uncompressed_size,
         compressed_size: chunk.compressed_size,
@@ -418,10 +410,10 @@ const fn group(name: &'static str, repetition: Option<i32>, num_children: i32) -
     SchemaElement { physical_type: None, repetition, num_children: Some(num_children), ..leaf(name, 0) }
 }
 
-/// Template for a field column: an optional string.
-const FIELD: SchemaElement = SchemaElement { repetition: Some(1), ..string("field") };
+/// Template for a value column: an optional string.
+const VALUE: SchemaElement = SchemaElement { repetition: Some(1), ..string("column") };
 
-/// The columns that every block has. Field columns, which hold values parsed from the lines, follow them.
+/// The columns that every block has. Value columns follow them.
 const SCHEMA: [SchemaElement; 10] = [
     group("schema", None, 6),
     SchemaElement {

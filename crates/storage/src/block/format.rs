@@ -6,7 +6,7 @@
 //!              then value columns
 //! row group 1 …
 //! push list                                         if one of several replicas wrote the block
-//! all-null pages                                    for row groups without one of the schema's field columns
+//! constant chunks                                   the names of the metadata slots, and all-null chunks
 //! line indexes
 //! rollup
 //! stream index                                      ← tail_offset
@@ -17,17 +17,18 @@
 //!
 //! The *tail* extends from `tail_offset` to the end of the file. Opening a block reads it in one request.
 //!
-//! Plain Parquet readers see six fixed columns and one column for each of the most frequent fields. Skald locates
-//! its own *sections* through the [`SectionDirectory`](super::SectionDirectory). Pages carry the standard Parquet CRC.
+//! Plain Parquet readers see six fixed columns, the metadata slots, and one column for each of the most frequent
+//! fields. Skald locates its own *sections* through the [`SectionDirectory`](super::SectionDirectory).
+//! Pages carry the standard Parquet CRC.
 //!
 //! # Compatibility
-//! All later builds can read version 2.
+//! Version 2 has no metadata slots, and its `timestamp` and `nanos` pages are uncompressed.
 
 use super::error::{Error, Result, corrupt};
 use super::sections::SectionKind;
 
 /// The format version that this build writes.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 /// The oldest format version that this build reads.
 pub const MIN_VERSION: u32 = 2;
 
@@ -42,8 +43,8 @@ pub const KEY_PAGES: &str = "skald.pages";
 pub const STREAMS: SectionKind = SectionKind { name: "streams", version: 1 };
 /// The section of the per-stream structured metadata sizes.
 pub const METADATA_SIZES: SectionKind = SectionKind { name: "metadata", version: 1 };
-/// The section of the column directory, which locates the value columns: dictionary-encoded copies of
-/// structured metadata and of fields parsed from the lines.
+/// The section of the column directory, which locates the value columns: dictionary-encoded
+/// structured metadata, and fields parsed from the lines.
 pub const COLUMNS: SectionKind = SectionKind { name: "columns", version: 1 };
 /// The section of the rollup: row counts and line bytes by time and low-cardinality labels.
 pub const ROLLUP: SectionKind = SectionKind { name: "rollup", version: 1 };
@@ -109,9 +110,14 @@ impl Column {
         }
     }
 
-    /// Returns `true` if the column's pages are compressed. Bit-packed integers do not compress further.
-    pub(crate) fn is_compressed(self) -> bool {
-        self.physical_type() == PhysicalType::ByteArray
+    /// Returns `true` if the column's pages are compressed in this format `version`.
+    pub(crate) fn is_compressed(self, version: u32) -> bool {
+        match self {
+            Column::Timestamp | Column::Nanos => version >= 3,
+            // Stream IDs are hashes.
+            Column::StreamId => false,
+            _ => true,
+        }
     }
 
     /// Returns `true` if the column is dictionary-encoded.

@@ -49,6 +49,70 @@ pub(crate) fn put_levels(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
+/// Values that are encoded as a single run, which allows random access.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Run {
+    Repeated(u32),
+    /// Bit-packed values of `width` bits, which start at `offset` in the buffer.
+    Packed {
+        offset: usize,
+        width: u32,
+    },
+}
+
+impl Run {
+    /// Parses a run of `n` values of up to 16 bits at `start` in `buffer`. Returns `None` if it is shorter or malformed.
+    pub(crate) fn parse(buffer: &[u8], start: usize, width: u32, n: usize) -> Option<Self> {
+        let (header, data) = get_varint(buffer.get(start..)?)?;
+        let len = usize::try_from(header >> 1).ok()?;
+        if width > 16 {
+            return None;
+        }
+
+        if header & 1 == 0 {
+            let value = read_word(data.get(..width.div_ceil(8) as usize)?);
+            return (len >= n).then_some(Self::Repeated(value));
+        }
+        let is_complete = len >= n.div_ceil(8) && data.len() >= (n * width as usize).div_ceil(8);
+        is_complete.then_some(Self::Packed { offset: buffer.len() - data.len(), width })
+    }
+
+    /// Returns the value at `index`, which must be in the run.
+    #[inline]
+    pub(crate) fn get(self, buffer: &[u8], index: usize) -> u32 {
+        match self {
+            Self::Repeated(value) => value,
+            Self::Packed { offset, width } => {
+                let bit = index * width as usize;
+                (read_word(&buffer[offset + bit / 8..]) >> (bit % 8)) & ((1 << width) - 1)
+            }
+        }
+    }
+
+    /// Returns the first `n` values, each plus `base`.
+    pub(crate) fn unpack(self, buffer: &[u8], n: usize, base: u32) -> Vec<u32> {
+        match self {
+            Self::Repeated(value) => vec![base + value; n],
+            Self::Packed { offset, width } => {
+                let mut values = Vec::with_capacity(n + 1);
+                Unpacker::default().unpack(&buffer[offset..], width, n, |batch| {
+                    values.extend(batch.iter().map(|value| base + *value as u32));
+                });
+                values
+            }
+        }
+    }
+}
+
+/// Reads the first four bytes as a little-endian integer. Missing bytes are zero.
+#[inline]
+fn read_word(bytes: &[u8]) -> u32 {
+    match bytes.first_chunk() {
+        Some(word) => u32::from_le_bytes(*word),
+        None => bytes.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte)),
+    }
+}
+
 /// Decodes `n` values from `bytes` and appends them to `out`.
 pub(crate) fn decode(bytes: &[u8], width: u32, n: usize, out: &mut Vec<u32>) -> Result<()> {
     if width > 32 {

@@ -13,6 +13,7 @@
 
 mod ids;
 mod keys;
+mod metadata_text;
 mod page_set;
 mod terms;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use skald_model::Step;
 pub(crate) use ids::blocks::{BlockFilter, FilterMatrices, FilterShape, Matrix};
 use keys::Literal;
 pub use keys::{LineIndexKeys, PageProbe};
+pub(crate) use metadata_text::MetadataText;
 pub use page_set::PageSet;
 pub(crate) use terms::blocks::{Dictionaries, DictionariesBuilder, Overflow, PerClass};
 pub(crate) use tokenizer::PageMasks;
@@ -74,6 +76,14 @@ pub(crate) struct PageText<'a> {
     pub(crate) masks: &'a PageMasks,
     /// The structured metadata values of the page's rows, each followed by a space.
     pub(crate) metadata: &'a [u8],
+}
+
+impl PageText<'_> {
+    /// Scales a budget for a page of up to 256 KiB of lines to this page, at most fourfold.
+    fn scale_budget(&self, bytes: usize) -> usize {
+        const BASE_PAGE_BYTES: usize = 256 << 10;
+        bytes * self.lines.len().clamp(BASE_PAGE_BYTES, 4 * BASE_PAGE_BYTES) / BASE_PAGE_BYTES
+    }
 }
 
 /// Builds an index page by page.

@@ -297,7 +297,9 @@ impl Merge {
         {
             active_runs.extend(self.heap.pop().map(|Reverse((_, run))| run));
         }
-        self.output.start_stream(key.labels.clone(), key.id);
+
+        let cursors = active_runs.iter().filter_map(|run| self.readers[*run].cursor.as_ref());
+        self.output.start_stream(key.labels.clone(), key.id, cursors.map(Cursor::span_rows).sum());
         self.current = Some((key, active_runs));
         true
     }

@@ -4,8 +4,8 @@
 //! adds to a Parquet file. See [`super::format`] for the layout.
 //!
 //! The *stream index* maps labels to streams and their rows. The *line indexes* tell which pages cannot
-//! contain a search string. The *column directory* locates the *value columns*, which are copies of single
-//! structured metadata names and of fields parsed from the lines. The `timestamp` column has microseconds,
+//! contain a search string. The *column directory* locates the *value columns*, which hold single
+//! structured metadata names, and fields parsed from the lines. The `timestamp` column has microseconds,
 //! and the `nanos` column has the remaining nanoseconds.
 
 use std::collections::BTreeMap;
@@ -20,13 +20,12 @@ use parquet::file::metadata::{
 use parquet::file::page_index::column_index::ColumnIndexMetaData;
 use skald_model::{ColumnSource, TimeRange, Timestamp};
 
-use super::columns::{ColumnDirectory, ColumnEntry, NO_METADATA, RowGroupColumns, UNLISTED_METADATA};
+use super::columns::{ColumnDirectory, ColumnEntry, FIELD_PREFIX, RowGroupColumns};
 use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
-use super::footer::FIELD_PREFIX;
 use super::format::{
     COLUMNS, Column, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, METADATA_SIZES, PageIndexCrc, ROLLUP,
-    STREAMS, check_version,
+    STREAMS, VERSION, check_version,
 };
 use super::line_index::{LINE_INDEXES, LineIndexKeys, LoadedIndex, PageProbe, PageSet};
 use super::row_groups::{RowGroupLayout, row_group_layouts};
@@ -44,8 +43,7 @@ pub struct BlockMeta {
     version: u32,
     sections: SectionDirectory,
     streams: StreamIndex,
-    /// `None` if absent or not loaded.
-    columns: Option<ColumnDirectory>,
+    columns: ColumnDirectory,
     /// The fields in the Parquet schema, which other engines can read.
     exposed_fields: Vec<String>,
     /// Empty unless parsed with [`BlockMeta::parse_for_copy`].
@@ -59,10 +57,8 @@ pub struct BlockMeta {
 /// Selects the optional sections to load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LoadMode {
-    /// Only the stream index and the page locations.
-    Minimal,
-    /// The entire tail.
-    Query,
+    /// Only the tail.
+    Tail,
     /// Also the row group layouts, and the line indexes unless they exceed this many bytes.
     Copy(u64),
 }
@@ -173,18 +169,18 @@ impl BlockMeta {
     /// Returns [`Error::NeedTail`] with the required offset if `tail` is too short, [`Error::Foreign`] for a
     /// plain Parquet file, and [`Error::Corrupt`] if validation fails.
     pub fn parse(tail: &Bytes, file_size: u64) -> Result<Self> {
-        Self::read(&Tail::new(tail, file_size)?, LoadMode::Query).map_err(|e| match e {
+        Self::read(&Tail::new(tail, file_size)?, LoadMode::Tail).map_err(|e| match e {
             Error::NotFetched { start, .. } => Error::NeedTail { offset: start },
             other => other,
         })
     }
 
-    /// Parses only what is needed to read rows. Skips the column directory.
+    /// Like [`Self::parse`], for a tail that is fetched piece by piece.
     ///
     /// # Errors
     /// Returns [`Error::NotFetched`] with the next missing range. `fetched` may contain any ranges.
-    pub fn parse_minimal(fetched: &FetchedBytes, file_size: u64) -> Result<Self> {
-        Self::read(&Tail { fetched: fetched.clone(), file_size }, LoadMode::Minimal)
+    pub fn parse_fetched(fetched: &FetchedBytes, file_size: u64) -> Result<Self> {
+        Self::read(&Tail { fetched: fetched.clone(), file_size }, LoadMode::Tail)
     }
 
     /// Parses the metadata needed to copy row groups, including the line indexes, unless they exceed
@@ -209,11 +205,11 @@ impl BlockMeta {
         if let Some(section) = sections.get(METADATA_SIZES) {
             streams.set_metadata_sizes(tail.section(section, METADATA_SIZES)?)?;
         }
-        let columns = sections.get(COLUMNS).filter(|_| mode != LoadMode::Minimal);
-        let columns = columns.map(|section| tail.section(section, COLUMNS)).transpose()?;
+        let columns = sections.get(COLUMNS).ok_or_else(|| corrupt("footer", "no column directory"))?;
+        let columns = tail.section(columns, COLUMNS)?;
 
         let metadata = tail.with_page_index(metadata)?;
-        let (pages, row_groups) = read_page_locations(&metadata, tail_offset)?;
+        let (pages, row_groups) = read_page_locations(&metadata, version, tail_offset)?;
         if pages_crc != Some(page_index_crc(&pages, &row_groups)) {
             return Err(corrupt("page index", "checksum mismatch"));
         }
@@ -226,20 +222,23 @@ impl BlockMeta {
         }
         let line_offset =
             |g: &RowGroup| pages.line.offsets.get(pages.line.page_for_row(g.first_row)).copied().unwrap_or(0);
-        let columns = columns
-            .map(|s| ColumnDirectory::open(s, row_groups.iter().map(line_offset).collect()))
-            .transpose()?;
+        let columns = ColumnDirectory::open(columns, row_groups.iter().map(line_offset).collect())?;
         let schema = metadata.file_metadata().schema_descr().columns().iter();
         let exposed_fields =
             schema.filter_map(|c| c.name().strip_prefix(FIELD_PREFIX)).map(str::to_owned).collect();
 
         let (mut line_indexes, mut layouts) = (Vec::new(), Vec::new());
-        if let (LoadMode::Copy(max_index_bytes), Some(columns)) = (mode, &columns) {
+        if let LoadMode::Copy(max_index_bytes) = mode {
             line_indexes = tail.line_indexes(&sections, max_index_bytes)?;
             if line_indexes.iter().any(|index| index.pages() != pages.line.len()) {
                 return Err(corrupt("line index", "page count does not match the page index"));
             }
-            layouts = row_group_layouts(&metadata, columns, tail_offset);
+            // The row groups of another version cannot be copied.
+            layouts = if version == VERSION {
+                row_group_layouts(&metadata, &columns, tail_offset)
+            } else {
+                vec![None; row_groups.len()]
+            };
         }
         Ok(Self {
             file_size: tail.file_size,
@@ -286,14 +285,22 @@ impl BlockMeta {
     /// # Errors
     /// Fails if the column directory is corrupt.
     pub fn row_group_columns(&self, group: usize) -> Result<&RowGroupColumns> {
-        match &self.columns {
-            Some(columns) => columns.row_group(group),
-            None => Ok(if self.has_metadata() { &UNLISTED_METADATA } else { &NO_METADATA }),
-        }
+        self.columns.row_group(group)
     }
 
-    pub(crate) fn column_directory(&self) -> Option<&ColumnDirectory> {
-        self.columns.as_ref()
+    /// Returns the byte ranges of the metadata slots of a row group. The decoder reports a corrupt column directory.
+    pub(crate) fn slot_ranges(&self, group: usize) -> impl Iterator<Item = Range<u64>> {
+        let slots = self.row_group_columns(group).map(RowGroupColumns::slots).unwrap_or_default();
+        slots.iter().map(|slot| slot.range.clone())
+    }
+
+    /// Returns `true` if the `metadata` map of a row group has any pair.
+    pub(crate) fn uses_metadata_map(&self, group: usize) -> bool {
+        self.row_group_columns(group).is_ok_and(RowGroupColumns::uses_metadata_map)
+    }
+
+    pub(crate) fn column_directory(&self) -> &ColumnDirectory {
+        &self.columns
     }
 
     /// Returns the compressed size in bytes of each value column, by source and name.
@@ -341,11 +348,6 @@ impl BlockMeta {
         self.pages.timestamp.rows.last().copied().unwrap_or(0)
     }
 
-    /// Returns `true` if any row has structured metadata.
-    pub fn has_metadata(&self) -> bool {
-        self.streams.totals().metadata_bytes > 0
-    }
-
     /// Returns an upper bound on memory use in bytes, for cache accounting.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
@@ -353,7 +355,7 @@ impl BlockMeta {
             + self.pages.timestamp_bounds.capacity() * 16
             + self.row_groups.capacity() * size_of::<RowGroup>()
             + self.streams.memory_bytes()
-            + self.columns.as_ref().map_or(0, ColumnDirectory::memory_bytes)
+            + self.columns.memory_bytes()
     }
 
     /// Returns the byte ranges that queries fetch from a bucket, apart from the tail.
@@ -463,7 +465,11 @@ impl Tail {
     }
 }
 
-fn read_page_locations(metadata: &ParquetMetaData, tail_offset: u64) -> Result<(ColumnPages, Vec<RowGroup>)> {
+fn read_page_locations(
+    metadata: &ParquetMetaData,
+    version: u32,
+    tail_offset: u64,
+) -> Result<(ColumnPages, Vec<RowGroup>)> {
     let (mut pages, mut row_groups, mut first_row) = (ColumnPages::default(), vec![], 0u32);
     if metadata.file_metadata().schema_descr().num_columns() < Column::ALL.len() {
         return Err(corrupt("footer", "schema has too few columns"));
@@ -482,7 +488,7 @@ fn read_page_locations(metadata: &ParquetMetaData, tail_offset: u64) -> Result<(
             (Column::MetadataValue, &mut p.metadata_value),
         ] {
             let chunk = group.columns().get(column as usize);
-            check_codec(column, chunk.map(|c| c.compression()))?;
+            check_codec(column, version, chunk.map(|c| c.compression()))?;
             let found = locations(column).ok_or_else(|| corrupt("page index", "missing offset index"))?;
             for location in found {
                 let size = u32::try_from(location.compressed_page_size).unwrap_or(0);
@@ -524,10 +530,10 @@ fn page_index_crc(pages: &ColumnPages, row_groups: &[RowGroup]) -> u32 {
 }
 
 /// Checks that `column` uses its fixed codec. Files rewritten by other engines were already rejected.
-fn check_codec(column: Column, found: Option<Compression>) -> Result<()> {
+fn check_codec(column: Column, version: u32, found: Option<Compression>) -> Result<()> {
     match found {
-        Some(Compression::ZSTD(_)) if column.is_compressed() => Ok(()),
-        Some(Compression::UNCOMPRESSED) if !column.is_compressed() => Ok(()),
+        Some(Compression::ZSTD(_)) if column.is_compressed(version) => Ok(()),
+        Some(Compression::UNCOMPRESSED) if !column.is_compressed(version) => Ok(()),
         _ => Err(corrupt("footer", format!("unexpected codec {found:?} for column {column:?}"))),
     }
 }

@@ -5,7 +5,7 @@
 //! count and 2 encoding.
 
 use zstd_safe::zstd_sys::ZSTD_EndDirective::{ZSTD_e_end, ZSTD_e_flush};
-use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective};
+use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective, Strategy};
 
 use super::error::{Error, Result, corrupt};
 use super::format::Encoding;
@@ -120,6 +120,23 @@ impl Compressor {
         Ok(Self { context, buffer: Vec::new() })
     }
 
+    /// Creates a compressor that makes lines 8% to 15% smaller than level 1, in five times the time. No predefined
+    /// level is as good for that time: short matches rarely pay off in logs, so it looks for six bytes or more.
+    pub(crate) fn strong() -> Result<Self> {
+        let mut context = CCtx::create();
+        for parameter in [
+            CParameter::Strategy(Strategy::ZSTD_lazy2),
+            CParameter::WindowLog(20),
+            CParameter::HashLog(17),
+            CParameter::ChainLog(17),
+            CParameter::SearchLog(3),
+            CParameter::MinMatch(6),
+        ] {
+            context.set_parameter(parameter).map_err(zstd_error)?;
+        }
+        Ok(Self { context, buffer: Vec::new() })
+    }
+
     /// Compresses `raw` into the internal buffer.
     pub(crate) fn compress(&mut self, raw: &[u8]) -> Result<&[u8]> {
         self.reserve(raw.len());
@@ -127,16 +144,16 @@ impl Compressor {
         Ok(&self.buffer[..n])
     }
 
-    /// Compresses `lengths` followed by `data` into one frame, starting a new zstd block for `data`. This
-    /// keeps the high-entropy packed lengths out of the entropy tables for the text, and makes line pages
-    /// 1.5% smaller.
-    pub(crate) fn compress_parts(&mut self, lengths: &[u8], data: &[u8]) -> Result<&[u8]> {
-        let uncompressed_size = lengths.len() + data.len();
+    /// Compresses up to three `parts` into one frame, starting a new zstd block for each. A reader can stop after any
+    /// block, and each has its own entropy tables: keeping the lengths apart makes line pages 1.5% smaller.
+    pub(crate) fn compress_parts(&mut self, parts: &[&[u8]]) -> Result<&[u8]> {
+        let uncompressed_size: usize = parts.iter().map(|part| part.len()).sum();
         // Each flush may add a block header.
         self.reserve(uncompressed_size + 64);
         self.context.set_pledged_src_size(Some(uncompressed_size as u64)).map_err(zstd_error)?;
         let mut out = OutBuffer::around(&mut self.buffer[..]);
-        for (part, directive) in [(lengths, ZSTD_e_flush), (data, ZSTD_e_end)] {
+        for (index, part) in parts.iter().enumerate() {
+            let directive = if index + 1 == parts.len() { ZSTD_e_end } else { ZSTD_e_flush };
             let mut part = InBuffer::around(part);
             while self.context.compress_stream2(&mut out, &mut part, directive).map_err(zstd_error)? > 0 {}
         }
@@ -179,38 +196,54 @@ impl Decompressor {
             let detail = format!("expected {len} uncompressed bytes, frame has {frame_size:?}");
             return Err(corrupt("page", detail));
         }
-        // Reuse the existing contents to avoid zeroing the buffer for every page.
-        if out.len() < len {
-            out.resize(len, 0);
-        }
-        let n = self.context.decompress(&mut out[..len], compressed).map_err(zstd_error)?;
+
+        out.clear();
+        out.reserve_exact(len);
+        let n = self.context.decompress(out, compressed).map_err(zstd_error)?;
         if n != len {
             return Err(corrupt("page", format!("expected {len} uncompressed bytes, got {n}")));
         }
-        out.truncate(len);
         Ok(())
     }
 
-    /// Decompresses up to `max_len` bytes into `out` from a `frame` that may be truncated.
-    pub(crate) fn decompress_prefix(
-        &mut self,
-        frame: &[u8],
-        max_len: usize,
-        out: &mut Vec<u8>,
-    ) -> Result<()> {
-        out.resize(max_len, 0);
+    /// Verifies the page at the start of `bytes`, and decompresses its body into `out`.
+    pub(crate) fn read_page(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<PageHeader> {
+        let (header, body) = read(bytes)?;
+        self.decompress(body, header.uncompressed_size, out)?;
+        Ok(header)
+    }
+
+    /// Starts to decompress a `frame`, which may be truncated, piece by piece.
+    pub(crate) fn start_frame<'a>(&'a mut self, frame: &'a [u8]) -> Result<FrameReader<'a>> {
         self.context.reset(ResetDirective::SessionOnly).map_err(zstd_error)?;
-        let mut input = InBuffer::around(frame);
-        let mut output = OutBuffer::around(&mut out[..]);
-        loop {
-            let before = (input.pos(), output.pos());
-            let remaining = self.context.decompress_stream(&mut output, &mut input).map_err(zstd_error)?;
-            if remaining == 0 || output.pos() == max_len || (input.pos(), output.pos()) == before {
+        Ok(FrameReader { context: &mut self.context, input: InBuffer::around(frame) })
+    }
+}
+
+/// Decompresses a prefix of a zstd frame. This costs a copy, but skips the zstd blocks (up to 128 KiB) after it.
+pub(crate) struct FrameReader<'a> {
+    context: &'a mut DCtx<'static>,
+    input: InBuffer<'a>,
+}
+
+impl FrameReader<'_> {
+    /// Appends the next bytes to `out`, until it has `len` bytes or the frame ends.
+    pub(crate) fn fill(&mut self, out: &mut Vec<u8>, len: usize) -> Result<()> {
+        let start = out.len();
+        out.resize(len.max(start), 0);
+
+        let mut output = OutBuffer::around(&mut out[start..]);
+        while output.pos() < output.capacity() {
+            let before = (self.input.pos(), output.pos());
+            let remaining =
+                self.context.decompress_stream(&mut output, &mut self.input).map_err(zstd_error)?;
+            if remaining == 0 || (self.input.pos(), output.pos()) == before {
                 break;
             }
         }
-        let len = output.pos();
-        out.truncate(len);
+
+        let end = start + output.pos();
+        out.truncate(end);
         Ok(())
     }
 }
@@ -265,7 +298,7 @@ mod tests {
             assert_eq!(out, raw);
             assert!(decompressor.decompress(&compressed, raw.len() + 1, &mut out).is_err());
             let (lengths, data) = raw.split_at(raw.len() / 2);
-            let compressed = compressor.compress_parts(lengths, data).unwrap().to_vec();
+            let compressed = compressor.compress_parts(&[lengths, data]).unwrap().to_vec();
             decompressor.decompress(&compressed, raw.len(), &mut out).unwrap();
             assert_eq!(out, raw);
         }

@@ -55,7 +55,12 @@ impl<'a> BlockDecoder<'a> {
         timestamps.resize(selection_end(selection, base), 0);
         for mut rows in selection.runs().iter().map(|run| run.rows.clone()) {
             while !rows.is_empty() {
-                let decoded = self.buffers.timestamps.slice(self.meta, self.fetched, &rows)?;
+                let decoded = self.buffers.timestamps.slice(
+                    self.meta,
+                    self.fetched,
+                    &rows,
+                    &mut self.buffers.decompressor,
+                )?;
                 timestamps[(rows.start - base) as usize..][..decoded.len()].copy_from_slice(decoded);
                 rows.start += decoded.len() as u32;
             }
@@ -93,7 +98,7 @@ impl<'a> BlockDecoder<'a> {
         for entry in columns.projected(projection) {
             if batch.column(entry.source, &entry.name).is_none() {
                 let column = entry.read(self.fetched, rows.len(), &mut self.buffers.decompressor)?;
-                batch.insert(entry.source, &entry.name, column);
+                batch.insert(entry.source, &entry.name, column.unpack()?);
             }
         }
         batch.unavailable_fields.extend(columns.unavailable_fields(projection).cloned());
@@ -123,6 +128,12 @@ impl<'a> BlockDecoder<'a> {
         Ok(())
     }
 
+    /// Decompresses a line page as far as `selection`, all in that page, reaches.
+    pub fn load_page(&mut self, page: usize, selection: &RowSelection) -> Result<()> {
+        let end = selection_end(selection, 0) as u32;
+        self.buffers.lines.load(self.meta, self.fetched, page, end, &mut self.buffers.decompressor)
+    }
+
     /// Decompresses a line page and returns the rows of `selection`, all in that page, that match `predicate`.
     pub fn search_page(
         &mut self,
@@ -130,7 +141,7 @@ impl<'a> BlockDecoder<'a> {
         selection: &RowSelection,
         predicate: &PreparedPredicate,
     ) -> Result<RowSelection> {
-        self.buffers.lines.load(self.meta, self.fetched, page, &mut self.buffers.decompressor)?;
+        self.load_page(page, selection)?;
         let mut matches = RowSelection::default();
         for run in selection.runs() {
             predicate.search(&self.buffers.lines, run.rows.clone(), |rows| matches.push(run.stream, rows));
@@ -143,7 +154,7 @@ impl<'a> BlockDecoder<'a> {
         selection.runs().iter().map(|run| self.buffers.lines.data_range(&run.rows).len() as u64).sum()
     }
 
-    /// Returns a line of the page searched last.
+    /// Returns a selected line of the page loaded last.
     #[inline]
     pub fn line(&self, row: u32) -> &[u8] {
         self.buffers.lines.line(row)
@@ -152,19 +163,15 @@ impl<'a> BlockDecoder<'a> {
     /// Returns the timestamp of a row.
     #[inline]
     pub fn timestamp(&mut self, row: u32) -> Result<Timestamp> {
-        self.buffers.timestamps.get(self.meta, self.fetched, row)
+        self.buffers.timestamps.get(self.meta, self.fetched, row, &mut self.buffers.decompressor)
     }
 
-    /// Returns a row of the page searched last, with its `metadata` map.
+    /// Returns a selected row of the page loaded last, with its structured metadata.
     #[inline]
     pub fn row(&mut self, stream: u32, row: u32) -> Result<Row<'_>> {
         let timestamp = self.timestamp(row)?;
         let ScanBuffers { lines, metadata, decompressor, .. } = &mut *self.buffers;
-        let metadata = if self.meta.has_metadata() {
-            metadata.get(self.meta, self.fetched, row, decompressor)?
-        } else {
-            LabelsRef::EMPTY
-        };
+        let metadata = metadata.get(self.meta, self.fetched, row, decompressor)?;
         Ok(Row { stream, row, timestamp, line: lines.line(row), metadata })
     }
 
@@ -175,7 +182,7 @@ impl<'a> BlockDecoder<'a> {
         mut visit: impl FnMut(Row<'_>) -> Result<()>,
     ) -> Result<()> {
         for (page, part) in selection.split_by_page(self.meta) {
-            self.buffers.lines.load(self.meta, self.fetched, page, &mut self.buffers.decompressor)?;
+            self.load_page(page, &part)?;
             for run in part.runs() {
                 run.rows.clone().try_for_each(|row| visit(self.row(run.stream, row)?))?;
             }

@@ -241,11 +241,22 @@ impl RowSelection {
         })
     }
 
-    /// Returns the byte ranges that hold the selected rows' `metadata` maps, if the block has any metadata.
-    pub fn metadata_ranges<'a>(&'a self, meta: &'a BlockMeta) -> impl Iterator<Item = Range<u64>> + 'a {
-        let (keys, values) = (&meta.pages.metadata_key, &meta.pages.metadata_value);
-        let pages = self.pages(keys).take_while(|_| meta.has_metadata());
-        pages.flat_map(|page| [keys.byte_range(page), values.byte_range(page)])
+    /// Returns the byte ranges that hold the selected rows' structured metadata: slots, and pages of the map.
+    pub fn metadata_ranges(&self, meta: &BlockMeta) -> Vec<Range<u64>> {
+        let keys = &meta.pages.metadata_key;
+        let mut ranges = Vec::new();
+        let mut previous_group = None;
+
+        for page in self.pages(keys) {
+            let group = meta.row_group_index(keys.rows(page).start);
+            if previous_group.replace(group) != Some(group) {
+                ranges.extend(meta.slot_ranges(group));
+            }
+            if meta.uses_metadata_map(group) {
+                ranges.extend([keys.byte_range(page), meta.pages.metadata_value.byte_range(page)]);
+            }
+        }
+        ranges
     }
 
     /// Returns all byte ranges that are needed to read the selected rows as entries.

@@ -189,7 +189,8 @@ impl StreamIndex {
         Ok(())
     }
 
-    fn metadata_bytes(&self, ordinal: u32, rows: u64) -> u64 {
+    /// Returns the size of the structured metadata of the stream at `ordinal`, which has `rows` rows.
+    pub(crate) fn metadata_bytes(&self, ordinal: u32, rows: u64) -> u64 {
         let totals = &self.totals;
         let recorded = self.metadata_sizes.as_ref().and_then(|sizes| {
             let offset = ordinal as usize * 4;

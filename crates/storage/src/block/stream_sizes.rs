@@ -3,7 +3,7 @@
 //! Rows are sorted by stream, so most pages belong to one stream, and the page index has their compressed sizes.
 //! A *shared* page has rows of several streams, which may compress very differently. If it is a noticeable part
 //! of the block, each stream's rows in it are compressed again to find their shares. Otherwise it is divided by
-//! uncompressed size. Value columns, line indexes and the footer are spread in proportion to the pages.
+//! uncompressed size. Other value columns, line indexes and the footer are spread in proportion to the pages.
 
 use std::io::Write;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use super::format::STREAMS;
 use super::meta::{BlockMeta, PageLocations};
 use super::scan::{BlockDecoder, select_all};
 use super::selection::{RowRun, RowSelection};
-use super::writer::BlockOptions;
+use super::writer::FAST_ZSTD_LEVEL;
 
 /// A shared page is compressed again if it is at least this fraction (1/N) of the block. That bounds both the
 /// pages read, and the error from each other page. Blocks above about 30 MB have no such page.
@@ -23,8 +23,14 @@ const MAX_MEASURED_PAGES: u64 = 100;
 
 /// The plan for apportioning one block.
 pub struct StreamSizes {
-    /// Each line page with its rows.
-    pages: Vec<(usize, RowSelection)>,
+    pages: Vec<Page>,
+}
+
+/// A line page.
+struct Page {
+    rows: RowSelection,
+    /// The compressed sizes of the lines, and of the structured metadata of the rows.
+    bytes: [f64; 2],
 }
 
 impl StreamSizes {
@@ -33,13 +39,25 @@ impl StreamSizes {
     /// # Errors
     /// Fails if the stream index is corrupt.
     pub fn plan(meta: &BlockMeta) -> Result<Self> {
-        Ok(Self { pages: select_all(meta)?.split_by_page(meta) })
+        let mut pages = Vec::new();
+        for (group, rows) in select_all(meta)?.split_by_row_group(meta) {
+            // Metadata slots have no pages, so they are divided by uncompressed size.
+            let slot_bytes: f64 = meta.slot_ranges(group).map(|range| (range.end - range.start) as f64).sum();
+            let group_weight = raw_metadata_bytes(meta, &rows)?.max(1.0);
+
+            for (page, rows) in rows.split_by_page(meta) {
+                let [lines, map] = page_bytes(meta, page);
+                let slots = slot_bytes * raw_metadata_bytes(meta, &rows)? / group_weight;
+                pages.push(Page { rows, bytes: [lines as f64, map as f64 + slots] });
+            }
+        }
+        Ok(Self { pages })
     }
 
     /// Returns the byte ranges that [`Self::compute`] needs.
     pub fn ranges(&self, meta: &BlockMeta) -> Vec<Range<u64>> {
-        let measured = self.pages.iter().filter(|(page, rows)| is_measured(meta, *page, rows));
-        measured.flat_map(|(_, rows)| rows.entry_ranges(meta)).collect()
+        let measured = self.pages.iter().filter(|page| page.is_measured(meta));
+        measured.flat_map(|page| page.rows.entry_ranges(meta)).collect()
     }
 
     /// Returns the bytes of each stream by ordinal. They sum to exactly `file_size`.
@@ -52,16 +70,17 @@ impl StreamSizes {
         let index_bytes = meta.sections().get(STREAMS).map_or(1, |section| section.length);
         let mut sizes = vec![index_bytes as f64 / streams as f64; streams];
         let mut buffers = ScanBuffers::default();
-        for (page, rows) in &self.pages {
-            let weights = if is_measured(meta, *page, rows) {
+        for page in &self.pages {
+            let rows = &page.rows;
+            let weights = if page.is_measured(meta) {
                 compressed_weights(&mut BlockDecoder::new(meta, fetched, &mut buffers), rows)?
             } else {
                 rows.runs().iter().map(|run| raw_weights(meta, run)).collect::<Result<_>>()?
             };
-            for (column, bytes) in page_bytes(meta, *page).into_iter().enumerate() {
+            for (column, bytes) in page.bytes.into_iter().enumerate() {
                 let total: f64 = weights.iter().map(|weight| weight[column]).sum();
                 for (run, weight) in rows.runs().iter().zip(&weights) {
-                    sizes[run.stream as usize] += bytes as f64 * weight[column] / total;
+                    sizes[run.stream as usize] += bytes * weight[column] / total;
                 }
             }
             for run in rows.runs() {
@@ -72,12 +91,25 @@ impl StreamSizes {
     }
 }
 
-fn is_measured(meta: &BlockMeta, page: usize, rows: &RowSelection) -> bool {
-    let [lines, metadata] = page_bytes(meta, page);
-    rows.runs().len() > 1 && (lines + metadata) * MAX_MEASURED_PAGES >= meta.file_size()
+impl Page {
+    fn is_measured(&self, meta: &BlockMeta) -> bool {
+        let [lines, metadata] = self.bytes;
+        self.rows.runs().len() > 1 && (lines + metadata) as u64 * MAX_MEASURED_PAGES >= meta.file_size()
+    }
 }
 
-/// Returns the compressed sizes of a line page, and of the structured metadata of its rows.
+/// Estimates the uncompressed size of the structured metadata of `rows`.
+fn raw_metadata_bytes(meta: &BlockMeta, rows: &RowSelection) -> Result<f64> {
+    let mut bytes = 0.0;
+    for run in rows.runs() {
+        let stream_rows = meta.streams().extent(run.stream)?.rows.len();
+        let stream_bytes = meta.streams().metadata_bytes(run.stream, stream_rows as u64);
+        bytes += stream_bytes as f64 * run.rows.len() as f64 / stream_rows as f64;
+    }
+    Ok(bytes)
+}
+
+/// Returns the compressed sizes of a line page, and of the `metadata` map of its rows.
 fn page_bytes(meta: &BlockMeta, page: usize) -> [u64; 2] {
     let pages = &meta.pages;
     let metadata = pages.metadata_key.page_for_row(pages.line.rows(page).start);
@@ -108,7 +140,7 @@ fn raw_weights(meta: &BlockMeta, run: &RowRun) -> Result<[f64; 2]> {
 /// Returns the compressed sizes of the lines and the metadata of each run. Both are positive. As in the page, a
 /// stream can refer to text of the preceding ones.
 fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Result<Vec<[f64; 2]>> {
-    let new_encoder = || zstd::Encoder::new(Vec::new(), BlockOptions::default().zstd_level);
+    let new_encoder = || zstd::Encoder::new(Vec::new(), FAST_ZSTD_LEVEL);
     let (mut lines, mut metadata, mut weights) = (new_encoder()?, new_encoder()?, Vec::new());
     let flush = |encoder: &mut zstd::Encoder<'_, Vec<u8>>| {
         encoder.flush().map(|()| 1.0 + std::mem::take(encoder.get_mut()).len() as f64)
@@ -145,6 +177,7 @@ mod tests {
     use xxhash_rust::xxh3::xxh3_128;
 
     use super::*;
+    use crate::block::BlockOptions;
     use crate::block::BlockWriter;
     use crate::block::tests::fixtures::fetch;
 

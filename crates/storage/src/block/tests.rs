@@ -167,7 +167,8 @@ fn arb_options() -> impl Strategy<Value = BlockOptions> {
     (20usize..300, 1usize..12, 3usize..40).prop_map(|(line_page_bytes, page_rows, row_group_rows)| {
         // Half of the blocks have one index part per row group.
         let index_part_bytes = if page_rows % 2 == 0 { 0 } else { usize::MAX };
-        BlockOptions { zstd_level: 1, line_page_bytes, row_group_rows, page_rows, index_part_bytes }
+        let compression = if row_group_rows % 2 == 0 { Compression::Fast } else { Compression::Strong };
+        BlockOptions { compression, line_page_bytes, row_group_rows, page_rows, index_part_bytes }
     })
 }
 
@@ -325,7 +326,7 @@ proptest! {
         if let Ok(rows) = opened.scan(&selector, range, &predicate) {
             prop_assert_eq!(rows, block.expected(&selector, range, &predicate));
         }
-        if opened.meta.column_directory().is_some() && let Ok(rows) = opened.scan_columns(&selector, range) {
+        if let Ok(rows) = opened.scan_columns(&selector, range) {
             // Line lengths are read without their page's checksum.
             let checked = |rows: Vec<(i64, usize, Labels, Labels)>| Vec::from_iter(rows.into_iter().map(|r| (r.0, r.2, r.3)));
             prop_assert_eq!(checked(rows), checked(good.scan_columns(&selector, range).unwrap()));
@@ -502,4 +503,40 @@ fn directory_ignores_unknown_and_malformed_sections() {
         SectionDirectory::from("new:1:1:2:3,rollup:99:4:5:6,columns:1:7,,streams:1:8:9:10".to_owned());
     assert_eq!([format::ROLLUP, format::COLUMNS].map(|kind| directory.get(kind)), [None, None]);
     assert_eq!(directory.get(format::STREAMS), Some(Section { offset: 8, length: 9, crc: 10 }));
+}
+
+/// Writes two streams of 10,000 lines each, and announces their length.
+fn write_long_streams(compression: Compression) -> Bytes {
+    let mut writer = BlockWriter::new(&BlockOptions { compression, ..BlockOptions::default() }).unwrap();
+    for app in ["a", "b"] {
+        writer.begin_stream(&Labels::from_pairs([("app", app)]), StreamId(1)).unwrap();
+        writer.expect_stream_rows(10_000);
+        for n in 0..10_000 {
+            writer.add_row(n, format!("{app} {:-<98}", n * n).as_bytes(), Labels::empty().as_ref()).unwrap();
+        }
+    }
+    writer.finish().unwrap().output.into()
+}
+
+#[test]
+fn strong_compression_enlarges_pages_of_repetitive_lines() {
+    let [fast, strong] = [Compression::Fast, Compression::Strong].map(write_long_streams);
+    assert_eq!(read_entries(&strong), read_entries(&fast));
+    assert!(parse_with_indexes(&strong).line_pages() < parse_with_indexes(&fast).line_pages());
+}
+
+#[test]
+fn reads_end_of_stream_without_other_lines() {
+    let file = write_long_streams(Compression::Strong);
+    let meta = parse_with_indexes(&file);
+    let mut newest = RowSelection::default();
+    newest.push(0, 9_999..10_000);
+
+    let fetched = fetch(&file, newest.entry_ranges(&meta));
+    let mut buffers = ScanBuffers::default();
+    let mut decoder = BlockDecoder::new(&meta, &fetched, &mut buffers);
+    decoder.load_page(meta.pages.line.page_for_row(9_999), &newest).unwrap();
+
+    assert!(decoder.line(9_999).starts_with(b"a 99980001-"));
+    assert!(buffers.lines.data().len() < 32 << 10, "decompressed {} bytes", buffers.lines.data().len());
 }

@@ -19,12 +19,14 @@ use fixed::FixedColumns;
 use line::LineColumn;
 pub(crate) use totals::RowTotals;
 
-use super::columns::{ColumnsBuilder, FieldOptions};
+use super::columns::{ColumnsBuilder, FieldOptions, MAX_ROW_GROUP_ROWS};
 use super::error::{Error, Result};
 use super::footer::{self, RowGroupMeta};
 use super::format::{COLUMNS, MAGIC, MAX_BLOCK_ROWS, MAX_ROW_BYTES, METADATA_SIZES, PUSHES, ROLLUP, STREAMS};
 use super::label_summary::LabelSummaryBuilder;
-use super::line_index::{IndexBuilder, LINE_INDEXES, MAX_INDEX_PARTS, PageMasks, PageText, multipart};
+use super::line_index::{
+    IndexBuilder, LINE_INDEXES, MAX_INDEX_PARTS, MetadataText, PageMasks, PageText, multipart,
+};
 use super::page::Compressor;
 use super::pushes::{PushList, PushListLocation};
 use super::rollup::RollupBuilder;
@@ -38,16 +40,30 @@ const PAGE_METADATA_BYTES: usize = 96;
 /// A row group ends early at this many bytes of compressed lines and structured metadata, which bounds the writer's buffer.
 pub(crate) const ROW_GROUP_DATA_BYTES: usize = 8 << 20;
 
+/// Levels below 1 are no faster, and 2 to 4 are no smaller.
+pub(crate) const FAST_ZSTD_LEVEL: i32 = 1;
+
+/// The rows at the end of a stream that can be read without decompressing the earlier ones.
+const STREAM_END_ROWS: u64 = 128;
+
+/// How hard lines are compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compression {
+    /// For blocks that will soon be merged.
+    Fast,
+    /// For blocks that are kept. Lines that compress well also get pages of up to four times the size.
+    Strong,
+}
+
 /// Options for writing a block.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BlockOptions {
-    /// The zstd level. Levels below 1 are no faster than 1, and 2 to 4 are no smaller. Level 6 saves 7% and
-    /// takes five times as long.
-    pub zstd_level: i32,
+    /// How hard lines are compressed.
+    pub compression: Compression,
     /// Uncompressed size of a line page in bytes. Larger pages compress better; smaller pages make single
-    /// rows cheaper to read. A page also ends when its structured metadata reaches half this size.
+    /// rows cheaper to read. A page also ends when the metadata that it stores or indexes reaches a quarter of this.
     pub line_page_bytes: usize,
-    /// Maximum rows per row group. It hardly affects file size, but other engines parallelize by row group.
+    /// Maximum rows per row group, up to 65,536. It hardly affects file size, but other engines parallelize by row group.
     pub row_group_rows: usize,
     /// Rows per page in the fixed columns other than `line` and `metadata`. More rows slow down single-row reads; fewer rows
     /// enlarge the page index.
@@ -60,9 +76,9 @@ pub struct BlockOptions {
 impl Default for BlockOptions {
     fn default() -> Self {
         Self {
-            zstd_level: 1,
+            compression: Compression::Fast,
             line_page_bytes: 256 << 10,
-            row_group_rows: 65_536,
+            row_group_rows: MAX_ROW_GROUP_ROWS,
             page_rows: 4096,
             index_part_bytes: 32 << 20,
         }
@@ -87,6 +103,7 @@ pub struct FinishedBlock<W> {
 pub struct BlockWriter<W: Write> {
     output: Output<W>,
     page_bytes: usize,
+    compression: Compression,
     compressor: Compressor,
     lines: LineColumn,
     fixed: FixedColumns,
@@ -99,9 +116,9 @@ pub struct BlockWriter<W: Write> {
     index_parts: usize,
     index_part_bytes: usize,
     /// The structured metadata values of the current page, which the line indexes cover along with the lines.
-    page_metadata: Vec<u8>,
-    /// The packed structured metadata of the previous row in the page.
-    previous_metadata: Vec<u8>,
+    page_metadata: MetadataText,
+    /// The row of the block at which the last [`STREAM_END_ROWS`] of the current stream are expected to start.
+    stream_end_row: Option<u64>,
     row_groups: Vec<RowGroupMeta>,
     stream_index: StreamIndexBuilder,
     label_values: LabelSummaryBuilder,
@@ -189,15 +206,16 @@ impl<W: Write> BlockWriter<W> {
         Ok(Self {
             output,
             page_bytes: options.line_page_bytes,
-            compressor: Compressor::new(options.zstd_level)?,
-            lines: LineColumn::new(options.line_page_bytes),
+            compression: options.compression,
+            compressor: Compressor::new(FAST_ZSTD_LEVEL)?,
+            lines: LineColumn::new(options.line_page_bytes, options.compression)?,
             fixed: FixedColumns::new(options.page_rows.max(1)),
             masks: PageMasks::default(),
             line_indexes: LINE_INDEXES.iter().map(|kind| kind.new_builder()).collect(),
             index_parts: 0,
             index_part_bytes: options.index_part_bytes,
-            page_metadata: Vec::new(),
-            previous_metadata: Vec::new(),
+            page_metadata: MetadataText::default(),
+            stream_end_row: None,
             row_groups: vec![],
             stream_index: StreamIndexBuilder::default(),
             label_values: LabelSummaryBuilder::default(),
@@ -208,7 +226,7 @@ impl<W: Write> BlockWriter<W> {
             columns: ColumnsBuilder::default(),
             rows: 0,
             rows_in_group: 0,
-            row_group_rows: options.row_group_rows.max(1),
+            row_group_rows: options.row_group_rows.clamp(1, MAX_ROW_GROUP_ROWS),
             pushes: PushList::default(),
         })
     }
@@ -241,6 +259,12 @@ impl<W: Write> BlockWriter<W> {
         Ok(())
     }
 
+    /// Announces that the current stream has about `rows` more rows. Its end then starts a page, which makes its
+    /// newest lines cheap to read. A wrong estimate only costs that benefit.
+    pub(crate) fn expect_stream_rows(&mut self, rows: u64) {
+        self.stream_end_row = rows.checked_sub(STREAM_END_ROWS).map(|earlier| self.rows + earlier);
+    }
+
     /// Appends a row to the current stream. `line` must be valid UTF-8.
     ///
     /// # Errors
@@ -261,7 +285,7 @@ impl<W: Write> BlockWriter<W> {
         if self.rows_in_group == 0 {
             self.flush_full_index_part()?;
         }
-        if !self.lines.has_capacity(line.len()) || self.fixed.metadata_page_bytes() > self.page_bytes / 2 {
+        if self.starts_page(line) {
             self.flush_line_page()?;
         }
         let Some(stream) = &mut self.stream else {
@@ -281,31 +305,28 @@ impl<W: Write> BlockWriter<W> {
             return Err(Error::TooLarge { what, value, limit });
         }
         stream.totals.add_row(timestamp, line, metadata, hash);
-        self.fixed.add_row(timestamp, &stream.labels, stream.id, metadata, &mut self.compressor)?;
+        let unslotted = self.columns.add_row(line, metadata);
+        self.fixed.add_row(timestamp, &stream.labels, stream.id, unslotted, &mut self.compressor)?;
         self.rollup.add_row(timestamp, line.len(), metadata);
-        self.columns.add_row(line, metadata);
-        self.add_page_metadata(metadata);
+        self.page_metadata.add_row(metadata);
         self.lines.push(line);
         self.metadata_bytes += metadata.packed().len() as u64;
         self.rows += 1;
         self.rows_in_group += 1;
-        let is_full = self.rows_in_group == self.row_group_rows || self.data_bytes() >= ROW_GROUP_DATA_BYTES;
+        let is_full = self.rows_in_group == self.row_group_rows
+            || self.data_bytes() >= ROW_GROUP_DATA_BYTES
+            || self.columns.are_slots_full();
         if is_full { self.flush_row_group() } else { Ok(()) }
     }
 
-    /// Adds a row's metadata values to the text of the page, except those that repeat the previous row's.
-    fn add_page_metadata(&mut self, metadata: LabelsRef<'_>) {
-        if self.previous_metadata == metadata.packed() {
-            return;
-        }
-        let mut previous =
-            LabelsRef::from_trusted(&self.previous_metadata).iter_bytes().map(|(_, value)| value);
-        for (_, value) in metadata.iter_bytes().filter(|(_, value)| previous.next() != Some(value)) {
-            self.page_metadata.extend_from_slice(value);
-            self.page_metadata.push(b' ');
-        }
-        drop(previous);
-        metadata.packed().clone_into(&mut self.previous_metadata);
+    /// Returns `true` if the next row, which has this `line`, must start a page.
+    fn starts_page(&self, line: &[u8]) -> bool {
+        let metadata_bytes = self.fixed.metadata_page_bytes().max(self.page_metadata.as_bytes().len());
+        // Each page costs about 1 KB of compression, which a few lines are not worth.
+        let is_stream_end =
+            self.stream_end_row == Some(self.rows) && self.lines.data().len() > self.page_bytes * 3 / 4;
+
+        !self.lines.has_capacity(line.len()) || metadata_bytes > self.page_bytes / 4 || is_stream_end
     }
 
     /// Returns the compressed size of the row group's finished line and metadata pages.
@@ -344,7 +365,7 @@ impl<W: Write> BlockWriter<W> {
             .metadata_names()
             .map(|names| self.rollup.finish(output.position, names, &mut compressor));
         let columns = self.columns.finish(&self.row_groups, output.position, &mut compressor)?;
-        output.write_all(&columns.null_pages)?;
+        output.write_all(&columns.exposed.constant_chunks)?;
         let section_kind = if self.index_parts > 0 { multipart } else { std::convert::identity };
         output.write_line_indexes(self.line_indexes, section_kind)?;
         if let Some(rollup) = rollup.transpose()?.flatten() {
@@ -360,7 +381,7 @@ impl<W: Write> BlockWriter<W> {
         }
         output.write_section(COLUMNS, &columns.directory)?;
         let (sections, mut footer) = (SectionDirectory::new(&output.sections), Vec::new());
-        footer::write(&mut footer, output.position, &self.row_groups, &columns.exposed, &sections);
+        footer::write(&mut footer, output.position, &self.row_groups, &columns.exposed.columns, &sections);
         output.write_all(&footer)?;
 
         let to_location = |Section { offset, length, crc }| PushListLocation { offset, length, crc };
@@ -377,7 +398,7 @@ impl<W: Write> BlockWriter<W> {
             sections,
             label_values: self.label_values.finish(),
             digest: totals.digest,
-            fields: columns.exposed.into_iter().map(|field| field.name).collect(),
+            fields: columns.exposed.fields,
             crc32: Some(output.crc.finalize()),
         };
         Ok(FinishedBlock { output: output.inner, summary, pushes })
@@ -385,6 +406,11 @@ impl<W: Write> BlockWriter<W> {
 
     /// Adds the current stream to the indexes, unless it is empty.
     fn end_stream(&mut self) -> Result<()> {
+        let page_start = self.rows - self.lines.lengths().len() as u64;
+        if self.stream_end_row.take() == Some(page_start) {
+            self.lines.end_prefix();
+        }
+
         let Some(stream) = self.stream.take().filter(|stream| stream.totals.rows > 0) else { return Ok(()) };
         let totals = stream.totals;
         self.label_values.add(stream.labels.as_ref());
@@ -425,12 +451,15 @@ impl<W: Write> BlockWriter<W> {
             return Ok(());
         }
         self.masks.fill(self.lines.data(), self.lines.lengths());
-        let page = PageText { lines: self.lines.data(), masks: &self.masks, metadata: &self.page_metadata };
+        let page = PageText {
+            lines: self.lines.data(),
+            masks: &self.masks,
+            metadata: self.page_metadata.as_bytes(),
+        };
         self.line_indexes.iter_mut().for_each(|index| index.add_page(&page));
         self.page_metadata.clear();
-        self.previous_metadata.clear();
         self.fixed.flush_metadata(&mut self.compressor)?;
-        self.lines.finish_page(&mut self.compressor)
+        self.lines.finish_page()
     }
 
     fn flush_row_group(&mut self) -> Result<()> {
@@ -438,7 +467,11 @@ impl<W: Write> BlockWriter<W> {
             return Ok(());
         }
         self.flush_line_page()?;
-        let data_bytes = self.data_bytes();
+        // The budget for columns follows this size, and a field must not lose its column to better compression.
+        let data_bytes = match self.compression {
+            Compression::Fast => self.data_bytes(),
+            Compression::Strong => self.data_bytes() * 9 / 8,
+        };
         let chunks =
             self.fixed.finish_row_group(&mut self.lines, self.output.position, &mut self.compressor)?;
         self.output.write_all(&chunks.bytes)?;

@@ -150,6 +150,24 @@ impl Commit for FlushCommit {
     }
 }
 
+/// Adds the metadata slots to the schema of an idle table, as any other commit would.
+pub(super) struct SchemaCommit;
+
+impl Commit for SchemaCommit {
+    fn adds(&self) -> &[NewBlock] {
+        &[]
+    }
+
+    fn state(&self, snapshot: &Snapshot) -> CommitState {
+        let has_slots = snapshot.metadata.as_ref().is_none_or(|metadata| metadata.has_slots());
+        if has_slots { CommitState::Committed } else { CommitState::Pending }
+    }
+
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+        Ok(vec![Operation::AddColumns.commit_info(now_ms)])
+    }
+}
+
 impl Commit for AppendCommit {
     fn adds(&self) -> &[NewBlock] {
         &self.blocks
@@ -375,6 +393,7 @@ enum Operation {
     DeletesApplied,
     /// Replaces the state of the table with a checkpoint.
     Reset,
+    AddColumns,
 }
 
 impl Operation {
@@ -385,6 +404,7 @@ impl Operation {
             Self::Delete => ("DELETE", &[("predicate", "[]")]),
             Self::DeleteRequests => ("SKALD DELETE REQUESTS", &[]),
             Self::DeletesApplied => ("SKALD DELETES APPLIED", &[]),
+            Self::AddColumns => ("ADD COLUMNS", &[]),
             Self::Reset => ("SKALD RESET", &[]),
         };
         Action::CommitInfo(CommitInfo {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::action::{Format, Metadata, Protocol};
-use crate::block::{FIELD_PREFIX, field_column_name};
+use crate::block::{FIELD_PREFIX, METADATA_SLOTS, SLOT_NAMES_COLUMN, field_column_name, slot_column_name};
 
 /// The table property that identifies a Skald table. Its value is the format version.
 pub(super) const FORMAT_PROPERTY: &str = "skald.format";
@@ -18,8 +18,8 @@ const PARTITION_COLUMN: &str = "date";
 const PROTOCOL: Protocol = Protocol { min_reader_version: 1, min_writer_version: 2 };
 
 /// The base schema: the block columns and the partition column. All are nullable, as with other Delta
-/// writers. Field columns are appended by schema evolution when blocks introduce them. They hold values that
-/// the `json` and `logfmt` stages extract.
+/// writers. Schema evolution appends the metadata slots with the first commit, and field columns when blocks
+/// introduce them. Those hold values that the `json` and `logfmt` stages extract.
 const SCHEMA: &str = concat!(
     r#"{"type":"struct","fields":["#,
     r#"{"name":"timestamp","type":"timestamp","nullable":true,"metadata":{}},"#,
@@ -93,8 +93,9 @@ impl Metadata {
         }
         let columns = |schema| columns(schema).map_err(|e| format!("failed to parse schema: {e}"));
         let (found, expected) = (columns(&self.schema_string)?, columns(SCHEMA)?);
-        let is_field = |column: &String| column.starts_with(FIELD_PREFIX) && column.ends_with(" string");
-        if !found.starts_with(&expected) || !found[expected.len()..].iter().all(is_field) {
+        if !found.starts_with(&expected)
+            || !found[expected.len()..].iter().all(|column| is_value_column(column))
+        {
             let (found, expected) = (found.join(", "), expected.join(", "));
             return Err(format!("invalid columns: expected ({expected}), got ({found})"));
         }
@@ -105,24 +106,29 @@ impl Metadata {
         Ok(())
     }
 
-    /// Schema evolution: returns the metadata with a column appended for each new field, up to
+    /// Returns `false` if the table was last written before there were metadata slots.
+    pub(super) fn has_slots(&self) -> bool {
+        self.schema_string.contains(&format!("\"{SLOT_NAMES_COLUMN}\""))
+    }
+
+    /// Schema evolution: returns the metadata with the metadata slots, and with a column for each new field, up to
     /// [`MAX_FIELDS`]. Returns `None` if no column was added.
     pub(super) fn with_fields<'f>(
         &self,
         fields: impl IntoIterator<Item = &'f String>,
     ) -> serde_json::Result<Option<Self>> {
         let mut fields = fields.into_iter().peekable();
-        if fields.peek().is_none() {
+        if fields.peek().is_none() && self.has_slots() {
             return Ok(None);
         }
         let mut schema: Value = serde_json::from_str(&self.schema_string)?;
         let Some(columns) = schema["fields"].as_array_mut() else { return Ok(None) };
-        let max_columns = self::columns(SCHEMA)?.len() + MAX_FIELDS;
+        let max_columns = self::columns(SCHEMA)?.len() + slot_columns().count() + MAX_FIELDS;
         // SQL column names are case-insensitive.
         let lowercase_name = |column: &Value| column["name"].as_str().unwrap_or_default().to_lowercase();
         let mut existing: BTreeSet<String> = columns.iter().map(lowercase_name).collect();
         let before = columns.len();
-        for name in fields.map(|field| field_column_name(field)) {
+        for name in slot_columns().chain(fields.map(|field| field_column_name(field))) {
             if columns.len() < max_columns && existing.insert(name.to_lowercase()) {
                 columns.push(json!({"name": name, "type": "string", "nullable": true, "metadata": {}}));
             }
@@ -132,6 +138,16 @@ impl Metadata {
         }
         Ok(Some(Self { schema_string: schema.to_string(), ..self.clone() }))
     }
+}
+
+fn slot_columns() -> impl Iterator<Item = String> {
+    std::iter::once(SLOT_NAMES_COLUMN.to_owned()).chain((0..METADATA_SLOTS).map(slot_column_name))
+}
+
+/// Returns `true` if `column`, given as `<name> <type>`, may follow the base schema.
+fn is_value_column(column: &str) -> bool {
+    let Some(name) = column.strip_suffix(" string") else { return false };
+    name.starts_with(FIELD_PREFIX) || slot_columns().any(|slot| slot == name)
 }
 
 /// Generates a version 4 UUID (RFC 9562).
@@ -188,21 +204,34 @@ mod tests {
     }
 
     #[test]
+    fn adds_slots_to_a_table_that_has_all_its_fields() {
+        let fields: String =
+            (0..MAX_FIELDS).map(|n| format!(r#",{{"name":"field_{n}","type":"string"}}"#)).collect();
+        let schema_string = SCHEMA.replace("]}", &format!("{fields}]}}"));
+        let old = Metadata { schema_string, ..Metadata::for_new_table(24, 1) };
+        old.validate().unwrap();
+
+        let new = old.with_fields([]).unwrap().unwrap();
+        new.validate().unwrap();
+        assert_eq!(columns(&new.schema_string).unwrap().last().unwrap(), "metadata_24 string");
+    }
+
+    #[test]
     fn deduplicates_and_caps_field_columns() {
-        let metadata = Metadata::for_new_table(24, 1);
+        let metadata = Metadata::for_new_table(24, 1).with_fields([]).unwrap().unwrap();
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         assert_eq!(metadata.with_fields(&names(&[])).unwrap(), None);
         let extended = metadata.with_fields(&names(&["status", "Status", "level"])).unwrap().unwrap();
         extended.validate().unwrap();
         assert_eq!(
-            columns(&extended.schema_string).unwrap()[7..],
+            columns(&extended.schema_string).unwrap()[32..],
             ["field_status string", "field_level string"]
         );
         assert_eq!(Metadata { schema_string: metadata.schema_string.clone(), ..extended.clone() }, metadata);
         assert_eq!(extended.with_fields(&names(&["level", "STATUS"])).unwrap(), None);
         let many: Vec<String> = (0..1000).map(|n| format!("f{n}")).collect();
         let capped = extended.with_fields(&many).unwrap().unwrap();
-        assert_eq!(columns(&capped.schema_string).unwrap().len(), 7 + MAX_FIELDS);
+        assert_eq!(columns(&capped.schema_string).unwrap().len(), 32 + MAX_FIELDS);
         let foreign = extended.schema_string.replace("field_level", "level");
         assert!(Metadata { schema_string: foreign, ..extended }.validate().is_err());
     }

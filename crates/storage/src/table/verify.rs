@@ -142,10 +142,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// Reads only the footer sections that [`Catalog::scan_rows`] needs, so that corrupt indexes do not
+    /// Reads only the footer sections that [`Catalog::scan_rows`] needs, so that corrupt line indexes do not
     /// prevent a scan.
     pub(super) async fn open_for_scan(&self, tenant: &TenantId, path: &str, size: u64) -> Result<BlockMeta> {
-        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_minimal).await?.0)
+        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_fetched).await?.0)
     }
 
     /// Visits every row, and verifies that the rows match the digest in the footer. With `readers`, also

@@ -1,27 +1,25 @@
 //! Builds the value columns of a block, and selects those that fit the size budget.
 //!
-//! A value column is a dictionary-encoded copy of one structured metadata name or one parsed field in a row
-//! group. A column is *abandoned* if it is excluded or its dictionary grows too large: its name is still
-//! listed, but its values are not stored.
-//!
-//! The *column directory* lists the names of each row group and locates their columns. The *format* column
-//! records how each line was parsed. The most frequent fields are *exposed*: they also appear in the Parquet
-//! schema, where other engines can read them.
+//! A value column holds one structured metadata name or one parsed field of a row group. A metadata *slot* is always
+//! stored. Any other column is a copy, which is *abandoned* if it is excluded or its dictionary grows too large: the
+//! column directory still lists its name, but its values are not stored.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use skald_model::labels::pack_pair_bytes;
 use skald_model::varint::put_varint;
 use skald_model::{
     ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef, PREFETCH_BATCH, StringInterner,
 };
 
 use super::chunk::{self, EncodedChunk};
-use super::{ColumnDirectory, RowGroupColumns, STORED_SOURCES, select_exposed_fields};
+use super::exposed::ExposedColumns;
+use super::{ColumnDirectory, ENTRY_KINDS, METADATA_SLOTS, RowGroupColumns, Storage};
 use crate::block::codec::put_length_prefixed;
 use crate::block::error::Result;
-use crate::block::footer::{FieldChunk, FieldColumn, RowGroupMeta};
+use crate::block::footer::RowGroupMeta;
 use crate::block::page::{Compressor, put_compressed};
 use crate::block::row_group_parts::RowGroupPartsBuilder;
 
@@ -30,7 +28,7 @@ pub const DEFAULT_COLUMN_BUDGET_PERCENT: u8 = 15;
 /// The fixed part of a row group's size budget. The budget also includes one byte per row, and a percentage
 /// of the compressed data.
 const BASE_BUDGET_BYTES: usize = 4096;
-/// Maximum number of columns in a row group.
+/// Maximum number of columns in a row group, apart from the slots.
 const MAX_COLUMNS: usize = 128;
 /// Maximum number of structured metadata names listed per row group and per block.
 const MAX_METADATA_NAMES: usize = 256;
@@ -45,8 +43,15 @@ const MAX_BATCHED_VALUE_BYTES: usize = 256;
 /// Mostly distinct values of this average length are IDs, timestamps or messages. Their column would be as large
 /// as their share of the lines, so it is abandoned early.
 const ID_LIKE_VALUE_BYTES: usize = 16;
-/// Columns with fewer distinct values are never considered to be ID-like.
+/// A column is considered to be ID-like only once it has this many distinct values, or [`MIN_ID_LIKE_BYTES`] of them.
 const MIN_ID_LIKE_VALUES: usize = 512;
+const MIN_ID_LIKE_BYTES: usize = 256 << 10;
+/// Dictionary indices have 16 bits.
+pub(crate) const MAX_ROW_GROUP_ROWS: usize = 1 << 16;
+/// A row group ends at this decompressed size of its slots, because a reader of any of its rows holds them all.
+const MAX_SLOT_BYTES: usize = 1 << 20;
+/// The number of rows between two checks of [`MAX_SLOT_BYTES`].
+const SLOT_CHECK_INTERVAL_ROWS: usize = 32;
 
 /// Options for extracting fields and selecting those that get a column.
 #[derive(Clone, Debug)]
@@ -76,6 +81,8 @@ pub(crate) struct ColumnsBuilder {
     options: Option<FieldOptions>,
     group: RowGroupBuilder,
     values: FieldValues,
+    /// The packed structured metadata of the current row that has no slot.
+    unslotted: Vec<u8>,
     /// The structured metadata names of the finished row groups.
     metadata_names: BTreeSet<String>,
     has_unlisted_metadata: bool,
@@ -85,10 +92,7 @@ pub(crate) struct ColumnsBuilder {
 /// The output of [`ColumnsBuilder::finish`].
 pub(crate) struct FinishedColumns {
     pub(crate) directory: Vec<u8>,
-    /// The columns in the Parquet schema, sorted by name.
-    pub(crate) exposed: Vec<FieldColumn>,
-    /// All-null pages for the row groups in which an exposed field has no column.
-    pub(crate) null_pages: Vec<u8>,
+    pub(crate) exposed: ExposedColumns,
 }
 
 /// The values of the current row group.
@@ -120,6 +124,7 @@ struct ColumnBuilder {
     /// One bit per row, set if it has a value. Trailing nulls are omitted.
     validity: Vec<u64>,
     priority: Option<usize>,
+    storage: Storage,
     is_abandoned: bool,
 }
 
@@ -137,16 +142,33 @@ impl ColumnsBuilder {
         self.options = Some(options);
     }
 
-    pub(crate) fn add_row(&mut self, line: &[u8], metadata: LabelsRef<'_>) {
-        self.group.add_metadata(metadata);
+    /// Adds a row. Returns the part of `metadata` that no slot stores, which belongs in the map.
+    pub(crate) fn add_row(&mut self, line: &[u8], metadata: LabelsRef<'_>) -> LabelsRef<'_> {
+        debug_assert!(
+            metadata.iter_bytes().is_sorted_by(|a, b| a.0 < b.0),
+            "readers restore the order by name"
+        );
+
+        self.unslotted.clear();
+        self.group.add_metadata(metadata, &mut self.unslotted);
         if let Some(options) = &self.options {
             self.group.add_fields(line, options, &mut self.values);
         }
         self.group.rows += 1;
+        LabelsRef::from_trusted(&self.unslotted)
+    }
+
+    /// Returns `true` if the row group must end, to bound the memory of its readers.
+    pub(crate) fn are_slots_full(&self) -> bool {
+        if !self.group.rows.is_multiple_of(SLOT_CHECK_INTERVAL_ROWS) {
+            return false;
+        }
+        let slots = self.group.metadata.iter().take(METADATA_SLOTS);
+        slots.map(ColumnBuilder::decompressed_bytes).sum::<usize>() >= MAX_SLOT_BYTES
     }
 
     /// Finishes the row group and returns its column chunks. `data_bytes` is the compressed size of its lines and
-    /// structured metadata. The caller must write the chunks `offset` bytes after the start of the `line` chunk.
+    /// `metadata` map. The caller must write the chunks `offset` bytes after the start of the `line` chunk.
     pub(crate) fn finish_row_group(
         &mut self,
         data_bytes: usize,
@@ -160,47 +182,29 @@ impl ColumnsBuilder {
         for candidate in candidates.iter().filter(|c| c.source == ColumnSource::Metadata) {
             self.add_metadata_name(&candidate.name);
         }
-        // The budget is spent in this order: the format column, prioritized fields, structured metadata, and
-        // then the other fields, smallest first. Those come last because unstructured lines can yield
-        // hundreds of them.
-        candidates.sort_by_cached_key(|c| {
-            (
-                c.source != ColumnSource::Format,
-                c.builder.priority.unwrap_or(usize::MAX),
-                c.source != ColumnSource::Metadata,
-                c.builder.estimate_bytes(),
-            )
-        });
 
-        let percent = self.options.as_ref().map_or(DEFAULT_COLUMN_BUDGET_PERCENT, |o| o.budget_percent);
-        let budget = data_bytes * usize::from(percent) / 100 + rows + BASE_BUDGET_BYTES;
-        // Prioritized fields have their own budget, so that a large one does not displace the small columns.
-        let (mut prioritized_budget, mut other_budget) = (budget * 3 / 2, budget);
-        let (mut part, mut chunks, mut count) = (vec![u8::from(lists_all_metadata)], Vec::new(), 0);
+        let mut part = vec![u8::from(lists_all_metadata)];
         put_varint(&mut part, offset);
         put_varint(&mut part, candidates.len() as u64);
-        for Candidate { source, name, json_path, builder } in candidates {
-            let remaining =
-                if builder.priority.is_some() { &mut prioritized_budget } else { &mut other_budget };
-            let may_fit = !builder.is_abandoned && !builder.indices.is_empty() && count < MAX_COLUMNS;
-            let chunk =
-                (may_fit && builder.min_bytes() <= *remaining).then(|| builder.encode(rows, compressor));
-            let chunk =
-                chunk.transpose()?.filter(|chunk| chunk.bytes.len() <= *remaining).unwrap_or_default();
-            *remaining -= chunk.bytes.len();
-            count += usize::from(!chunk.bytes.is_empty());
-            chunks.extend_from_slice(&chunk.bytes);
 
-            part.extend(STORED_SOURCES.iter().position(|stored| *stored == source).map(|code| code as u8));
-            put_length_prefixed(&mut part, name.as_bytes());
-            part.push(u8::from(json_path.is_some()));
-            json_path.iter().for_each(|path| put_length_prefixed(&mut part, path.as_bytes()));
-            for value in
-                [chunk.bytes.len(), chunk.dictionary_len, chunk.uncompressed_len, builder.indices.len()]
-            {
-                put_varint(&mut part, value as u64);
-            }
+        let mut chunks = Vec::new();
+        let mut slots: Vec<_> = candidates.extract_if(.., |c| c.builder.storage != Storage::Copy).collect();
+        slots.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        for slot in &slots {
+            let chunk = slot.builder.encode(rows, compressor)?;
+            slot.write_entry(&chunk, &mut part);
+            chunks.extend_from_slice(&chunk.bytes);
         }
+
+        let percent = self.options.as_ref().map_or(DEFAULT_COLUMN_BUDGET_PERCENT, |o| o.budget_percent);
+        let mut budget = CopyBudget::new(data_bytes + chunks.len(), percent, rows);
+        candidates.sort_by_cached_key(Candidate::budget_order);
+        for copy in &candidates {
+            let chunk = budget.encode(&copy.builder, rows, compressor)?.unwrap_or_default();
+            copy.write_entry(&chunk, &mut part);
+            chunks.extend_from_slice(&chunk.bytes);
+        }
+
         let mut compressed = Vec::new();
         put_compressed(&part, compressor, &mut compressed)?;
         self.parts.add(&compressed);
@@ -236,7 +240,7 @@ impl ColumnsBuilder {
         self.parts.memory_bytes()
     }
 
-    /// Builds the directory and the footer metadata. `position` is the file offset for the all-null pages.
+    /// Builds the directory and the footer metadata. `position` is the file offset for the constant chunks.
     pub(crate) fn finish(
         self,
         groups: &[RowGroupMeta],
@@ -246,43 +250,99 @@ impl ColumnsBuilder {
         let decode =
             |(part, group): (&[u8], &RowGroupMeta)| RowGroupColumns::decode(part, group.line_offset());
         let columns = self.parts.iter().zip(groups).map(decode).collect::<Result<Vec<_>>>()?;
-        let new_column = |name: &str| FieldColumn { name: name.to_owned(), chunks: Vec::new() };
-        let mut exposed: Vec<FieldColumn> =
-            select_exposed_fields(&columns).into_iter().map(new_column).collect();
-        let mut null_pages = Vec::new();
+
+        let mut exposed = ExposedColumns::new(&columns, position);
         for (group, columns) in groups.iter().zip(&columns) {
-            for field in &mut exposed {
-                if let Some(entry) =
-                    columns.entry(ColumnSource::Field, &field.name).filter(|e| !e.range.is_empty())
-                {
-                    field.chunks.push(entry.to_field_chunk());
-                    continue;
-                }
-                // Each chunk gets its own page of nulls: readers with vectored I/O reject overlapping chunks.
-                let start = null_pages.len();
-                let uncompressed_size =
-                    chunk::write_null_page(group.num_rows as usize, compressor, &mut null_pages)?;
-                field.chunks.push(FieldChunk {
-                    dictionary_offset: None,
-                    data_page_offset: position + start as u64,
-                    compressed_size: (null_pages.len() - start) as u64,
-                    uncompressed_size: uncompressed_size as u64,
-                    non_null_count: 0,
-                });
-            }
+            exposed.add_row_group(columns, group.num_rows, compressor)?;
         }
-        Ok(FinishedColumns { directory: self.parts.finish(), exposed, null_pages })
+        Ok(FinishedColumns { directory: self.parts.finish(), exposed })
+    }
+}
+
+impl Candidate {
+    /// The budget is spent in this order: the format column, prioritized fields, structured metadata, and then the
+    /// other fields, smallest first. Those come last because unstructured lines can yield hundreds of them.
+    fn budget_order(&self) -> impl Ord + use<> {
+        (
+            self.source != ColumnSource::Format,
+            self.builder.priority.unwrap_or(usize::MAX),
+            self.source != ColumnSource::Metadata,
+            self.builder.estimate_bytes(),
+        )
+    }
+
+    /// Appends the entry of the column directory. `chunk` is empty if the name has no column.
+    fn write_entry(&self, chunk: &EncodedChunk, out: &mut Vec<u8>) {
+        let kind = ENTRY_KINDS.iter().position(|kind| *kind == (self.source, self.builder.storage));
+        out.push(kind.expect("only metadata has slots") as u8);
+        put_length_prefixed(out, self.name.as_bytes());
+
+        out.push(u8::from(self.json_path.is_some()));
+        if let Some(path) = &self.json_path {
+            put_length_prefixed(out, path.as_bytes());
+        }
+        for value in
+            [chunk.bytes.len(), chunk.dictionary_len, chunk.uncompressed_len, self.builder.indices.len()]
+        {
+            put_varint(out, value as u64);
+        }
+    }
+}
+
+/// What the copies of a row group may still spend.
+struct CopyBudget {
+    /// Prioritized fields have their own budget, so that a large one does not displace the small columns.
+    prioritized_bytes: usize,
+    other_bytes: usize,
+    columns: usize,
+}
+
+impl CopyBudget {
+    fn new(data_bytes: usize, percent: u8, rows: usize) -> Self {
+        let bytes = data_bytes * usize::from(percent) / 100 + rows + BASE_BUDGET_BYTES;
+        Self { prioritized_bytes: bytes * 3 / 2, other_bytes: bytes, columns: MAX_COLUMNS }
+    }
+
+    /// Encodes a column and pays for it. Returns `None` if it is empty or does not fit.
+    fn encode(
+        &mut self,
+        column: &ColumnBuilder,
+        rows: usize,
+        compressor: &mut Compressor,
+    ) -> Result<Option<EncodedChunk>> {
+        let remaining =
+            if column.priority.is_some() { &mut self.prioritized_bytes } else { &mut self.other_bytes };
+        if column.indices.is_empty() || self.columns == 0 || column.min_bytes() > *remaining {
+            return Ok(None);
+        }
+
+        let chunk = column.encode(rows, compressor)?;
+        if chunk.bytes.len() > *remaining {
+            return Ok(None);
+        }
+        *remaining -= chunk.bytes.len();
+        self.columns -= 1;
+        Ok(Some(chunk))
     }
 }
 
 impl RowGroupBuilder {
-    fn add_metadata(&mut self, metadata: LabelsRef<'_>) {
+    fn add_metadata(&mut self, metadata: LabelsRef<'_>, unslotted: &mut Vec<u8>) {
         for (position, (name, value)) in metadata.iter_bytes().enumerate() {
             let predicted =
                 self.metadata_order.get(position).filter(|id| self.metadata_names.get(**id) == name);
-            match predicted.copied().or_else(|| self.intern_metadata_name(position, name)) {
-                Some(id) => self.metadata[id as usize].push(self.rows, value, &mut self.dictionary_bytes),
-                None => self.has_unlisted_metadata = true,
+            let Some(id) = predicted.copied().or_else(|| self.intern_metadata_name(position, name)) else {
+                self.has_unlisted_metadata = true;
+                pack_pair_bytes(unslotted, name, value);
+                continue;
+            };
+
+            let column = &mut self.metadata[id as usize];
+            if column.storage != Storage::Slot {
+                pack_pair_bytes(unslotted, name, value);
+            }
+            if column.storage != Storage::PartialSlot {
+                column.push(self.rows, value, &mut self.dictionary_bytes);
             }
         }
     }
@@ -291,7 +351,13 @@ impl RowGroupBuilder {
         let has_capacity = self.metadata.len() < MAX_METADATA_NAMES;
         let id =
             if has_capacity { self.metadata_names.intern(name) } else { self.metadata_names.find(name)? };
-        self.metadata.resize_with(self.metadata_names.len(), ColumnBuilder::default);
+        if id as usize == self.metadata.len() {
+            // The names of the slots are stored as one comma-separated string.
+            let gets_slot = self.metadata.len() < METADATA_SLOTS && name.is_ascii() && !name.contains(&b',');
+            let storage = if gets_slot { Storage::Slot } else { Storage::Copy };
+            self.metadata.push(ColumnBuilder { storage, ..ColumnBuilder::default() });
+        }
+
         self.metadata_order.resize(self.metadata_order.len().max(position + 1), id);
         self.metadata_order[position] = id;
         Some(id)
@@ -382,28 +448,43 @@ impl ColumnBuilder {
         self.pending = (bytes, ranges);
     }
 
-    /// Appends the dictionary index of `value`, or abandons the column if the dictionary grows too large.
+    /// Appends the dictionary index of `value`.
     #[inline]
     fn intern(&mut self, value: &[u8], dictionary_bytes: &mut usize) {
         let distinct = self.dictionary.len();
-        let index = u16::try_from(self.dictionary.intern(value)).ok();
-        self.indices.extend(index);
-        if self.dictionary.len() == distinct {
-            return;
+        self.indices.push(self.dictionary.intern(value) as u16);
+        if self.dictionary.len() > distinct {
+            self.count_new_value(value, dictionary_bytes);
         }
+    }
+
+    /// Closes a slot, or abandons a copy, if its dictionary no longer pays off.
+    fn count_new_value(&mut self, value: &[u8], dictionary_bytes: &mut usize) {
         self.value_bytes += value.len();
         *dictionary_bytes += value.len() + VALUE_OVERHEAD_BYTES;
-        // More than three quarters of the values are distinct, and they are long.
-        let is_id_like = distinct >= MIN_ID_LIKE_VALUES
-            && 4 * distinct > 3 * self.indices.len()
-            && self.value_bytes >= ID_LIKE_VALUE_BYTES * distinct;
-        if index.is_none()
-            || *dictionary_bytes > MAX_DICTIONARY_BYTES
-            || (is_id_like && self.priority.is_none())
-        {
+
+        if self.storage != Storage::Copy {
+            if self.is_id_like() {
+                self.storage = Storage::PartialSlot;
+            }
+        } else if *dictionary_bytes > MAX_DICTIONARY_BYTES || (self.is_id_like() && self.priority.is_none()) {
             *dictionary_bytes -= self.value_bytes + VALUE_OVERHEAD_BYTES * self.dictionary.len();
             *self = Self { is_abandoned: true, ..Self::default() };
         }
+    }
+
+    /// Returns `true` if more than three quarters of the values are distinct, and they are long.
+    fn is_id_like(&self) -> bool {
+        let distinct = self.dictionary.len();
+        (distinct > MIN_ID_LIKE_VALUES || self.value_bytes > MIN_ID_LIKE_BYTES)
+            && 4 * distinct > 3 * self.indices.len()
+            && self.value_bytes >= ID_LIKE_VALUE_BYTES * distinct
+    }
+
+    /// Estimates the size of the column as a [`PackedColumn`](super::PackedColumn).
+    fn decompressed_bytes(&self) -> usize {
+        let width = self.dictionary.len().next_power_of_two().ilog2() as usize;
+        self.value_bytes + 8 * self.dictionary.len() + self.indices.len() * width / 8
     }
 
     /// Estimates the encoded size from the number of times that the value changes.

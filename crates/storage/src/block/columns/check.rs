@@ -23,8 +23,8 @@ pub(crate) fn verify_columns<'a>(
     readers: FieldReaderFactory,
 ) -> Result<impl FnMut(&[u8], LabelsRef<'_>) -> Result<()> + Send + use<'a>> {
     let (mut batch, mut decompressor) = (ColumnBatch::default(), Decompressor::default());
-    for entry in columns.stored() {
-        batch.insert(entry.source, &entry.name, entry.read(fetched, rows, &mut decompressor)?);
+    for entry in columns.complete() {
+        batch.insert(entry.source, &entry.name, entry.read(fetched, rows, &mut decompressor)?.unpack()?);
     }
     let (mut reader, mut values, mut next_row) = ((readers.0)(), FieldValues::default(), 0);
     Ok(move |line: &[u8], metadata: LabelsRef<'_>| {

@@ -5,14 +5,14 @@
 //! data page:       definition levels · bit width · bit-packed dictionary indices
 //! ```
 //!
-//! Both pages are compressed.
+//! Both pages are compressed. The levels and the indices are one run each, so a row can be read on its own.
 
 use skald_model::DictionaryColumn;
 
 use super::corrupt_columns;
-use crate::block::error::Result;
+use crate::block::error::{Error, Result};
 use crate::block::format::Encoding;
-use crate::block::hybrid;
+use crate::block::hybrid::{self, Run};
 use crate::block::page::{self, Compressor, Decompressor};
 
 /// An encoded column chunk.
@@ -60,11 +60,21 @@ pub(super) fn write(
     Ok(EncodedChunk { bytes, dictionary_len, uncompressed_len: dictionary_size + data_size })
 }
 
-/// Appends a data page of `rows` nulls. Returns its uncompressed size.
-pub(super) fn write_null_page(rows: usize, compressor: &mut Compressor, out: &mut Vec<u8>) -> Result<usize> {
+/// Encodes a chunk of `rows` rows that all have `value`.
+pub(super) fn write_constant(
+    value: Option<&str>,
+    rows: usize,
+    compressor: &mut Compressor,
+) -> Result<EncodedChunk> {
+    if let Some(value) = value {
+        return write(&[value.as_bytes()], rows, &[], &vec![0; rows], compressor);
+    }
+
     let mut raw = Vec::new();
     hybrid::put_levels(&mut raw, |out| hybrid::encode_run(0, rows, 1, out));
-    write_page(out, false, Encoding::Plain, rows, &raw, compressor)
+    let mut bytes = Vec::new();
+    let uncompressed_len = write_page(&mut bytes, false, Encoding::Plain, rows, &raw, compressor)?;
+    Ok(EncodedChunk { bytes, dictionary_len: 0, uncompressed_len })
 }
 
 /// Compresses and appends a page. Returns its uncompressed size, including the header.
@@ -81,55 +91,112 @@ fn write_page(
     Ok(size - compressed.len() + raw.len())
 }
 
-/// Decodes a chunk of `rows` rows that [`write()`] encoded.
-pub(super) fn read(
-    bytes: &[u8],
-    dictionary_len: usize,
+/// A decompressed chunk whose indices are still bit-packed.
+pub(crate) struct PackedColumn {
+    /// The values, without codes.
+    dictionary: DictionaryColumn,
+    /// The body of the data page.
+    data: Vec<u8>,
     rows: usize,
-    decompressor: &mut Decompressor,
-) -> Result<DictionaryColumn> {
-    let truncated = || corrupt_columns("truncated column chunk");
-    let (dictionary, data) = bytes.split_at_checked(dictionary_len).ok_or_else(truncated)?;
-    let (mut raw, mut column) = (Vec::new(), DictionaryColumn::default());
-
-    let (header, compressed) = page::read(dictionary)?;
-    decompressor.decompress(compressed, header.uncompressed_size, &mut raw)?;
-    let mut rest = &raw[..];
-    while !rest.is_empty() {
-        column.push_value([take_u32_prefixed(&mut rest).ok_or_else(truncated)?]);
-    }
-
-    let (header, compressed) = page::read(data)?;
-    decompressor.decompress(compressed, header.uncompressed_size, &mut raw)?;
-    let mut rest = &raw[..];
-    let levels = take_u32_prefixed(&mut rest).ok_or_else(truncated)?;
-    hybrid::decode(levels, 1, rows, &mut column.codes)?;
-    let non_null_count = column.codes.iter().filter(|level| **level != 0).count();
-    let (width, packed) = rest.split_first().ok_or_else(truncated)?;
-    let mut indices = Vec::with_capacity(non_null_count + 1);
-    hybrid::decode(packed, u32::from(*width), non_null_count, &mut indices)?;
-    if indices.iter().copied().fold(0, u32::max) as usize + 1 >= column.code_count() {
-        return Err(corrupt_columns("dictionary index is out of range"));
-    }
-
-    // Turn the definition levels into codes: 0 for null, and the dictionary index plus one otherwise.
-    if non_null_count == rows {
-        column.codes.iter_mut().zip(&indices).for_each(|(code, index)| *code = index + 1);
-    } else {
-        // Branchless, because nulls are unpredictable. The extra index is only read for trailing nulls.
-        indices.push(0);
-        let mut next = 0;
-        for code in &mut column.codes {
-            let level = u32::from(*code != 0);
-            *code = (indices[next] + 1) * level;
-            next += level as usize;
-        }
-    }
-    Ok(column)
+    levels: Run,
+    /// For every 8 rows, the number of values before them. Empty if no row is null.
+    ranks: Vec<u32>,
+    value_count: usize,
+    indices: Run,
 }
 
-fn take_u32_prefixed<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, after) = rest.split_first_chunk::<4>()?;
-    *rest = after;
-    rest.split_off(..u32::from_le_bytes(*length) as usize)
+impl PackedColumn {
+    /// Decompresses a chunk of `rows` rows that [`write()`] encoded.
+    pub(super) fn read(
+        bytes: &[u8],
+        dictionary_len: usize,
+        rows: usize,
+        decompressor: &mut Decompressor,
+    ) -> Result<Self> {
+        let (dictionary_page, data_page) = bytes.split_at_checked(dictionary_len).ok_or_else(malformed)?;
+
+        let mut plain = Vec::new();
+        decompressor.read_page(dictionary_page, &mut plain)?;
+        let dictionary = DictionaryColumn::from_plain(plain).ok_or_else(malformed)?;
+
+        let mut data = Vec::new();
+        decompressor.read_page(data_page, &mut data)?;
+        Self::parse(dictionary, data, rows).ok_or_else(malformed)
+    }
+
+    fn parse(dictionary: DictionaryColumn, data: Vec<u8>, rows: usize) -> Option<Self> {
+        let levels_end = 4 + u32::from_le_bytes(*data.first_chunk()?) as usize;
+        let levels = Run::parse(data.get(..levels_end)?, 4, 1, rows)?;
+
+        let mut ranks = Vec::new();
+        let mut value_count = 0;
+        match levels {
+            Run::Repeated(1) => value_count = rows,
+            Run::Repeated(_) => return None,
+            Run::Packed { offset, .. } => {
+                for byte in &data[offset..][..rows.div_ceil(8)] {
+                    ranks.push(value_count as u32);
+                    value_count += byte.count_ones() as usize;
+                }
+            }
+        }
+
+        let width = u32::from(*data.get(levels_end)?);
+        let indices = Run::parse(&data, levels_end + 1, width, value_count)?;
+        Some(Self { dictionary, data, rows, levels, ranks, value_count, indices })
+    }
+
+    /// Returns the value of `row`, or `None` for null.
+    #[inline]
+    pub(crate) fn get(&self, row: usize) -> Result<Option<&[u8]>> {
+        let mut position = row;
+        if let Run::Packed { offset, .. } = self.levels {
+            let bits = self.data[offset + row / 8];
+            let mask = 1 << (row % 8);
+            if bits & mask == 0 {
+                return Ok(None);
+            }
+            position = (self.ranks[row / 8] + (bits & (mask - 1)).count_ones()) as usize;
+        }
+
+        let code = self.indices.get(&self.data, position) + 1;
+        self.check_code(code)?;
+        Ok(self.dictionary.value(code))
+    }
+
+    /// Decodes the codes of all rows: 0 for null, and the dictionary index plus one otherwise.
+    pub(crate) fn unpack(mut self) -> Result<DictionaryColumn> {
+        let mut codes = self.indices.unpack(&self.data, self.value_count, 1);
+        self.check_code(codes.iter().copied().fold(0, u32::max))?;
+        if self.ranks.is_empty() {
+            self.dictionary.codes = codes;
+            return Ok(self.dictionary);
+        }
+
+        // Branchless, because nulls are unpredictable. The extra code is only read for trailing nulls.
+        codes.push(0);
+        self.dictionary.codes = self.levels.unpack(&self.data, self.rows, 0);
+        let mut next = 0;
+        for code in &mut self.dictionary.codes {
+            let level = *code;
+            *code = codes[next] * level;
+            next += level as usize;
+        }
+        Ok(self.dictionary)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.dictionary.memory_bytes() + self.data.capacity() + size_of_val(&self.ranks[..])
+    }
+
+    fn check_code(&self, code: u32) -> Result<()> {
+        if code as usize >= self.dictionary.code_count() {
+            return Err(corrupt_columns("dictionary index is out of range"));
+        }
+        Ok(())
+    }
+}
+
+fn malformed() -> Error {
+    corrupt_columns("malformed column chunk")
 }

@@ -12,7 +12,7 @@ use skald_model::{Labels, StreamId};
 use super::*;
 use crate::block::page::Compressor;
 use crate::block::tests::fixtures::*;
-use crate::block::{BlockMeta, BlockOptions, BlockWriter};
+use crate::block::{BlockMeta, BlockOptions, BlockWriter, convert_foreign};
 
 /// A line and its structured metadata.
 type TestRow = (String, Labels);
@@ -81,7 +81,12 @@ proptest! {
     #[test]
     fn chunk_round_trips(codes in arb_codes()) {
         let (values, chunk) = encode_chunk(&codes);
-        let column = chunk::read(&chunk.bytes, chunk.dictionary_len, codes.len(), &mut Decompressor::default()).unwrap();
+        let column = PackedColumn::read(&chunk.bytes, chunk.dictionary_len, codes.len(), &mut Decompressor::default()).unwrap();
+        for (row, code) in codes.iter().enumerate() {
+            prop_assert_eq!(column.get(row).unwrap(), code.checked_sub(1).map(|index| values[index as usize].as_bytes()));
+        }
+
+        let column = column.unpack().unwrap();
         prop_assert_eq!(&column.codes, &codes);
         for code in codes {
             prop_assert_eq!(column.value(code), code.checked_sub(1).map(|index| values[index as usize].as_bytes()));
@@ -97,7 +102,9 @@ proptest! {
             (&chunk.bytes, rows, codes.len()),
             (&chunk.bytes, chunk.dictionary_len, rows),
         ] {
-            if let Ok(column) = chunk::read(bytes, dictionary_len, rows, &mut Decompressor::default()) {
+            let Ok(packed) = PackedColumn::read(bytes, dictionary_len, rows, &mut Decompressor::default()) else { continue };
+            (0..rows).for_each(|row| _ = packed.get(row));
+            if let Ok(column) = packed.unpack() {
                 (0..rows as u32).for_each(|row| _ = column.get(row));
             }
         }
@@ -106,7 +113,7 @@ proptest! {
     #[test]
     fn corrupt_directory_never_panics(rows in arb_rows(), corruption in arb_corruption()) {
         let (meta, file) = write_block(&rows, usize::MAX, field_options());
-        let (directory, fetched) = (meta.column_directory().unwrap(), FetchedBytes::from_file(file));
+        let (directory, fetched) = (meta.column_directory(), FetchedBytes::from_file(file));
         let section = meta.sections().get(crate::block::format::COLUMNS).unwrap();
         let section = corruption.apply(fetched.get(section.byte_range()).unwrap());
         let _ = ColumnDirectory::open(section.into(), vec![0]).map(|directory| directory.row_group(0).is_ok());
@@ -168,12 +175,11 @@ fn never_writes_partial_column() {
 }
 
 #[test]
-fn omits_column_with_more_values_than_codes() {
+fn ends_row_group_before_codes_run_out() {
     // A dictionary index has 16 bits, so a column holds at most 65,536 distinct values per row group.
     let rows = lines(66_000, |n| format!("n={n}"));
     let fields = FieldOptions { budget_percent: 255, preferred: ["n".to_owned()].into(), ..field_options() };
-    assert_eq!(write_block(&rows, usize::MAX, fields.clone()).0.field_columns().unwrap(), []);
-    assert_eq!(check_columns(&write_block(&rows, 65_536, fields).1), [""; 0]);
+    assert_eq!(check_columns(&write_block(&rows, usize::MAX, fields).1), [""; 0]);
 }
 
 #[test]
@@ -238,7 +244,58 @@ fn size_is_bounded_for_many_names() {
         };
         let (meta, _) = write_block(&Vec::from_iter((0..20_000).map(row)), usize::MAX, field_options());
         meta.column_sizes().unwrap().values().sum::<u64>()
-            + meta.column_directory().unwrap().part_bytes(0).len() as u64
+            + meta.column_directory().part_bytes(0).len() as u64
     };
     assert!(bytes(20_000) < 2 * bytes(100), "{} for 20,000 names, {} for 100", bytes(20_000), bytes(100));
+}
+
+/// Asserts that both Skald and the `parquet` crate read the structured metadata of `rows`.
+fn assert_metadata_round_trips(rows: &[TestRow], file: &Bytes) {
+    let converted = convert_foreign(file.clone(), u64::MAX, &BlockOptions::default()).unwrap();
+    for file in [file, &converted.output.into()] {
+        assert!(read_entries(file).iter().map(|entry| &entry.metadata).eq(rows.iter().map(|row| &row.1)));
+    }
+}
+
+#[test]
+fn stores_metadata_only_in_slots() {
+    let rows = [[("b", "1"), ("c", "2")], [("a", "3"), ("c", "4")]]
+        .map(|pairs| (String::new(), Labels::from_pairs(pairs)));
+    let (_, file) = write_block(&rows, usize::MAX, field_options());
+
+    assert_eq!(read_parquet_column(&file, "metadata_names").unwrap()[1].as_deref(), Some("a,b,c"));
+    assert_eq!(read_parquet_column(&file, "metadata_1").unwrap(), [None, Some("3".to_owned())]);
+    for row in SerializedFileReader::new(file).unwrap() {
+        assert!(
+            matches!(&row.unwrap().into_columns()[5].1, Field::MapInternal(map) if map.entries().is_empty())
+        );
+    }
+}
+
+#[test]
+fn metadata_round_trips_between_slots_and_map() {
+    let mut rows = Vec::new();
+    for n in 0..3000 {
+        // IDs outgrow their slot, a comma rules one out, and 40 names are more than there are slots.
+        let id = if n % 7 == 0 { String::new() } else { format!("{:016x}", hash(n)) };
+        let name = format!("m{}", hash(n) % 40);
+        rows.push((
+            String::new(),
+            Labels::from_pairs([("m2_id", &*id), (&*name, "v"), ("m3,", "é"), ("z", "1")]),
+        ));
+    }
+
+    let (_, file) = write_block(&rows, 1400, field_options());
+    assert_metadata_round_trips(&rows, &file);
+    assert_eq!(check_columns(&file), ["m2_id"]);
+}
+
+#[test]
+fn large_slots_end_the_row_group() {
+    let row = |n: usize| (String::new(), Labels::from_pairs([("stack", &*format!("{:-<20000}", n / 2))]));
+    let rows: Vec<_> = (0..300).map(row).collect();
+
+    let (meta, file) = write_block(&rows, usize::MAX, field_options());
+    assert_eq!(meta.row_groups.len(), 3);
+    assert_metadata_round_trips(&rows, &file);
 }

@@ -136,6 +136,11 @@ impl Cursor {
         Ok(self.spans.front())
     }
 
+    /// Returns the number of rows in the current span, before any are filtered out.
+    pub(super) fn span_rows(&self) -> u64 {
+        self.spans.front().map_or(0, |span| span.rows.len() as u64)
+    }
+
     pub(super) fn next_span(&mut self) {
         self.spans.pop_front();
         if let Some(next) = self.spans.front() {
@@ -268,7 +273,12 @@ impl Cursor {
             if !self.is_row_available() {
                 return Ok(Position::NeedsFetch);
             }
-            let ts = self.buffers.timestamps.get(&self.meta, &self.fetched, self.row)?;
+            let ts = self.buffers.timestamps.get(
+                &self.meta,
+                &self.fetched,
+                self.row,
+                &mut self.buffers.decompressor,
+            )?;
             if !span.needs_time_filter {
                 return Ok(Position::At(ts));
             }
@@ -279,7 +289,12 @@ impl Cursor {
                 return Ok(Position::At(ts));
             }
             let rows = self.row..span.rows.end;
-            let timestamps = self.buffers.timestamps.slice(&self.meta, &self.fetched, &rows)?;
+            let timestamps = self.buffers.timestamps.slice(
+                &self.meta,
+                &self.fetched,
+                &rows,
+                &mut self.buffers.decompressor,
+            )?;
             self.row += timestamps.partition_point(|t| *t < self.range.start) as u32;
         }
         Ok(Position::End)
@@ -295,16 +310,13 @@ impl Cursor {
             || (is_fetched(&pages.timestamp)
                 && is_fetched(&pages.nanos)
                 && self.fetched.contains(&self.meta.row_group_for_row(row).nanos_dictionary));
-        let metadata = !self.meta.has_metadata()
-            || self.buffers.metadata.contains(row)
-            || (is_fetched(&pages.metadata_key) && is_fetched(&pages.metadata_value));
-        lines && timestamps && metadata
+        lines && timestamps && self.buffers.metadata.is_available(&self.meta, &self.fetched, row)
     }
 
     /// Returns the byte ranges to fetch next: the line pages from the current row onward, and the other
     /// columns of their rows.
     pub(super) fn plan_fetch(&mut self) -> Result<Vec<Range<u64>>> {
-        let mut plan = FetchPlan::new(self.fetch_bytes);
+        let mut plan = FetchPlan::new(self.fetch_bytes, self.buffers.metadata.row_group());
         let mut index = 0;
         while index < self.spans.len() || (index < MAX_LOOKAHEAD_SPANS && self.look_ahead()?) {
             let span = &self.spans[index];
@@ -346,10 +358,7 @@ impl Cursor {
     /// Returns the next row at which any column starts a new page, capped at `end`.
     fn next_page_boundary(&self, end: u32) -> u32 {
         let (row, pages) = (self.row, &self.meta.pages);
-        let mut columns = vec![&pages.line, &pages.timestamp];
-        if self.meta.has_metadata() {
-            columns.push(&pages.metadata_key);
-        }
+        let columns = [&pages.line, &pages.timestamp, &pages.metadata_key];
         columns.into_iter().map(|c| c.rows(c.page_for_row(row)).end).fold(end, u32::min)
     }
 
@@ -368,19 +377,14 @@ impl Cursor {
         if !line_rows.contains(&rows.start) {
             let page = meta.pages.line.page_for_row(rows.start);
             *line_rows = 0..0;
-            lines.load(meta, fetched, page, decompressor)?;
+            lines.load(meta, fetched, page, meta.pages.line.rows(page).end, decompressor)?;
             *line_rows = meta.pages.line.rows(page);
         }
-        let timestamps = timestamps.slice(meta, fetched, rows)?;
+        let timestamps = timestamps.slice(meta, fetched, rows, decompressor)?;
         let count = timestamps.partition_point(|t| *t <= max_ts);
-        let has_metadata = meta.has_metadata();
         for ts in &timestamps[..count] {
             let line = lines.line(*row);
-            let metadata = if has_metadata {
-                metadata.get(meta, fetched, *row, decompressor)?
-            } else {
-                LabelsRef::EMPTY
-            };
+            let metadata = metadata.get(meta, fetched, *row, decompressor)?;
             *row += 1;
             stats.rows_read += 1;
             if let Verdict::Check(filter) = &mut span.verdict

@@ -12,17 +12,19 @@ const COALESCE_GAP_BYTES: u64 = 64 << 10;
 #[derive(Default)]
 pub(super) struct FetchPlan {
     ranges: Vec<Range<u64>>,
-    line_bytes: u64,
-    max_line_bytes: u64,
+    bytes: u64,
+    max_bytes: u64,
     last_line_page: Option<usize>,
     last_timestamp_page: Option<usize>,
     last_metadata_page: Option<usize>,
+    last_slot_group: Option<usize>,
 }
 
 impl FetchPlan {
-    /// Creates a plan that is full after about `max_line_bytes` of compressed line pages.
-    pub(super) fn new(max_line_bytes: u64) -> Self {
-        Self { max_line_bytes, ..Self::default() }
+    /// Creates a plan that is full after about `max_bytes` of compressed lines and structured metadata. It omits the
+    /// metadata slots of `decoded_group`.
+    pub(super) fn new(max_bytes: u64, decoded_group: Option<usize>) -> Self {
+        Self { max_bytes, last_slot_group: decoded_group, ..Self::default() }
     }
 
     /// Returns the planned ranges, deduplicated and coalesced.
@@ -37,12 +39,10 @@ impl FetchPlan {
         while row < rows.end {
             let page = lines.page_for_row(row);
             if self.last_line_page != Some(page) {
-                if self.line_bytes >= self.max_line_bytes && !self.ranges.is_empty() {
+                if self.bytes >= self.max_bytes && !self.ranges.is_empty() {
                     return false;
                 }
-                let bytes = lines.byte_range(page);
-                self.line_bytes += bytes.end - bytes.start;
-                self.ranges.push(bytes);
+                self.add_range(lines.byte_range(page));
                 self.last_line_page = Some(page);
             }
             let end = lines.rows(page).end.min(rows.end);
@@ -64,13 +64,23 @@ impl FetchPlan {
                 self.ranges.push(meta.row_group_for_row(first_row).nanos_dictionary.clone());
             }
         }
-        if meta.has_metadata() {
+
+        let group = meta.row_group_index(rows.start);
+        if self.last_slot_group.replace(group) != Some(group) {
+            meta.slot_ranges(group).for_each(|slot| self.add_range(slot));
+        }
+        if meta.uses_metadata_map(group) {
             for page in page_range(&pages.metadata_key) {
                 if self.last_metadata_page.replace(page) != Some(page) {
-                    self.ranges.push(pages.metadata_key.byte_range(page));
-                    self.ranges.push(pages.metadata_value.byte_range(page));
+                    self.add_range(pages.metadata_key.byte_range(page));
+                    self.add_range(pages.metadata_value.byte_range(page));
                 }
             }
         }
+    }
+
+    fn add_range(&mut self, range: Range<u64>) {
+        self.bytes += range.end - range.start;
+        self.ranges.push(range);
     }
 }

@@ -41,6 +41,8 @@ pub(super) struct Output {
 struct CurrentStream {
     labels: Labels,
     id: StreamId,
+    /// An estimate of the rows, until the stream is started in a block.
+    expected_rows: u64,
 }
 
 /// Accepts the rows of a row group that was copied to the output.
@@ -155,12 +157,12 @@ impl Output {
         self.steps.pop_front()
     }
 
-    /// Starts the next stream.
-    pub(super) fn start_stream(&mut self, labels: Labels, id: StreamId) {
+    /// Starts the next stream. `expected_rows` is an estimate, or 0 if there is none.
+    pub(super) fn start_stream(&mut self, labels: Labels, id: StreamId, expected_rows: u64) {
         if let Some(block) = &mut self.open_block {
             block.in_stream = false;
         }
-        self.stream = Some(CurrentStream { labels, id });
+        self.stream = Some(CurrentStream { labels, id, expected_rows });
         self.deduplicator.clear();
     }
 
@@ -174,9 +176,10 @@ impl Output {
         let block =
             OpenBlock::get_or_create(&mut self.open_block, &self.block_options, self.fields.as_ref())?;
         if !block.in_stream
-            && let Some(CurrentStream { labels, id }) = &self.stream
+            && let Some(CurrentStream { labels, id, expected_rows }) = &mut self.stream
         {
             block.writer.begin_stream(labels, *id)?;
+            block.writer.expect_stream_rows(std::mem::take(expected_rows));
             block.in_stream = true;
             let signed = id.0 as i64;
             let (min, max) = block.stream_ids.unwrap_or((signed, signed));

@@ -314,7 +314,7 @@ impl Purge {
             return Ok(None);
         };
         if self.stream.replace(span.ordinal) != Some(span.ordinal) {
-            self.output.start_stream(span.labels.clone(), span.id);
+            self.output.start_stream(span.labels.clone(), span.id, 0);
         }
         match cursor.peek()? {
             Position::NeedsFetch => return cursor.plan_fetch().map(Some),

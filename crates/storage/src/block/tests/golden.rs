@@ -10,7 +10,7 @@ use super::*;
 /// The rows of [`entries`], with all sections of format version 1.
 const V1: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v1.parquet"));
 /// The rows of [`entries`] in three row groups, with the fields that [`field_options`] extracts.
-const V2: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v2.parquet"));
+pub(crate) const V2: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v2.parquet"));
 
 fn entries() -> Vec<Entry> {
     let entry = |n: u64| {

@@ -5,7 +5,7 @@ use std::io::Write;
 use skald_model::{EntryHash, LabelsRef, Timestamp};
 
 use super::BlockWriter;
-use crate::block::error::{Error, Result, corrupt};
+use crate::block::error::{Error, Result};
 use crate::block::footer::RowGroupMeta;
 use crate::block::format::MAX_BLOCK_ROWS;
 use crate::block::meta::BlockMeta;
@@ -33,8 +33,7 @@ impl<W: Write> BlockWriter<W> {
         for (builder, index) in self.line_indexes.iter_mut().zip(&source.line_indexes) {
             index.copy_pages(&group.line_pages, &mut **builder)?;
         }
-        let directory = source.column_directory().ok_or_else(|| corrupt("columns", "not loaded"))?;
-        self.columns.copy_row_group(directory, group.ordinal)?;
+        self.columns.copy_row_group(source.column_directory(), group.ordinal)?;
 
         let relocate = |offset: u64| offset - group.bytes.start + self.output.position;
         let mut chunks = group.meta.chunks.clone();

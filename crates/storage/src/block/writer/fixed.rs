@@ -8,7 +8,7 @@ use super::line::LineColumn;
 use crate::block::delta;
 use crate::block::error::Result;
 use crate::block::footer::{Bounds, ColumnChunkMeta, PageLocation};
-use crate::block::format::{Column, Encoding};
+use crate::block::format::{Column, Encoding, VERSION};
 use crate::block::hybrid;
 use crate::block::page::{self, Compressor};
 
@@ -166,7 +166,13 @@ impl FixedColumns {
         self.scratch.clear();
         delta::encode(self.timestamps.iter().copied(), &mut self.scratch);
         let chunk = &mut self.chunks[Column::Timestamp as usize];
-        chunk.add_page(Encoding::DeltaBinaryPacked, n, first_row, self.scratch.len(), &self.scratch);
+        chunk.add_page(
+            Encoding::DeltaBinaryPacked,
+            n,
+            first_row,
+            self.scratch.len(),
+            compressor.compress(&self.scratch)?,
+        );
         chunk.bounds.push(int_bounds(self.timestamps.iter().copied()));
 
         let width = hybrid::bit_width(self.nanos_dictionary.len() as u32 - 1);
@@ -174,7 +180,13 @@ impl FixedColumns {
         self.scratch.push(width as u8);
         hybrid::encode(&self.nanos_indices, width, &mut self.scratch);
         let chunk = &mut self.chunks[Column::Nanos as usize];
-        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
+        chunk.add_page(
+            Encoding::RleDictionary,
+            n,
+            first_row,
+            self.scratch.len(),
+            compressor.compress(&self.scratch)?,
+        );
 
         let streams = &self.streams;
         let width = hybrid::bit_width(streams.ids.len() as u32 - 1);
@@ -218,7 +230,7 @@ impl FixedColumns {
         for (column, is_key) in [(Column::MetadataKey, true), (Column::MetadataValue, false)] {
             self.scratch.clear();
             let (num_values, strings) = self.metadata.encode(is_key, &mut self.scratch);
-            let compressed = compressor.compress_parts(&self.scratch, strings)?;
+            let compressed = compressor.compress_parts(&[&self.scratch, strings])?;
             let raw_len = self.scratch.len() + strings.len();
             let chunk = &mut self.chunks[column as usize];
             chunk.add_page(Encoding::DeltaLengthByteArray, num_values, first_row, raw_len, compressed);
@@ -279,7 +291,7 @@ impl FixedColumns {
             Column::Labels => (&self.streams.labels, self.streams.ids.len()),
             _ => return Ok(0),
         };
-        let body = if column.is_compressed() { zstd.compress(raw)? } else { raw };
+        let body = if column.is_compressed(VERSION) { zstd.compress(raw)? } else { raw };
         let size = page::write(out, true, Encoding::Plain, num_values, raw.len(), body);
         Ok((size - body.len() + raw.len()) as u64)
     }

@@ -1,5 +1,6 @@
 //! Encodes the `line` column as `DELTA_LENGTH_BYTE_ARRAY` pages of bounded uncompressed size.
 
+use super::{Compression, FAST_ZSTD_LEVEL};
 use crate::block::delta;
 use crate::block::error::Result;
 use crate::block::footer::{ColumnChunkMeta, PageLocation};
@@ -8,10 +9,20 @@ use crate::block::page::{self, Compressor};
 
 /// Bounds pages of very short or empty lines, which would not reach the size limit.
 const MAX_PAGE_ROWS: usize = 12 << 10;
+/// With strong compression, lines that compress better than this ratio get proportionally larger pages. They gain
+/// the most from a longer history, and decompress the fastest.
+const PAGE_GROWTH_RATIO: usize = 6;
+const MAX_PAGE_GROWTH: usize = 4;
 
 /// Buffers the lines of the current page and the pages of the current row group.
 pub(super) struct LineColumn {
+    compressor: Compressor,
+    min_page_bytes: usize,
+    max_page_bytes: usize,
+    /// The size of the current page, which follows the compression ratio of the previous one.
     page_bytes: usize,
+    /// The bytes at the start of the current page that get a zstd block of their own.
+    prefix_bytes: usize,
     /// Concatenated lines of the current page.
     data: Vec<u8>,
     lengths: Vec<u32>,
@@ -24,17 +35,25 @@ pub(super) struct LineColumn {
 }
 
 impl LineColumn {
-    pub(super) fn new(page_bytes: usize) -> Self {
-        Self {
+    pub(super) fn new(page_bytes: usize, compression: Compression) -> Result<Self> {
+        let (compressor, max_page_bytes) = match compression {
+            Compression::Fast => (Compressor::new(FAST_ZSTD_LEVEL)?, page_bytes),
+            Compression::Strong => (Compressor::strong()?, MAX_PAGE_GROWTH * page_bytes),
+        };
+        Ok(Self {
+            compressor,
+            min_page_bytes: page_bytes,
+            max_page_bytes,
             page_bytes,
-            data: Vec::with_capacity(page_bytes),
+            prefix_bytes: 0,
+            data: Vec::with_capacity(max_page_bytes),
             lengths: vec![],
             packed_lengths: vec![],
             chunk: vec![],
             pages: vec![],
             rows: 0,
             uncompressed_size: 0,
-        }
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -61,13 +80,18 @@ impl LineColumn {
         self.lengths.push(line.len() as u32);
     }
 
+    /// Lets readers decompress the lines of the current page so far without those that follow.
+    pub(super) fn end_prefix(&mut self) {
+        self.prefix_bytes = self.data.len();
+    }
+
     /// Returns the compressed bytes buffered for the current row group.
     pub(super) fn buffered_bytes(&self) -> usize {
         self.chunk.len()
     }
 
     /// Compresses the current page into the column chunk.
-    pub(super) fn finish_page(&mut self, compressor: &mut Compressor) -> Result<()> {
+    pub(super) fn finish_page(&mut self) -> Result<()> {
         if self.is_empty() {
             return Ok(());
         }
@@ -75,7 +99,9 @@ impl LineColumn {
         self.packed_lengths.clear();
         delta::encode(self.lengths.iter().map(|l| i64::from(*l)), &mut self.packed_lengths);
         let uncompressed_size = self.packed_lengths.len() + self.data.len();
-        let compressed = compressor.compress_parts(&self.packed_lengths, &self.data)?;
+        let (prefix, rest) = self.data.split_at(std::mem::take(&mut self.prefix_bytes));
+        let compressed = self.compressor.compress_parts(&[&self.packed_lengths, prefix, rest])?;
+
         let n = self.lengths.len();
         let size = page::write(
             &mut self.chunk,
@@ -88,10 +114,14 @@ impl LineColumn {
         self.pages.push(PageLocation { offset, size: size as u32, first_row: self.rows });
         self.rows += n as u64;
         self.uncompressed_size += (size - compressed.len() + uncompressed_size) as u64;
+
+        let ratio = uncompressed_size / compressed.len();
+        self.page_bytes =
+            (self.min_page_bytes * ratio / PAGE_GROWTH_RATIO).clamp(self.min_page_bytes, self.max_page_bytes);
         self.data.clear();
         self.lengths.clear();
         // Release the capacity that an oversized line has added.
-        self.data.shrink_to(self.page_bytes);
+        self.data.shrink_to(self.max_page_bytes);
         Ok(())
     }
 

@@ -21,13 +21,30 @@ const LOG: [(&str, &[u8]); 3] = [
     ("_last_checkpoint", include_bytes!("golden/_last_checkpoint")),
 ];
 
-#[tokio::test]
-async fn reads_and_extends_delta_rs_log() {
+async fn golden_store() -> Arc<InMemory> {
     let store = Arc::new(InMemory::new());
     for (name, content) in LOG {
         let path = Path::from(format!("tables/fake/_delta_log/{name}"));
         store.put(&path, content.into()).await.unwrap();
     }
+    store
+}
+
+#[tokio::test]
+async fn maintenance_adds_metadata_slots_once() {
+    let store = golden_store().await;
+    for _ in 0..2 {
+        new_catalog(store.clone()).maintain(&tenant()).await.unwrap();
+    }
+
+    let snapshot = new_catalog(store).snapshot(&tenant()).await.unwrap();
+    assert_eq!((snapshot.version, snapshot.blocks.len()), (7, 4));
+    assert!(snapshot.metadata.as_ref().unwrap().has_slots());
+}
+
+#[tokio::test]
+async fn reads_and_extends_delta_rs_log() {
+    let store = golden_store().await;
     let config = CatalogConfig { checkpoint_interval: 1, ..Default::default() };
     let catalog = catalog_with_config(&config, store.clone());
     let snapshot = catalog.snapshot(&tenant()).await.unwrap();
@@ -66,6 +83,14 @@ fn normalize(commit: &str) -> Vec<Value> {
     }
     let mut actions: Vec<Value> = commit.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     actions.iter_mut().for_each(strip);
+
+    // The golden log predates the metadata slots.
+    for text in actions.iter_mut().filter_map(|action| action.pointer_mut("/metaData/schemaString")) {
+        let mut schema: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
+        let columns = schema["fields"].as_array_mut().unwrap();
+        columns.retain(|column| !column["name"].as_str().unwrap().starts_with("metadata_"));
+        *text = schema;
+    }
     actions
 }
 

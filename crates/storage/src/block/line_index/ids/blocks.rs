@@ -23,7 +23,7 @@ use super::{
 };
 use crate::block::error::{Result, corrupt};
 use crate::block::line_index::keys::{Literal, LiteralKind};
-use crate::block::line_index::{LineIndexKeys, PageMasks, PageProbe, PageSet, PageText};
+use crate::block::line_index::{LineIndexKeys, MetadataText, PageMasks, PageProbe, PageSet, PageText};
 use crate::block::{BlockDecoder, BlockMeta, BlockSummary, FetchedBytes, RowSelection, ScanBuffers};
 
 /// The bits that an anchor sets. At 9 bits per anchor, the false positive rate is 1.4%, and an ID has two anchors.
@@ -97,7 +97,7 @@ impl BlockFilter {
         let mut masks = PageMasks::default();
         let mut anchors = PageAnchors::default();
         let mut lines = Vec::new();
-        let mut metadata = Vec::new();
+        let mut metadata = MetadataText::default();
 
         for (_, page) in rows.split_by_page(meta) {
             lines.clear();
@@ -105,15 +105,12 @@ impl BlockFilter {
             decoder.for_each_row(&page, |row| {
                 lines.extend_from_slice(row.line);
                 lines.push(b' ');
-                for (_, value) in row.metadata.iter_bytes() {
-                    metadata.extend_from_slice(value);
-                    metadata.push(b' ');
-                }
+                metadata.add_row(row.metadata);
                 Ok(())
             })?;
 
             masks.fill(&lines, &[]);
-            let text = PageText { lines: &lines, masks: &masks, metadata: &metadata };
+            let text = PageText { lines: &lines, masks: &masks, metadata: metadata.as_bytes() };
             let flags = anchors.extract(&text, Sampling::Minimizers, &mut self.blob_budget);
             self.add_page(&anchors.hashes, flags);
         }

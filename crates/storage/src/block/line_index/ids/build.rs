@@ -97,7 +97,7 @@ impl PageAnchors {
 
 impl IndexBuilder for IdFilterBuilder {
     fn add_page(&mut self, page: &PageText<'_>) {
-        let mut blob_budget = MAX_SAMPLED_BLOB_BYTES;
+        let mut blob_budget = page.scale_budget(MAX_SAMPLED_BLOB_BYTES);
         let flags = self.anchors.extract(page, Sampling::ByHash, &mut blob_budget);
         if self.copied.is_some() {
             self.flush_window();

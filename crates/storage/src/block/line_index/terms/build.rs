@@ -31,6 +31,10 @@ const MAX_BYTES_PER_PAGE: usize = 24 << 10;
 #[derive(Default)]
 pub(super) struct TermIndexBuilder {
     pages: usize,
+    /// The budget that the pages so far have added for each class.
+    earned_bytes: usize,
+    /// The most that the current page may spend on one class.
+    max_page_bytes: usize,
     dictionary: StringInterner,
     /// The terms of each page. Appending here and sorting once is cheaper than appending to a list per term, which
     /// misses the CPU cache.
@@ -78,10 +82,10 @@ impl TermIndexBuilder {
         });
         self.stage_batch(text, &mut batch);
 
-        let budget = BASE_BUDGET_BYTES + (self.pages + 1) * BUDGET_BYTES_PER_PAGE;
+        let budget = BASE_BUDGET_BYTES + self.earned_bytes;
         for class in if is_metadata { METADATA..METADATA + 1 } else { 0..METADATA } {
             let mut state = std::mem::take(&mut self.classes[class]);
-            if state.staged_bytes <= MAX_BYTES_PER_PAGE.min(budget - state.spent_bytes) {
+            if state.staged_bytes <= self.max_page_bytes.min(budget - state.spent_bytes) {
                 state.spent_bytes += state.staged_bytes;
                 state.known_terms.extend(state.new_terms.iter().map(|term| self.intern(&text[term.clone()])));
                 self.page_terms[self.pages].reserve_exact(state.known_terms.len());
@@ -98,7 +102,7 @@ impl TermIndexBuilder {
     /// Stages and removes a batch of the terms of `text`.
     #[inline(never)]
     fn stage_batch(&mut self, text: &[u8], batch: &mut Vec<(usize, Range<usize>)>) {
-        batch.retain(|(class, _)| self.classes[*class].staged_bytes <= MAX_BYTES_PER_PAGE);
+        batch.retain(|(class, _)| self.classes[*class].staged_bytes <= self.max_page_bytes);
         self.dictionary.prefetch(batch.iter().map(|(_, term)| &text[term.clone()]));
         batch.drain(..).for_each(|(class, term)| self.stage(class, text, term));
     }
@@ -126,6 +130,9 @@ impl TermIndexBuilder {
 
 impl IndexBuilder for TermIndexBuilder {
     fn add_page(&mut self, page: &PageText<'_>) {
+        self.earned_bytes += page.scale_budget(BUDGET_BYTES_PER_PAGE);
+        self.max_page_bytes = page.scale_budget(MAX_BYTES_PER_PAGE);
+
         self.page_terms.push(Vec::new());
         self.recent.clear();
         self.recent.resize(RECENT_SLOTS, 0);
@@ -157,6 +164,7 @@ impl IndexBuilder for TermIndexBuilder {
             }
         }
         self.pages += pages.len();
+        self.earned_bytes += pages.len() * BUDGET_BYTES_PER_PAGE;
         Ok(())
     }
 
