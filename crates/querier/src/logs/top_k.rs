@@ -2,9 +2,11 @@
 //!
 //! Rows are sorted by stream, so the newest rows are spread across the pages. The operator first applies the
 //! column filters (label filters that need no lines) and reads the timestamps, which ranks each line page by
-//! its best candidate. It then visits the pages in rank order, keeping the best rows in a heap, until the
-//! next page cannot beat the worst of them. It therefore decompresses only pages that could contribute, once
-//! each.
+//! its best candidate. It then visits the pages in *rounds* of descending rank, keeping the best rows in a heap,
+//! until the next round cannot beat the worst of them.
+//!
+//! The first round has the pages of the first `limit` candidates, which are the result unless a filter drops some.
+//! A round is read in storage order, because the pages of a row group share its metadata slots.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,10 +14,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use skald_logql::{PipelineTask, PlainLabels, ProcessedEntry};
-use skald_model::{ColumnBatch, Direction, EntryHash, Labels, LogEntry, Result, Step, TimeRange, Timestamp};
+use skald_model::{
+    ColumnBatch, Direction, EntryHash, Labels, LogEntry, RequiredValue, Result, Step, TimeRange, Timestamp,
+};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::LogTask;
-use skald_storage::block::{RowRun, RowSelection};
+use skald_storage::block::{BlockMeta, Row, RowRun, RowSelection};
 use tokio::time::Instant;
 
 use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit, plan_filters, total_bytes};
@@ -36,7 +40,11 @@ struct TopK {
     delete_filter: Option<BlockDeleteFilter>,
     pipeline: Option<PipelineTask>,
     /// The ranked pages, until all row groups are ranked.
-    pages: Vec<Unit<Stage>>,
+    pages: Vec<RankedPage>,
+    /// The ranks of the first `limit` candidates, worst on top, until all row groups are ranked.
+    first_ranks: BinaryHeap<Reverse<Rank>>,
+    /// Whether every candidate is a result.
+    is_unfiltered: bool,
     /// The best rows so far, worst on top.
     heap: BinaryHeap<Reverse<Candidate>>,
     /// The result, once the last unit is processed.
@@ -48,8 +56,16 @@ struct TopK {
 enum Stage {
     /// Apply these column filters to a row group, and rank its pages.
     Rank { filters: Vec<usize> },
-    /// Search a page of lines. `best` is the highest rank among its candidate rows.
-    Search { page: usize, best: Rank },
+    /// Search a page of lines. `round_best` is the highest rank among the candidate rows of its round.
+    Search { page: usize, round_best: Rank },
+}
+
+/// The candidate rows of a line page.
+struct RankedPage {
+    group: usize,
+    page: usize,
+    rows: RowSelection,
+    best: Rank,
 }
 
 /// The sort key of a row, from its timestamp and row number; greater is better. Ties follow storage order,
@@ -75,10 +91,10 @@ pub(super) async fn first_entries(
     sequence: u32,
 ) -> Result<(Vec<LogEntry>, QueryReservation)> {
     let (direction, limit, query) = (task.direction, task.limit, &compiled.query);
-    if query.predicate.is_trivial()
+    let is_unfiltered = query.predicate.is_trivial()
         && delete_filter.is_none()
-        && !query.pipeline.as_ref().is_some_and(|p| p.has_filters())
-    {
+        && !query.pipeline.as_ref().is_some_and(|p| p.has_filters());
+    if is_unfiltered {
         // Every selected row is a result, so page statistics bound the time range that has the first ones.
         let (block, is_short) = (block.clone(), rows.runs().len() <= MAX_INLINE_STREAMS);
         let narrow = move |_: &_| {
@@ -112,6 +128,8 @@ pub(super) async fn first_entries(
         delete_filter,
         pipeline: query.pipeline.as_ref().map(|pipeline| pipeline.task()),
         pages: Vec::new(),
+        first_ranks: BinaryHeap::new(),
+        is_unfiltered,
         heap: BinaryHeap::new(),
         entries: Vec::new(),
         bytes: 0,
@@ -136,15 +154,14 @@ impl Operator for TopK {
             Stage::Rank { filters } => {
                 self.rank_pages(unit.group, unit.rows, &filters, scan)?;
                 if queue.is_empty() {
-                    self.pages.sort_unstable_by_key(|unit| Reverse(unit.stage.best()));
-                    queue.extend(self.pages.drain(..));
-                    self.bytes = 0;
+                    self.queue_rounds(&scan.block.meta, queue);
                 }
             }
             Stage::Search { page, .. } => self.search_page(page, unit.rows, scan)?,
         }
-        // Pages are queued best first, so none after the next can contribute if that one cannot.
-        if queue.front().is_none_or(|next| next.stage.best().is_some_and(|best| !self.qualifies(best))) {
+        // Rounds are queued best first, so no later one can contribute if the current one cannot.
+        if queue.front().is_none_or(|next| next.stage.round_best().is_some_and(|best| !self.qualifies(best)))
+        {
             queue.clear();
             self.finish(scan)?;
         }
@@ -157,8 +174,8 @@ impl Operator for TopK {
 }
 
 impl Stage {
-    fn best(&self) -> Option<Rank> {
-        if let Stage::Search { best, .. } = self { Some(*best) } else { None }
+    fn round_best(&self) -> Option<Rank> {
+        if let Stage::Search { round_best, .. } = self { Some(*round_best) } else { None }
     }
 }
 
@@ -198,6 +215,10 @@ impl TopK {
         let bytes = total_bytes(rows.timestamp_ranges(&block.meta));
         block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
         rows.retain_time_range(self.range, base, &batch.timestamps);
+        for run in rows.runs() {
+            self.record_first_ranks(run, base, &batch.timestamps);
+        }
+
         for (page, rows) in rows.split_by_page(&block.meta) {
             // Timestamps ascend, so the best row of a `RowRun` (consecutive rows of one stream) is its first
             // or its last.
@@ -207,32 +228,86 @@ impl TopK {
                 continue;
             };
             self.bytes += rows.memory_bytes();
-            self.pages.push(Unit {
-                group,
-                ranges: rows.entry_ranges(&block.meta),
-                rows,
-                stage: Stage::Search { page, best },
-            });
+            self.pages.push(RankedPage { group, page, rows, best });
         }
         scan.record(Step::Columns, started, rows.row_count(), bytes);
         Ok(())
     }
 
-    fn search_page(&mut self, page: usize, mut rows: RowSelection, scan: &mut ScanContext<'_>) -> Result<()> {
-        let (started, block, mut timestamps) = (Instant::now(), scan.block, Vec::new());
-        let bytes = total_bytes(rows.line_ranges(&block.meta).chain(rows.metadata_ranges(&block.meta)));
-        // With a full heap, skip the rows that are worse than its worst.
-        if let Some(worst) = self.worst().map(|worst| worst.timestamp) {
-            let base = rows.runs()[0].rows.start;
-            block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;
-            let is_backward = self.direction == Direction::Backward;
-            let range = if is_backward {
-                TimeRange::new(worst, self.range.end)
-            } else {
-                TimeRange::inclusive(self.range.start, worst)
+    /// Adds the rows of `run` to [`Self::first_ranks`]. `timestamps` starts at row `base`.
+    fn record_first_ranks(&mut self, run: &RowRun, base: u32, timestamps: &[Timestamp]) {
+        for offset in 0..run.rows.len() as u32 {
+            let row = match self.direction {
+                Direction::Backward => run.rows.end - 1 - offset,
+                Direction::Forward => run.rows.start + offset,
             };
-            rows.retain_time_range(range, base, &timestamps);
+            let rank = self.rank(timestamps[(row - base) as usize], row);
+
+            if self.first_ranks.len() < self.limit {
+                self.first_ranks.push(Reverse(rank));
+                self.bytes += size_of::<Rank>();
+                continue;
+            }
+            match self.first_ranks.peek_mut() {
+                Some(mut worst) if rank > worst.0 => *worst = Reverse(rank),
+                _ => break,
+            }
         }
+    }
+
+    /// Queues the ranked pages. Each round after the first adds a quarter, which bounds the pages read in vain.
+    fn queue_rounds(&mut self, meta: &BlockMeta, queue: &mut Queue<Stage>) {
+        let mut pages = std::mem::take(&mut self.pages);
+        let Some(Reverse(last)) = std::mem::take(&mut self.first_ranks).pop() else { return };
+        self.bytes = 0;
+
+        pages.sort_unstable_by_key(|page| page.best);
+        let mut round_len = pages.len() - pages.partition_point(|page| page.best < last);
+        if self.is_unfiltered {
+            self.range = self.range_until(last);
+            pages.drain(..pages.len() - round_len);
+        }
+
+        while let Some(round_best) = pages.last().map(|page| page.best) {
+            let mut round = pages.split_off(pages.len().saturating_sub(round_len));
+            round.sort_unstable_by_key(|page| page.page);
+            for RankedPage { group, page, rows, .. } in round {
+                let ranges = rows.entry_ranges(meta);
+                queue.push_back(Unit { group, rows, ranges, stage: Stage::Search { page, round_best } });
+            }
+            round_len = queue.len().div_ceil(4);
+        }
+    }
+
+    /// Returns the time range of the rows that may be at least as good as `rank`.
+    fn range_until(&self, rank: Rank) -> TimeRange {
+        match self.direction {
+            Direction::Backward => TimeRange::new(rank.0, self.range.end),
+            Direction::Forward => TimeRange::inclusive(self.range.start, !rank.0),
+        }
+    }
+
+    fn search_page(&mut self, page: usize, mut rows: RowSelection, scan: &mut ScanContext<'_>) -> Result<()> {
+        let started = Instant::now();
+        let block = scan.block;
+
+        // Skip the rows that are known to be worse than `limit` results.
+        let worst = self.worst().map(|worst| worst.rank);
+        if worst.is_some() || self.is_unfiltered {
+            let base = rows.runs()[0].rows.start;
+            let mut timestamps = Vec::new();
+            block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;
+            rows.retain_time_range(
+                worst.map_or(self.range, |worst| self.range_until(worst)),
+                base,
+                &timestamps,
+            );
+        }
+        if rows.is_empty() {
+            return Ok(());
+        }
+
+        let bytes = total_bytes(rows.line_ranges(&block.meta));
         let matches = scan.search_page(page, &rows, &self.compiled.filter.predicate)?;
         // Visiting the best rows first avoids copying rows that a later one would evict.
         let mut ranked = Vec::new();
@@ -255,6 +330,9 @@ impl TopK {
         let labels = is_filtered.then(|| scan.stream_labels(stream)).transpose()?;
         let row = scan.block.check(scan.decoder.row(stream, row))?;
         if let Some(labels) = &labels {
+            if !self.compiled.query.required_values.iter().all(|value| may_have_value(value, labels, &row)) {
+                return Ok(());
+            }
             if self.delete_filter.as_mut().is_some_and(|filter| !filter.keeps(labels, &row)) {
                 return Ok(());
             }
@@ -304,4 +382,15 @@ impl TopK {
         }
         Ok(())
     }
+}
+
+/// Applies the test of the line indexes to one row, which is far cheaper than the pipeline.
+fn may_have_value(required: &RequiredValue, labels: &Labels, row: &Row<'_>) -> bool {
+    let value = required.value.as_str();
+    // Escapes can hide the value of a field.
+    required.name.is_none()
+        || required.may_be_label(labels.as_ref())
+        || row.metadata.iter_bytes().any(|(_, other)| other == value.as_bytes())
+        || row.line.contains(&b'\\')
+        || std::str::from_utf8(row.line).ok().is_none_or(|line| line.contains(value))
 }
