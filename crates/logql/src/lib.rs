@@ -44,9 +44,7 @@ mod used_fields;
 pub use ast::{Expr, LogExpr, MetricExpr};
 pub use error::ParseError;
 pub use loki_bugs::emulate_loki_bugs;
-pub use metric::{
-    MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, RangeObserver, RowGroups, Steps,
-};
+pub use metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, RangeObserver, Steps};
 pub use pipeline::{
     ColumnFilter, Pipeline, PipelineTask, PlainLabels, ProcessedEntry, Unsupported, field_readers,
 };

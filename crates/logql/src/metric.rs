@@ -24,7 +24,7 @@ pub use aggregate::PartialAggregate;
 pub use alignment::StepAlignment;
 pub use encode::PartialDecodeError;
 pub use evaluate::{QueryLimits, QueryValue, Sample, Series};
-pub use observe::{RangeObserver, RowGroups};
+pub use observe::RangeObserver;
 pub use plan::{MetricQuery, RangeLeaf};
 pub use window::Steps;
 

@@ -17,7 +17,7 @@ use skald_rpc::Querier as _;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{LogTask, MetricTask};
 use skald_storage::block::format::ROLLUP;
-use skald_storage::block::{BlockOptions, SectionDirectory};
+use skald_storage::block::{BlockOptions, FieldOptions, SectionDirectory};
 
 use model::{Entry, Samples, Table, compile_metric, field_options, log_task, merge_results, metric_task};
 
@@ -264,4 +264,25 @@ async fn byte_limit_counts_only_uncached_blocks() {
     assert_eq!(limited(1, bytes).await.unwrap(), bytes);
     let error = limited(2, bytes - 1).await.unwrap_err();
     assert!(error.message.contains("max_query_bytes_read"), "{error}");
+}
+
+#[tokio::test]
+async fn groups_by_thousands_of_values_without_reading_lines() {
+    let mut table = Table::new();
+    // Empty and non-ASCII values go through the pipeline, and the others through a template.
+    let user = |n: i64| {
+        ["", "é"].get(n as usize).map_or_else(|| format!("u{}", n % 1500), |user| (*user).to_owned())
+    };
+    let entries =
+        (0..4000).map(|n| Entry::new(1 + n, &format!(r#"{{"a":{},"user":"{}","z":1}}"#, n % 2, user(n))));
+    let fields = FieldOptions { preferred: ["user".to_owned()].into(), ..field_options() };
+    table.flush_with(entries, &BlockOptions::default(), Some(fields), 0).await;
+
+    let query = r#"sum by (a, user, z) (count_over_time({app="a"} | json | user != "u7" [2h]))"#;
+    let steps = steps(7200, 0, 60);
+    let querier = table.querier(&Config::default());
+    let (samples, stats) = run(&querier, &table.blocks(), metric_task(query, steps)).await.unwrap();
+
+    assert_eq!(samples, model::scan_metric(&table.entries(None), &compile_metric(query), steps).unwrap());
+    assert_eq!((samples.len(), stats.block_bytes), (1501, 0));
 }

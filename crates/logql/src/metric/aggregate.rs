@@ -199,7 +199,19 @@ pub(crate) struct Buckets(pub(crate) SmallVec<[(i64, Accumulator); 1]>);
 
 impl Buckets {
     /// Adds a sample and returns the estimated change in memory usage, in bytes.
+    #[inline]
     pub(crate) fn add(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: i64, value: f64) -> isize {
+        // Without a call, the CPU cache misses for successive series overlap.
+        if let Some((last, Accumulator::Sum(sum))) = self.0.last_mut()
+            && *last == bucket
+        {
+            *sum += value;
+            return 0;
+        }
+        self.add_to_any(kind, bucket, timestamp, value)
+    }
+
+    fn add_to_any(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: i64, value: f64) -> isize {
         // Entries arrive mostly in timestamp order, so the target is usually the last bucket or a new one.
         let position = match self.0.last_mut() {
             Some((last, accumulator)) if *last == bucket => {
@@ -307,9 +319,12 @@ impl PartialAggregate {
     }
 
     /// Returns the index of the series with these packed labels, inserting it if necessary.
+    #[inline]
     pub(crate) fn get_or_insert_series(&mut self, labels: &[u8]) -> u32 {
         let series = self.labels.intern(labels);
-        self.buckets.resize_with(self.labels.len(), Buckets::default);
+        if series as usize == self.buckets.len() {
+            self.buckets.push(Buckets::default());
+        }
         series
     }
 

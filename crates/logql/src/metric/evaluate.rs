@@ -336,11 +336,22 @@ fn merge_buckets(buckets: &[(i64, Accumulator)]) -> Option<Cow<'_, Accumulator>>
     Some(merged)
 }
 
+fn is_grouping_pair(grouping: &Grouping, name: &[u8], value: &[u8]) -> bool {
+    grouping.labels.iter().any(|label| label.as_bytes() == name) != grouping.without && !value.is_empty()
+}
+
+/// Returns `true` if the grouping key of a series has all of its labels.
+fn is_own_group(labels: &Labels, grouping: &Grouping) -> bool {
+    labels.as_ref().iter_bytes().all(|(name, value)| is_grouping_pair(grouping, name, value))
+}
+
 /// Appends the packed grouping key of a series to `key`.
 fn pack_group_key(labels: &Labels, grouping: &Grouping, key: &mut Vec<u8>) {
-    let is_listed = |name: &[u8]| grouping.labels.iter().any(|l| l.as_bytes() == name);
-    let is_kept = |(name, value): &(&[u8], &[u8])| is_listed(name) != grouping.without && !value.is_empty();
-    labels.as_ref().iter_bytes().filter(is_kept).for_each(|(name, value)| pack_pair_bytes(key, name, value));
+    for (name, value) in labels.as_ref().iter_bytes() {
+        if is_grouping_pair(grouping, name, value) {
+            pack_pair_bytes(key, name, value);
+        }
+    }
 }
 
 /// The indexes of the series in a group.
@@ -377,28 +388,23 @@ fn aggregate(
     match function.kind {
         VectorKind::Sort { descending } => sort_by_value(descending, rows),
         VectorKind::TopK { descending, approximate: _ } => top_k(descending, parameter, grouping, rows),
+        // The range aggregation has usually grouped by the same labels already, which leaves one series per group.
+        VectorKind::Reduce(reduce) if rows.iter().all(|row| is_own_group(&row.labels, grouping)) => {
+            for value in rows.iter_mut().flat_map(|row| &mut row.values) {
+                *value = GroupStats::from_values(value.iter().copied()).as_ref().map(reduce);
+            }
+            rows
+        }
         VectorKind::Reduce(reduce) => {
             let steps = rows.first().map_or(0, |r| r.values.len());
             let groups = group_by(&rows, |labels, key| pack_group_key(labels, grouping, key));
             let reduce_group = |(labels, members): (Labels, Members)| {
-                let values = match members[..] {
-                    // Fast path: the range aggregation has usually grouped by the same labels already, which
-                    // leaves one series per group.
-                    [only] => {
-                        let mut values = std::mem::take(&mut rows[only].values);
-                        for value in &mut values {
-                            *value = GroupStats::from_values(value.iter().copied()).as_ref().map(reduce);
-                        }
-                        values
-                    }
-                    _ => {
-                        let group = |step| {
-                            GroupStats::from_values(members.iter().filter_map(|i| rows[*i].values[step]))
-                        };
-                        (0..steps).map(|step| group(step).as_ref().map(reduce)).collect()
-                    }
-                };
-                DenseSeries { labels, values }
+                let group =
+                    |step| GroupStats::from_values(members.iter().filter_map(|i| rows[*i].values[step]));
+                DenseSeries {
+                    labels,
+                    values: (0..steps).map(|step| group(step).as_ref().map(reduce)).collect(),
+                }
             };
             groups.into_iter().map(reduce_group).collect()
         }

@@ -13,8 +13,6 @@ use skald_model::{
 };
 use skald_patterns::Shaper;
 
-pub use batch::RowGroups;
-
 use super::aggregate::{AccumulatorKind, PartialAggregate, SERIES_OVERHEAD_BYTES};
 use super::plan::RangeLeaf;
 use super::window::{BucketSpan, Steps, Windows};
@@ -340,10 +338,16 @@ impl RangeObserver {
             self.key_series.push(series);
             series
         };
-        if series as usize == series_count {
-            self.partial_bytes += (self.partial.labels.get(series).len() + SERIES_OVERHEAD_BYTES) as isize;
-        }
+        self.charge_series_from(series_count);
         series
+    }
+
+    /// Adds the memory of the series that were created since there were `count`.
+    fn charge_series_from(&mut self, count: usize) {
+        for series in count..self.partial.series_count() {
+            self.partial_bytes +=
+                (self.partial.labels.get(series as u32).len() + SERIES_OVERHEAD_BYTES) as isize;
+        }
     }
 
     /// Records the current entry's error, which fails the query during evaluation.

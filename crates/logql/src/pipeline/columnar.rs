@@ -37,6 +37,8 @@ const MAX_DENSE_CLASSES: usize = 1 << 17;
 const MIN_ROWS_PER_CODE: usize = 8;
 /// Marks a code that no selected row has.
 const UNSET: u32 = u32::MAX;
+/// Longer values of a key column go through the pipeline, which enforces the size limits.
+const MAX_KEY_VALUE_BYTES: usize = 512;
 
 /// Why a pipeline cannot be evaluated on columns, for EXPLAIN.
 pub type Unsupported = &'static str;
@@ -65,6 +67,8 @@ struct FieldInput {
 struct Usage {
     /// The value itself.
     is_exact: bool,
+    /// The value as a grouping label of the same name.
+    is_output: bool,
     /// The outcome of these single-label filters.
     filters: Vec<Filter>,
     /// The value as a sample, which does not affect the series.
@@ -96,11 +100,39 @@ pub(crate) struct RowClasses<'a> {
     pub(crate) count: usize,
     /// The columns whose values are samples, each with the sample value of every code.
     pub(crate) samples: Vec<(ColumnSource, &'a DictionaryColumn, Vec<f64>)>,
+    pub(crate) key: Option<KeyColumn<'a>>,
     formats: Option<&'a DictionaryColumn>,
     fields: Vec<FieldColumn<'a>>,
     /// The stream labels of the row evaluated last.
     stream: Labels,
     scratch: Vec<u8>,
+}
+
+/// The column of the grouping label with the most values, among those that the pipeline only filters and passes on.
+///
+/// Rows of one *base class* differ at most in their value of this column, and the pipeline treats them alike.
+pub(crate) struct KeyColumn<'a> {
+    pub(crate) label: &'a str,
+    pub(crate) source: ColumnSource,
+    pub(crate) column: &'a DictionaryColumn,
+    pub(crate) base_count: usize,
+    /// The base class of each row. Empty if there is only one.
+    base_classes: Vec<u32>,
+}
+
+/// A column that the pipeline reads.
+struct Input<'a, 'u> {
+    label: &'a str,
+    source: ColumnSource,
+    column: &'a DictionaryColumn,
+    usage: &'u Usage,
+    is_key: bool,
+}
+
+impl KeyColumn<'_> {
+    pub(crate) fn base_class(&self, row: u32) -> usize {
+        self.base_classes.get(row as usize).map_or(0, |class| *class as usize)
+    }
 }
 
 /// Returns why a stage cannot be evaluated on columns, if it cannot.
@@ -148,7 +180,12 @@ impl ColumnPlan {
         // exception is the sample label, which `unwrap` removes from the series.
         let is_output = |label: &&String| outputs.is_some() || Some(label.as_str()) != sample;
         for label in outputs.unwrap_or(&pipeline.names).iter().filter(is_output) {
-            plan.observe(label, |usage| usage.is_exact = true);
+            let is_passed_on =
+                outputs.is_some() && source_names(label).count() == 1 && !label.starts_with("__");
+            plan.observe(
+                label,
+                |usage| if is_passed_on { usage.is_output = true } else { usage.is_exact = true },
+            );
         }
         filters
             .iter()
@@ -181,6 +218,7 @@ impl ColumnPlan {
                 Op::LabelFormat(formats) => {
                     for (target, assignment) in formats {
                         is_sample_assigned |= sample == Some(name(*target));
+                        plan.observe(name(*target), |usage| usage.is_exact |= usage.is_output);
                         match assignment {
                             Assignment::Rename(source) => {
                                 plan.observe(name(*source), |usage| usage.is_exact = true)
@@ -265,6 +303,7 @@ impl ColumnPlan {
             classes: vec![0; rows.last().map_or(0, |last| *last as usize + 1)],
             count: 1,
             samples: Vec::new(),
+            key: None,
             formats: batch.column(ColumnSource::Format, ""),
             fields: field_refs.iter().map(field_column).collect(),
             stream: Labels::empty(),
@@ -274,6 +313,7 @@ impl ColumnPlan {
         let (exact, presence) = (Usage { is_exact: true, ..Usage::default() }, Usage::default());
         let usage = |label: &str| self.usages.get(label).unwrap_or(&presence);
         let reads_all = self.projection.labels == LabelProjection::All;
+        let mut inputs = Vec::new();
         for named in &batch.columns {
             let usage = match named.source {
                 ColumnSource::Stream | ColumnSource::Metadata if reads_all => &exact,
@@ -285,18 +325,51 @@ impl ColumnPlan {
                 ColumnSource::Format if self.projection.fields.is_some() => &exact,
                 _ => continue,
             };
-            result.refine(named.source, &named.column, usage, rows, to_sample);
+            inputs.push(Input {
+                label: &named.name,
+                source: named.source,
+                column: &named.column,
+                usage,
+                is_key: false,
+            });
         }
-        for (input, column) in self.fields.iter().zip(result.fields.clone()) {
-            if let Ok(Some(column)) = column {
-                result.refine(ColumnSource::Field, column, usage(&input.label), rows, to_sample);
+        for (FieldInput { label, .. }, column) in self.fields.iter().zip(&result.fields) {
+            if let Ok(Some(column)) = *column {
+                inputs.push(Input {
+                    label,
+                    source: ColumnSource::Field,
+                    column,
+                    usage: usage(label),
+                    is_key: false,
+                });
             }
+        }
+
+        let key = inputs
+            .iter_mut()
+            .filter(|input| self.may_be_key(input))
+            .max_by_key(|input| input.column.code_count());
+        if let Some(key) = key {
+            key.is_key = true;
+        }
+        for input in &inputs {
+            result.refine(input, rows, to_sample);
+        }
+        if let Some(key) = inputs.iter().find(|input| input.is_key) {
+            result.split_by_key(key, rows);
         }
         result
     }
+
+    fn may_be_key(&self, input: &Input<'_, '_>) -> bool {
+        let Usage { is_output, is_exact, is_sample, .. } = *input.usage;
+        // The consumer recognizes the key by its source, which does not tell two fields apart.
+        let is_ambiguous = self.fields.iter().filter(|field| field.label == input.label).count() > 1;
+        is_output && !is_exact && !is_sample && !is_ambiguous
+    }
 }
 
-impl Usage {
+impl Input<'_, '_> {
     /// Returns a key that is equal for values that the query cannot tell apart, or `None` if this one is unique.
     /// An unparsable value is unique, because it appears in the error message.
     fn class_key(
@@ -305,34 +378,37 @@ impl Usage {
         sample: Option<&mut f64>,
         to_sample: &dyn Fn(&str) -> Option<f64>,
     ) -> Option<u64> {
+        let usage = self.usage;
         // The key has one bit per filter.
-        if self.is_exact || self.filters.len() > 64 {
+        if usage.is_exact || usage.filters.len() > 64 {
             return None;
         }
+        // No stage changes or drops a short ASCII value that it passes on.
+        if usage.is_output
+            && !(self.is_key && (1..=MAX_KEY_VALUE_BYTES).contains(&value.len()) && value.is_ascii())
+        {
+            return None;
+        }
+
         if let Some(sample) = sample {
             *sample = to_sample(std::str::from_utf8(value).ok()?)?;
         }
-        self.filters.iter().try_fold(0, |key, filter| Some(key << 1 | u64::from(filter.test_value(value)?)))
+        usage.filters.iter().try_fold(0, |key, filter| Some(key << 1 | u64::from(filter.test_value(value)?)))
     }
 }
 
 impl<'a> RowClasses<'a> {
-    /// Splits the classes of `rows` by their values in `column`.
-    fn refine(
-        &mut self,
-        source: ColumnSource,
-        column: &'a DictionaryColumn,
-        usage: &Usage,
-        rows: &[u32],
-        to_sample: &dyn Fn(&str) -> Option<f64>,
-    ) {
+    /// Splits the classes of `rows` by what the query observes of their values in `input`.
+    fn refine(&mut self, input: &Input<'a, '_>, rows: &[u32], to_sample: &dyn Fn(&str) -> Option<f64>) {
+        let Input { source, column, usage, .. } = *input;
+
         // The sample value of each code. It stays NaN if the code gets a class of its own, in which case the
         // pipeline computes the sample.
         let mut samples = vec![f64::NAN; if usage.is_sample { column.code_count() } else { 0 }];
         let (mut class_by_code, mut class_by_key) = (vec![UNSET; column.code_count()], FxHashMap::default());
         // Mark the codes that may occur in `rows` with 0. The loop below assigns a class only to those. Code
         // 0 stands for null.
-        if rows.len() >= MIN_ROWS_PER_CODE * column.code_count() {
+        if rows.len() >= column.codes.len().min(MIN_ROWS_PER_CODE * column.code_count()) {
             class_by_code[1..].fill(0);
             class_by_code[0] = if column.codes.contains(&0) { 0 } else { UNSET };
         } else {
@@ -342,7 +418,7 @@ impl<'a> RowClasses<'a> {
         let (mut count, mut last) = (0, None);
         for (code, class) in class_by_code.iter_mut().enumerate().filter(|(_, class)| **class != UNSET) {
             let value = column.value(code as u32);
-            let key = value.and_then(|value| usage.class_key(value, samples.get_mut(code), to_sample));
+            let key = value.and_then(|value| input.class_key(value, samples.get_mut(code), to_sample));
             *class = match (key, last) {
                 (None, _) => count,
                 (Some(key), Some((last_key, last_class))) if key == last_key => last_class,
@@ -354,12 +430,24 @@ impl<'a> RowClasses<'a> {
             self.samples.push((source, column, samples));
         }
 
-        if count <= 1 {
-            return;
+        if count > 1 {
+            self.split(rows, count, |row| class_by_code[column.codes[row as usize] as usize]);
         }
+    }
+
+    /// Makes the classes so far the base classes, and splits them by the codes of the key column.
+    fn split_by_key(&mut self, input: &Input<'a, '_>, rows: &[u32]) {
+        let Input { label, source, column, .. } = *input;
+        let base_classes = if self.count > 1 { self.classes.clone() } else { Vec::new() };
+        self.key = Some(KeyColumn { label, source, column, base_count: self.count, base_classes });
+
+        self.split(rows, column.code_count() as u32, |row| column.codes[row as usize]);
+    }
+
+    /// Splits the classes of `rows` by `value_class`, which is below `count`.
+    fn split(&mut self, rows: &[u32], count: u32, value_class: impl Fn(u32) -> u32) {
         // Combine the classes as digits of a mixed-radix number while the product is small. Beyond that,
         // number only the pairs that occur.
-        let value_class = |row: u32| class_by_code[column.codes[row as usize] as usize];
         if self.count * count as usize <= MAX_DENSE_CLASSES {
             for row in rows {
                 let class = &mut self.classes[*row as usize];

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use skald_logql::{PartialAggregate, RangeLeaf, RangeObserver, RowGroups, Steps};
+use skald_logql::{PartialAggregate, RangeLeaf, RangeObserver, Steps};
 use skald_model::{ColumnBatch, ColumnProjection, ColumnSource, QueryStats, Result, Step, TimeRange};
 use skald_rpc::memory::QueryReservation;
 use skald_storage::block::{RowRun, RowSelection};
@@ -94,8 +94,9 @@ impl Aggregate {
         // If there are column filters, lines are not fetched yet. The unit is queued again once the filters
         // have run, and then fetches only the pages of the rows that passed.
         let has_lines = filters.is_empty() && (coverage.is_err() || self.filters_lines(&rows));
-        let mut unit =
-            self.unit(block, group, rows, Stage { filters, uses_columns: projection.is_ok(), has_lines })?;
+        // If lines are searched and a field has no column, it is parsed while its page is at hand.
+        let uses_columns = if self.filters_lines(&rows) { coverage.is_ok() } else { projection.is_ok() };
+        let mut unit = self.unit(block, group, rows, Stage { filters, uses_columns, has_lines })?;
         unit.ranges.extend(filter_ranges);
         Ok(unit)
     }
@@ -109,7 +110,7 @@ impl Aggregate {
         }
         if stage.has_lines {
             ranges.extend(rows.line_ranges(meta));
-            if self.reads_metadata_map(block, group, &rows)? {
+            if self.reads_all_metadata(block, group, &rows)? {
                 ranges.extend(rows.metadata_ranges(meta));
             }
         } else if self.leaf.needs_line_length() {
@@ -142,72 +143,159 @@ impl Aggregate {
 
     /// Returns `true` if the full structured metadata of `rows` is needed, not only the columns of single
     /// names.
-    fn reads_metadata_map(&self, block: &Block, group: usize, rows: &RowSelection) -> Result<bool> {
+    fn reads_all_metadata(&self, block: &Block, group: usize, rows: &RowSelection) -> Result<bool> {
         let columns = block.check(block.meta.row_group_columns(group))?;
         Ok(self.applies_deletes(rows) || columns.unavailable_metadata(&self.labels).is_some())
     }
 
-    /// Aggregates `rows` from columns, and returns those that need their lines. `indexes` are the same rows,
-    /// relative to `base`, the first row of the row group.
-    fn observe_columns(
+    /// Reads the timestamps of `rows` into `batch`, and removes the rows outside the time range.
+    fn read_timestamps(
+        &self,
+        group: usize,
+        rows: &mut RowSelection,
+        batch: &mut ColumnBatch,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
+        let started = Instant::now();
+        let meta = &scan.block.meta;
+        let base = meta.row_group_rows(group).start;
+        let bytes = total_bytes(rows.timestamp_ranges(meta));
+
+        scan.block.check(scan.decoder.read_timestamps(rows, base, &mut batch.timestamps))?;
+        rows.retain_time_range(self.range, base, &batch.timestamps);
+        scan.record(Step::Columns, started, 0, bytes);
+        Ok(())
+    }
+
+    /// Returns the rows that pass the line filters and are neither deleted nor expired.
+    fn filter_lines(&mut self, rows: &RowSelection, scan: &mut ScanContext<'_>) -> Result<RowSelection> {
+        let started = Instant::now();
+        let mut matches = RowSelection::default();
+        for (page, rows) in rows.split_by_page(&scan.block.meta) {
+            for run in self.filter_page(page, &rows, scan)?.runs() {
+                matches.push(run.stream, run.rows.clone());
+            }
+        }
+
+        scan.record(
+            Step::Lines,
+            started,
+            matches.row_count(),
+            total_bytes(rows.line_ranges(&scan.block.meta)),
+        );
+        Ok(matches)
+    }
+
+    /// Like [`Self::filter_lines`], for rows of one page, which stays loaded.
+    fn filter_page(
         &mut self,
-        groups: &mut RowGroups<'_>,
-        base: u32,
+        page: usize,
         rows: &RowSelection,
-        indexes: &[u32],
         scan: &mut ScanContext<'_>,
     ) -> Result<RowSelection> {
-        let rest = self.observer.observe_batch(groups, indexes, &mut |bytes| scan.reserve(bytes))?;
-        scan.stats.explain.step(Step::Columns).rows += (indexes.len() - rest.len()) as u64;
+        let matches = scan.search_page(page, rows, &self.filter.predicate)?;
+        if self.applies_deletes(&matches) { self.retained_rows(&matches, scan) } else { Ok(matches) }
+    }
+
+    /// Reads the columns of `stage`, and aggregates `rows` from them if it may. Returns the rows that need their lines.
+    fn observe_columns(
+        &mut self,
+        group: usize,
+        rows: RowSelection,
+        stage: &Stage,
+        batch: &mut ColumnBatch,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<RowSelection> {
+        let started = Instant::now();
+        let bytes = scan.read_columns(group, &rows, self.projection(stage), batch)?;
+        if !stage.uses_columns {
+            scan.record(Step::Columns, started, 0, bytes);
+            return Ok(rows);
+        }
+
+        let base = scan.block.meta.row_group_rows(group).start;
+        if self.leaf.needs_line_length() {
+            scan.block.check(scan.decoder.read_line_lengths(&rows, base, &mut batch.line_lengths))?;
+        }
+        let indexes = rows.to_indexes(base);
+        let rest = self.observer.observe_batch(batch, &indexes, &mut |bytes| scan.reserve(bytes))?;
+
+        scan.record(Step::Columns, started, (indexes.len() - rest.len()) as u64, bytes);
         Ok(rows.with_indexes(base, &rest))
     }
 
-    /// Searches the pages of `rows`. Matching rows are aggregated from `groups` if possible, or else from their lines.
+    /// Searches the pages of `rows`, and aggregates the matches from their lines.
     fn observe_lines(
         &mut self,
         group: usize,
         rows: &RowSelection,
         batch: &ColumnBatch,
-        mut groups: Option<RowGroups<'_>>,
         scan: &mut ScanContext<'_>,
     ) -> Result<()> {
-        let (started, block, mut buffer) = (Instant::now(), scan.block, Vec::new());
-        let (base, reads_map) =
-            (block.meta.row_group_rows(group).start, self.reads_metadata_map(block, group, rows)?);
+        let started = Instant::now();
         let mut matched = 0;
-        for (page, rows) in rows.split_by_page(&block.meta) {
-            let mut rows = scan.search_page(page, &rows, &self.filter.predicate)?;
-            if self.applies_deletes(&rows) {
-                rows = self.retained_rows(&rows, scan)?;
-            }
-            matched += rows.row_count();
-            if let Some(groups) = &mut groups {
-                rows = self.observe_columns(groups, base, &rows, &rows.to_indexes(base), scan)?;
-            }
-            for RowRun { stream, rows } in rows.runs().iter().cloned() {
-                let labels = scan.stream_labels(stream)?;
-                for row in rows {
-                    let (line, metadata) = if reads_map {
-                        let row = block.check(scan.decoder.row(stream, row))?;
-                        (row.line, row.metadata)
-                    } else {
-                        (
-                            scan.decoder.line(row),
-                            batch.pack_labels(ColumnSource::Metadata, row - base, &mut buffer),
-                        )
-                    };
-                    self.observer.observe(
-                        batch.timestamps[(row - base) as usize],
-                        line,
-                        &labels,
-                        metadata,
-                    )?;
-                    // Labels that the query extracts can be long, so the reservation is checked for every row.
-                    scan.reserve(self.observer.memory_bytes())?;
-                }
+        for (page, rows) in rows.split_by_page(&scan.block.meta) {
+            let matches = self.filter_page(page, &rows, scan)?;
+            matched += matches.row_count();
+            self.observe_page(group, &matches, batch, scan)?;
+        }
+
+        scan.record(Step::Lines, started, matched, total_bytes(rows.line_ranges(&scan.block.meta)));
+        Ok(())
+    }
+
+    /// Aggregates `rows`, which are in the page loaded last, from their lines.
+    fn observe_page(
+        &mut self,
+        group: usize,
+        rows: &RowSelection,
+        batch: &ColumnBatch,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
+        let block = scan.block;
+        let base = block.meta.row_group_rows(group).start;
+        let reads_all_metadata = self.reads_all_metadata(block, group, rows)?;
+
+        let mut buffer = Vec::new();
+        for RowRun { stream, rows } in rows.runs().iter().cloned() {
+            let labels = scan.stream_labels(stream)?;
+            for row in rows {
+                let (line, metadata) = if reads_all_metadata {
+                    let row = block.check(scan.decoder.row(stream, row))?;
+                    (row.line, row.metadata)
+                } else {
+                    (
+                        scan.decoder.line(row),
+                        batch.pack_labels(ColumnSource::Metadata, row - base, &mut buffer),
+                    )
+                };
+                self.observer.observe(batch.timestamps[(row - base) as usize], line, &labels, metadata)?;
+                // Labels that the query extracts can be long, so the reservation is checked for every row.
+                scan.reserve(self.observer.memory_bytes())?;
             }
         }
-        scan.record(Step::Lines, started, matched, total_bytes(rows.line_ranges(&block.meta)));
+        Ok(())
+    }
+
+    /// Searches the lines of `rows` first, so that only the matches are grouped and get their stream labels.
+    fn observe_matches(
+        &mut self,
+        group: usize,
+        rows: &RowSelection,
+        stage: &Stage,
+        batch: &mut ColumnBatch,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
+        let matches = self.filter_lines(rows, scan)?;
+        if matches.is_empty() {
+            return Ok(());
+        }
+
+        let rest = self.observe_columns(group, matches, stage, batch, scan)?;
+        for (page, rows) in rest.split_by_page(&scan.block.meta) {
+            scan.block.check(scan.decoder.load_page(page, &rows))?;
+            self.observe_page(group, &rows, batch, scan)?;
+        }
         Ok(())
     }
 
@@ -247,15 +335,13 @@ impl Operator for Aggregate {
             &mut batch,
         )?;
 
-        let (started, group_rows, mut bytes) = (Instant::now(), block.meta.row_group_rows(group), 0);
-        let base = group_rows.start;
         if self.is_timeless && !stage.has_lines {
-            batch.timestamps = vec![block.meta.streams().totals().min_ts; group_rows.len()];
+            batch.timestamps =
+                vec![block.meta.streams().totals().min_ts; block.meta.row_group_rows(group).len()];
         } else {
-            bytes += total_bytes(rows.timestamp_ranges(&block.meta));
-            block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
-            rows.retain_time_range(self.range, base, &batch.timestamps);
+            self.read_timestamps(group, &mut rows, &mut batch, scan)?;
         }
+
         let reads_lines_first = !stage.uses_columns || self.filters_lines(&rows);
         if rows.is_empty() {
             return Ok(());
@@ -266,24 +352,17 @@ impl Operator for Aggregate {
             );
             return Ok(());
         }
+        if reads_lines_first && stage.uses_columns {
+            return self.observe_matches(group, &rows, &stage, &mut batch, scan);
+        }
 
-        bytes += scan.read_columns(group, &rows, self.projection(&stage), &mut batch)?;
-        if stage.uses_columns && leaf.needs_line_length() {
-            block.check(scan.decoder.read_line_lengths(&rows, base, &mut batch.line_lengths))?;
-        }
-        let indexes = if stage.uses_columns { rows.to_indexes(base) } else { Vec::new() };
-        // Despite its type name, `groups` is unrelated to Parquet row groups. It groups the rows that have
-        // equal column values, so that they are aggregated together.
-        let mut groups = stage.uses_columns.then(|| leaf.group_rows(&batch, &indexes)).flatten();
-        if let Some(mut groups) = groups.take_if(|_| !reads_lines_first) {
-            rows = self.observe_columns(&mut groups, base, &rows, &indexes, scan)?;
-            let observed = indexes.len() as u64 - rows.row_count();
-            scan.stats.block_lines += observed;
-            scan.stats.post_filter_lines += observed;
-        }
-        scan.record(Step::Columns, started, 0, bytes);
+        let candidates = rows.row_count();
+        let rows = self.observe_columns(group, rows, &stage, &mut batch, scan)?;
+        scan.stats.block_lines += candidates - rows.row_count();
+        scan.stats.post_filter_lines += candidates - rows.row_count();
+
         if stage.has_lines && !rows.is_empty() {
-            self.observe_lines(group, &rows, &batch, groups, scan)?;
+            self.observe_lines(group, &rows, &batch, scan)?;
         } else if !rows.is_empty() {
             if scan.stats.explain.rejections.iter().all(|rejection| rejection.step != Step::Columns) {
                 scan.stats.explain.reject(Step::Columns, "some rows have an error or another format");

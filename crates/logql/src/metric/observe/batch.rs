@@ -2,24 +2,31 @@
 //!
 //! Rows that the pipeline cannot tell apart form a *class*. The pipeline runs on the first row of each class,
 //! and its outcome applies to the others.
+//!
+//! A grouping label with many values, such as a user or a pod, would make nearly every row a class. If the pipeline
+//! only passes it on, its column is the batch's *key*: the pipeline runs once for all of
+//! its values, and yields a [`Template`] from which their series follow.
 
-use skald_model::{ColumnBatch, ColumnSource, Error};
+use std::ops::Range;
 
-use super::{RangeObserver, Sample};
+use skald_model::labels::{pack_pair, pack_pair_bytes};
+use skald_model::{ColumnBatch, ColumnSource, Error, PREFETCH_BATCH};
+
+use super::{RangeObserver, Sample, grouping_value};
 use crate::metric::aggregate::AccumulatorKind;
 use crate::metric::plan::RangeLeaf;
-use crate::pipeline::{Category, NeedsLine, RowClasses};
+use crate::pipeline::{Category, NameId, NeedsLine, RowClasses};
 
-/// The rows of a batch, grouped for one range aggregation. Created by [`RangeLeaf::group_rows`].
-pub struct RowGroups<'a> {
-    classes: RowClasses<'a>,
-    /// Indexed by class.
-    outcomes: Vec<Outcome>,
-    /// Whether all remaining rows must be evaluated on their lines. The caller evaluates such rows only after
-    /// the others, which would reorder the samples. An order-sensitive aggregation, such as
-    /// `first_over_time`, therefore stops using columns at the first row that needs its line.
-    is_suspended: bool,
-}
+/// The templates of one batch take at most this much memory.
+const MAX_TEMPLATE_BYTES: usize = 256 << 10;
+/// Longer label sets get no template.
+const MAX_TEMPLATE_LABEL_BYTES: usize = 2 << 10;
+
+/// The series of fewer classes fit in the CPU cache in any order.
+const MIN_SORTED_CLASSES: usize = 1024;
+
+/// Receives the observer's size in bytes whenever it may have grown.
+type Reserve<'a> = &'a mut dyn FnMut(usize) -> Result<(), Error>;
 
 /// What the pipeline does with the rows of a class.
 #[derive(Clone, Copy)]
@@ -27,144 +34,348 @@ enum Outcome {
     Unknown,
     Dropped,
     NeedsLine,
-    /// Each row adds 1, or its length, to the series. `pending` is the sum for the current bucket.
-    Count {
-        series: u32,
-        pending: u64,
-    },
-    /// Each row adds its own sample to the series. `column` indexes [`RowClasses::samples`], which holds the
-    /// converted values of the unwrapped label. If there is no such column, or it has NaN for the row, the
-    /// sample is `value`, which the pipeline computed for the first row of the class.
-    Sample {
-        series: u32,
-        column: Option<u8>,
-        value: f64,
+    Series(u32, SampleValue),
+}
+
+/// The sample of a row, unless rows are only counted. Packed, so that an [`Outcome`] takes 16 bytes.
+#[derive(Clone, Copy)]
+#[repr(C, packed)]
+struct SampleValue {
+    /// Indexes [`RowClasses::samples`], which holds the converted values of the unwrapped label.
+    column: Option<u8>,
+    /// What the pipeline computed for the first row of the class. It applies if the column is missing or has NaN.
+    first: f64,
+}
+
+/// What the pipeline does with the rows of a base class, whatever their value in the key column.
+#[derive(Clone)]
+enum Template {
+    Unknown,
+    Dropped,
+    /// The packed labels of the series are those at `before`, the key label, and those at `after`.
+    Series {
+        before: Range<usize>,
+        after: Range<usize>,
+        value: SampleValue,
     },
 }
 
-impl RangeLeaf {
-    /// Groups `rows` of a batch that has the [columns](Self::columns) of the aggregation. Returns `None` if the
-    /// aggregation does not support columns.
-    pub fn group_rows<'a>(&'a self, batch: &'a ColumnBatch, rows: &[u32]) -> Option<RowGroups<'a>> {
-        let to_sample = |text: &str| {
-            super::convert(self.unwrap.as_ref()?.conversion, text)
-                .ok()
-                .filter(|v| !v.is_nan() && !text.is_empty())
-        };
-        let classes = self.column_plan.as_ref().ok()?.classify(batch, rows, &to_sample);
-        Some(RowGroups { outcomes: vec![Outcome::Unknown; classes.count], classes, is_suspended: false })
-    }
+/// The state of aggregating one batch.
+struct BatchObserver<'a> {
+    observer: &'a mut RangeObserver,
+    reserve: Reserve<'a>,
+    classes: RowClasses<'a>,
+    /// Indexed by class.
+    outcomes: Vec<Outcome>,
+    /// Indexed by base class.
+    templates: Vec<Template>,
+    template_labels: Vec<u8>,
+    /// The classes that await the lookup of their series, and the packed labels of those.
+    pending: Vec<PendingSeries>,
+    pending_labels: Vec<u8>,
+    /// The rows or bytes of each class in the current run, plus one. 0 if it has no row.
+    totals: Vec<u64>,
+    /// The first row of each class in the current run.
+    first_rows: Vec<u32>,
+    needs_line: Vec<u32>,
+}
+
+struct PendingSeries {
+    class: usize,
+    labels: Range<usize>,
+    value: SampleValue,
 }
 
 impl RangeObserver {
-    /// Adds `rows`, a subset of the grouped rows that match the leaf's selector and predicate. The batch must have
-    /// their timestamps and, [if needed](RangeLeaf::needs_line_length), their line lengths.
+    /// Adds the `rows` of `batch`, which match the leaf's selector and predicate. The batch must have the leaf's
+    /// [columns](RangeLeaf::columns), the timestamps and, [if needed](RangeLeaf::needs_line_length), the line lengths.
     ///
     /// Returns the rows that the caller must pass to [`Self::observe`] instead.
     ///
-    /// `reserve` receives the observer's size in bytes whenever a series may have been added.
+    /// `reserve` receives the observer's size in bytes whenever series may have been added.
     ///
     /// # Errors
     /// Fails if `reserve` fails.
     pub fn observe_batch(
         &mut self,
-        groups: &mut RowGroups<'_>,
+        batch: &ColumnBatch,
         rows: &[u32],
         reserve: &mut dyn FnMut(usize) -> Result<(), Error>,
     ) -> Result<Vec<u32>, Error> {
-        if groups.is_suspended {
-            return Ok(rows.to_vec());
-        }
-        let (batch, needs_lengths) = (groups.classes.batch, self.leaf.needs_line_length());
-        let (mut needs_line, mut counted, mut rest) = (Vec::new(), Vec::new(), rows);
-        while let Some(first) = rest.first() {
-            let first_timestamp = batch.timestamps[*first as usize];
-            let (bucket, span) = (self.bucket(first_timestamp), self.current_span);
-            // `run` holds the leading rows that fall between the same two window edges, and so into the same
-            // bucket. The loop sums their counts per class and adds each sum once at the end. `counted` lists
-            // the classes that have a pending sum.
-            let (run, after) = rest.split_at(
-                rest[1..].iter().take_while(|row| span.contains(batch.timestamps[**row as usize])).count()
-                    + 1,
-            );
-            let Some(bucket) = bucket else {
-                rest = after;
-                continue;
-            };
-            // If rows are only counted and all have one class, the first stands for the others.
-            let class_at = |row: &u32| groups.classes.classes[*row as usize];
-            let is_uniform = !needs_lengths
-                && matches!(groups.outcomes[class_at(first) as usize], Outcome::Count { .. })
-                && run.iter().all(|row| class_at(row) == class_at(first));
-            let (run, weight) = if is_uniform { (&run[..1], run.len() as u64) } else { (run, 1) };
-            for (position, row) in run.iter().map(|row| *row as usize).enumerate() {
-                let class = groups.classes.classes[row] as usize;
-                if let Outcome::Unknown = groups.outcomes[class] {
-                    groups.outcomes[class] = self.evaluate_class(&mut groups.classes, row as u32);
-                    reserve(self.memory_bytes())?;
-                }
-                match &mut groups.outcomes[class] {
-                    Outcome::Unknown | Outcome::Dropped => {}
-                    Outcome::NeedsLine if self.accumulator.is_order_sensitive() => {
-                        groups.is_suspended = true;
-                        return Ok(rest[position..].to_vec());
-                    }
-                    Outcome::NeedsLine => needs_line.push(row as u32),
-                    Outcome::Count { pending, .. } => {
-                        if *pending == 0 {
-                            counted.push(class);
-                        }
-                        *pending += if needs_lengths { batch.line_lengths[row].into() } else { weight };
-                    }
-                    Outcome::Sample { series, column, value } => {
-                        let stored = column.map(|index| {
-                            let (_, column, samples) = &groups.classes.samples[usize::from(index)];
-                            samples[column.codes[row] as usize]
-                        });
-                        self.add(
-                            *series,
-                            bucket,
-                            batch.timestamps[row],
-                            stored.filter(|v| !v.is_nan()).unwrap_or(*value),
-                        );
-                    }
-                }
-            }
-            for class in counted.drain(..) {
-                if let Outcome::Count { series, pending } = &mut groups.outcomes[class] {
-                    self.add(*series, bucket, first_timestamp, std::mem::take(pending) as f64);
-                }
-            }
-            rest = after;
-        }
-        reserve(self.memory_bytes())?;
-        Ok(needs_line)
+        let leaf = self.leaf.clone();
+        let Ok(plan) = &leaf.column_plan else { return Ok(rows.to_vec()) };
+        let classes = plan.classify(batch, rows, &|text| leaf.parse_sample(text));
+
+        let batch_observer = BatchObserver {
+            observer: self,
+            reserve,
+            outcomes: vec![Outcome::Unknown; classes.count],
+            templates: vec![Template::Unknown; classes.key.as_ref().map_or(0, |key| key.base_count)],
+            template_labels: Vec::new(),
+            pending: Vec::new(),
+            pending_labels: Vec::new(),
+            totals: vec![0; classes.count],
+            first_rows: vec![0; rows.len().min(classes.count) + 1],
+            needs_line: Vec::new(),
+            classes,
+        };
+        batch_observer.observe(rows)
     }
 
+    /// Returns the kind of column from which the current entry has the label `id`.
+    fn label_source(&self, id: NameId) -> Option<ColumnSource> {
+        self.task.state.category(id).map(|category| match category {
+            Category::Stream => ColumnSource::Label,
+            Category::Metadata => ColumnSource::Metadata,
+            Category::Parsed => ColumnSource::Field,
+        })
+    }
+}
+
+impl RangeLeaf {
+    fn parse_sample(&self, text: &str) -> Option<f64> {
+        let value = super::convert(self.unwrap.as_ref()?.conversion, text).ok()?;
+        (!value.is_nan() && !text.is_empty()).then_some(value)
+    }
+}
+
+impl BatchObserver<'_> {
+    /// Splits `rows` into *runs*, which fall between the same two window edges and so into the same bucket.
+    fn observe(mut self, rows: &[u32]) -> Result<Vec<u32>, Error> {
+        let timestamps = &self.classes.batch.timestamps;
+        let only_counts = self.observer.unwrap.is_none() && self.observer.accumulator == AccumulatorKind::Sum;
+
+        let mut rest = rows;
+        while let Some(first) = rest.first() {
+            let bucket = self.observer.bucket(timestamps[*first as usize]);
+            let span = self.observer.current_span;
+            let len =
+                1 + rest[1..].iter().take_while(|row| span.contains(timestamps[**row as usize])).count();
+
+            match bucket {
+                None => {}
+                Some(bucket) if only_counts => self.count_run(&rest[..len], bucket)?,
+                Some(bucket) => self.sample_run(&rest[..len], bucket)?,
+            }
+            rest = &rest[len..];
+        }
+
+        (self.reserve)(self.observer.memory_bytes())?;
+        Ok(self.needs_line)
+    }
+
+    /// Sums the rows or bytes of a run by class, and adds each sum to its series.
+    fn count_run(&mut self, run: &[u32], bucket: i64) -> Result<(), Error> {
+        let class_count = self.sum_by_class(run);
+        let timestamp = self.classes.batch.timestamps[run[0] as usize];
+
+        let mut needs_lines = false;
+        let mut first_rows = std::mem::take(&mut self.first_rows);
+        if class_count >= MIN_SORTED_CLASSES.max(self.classes.count / 8) {
+            self.sort_by_class(&mut first_rows[..class_count]);
+        }
+        for rows in first_rows[..class_count].chunks(PREFETCH_BATCH) {
+            self.resolve(rows)?;
+            for row in rows {
+                let class = self.class(*row);
+                let total = std::mem::take(&mut self.totals[class]) - 1;
+                match self.outcomes[class] {
+                    Outcome::Series(series, _) => self.observer.add(series, bucket, timestamp, total as f64),
+                    Outcome::NeedsLine => needs_lines = true,
+                    Outcome::Unknown | Outcome::Dropped => {}
+                }
+            }
+        }
+        self.first_rows = first_rows;
+
+        if needs_lines {
+            for row in run {
+                if matches!(self.outcomes[self.class(*row)], Outcome::NeedsLine) {
+                    self.needs_line.push(*row);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sorts rows of distinct classes in linear time. Classes follow the sorted dictionary in every batch, so their
+    /// values and series are then visited nearly in memory order.
+    fn sort_by_class(&self, rows: &mut [u32]) {
+        let mut row_by_class = vec![None; self.classes.count];
+        for row in &*rows {
+            row_by_class[self.class(*row)] = Some(*row);
+        }
+        for (slot, row) in rows.iter_mut().zip(row_by_class.into_iter().flatten()) {
+            *slot = row;
+        }
+    }
+
+    /// Fills `totals` and `first_rows`. Returns the number of classes in the run.
+    fn sum_by_class(&mut self, run: &[u32]) -> usize {
+        let needs_lengths = self.observer.leaf.needs_line_length();
+        let first_class = self.class(run[0]);
+        if !needs_lengths && run.iter().all(|row| self.class(*row) == first_class) {
+            self.totals[first_class] = 1 + run.len() as u64;
+            self.first_rows[0] = run[0];
+            return 1;
+        }
+
+        // Branchless, because it is unpredictable whether a class is new.
+        let mut count = 0;
+        for row in run {
+            let weight = if needs_lengths { self.classes.batch.line_lengths[*row as usize] } else { 1 };
+            let total = &mut self.totals[self.classes.classes[*row as usize] as usize];
+            self.first_rows[count] = *row;
+            count += usize::from(*total == 0);
+            *total = (*total).max(1) + u64::from(weight);
+        }
+        count
+    }
+
+    /// Adds the sample of each row of a run to its series.
+    fn sample_run(&mut self, run: &[u32], bucket: i64) -> Result<(), Error> {
+        // The caller evaluates lines only after all columns, which would reorder the samples. An aggregation such as
+        // `first_over_time` therefore stops using columns at the first row that needs its line.
+        let is_order_sensitive = self.observer.accumulator.is_order_sensitive();
+
+        for rows in run.chunks(PREFETCH_BATCH) {
+            self.resolve(rows)?;
+            for row in rows {
+                let is_suspended = is_order_sensitive && !self.needs_line.is_empty();
+                match self.outcomes[self.class(*row)] {
+                    Outcome::Series(series, value) if !is_suspended => {
+                        let timestamp = self.classes.batch.timestamps[*row as usize];
+                        let sample = self.sample(*row, value);
+                        self.observer.add(series, bucket, timestamp, sample);
+                    }
+                    Outcome::Series(..) | Outcome::NeedsLine => self.needs_line.push(*row),
+                    Outcome::Unknown | Outcome::Dropped => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn class(&self, row: u32) -> usize {
+        self.classes.classes[row as usize] as usize
+    }
+
+    fn sample(&self, row: u32, value: SampleValue) -> f64 {
+        let Some(index) = value.column else { return value.first };
+        let (_, column, samples) = &self.classes.samples[usize::from(index)];
+        let sample = samples[column.codes[row as usize] as usize];
+        if sample.is_nan() { value.first } else { sample }
+    }
+
+    /// Determines the outcome for the classes of up to [`PREFETCH_BATCH`] `rows`.
+    #[inline]
+    fn resolve(&mut self, rows: &[u32]) -> Result<(), Error> {
+        for row in rows {
+            let class = self.class(*row);
+            if matches!(self.outcomes[class], Outcome::Unknown) && !self.apply_template(*row, class) {
+                self.outcomes[class] = self.evaluate(*row);
+                self.learn_template(*row, self.outcomes[class]);
+                (self.reserve)(self.observer.memory_bytes())?;
+            }
+        }
+        if self.pending.is_empty() { Ok(()) } else { self.look_up_pending() }
+    }
+
+    /// Returns `false` if the base class of `row` has no template.
+    fn apply_template(&mut self, row: u32, class: usize) -> bool {
+        let Some(key) = &self.classes.key else { return false };
+        match &self.templates[key.base_class(row)] {
+            Template::Unknown => return false,
+            Template::Dropped => self.outcomes[class] = Outcome::Dropped,
+            Template::Series { before, after, value } => {
+                let labels = &mut self.pending_labels;
+                let start = labels.len();
+                labels.extend_from_slice(&self.template_labels[before.clone()]);
+                pack_pair_bytes(labels, key.label.as_bytes(), key.column.get(row).unwrap_or_default());
+                labels.extend_from_slice(&self.template_labels[after.clone()]);
+                self.pending.push(PendingSeries { class, labels: start..labels.len(), value: *value });
+            }
+        }
+        true
+    }
+
+    /// Finds or creates the pending series together, so that their CPU cache misses overlap.
+    fn look_up_pending(&mut self) -> Result<(), Error> {
+        let partial = &mut self.observer.partial;
+        let series_count = partial.series_count();
+
+        partial
+            .labels
+            .prefetch(self.pending.iter().map(|series| &self.pending_labels[series.labels.clone()]));
+        for PendingSeries { class, labels, value } in self.pending.drain(..) {
+            self.outcomes[class] =
+                Outcome::Series(partial.get_or_insert_series(&self.pending_labels[labels]), value);
+        }
+        self.pending_labels.clear();
+
+        self.observer.charge_series_from(series_count);
+        (self.reserve)(self.observer.memory_bytes())
+    }
+
+    /// Runs the pipeline on a row.
     #[inline(never)]
-    fn evaluate_class(&mut self, classes: &mut RowClasses<'_>, row: u32) -> Outcome {
-        let sample = match classes.evaluate(&mut self.task, row) {
-            Ok(true) => self.take_sample(0),
+    fn evaluate(&mut self, row: u32) -> Outcome {
+        let observer = &mut *self.observer;
+        let sample = match self.classes.evaluate(&mut observer.task, row) {
+            Ok(true) => observer.take_sample(0),
             Ok(false) => Sample::Dropped,
             Err(NeedsLine) => Sample::Failed,
         };
+
         match sample {
             Sample::Dropped => Outcome::Dropped,
             // The error message lists all labels of the entry, and the batch holds only some of them.
             Sample::Failed => Outcome::NeedsLine,
-            Sample::Value(series, _) if self.unwrap.is_none() && self.accumulator == AccumulatorKind::Sum => {
-                Outcome::Count { series, pending: 0 }
-            }
-            Sample::Value(series, value) => {
-                let origin = self.unwrap.as_ref().and_then(|unwrap| self.task.state.category(unwrap.label));
-                let source = origin.map(|category| match category {
-                    Category::Stream => ColumnSource::Label,
-                    Category::Metadata => ColumnSource::Metadata,
-                    Category::Parsed => ColumnSource::Field,
-                });
-                let column = classes.samples.iter().position(|(found, ..)| Some(*found) == source);
-                Outcome::Sample { series, column: column.map(|index| index as u8), value }
+            Sample::Value(series, first) => {
+                let source = observer.unwrap.as_ref().and_then(|unwrap| observer.label_source(unwrap.label));
+                let column = self.classes.samples.iter().position(|(found, ..)| Some(*found) == source);
+                Outcome::Series(series, SampleValue { column: column.map(|index| index as u8), first })
             }
         }
+    }
+
+    /// Generalizes the `outcome` of the row that was evaluated last to its base class.
+    fn learn_template(&mut self, row: u32, outcome: Outcome) {
+        let Some(base_class) = self.classes.key.as_ref().map(|key| key.base_class(row)) else { return };
+        self.templates[base_class] = match outcome {
+            Outcome::Series(series, value) => {
+                self.series_template(row, series, value).unwrap_or(Template::Unknown)
+            }
+            Outcome::Dropped => Template::Dropped,
+            Outcome::Unknown | Outcome::NeedsLine => Template::Unknown,
+        };
+    }
+
+    /// Returns `None` if the key label of the series is not from the key column, or if a budget is exceeded.
+    fn series_template(&mut self, row: u32, series: u32, value: SampleValue) -> Option<Template> {
+        let key = self.classes.key.as_ref()?;
+        let state = &self.observer.task.state;
+        let by = self.observer.by.as_ref()?;
+        let position = by.iter().position(|(name, _)| name == key.label)?;
+        let id = by[position].1;
+
+        let is_from_key = self.observer.label_source(id) == Some(key.source)
+            && grouping_value(state, key.label, id)?.as_bytes() == key.column.get(row)?;
+        let fits = self.template_labels.len() < MAX_TEMPLATE_BYTES
+            && self.observer.partial.labels.get(series).len() <= MAX_TEMPLATE_LABEL_BYTES;
+        if !is_from_key || !fits {
+            return None;
+        }
+
+        let [before, after] = [&by[..position], &by[position + 1..]].map(|labels| {
+            let start = self.template_labels.len();
+            for (name, id) in labels {
+                if let Some(value) = grouping_value(state, name, *id) {
+                    pack_pair(&mut self.template_labels, name, value);
+                }
+            }
+            start..self.template_labels.len()
+        });
+        Some(Template::Series { before, after, value })
     }
 }
