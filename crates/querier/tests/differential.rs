@@ -215,7 +215,10 @@ async fn volume_of_a_burst_survives_compaction() {
     table.flush((0..2000).map(|n| Entry::new(1830, &format!("{n:04}")))).await;
     table.flush([Entry::new(5000, "0000")]).await;
     table.compact(3, &rewrite_options()).await;
-    let task = VolumesTask { streams: streams_task(TimeRange::ALL), spec: volume_spec(60) };
+    let task = VolumesTask {
+        streams: streams_task(TimeRange::ALL),
+        spec: VolumeSpec { origin: 0, ..volume_spec(60) },
+    };
     let volumes = table.querier(&Config::default()).volumes(task, table.blocks()).await.unwrap();
     let steps: Vec<_> = volumes[0].steps.iter().map(|s| (s.step, s.entries, s.bytes)).collect();
     // Step index, entries and bytes. Prorating by time would have spread the burst over all steps.

@@ -153,6 +153,9 @@ fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
     assert_eq!(status.code(), Some(0), "{log}");
     assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json", "c.json"], "{log}");
     push_and_check(&gateway, &mut pushed, 50);
+    // A flush calls every ingester that the gateway knows to be alive.
+    let has_left = || ring(&gateway).get("b").is_none_or(|state| state == "Unhealthy");
+    poll_until(has_left, || format!("{:?}", ring(&gateway)));
     gateway.flush();
     push_and_check(&gateway, &mut pushed, 50);
     for server in [a, c, querier, gateway] {

@@ -446,7 +446,7 @@ fn inspect_describes_block() {
     let file = Bytes::from(one_row().write(&BlockOptions::default()).output);
     let text = inspect(&file, file.len() as u64).unwrap();
     for part in
-        ["block format 2", "2025-06-15T15:06:40.123456789Z", "metadata.key_value.value", r#"{app="a\"b"}"#]
+        ["block format 3", "2025-06-15T15:06:40.123456789Z", "metadata.key_value.value", r#"{app="a\"b"}"#]
     {
         assert!(text.contains(part), "{part} in {text}");
     }

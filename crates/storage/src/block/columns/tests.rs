@@ -265,7 +265,7 @@ fn stores_metadata_only_in_slots() {
 
     assert_eq!(read_parquet_column(&file, "metadata_names").unwrap()[1].as_deref(), Some("a,b,c"));
     assert_eq!(read_parquet_column(&file, "metadata_1").unwrap(), [None, Some("3".to_owned())]);
-    for row in SerializedFileReader::new(file).unwrap() {
+    for row in SerializedFileReader::new(file).unwrap().get_row_iter(None).unwrap() {
         assert!(
             matches!(&row.unwrap().into_columns()[5].1, Field::MapInternal(map) if map.entries().is_empty())
         );

@@ -242,7 +242,10 @@ fn deduplicates_equal_timestamps_in_order() {
 
 #[test]
 fn rolls_over_at_writer_memory_limit() {
-    let rows: Vec<Row> = (0..20_000).map(|n| (0, n, format!("id={n:012x}"), Labels::empty())).collect();
+    // Irregular timestamps do not compress, so they fill the writer's buffers.
+    let timestamp = |n: i64| (n << 20) + (xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()) >> 44) as i64;
+    let rows: Vec<Row> =
+        (0..20_000).map(|n| (0, timestamp(n), format!("id={n:012x}"), Labels::empty())).collect();
     let file = write_block(&rows, &BlockOptions::default()).0;
     let options = MergeOptions { max_writer_bytes: 20_000, ..MergeOptions::default() };
     let (files, ..) = merge(&[vec![file]], |_| Verdict::Keep, options);
