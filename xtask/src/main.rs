@@ -3,10 +3,6 @@
 //! Each command is one module. End-to-end tests of the binaries are in `crates/system-tests`.
 
 #![expect(clippy::print_stdout, reason = "a command line tool writes to standard output")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "developer tooling may spawn threads and read the system clock"
-)]
 
 mod codegen;
 mod config_docs;

@@ -24,8 +24,9 @@ fn build_indexed_day(data: &Path) -> PathBuf {
     wait_until("the index", || indexes_serve_counts(&server, WORDS.len() * LINES_PER_BLOCK));
     server.terminate();
 
-    let [index] = &index_files(data)[..] else { panic!("expected one index") };
-    index.clone()
+    let mut indexes = index_files(data);
+    assert_eq!(indexes.len(), 1);
+    indexes.remove(0)
 }
 
 fn index_files(data: &Path) -> Vec<PathBuf> {

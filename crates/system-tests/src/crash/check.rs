@@ -147,7 +147,10 @@ pub(crate) fn count_with_day_index(shared: &Shared, expected: usize) -> Result<(
     loop {
         let response = shared.client.get("/loki/api/v1/query", &parameters)?.json()?;
         let count = &response["data"]["result"][0]["value"][1];
-        ensure!(*count == expected.to_string(), "counted {count} entries instead of {expected}");
+        ensure!(
+            count.as_str() == Some(&expected.to_string()),
+            "counted {count} entries instead of {expected}"
+        );
         if response.to_string().contains("day_index") {
             return Ok(());
         }
