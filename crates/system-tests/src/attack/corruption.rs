@@ -121,7 +121,8 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
     if let Err(error) = bystander.push_and_verify(&client) {
         findings.push(format!("after the corruption: {error:#}"));
     }
-    let query = r#"sum(count_over_time({app="x"}[1h]))"#;
+    // The filter makes the query open every block. A count alone is right as long as the rollup is intact.
+    let query = r#"sum(count_over_time({app="x"} != "no such line" [1h]))"#;
     let response = client.get_as(ATTACKER, "/loki/api/v1/query", &[("query", query)])?;
     let found = match response.status {
         200 => response.json()?["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned(),
