@@ -154,7 +154,7 @@ fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
     assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json", "c.json"], "{log}");
     push_and_check(&gateway, &mut pushed, 50);
     // A flush calls every ingester that the gateway knows to be alive.
-    let has_left = || ring(&gateway).get("b").is_none_or(|state| state == "Unhealthy");
+    let has_left = || ring(&gateway).get("b").is_none_or(|state| state == "LEFT" || state == "Unhealthy");
     poll_until(has_left, || format!("{:?}", ring(&gateway)));
     gateway.flush();
     push_and_check(&gateway, &mut pushed, 50);
