@@ -142,7 +142,8 @@ export default {
     ]) {
       await open(page, server, { query: `avg_over_time({app="behind"} | logfmt | unwrap loss ${range}) by (app)` })
       await linesBehind(page).click()
-      await waitVisible(rows(page, 'loss'))
+      // Lines appear as the search finds them.
+      await waitVisible(rows(page, 'loss').nth(count - 1))
       strictEqual(await rows(page, '').count(), count)
       strictEqual(await page.getByRole('alert').count(), 0)
     }
