@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use skald_model::label_text::{LabelTextError, parse_label_set_limited};
-use skald_model::{Error, Labels, LabelsBuilder, Limits, PushLabels, Result, StreamId, TenantId};
+use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited};
+use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId};
 use skald_rpc::DiscardReason;
 
 use crate::level::Level;
@@ -112,14 +112,24 @@ fn entry_size(key: &Key, stream: &Stream) -> usize {
     labels_len(&key.1) + stream.labels.packed().len() + 300
 }
 
+fn parse_labels(labels: &PushLabels, max_names: usize) -> std::result::Result<Labels, LabelTextError> {
+    match labels {
+        PushLabels::Text(text) => parse_label_set_limited(&String::from_utf8_lossy(text), max_names),
+        PushLabels::Set(set) if set.len() <= max_names && is_canonical(set) => Ok(set.clone()),
+        // As in Loki, the labels go through the text parser, so that invalid names produce the same errors.
+        PushLabels::Set(set) => parse_label_set_limited(&set.to_string(), max_names),
+    }
+}
+
+/// Returns `true` if printing and parsing would leave `labels` as they are.
+fn is_canonical(labels: &Labels) -> bool {
+    labels.as_ref().iter_bytes().is_sorted_by(|a, b| a.0 < b.0)
+        && labels.iter().all(|(name, value)| is_label_name(name) && name != "__name__" && !value.is_empty())
+}
+
 fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> Result<Stream> {
     let limits = &*prepared.limits;
-    let text = match labels {
-        PushLabels::Text(t) => String::from_utf8_lossy(t).into_owned(),
-        // As in Loki, JSON labels go through the text parser, so that invalid names produce the same errors.
-        PushLabels::Set(l) => l.to_string(),
-    };
-    let parsed = match parse_label_set_limited(&text, limits.max_parsed_label_names()) {
+    let parsed = match parse_labels(labels, limits.max_parsed_label_names()) {
         Ok(parsed) => parsed,
         Err(LabelTextError::TooMany(_)) => return Ok(Stream::with_too_many_labels()),
         Err(e @ LabelTextError::Syntax(_)) => {
@@ -204,9 +214,7 @@ const SERVICE_NAME: &str = "service_name";
 /// Adds `service_name` if it is missing. The flag is `true` if it was added.
 fn with_service_name(labels: Labels, limits: &Limits) -> (Labels, bool) {
     let Some(name) = discover_service_name(|name| labels.get(name), limits) else { return (labels, false) };
-    let mut builder = LabelsBuilder::from_labels(&labels);
-    builder.set(SERVICE_NAME, name);
-    (builder.build(), true)
+    (Labels::from_pairs(labels.iter().chain([(SERVICE_NAME, name)])), true)
 }
 
 /// Returns the `service_name` to add: the value of the first label in `limits.discover_service_name` that is
@@ -221,7 +229,7 @@ fn check_label_limits(labels: &Labels, service_name_added: bool, limits: &Limits
     if labels.len() - usize::from(service_name_added) > limits.max_label_names_per_series {
         return Some(DiscardReason::MaxLabelNamesPerSeries);
     }
-    labels.iter().find_map(|(name, value)| {
+    labels.as_ref().iter_bytes().find_map(|(name, value)| {
         if name.len() > limits.max_label_name_length {
             return Some(DiscardReason::LabelNameTooLong);
         }

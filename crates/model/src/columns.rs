@@ -62,6 +62,15 @@ impl DictionaryColumn {
         self.value_ends.len() + 1
     }
 
+    /// Returns `true` only if every value consists of 1 to 127 ASCII bytes.
+    pub fn has_only_short_ascii(&self) -> bool {
+        let is_short = |bytes: u32| (1..128).contains(&(bytes - LENGTH_BYTES as u32));
+        // Such lengths are ASCII bytes themselves.
+        self.values.is_ascii()
+            && self.value_ends.first().is_none_or(|end| is_short(*end))
+            && self.value_ends.windows(2).all(|ends| is_short(ends[1] - ends[0]))
+    }
+
     /// Returns the value of `code`, or `None` for null.
     #[inline]
     pub fn value(&self, code: u32) -> Option<&[u8]> {

@@ -48,11 +48,18 @@ impl Labels {
 
     /// Builds a set from `pairs`. The last value of a repeated name wins, and empty values are dropped.
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
-        let mut builder = LabelsBuilder::default();
-        for (n, v) in pairs {
-            builder.set(n, v);
+        let mut pairs: Vec<_> = pairs.into_iter().collect();
+        // The sort is stable, so values of the same name stay in their order.
+        pairs.sort_by_key(|(name, _)| *name);
+
+        let mut packed =
+            Vec::with_capacity(pairs.iter().map(|(name, value)| name.len() + value.len() + 4).sum());
+        for (name, value) in pairs.chunk_by(|a, b| a.0 == b.0).filter_map(<[_]>::last) {
+            if !value.is_empty() {
+                pack_pair(&mut packed, name, value);
+            }
         }
-        builder.build()
+        Self(Arc::from(packed))
     }
 
     /// Copies a set from the form returned by [`Labels::packed`]. Returns `None` if `bytes` is malformed.
@@ -82,7 +89,7 @@ impl Labels {
 
     /// Returns the number of labels.
     pub fn len(&self) -> usize {
-        self.iter().count()
+        self.as_ref().iter_bytes().count()
     }
 
     /// Returns `true` if the set has no labels.
@@ -98,12 +105,15 @@ impl<'a> LabelsRef<'a> {
     /// Borrows `bytes` as a packed set. Returns `None` if a length is out of bounds or a string is not UTF-8.
     /// Name order is not validated.
     pub fn try_from_packed(bytes: &'a [u8]) -> Option<Self> {
+        let is_ascii = bytes.is_ascii();
         let mut rest = bytes;
         while !rest.is_empty() {
             let (n, r) = split_str(rest)?;
             let (v, r) = split_str(r)?;
-            std::str::from_utf8(n).ok()?;
-            std::str::from_utf8(v).ok()?;
+            if !is_ascii {
+                std::str::from_utf8(n).ok()?;
+                std::str::from_utf8(v).ok()?;
+            }
             rest = r;
         }
         Some(Self(bytes))
@@ -136,6 +146,18 @@ impl<'a> LabelsRef<'a> {
             }
             rest = after;
         }
+    }
+
+    /// Divides the set into the labels whose names sort before `name`, and the others.
+    pub fn split_at_name(self, name: &str) -> (Self, Self) {
+        let mut rest = self.0;
+        while let Some((found, after)) = split_str(rest)
+            && let Some((_, after)) = split_str(after)
+            && found < name.as_bytes()
+        {
+            rest = after;
+        }
+        (Self(&self.0[..self.0.len() - rest.len()]), Self(rest))
     }
 
     /// Iterates over the pairs in name order.
@@ -317,17 +339,8 @@ impl LabelsBuilder {
     }
 
     /// Builds the sorted set.
-    pub fn build(mut self) -> Labels {
-        // The sort is stable, so values of the same name stay in insertion order.
-        self.pairs.sort_by(|(a, _), (b, _)| a.cmp(b));
-        let mut out = Vec::with_capacity(self.pairs.iter().map(|(n, v)| n.len() + v.len() + 4).sum());
-        for (i, (n, v)) in self.pairs.iter().enumerate() {
-            let is_last = self.pairs.get(i + 1).is_none_or(|(next, _)| next != n);
-            if is_last && !v.is_empty() {
-                pack_pair(&mut out, n, v);
-            }
-        }
-        Labels(Arc::from(out))
+    pub fn build(self) -> Labels {
+        Labels::from_pairs(self.pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())))
     }
 }
 

@@ -17,6 +17,14 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 /// varint is truncated or overflows a `u64`.
 #[inline]
 pub fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    match bytes {
+        [byte @ ..0x80, rest @ ..] => Some((u64::from(*byte), rest)),
+        _ => get_long_varint(bytes),
+    }
+}
+
+#[inline]
+fn get_long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0u64;
     for (index, byte) in bytes.iter().enumerate().take(MAX_VARINT_BYTES) {
         value |= u64::from(byte & 0x7f) << (7 * index);

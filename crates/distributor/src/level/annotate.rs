@@ -57,14 +57,10 @@ pub(crate) fn add_detected_levels(
 
 /// Appends the `existing` pairs and the level to `out`, sorted by name.
 fn pack_with_level(existing: LabelsRef<'_>, level: Level, out: &mut Vec<u8>) {
-    let mut pairs = existing.iter().peekable();
-    while let Some((name, value)) = pairs.next_if(|(name, _)| *name < DETECTED_LEVEL) {
-        pack_pair(out, name, value);
-    }
+    let (before, after) = existing.split_at_name(DETECTED_LEVEL);
+    out.extend_from_slice(before.packed());
     pack_pair(out, DETECTED_LEVEL, level.as_str());
-    for (name, value) in pairs {
-        pack_pair(out, name, value);
-    }
+    out.extend_from_slice(after.packed());
 }
 
 #[cfg(test)]

@@ -117,7 +117,38 @@ impl<'a> Reader<'a> {
                 return Ok(());
             }
             self.read_escape(out)?;
+            self.read_quoted_words(out);
         }
+    }
+
+    /// Reads on within a string as long as escaped quotes are frequent, as they are in a JSON line. A search and a copy of
+    /// variable length would cost two calls for the few bytes between them.
+    fn read_quoted_words(&mut self, out: &mut Vec<u8>) {
+        const MAX_PLAIN_WORDS: usize = 6;
+
+        let mut rest = &self.input[self.offset..];
+        let mut plain_words = 0;
+        while plain_words < MAX_PLAIN_WORDS
+            && let Some(word) = rest.first_chunk::<8>()
+        {
+            let plain_len = plain_prefix_len(*word);
+            let start = out.len();
+            out.extend_from_slice(word);
+            rest = &rest[plain_len..];
+
+            if plain_len == word.len() {
+                plain_words += 1;
+            } else if let [b'\\', b'"', after @ ..] = rest {
+                out[start + plain_len] = b'"';
+                out.truncate(start + plain_len + 1);
+                rest = after;
+                plain_words = 0;
+            } else {
+                out.truncate(start + plain_len);
+                break;
+            }
+        }
+        self.offset = self.input.len() - rest.len();
     }
 
     /// Consumes input through the next quote or backslash, and returns the bytes before it.
@@ -207,7 +238,15 @@ impl<'a> Reader<'a> {
         let negative = self.input.get(self.offset) == Some(&b'-');
         self.offset += usize::from(negative);
         let digits_start = self.offset;
+
+        // Sixteen digits cannot overflow, and a timestamp has nineteen.
         let mut value = 0i64;
+        if let Some(digits) = self.input[self.offset..].first_chunk::<16>()
+            && digits.iter().fold(!negative, |all, digit| all & digit.is_ascii_digit())
+        {
+            value = digits.iter().fold(0, |value, digit| 10 * value + i64::from(digit - b'0'));
+            self.offset += digits.len();
+        }
         while let Some(d) = self.input.get(self.offset).filter(|b| b.is_ascii_digit()) {
             let digit = i64::from(d - b'0');
             value = value
@@ -335,5 +374,43 @@ impl<'a> Reader<'a> {
 
     fn error(&self, expected: &'static str) -> SyntaxError {
         SyntaxError { offset: self.offset, expected }
+    }
+}
+
+/// Returns the number of bytes before the first quote, backslash or control character.
+#[inline]
+fn plain_prefix_len(bytes: [u8; 8]) -> usize {
+    const ONES: u64 = u64::MAX / 0xff;
+    // The lowest set bit of the result is the high bit of the first byte that is below `limit`.
+    let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
+
+    let word = u64::from_le_bytes(bytes);
+    let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+    (equal(b'"') | equal(b'\\') | below(word, b' ')).trailing_zeros() as usize / 8
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn reads_strings_like_serde(content in r#"(\\"|\\"|\\"|[a-z !#é]{1,60}|[:,]|\\\\|\\n|\\u00e9){0,30}\x1f?"#) {
+            let json = format!("\"{content}\"");
+            let input = format!("{json},\"the next value\"");
+
+            let mut text = Vec::new();
+            let result = Reader::new(input.as_bytes()).read_string(&mut text, "a string");
+            let expected = serde_json::from_str::<String>(&json).ok().map(String::into_bytes);
+            prop_assert_eq!(result.is_ok().then_some(text), expected);
+        }
+
+        #[test]
+        fn reads_integers_like_std(digits in "-?[0-9]{1,21}") {
+            let input = format!("\"{digits}\",\"1234567890123456\"");
+            prop_assert_eq!(Reader::new(input.as_bytes()).read_quoted_integer("a number").ok(), digits.parse().ok());
+        }
     }
 }
