@@ -115,6 +115,42 @@ async fn entry_filters_read_only_the_pages_with_the_id() {
     }
 }
 
+/// The row groups of the random tests have too few values for a merge join.
+#[tokio::test]
+async fn groups_by_large_dictionaries_without_lines() {
+    let entry = |row: i64| {
+        let number = row * 7919 % 6007;
+        let user = match number % 50 {
+            0 => String::new(),
+            1 => format!("a-name-that-is-too-long-to-join-{number}"),
+            2 if number < 200 && row > 8000 => format!("ü{number}"),
+            _ => format!("u{number}"),
+        };
+        let metadata = Labels::from_pairs([("user", &*user), ("zone", ["x", "y", "y"][row as usize % 3])]);
+        Entry { metadata, ..Entry::new(1 + row, "plain") }
+    };
+    let mut table = Table::new();
+    let options = BlockOptions { row_group_rows: 5000, ..BlockOptions::default() };
+    table.flush_with((0..15_000).map(entry), &options, None, 0).await;
+    let querier = table.querier(&Config::default());
+
+    let run_query = async |query: String| {
+        run(&querier, &table.blocks(), metric_task(&query, steps(7500, 1, 7500))).await.unwrap()
+    };
+    for query in [
+        r#"sum by (user) (count_over_time({app="a"} STAGE [7500s]))"#,
+        r#"sum by (app, user, zone) (bytes_over_time({app="a"} STAGE [7500s]))"#,
+        r#"sum by (user) (count_over_time({app="a"} STAGE | user!~"u1.*" | zone="y" [7500s]))"#,
+    ] {
+        let (from_columns, stats) = run_query(query.replace("STAGE", "")).await;
+        assert!(stats.explain.get(Step::Lines).is_none(), "{query}");
+
+        let (from_lines, stats) = run_query(query.replace("STAGE", "| decolorize |= `plain`")).await;
+        assert!(stats.explain.get(Step::Lines).is_some(), "{query}");
+        assert!(from_columns == from_lines, "{query}");
+    }
+}
+
 /// Returns a querier over a block of several pages. Its stream `a` has JSON lines, and `b` has logfmt lines.
 async fn structured_block() -> (Querier, Vec<BlockRef>) {
     let entries = (0..600).flat_map(|row| {

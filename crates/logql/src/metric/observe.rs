@@ -4,6 +4,7 @@
 //! and adds the sample to the entry's series and *bucket*, the time between two adjacent window edges.
 
 mod batch;
+mod sorted_series;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use skald_model::{
 };
 use skald_patterns::Shaper;
 
+use self::sorted_series::SortedSeries;
 use super::aggregate::{AccumulatorKind, PartialAggregate, SERIES_OVERHEAD_BYTES};
 use super::plan::RangeLeaf;
 use super::window::{BucketSpan, Steps, Windows};
@@ -53,6 +55,7 @@ pub struct RangeObserver {
     key: Vec<u8>,
     /// Series of the current stream, for aggregations that do not read lines.
     stream_cache: StreamSeriesCache,
+    sorted_series: SortedSeries,
     /// The projected structured metadata of the current entry.
     metadata: Vec<u8>,
     /// Whether the pipeline rewrote the line of the current entry.
@@ -111,6 +114,7 @@ impl RangeLeaf {
             key_series: Vec::new(),
             key: vec![],
             stream_cache: StreamSeriesCache::default(),
+            sorted_series: SortedSeries::default(),
             metadata: Vec::new(),
             is_line_rewritten: false,
             shaper: Shaper::default(),
@@ -297,7 +301,7 @@ impl RangeObserver {
 
     /// Returns the estimated memory usage in O(1), for accounting against the query's budget.
     pub fn memory_bytes(&self) -> usize {
-        self.partial_bytes.max(0) as usize + self.keys.memory_bytes()
+        self.partial_bytes.max(0) as usize + self.keys.memory_bytes() + self.sorted_series.memory_bytes()
     }
 
     /// Returns the accumulated partial aggregate.

@@ -116,6 +116,8 @@ pub(crate) struct KeyColumn<'a> {
     pub(crate) source: ColumnSource,
     pub(crate) column: &'a DictionaryColumn,
     pub(crate) base_count: usize,
+    /// Whether the class of a row is its base class times the number of codes, plus its code.
+    pub(crate) is_dense: bool,
     /// The base class of each row. Empty if there is only one.
     base_classes: Vec<u32>,
 }
@@ -401,6 +403,13 @@ impl<'a> RowClasses<'a> {
     /// Splits the classes of `rows` by what the query observes of their values in `input`.
     fn refine(&mut self, input: &Input<'a, '_>, rows: &[u32], to_sample: &dyn Fn(&str) -> Option<f64>) {
         let Input { source, column, usage, .. } = *input;
+        if input.is_key && usage.filters.is_empty() && column.has_only_short_ascii() {
+            // All values would get the same class key, so only null differs.
+            if column.codes.contains(&0) {
+                self.split(rows, 2, |row| u32::from(column.codes[row as usize] != 0));
+            }
+            return;
+        }
 
         // The sample value of each code. It stays NaN if the code gets a class of its own, in which case the
         // pipeline computes the sample.
@@ -439,7 +448,8 @@ impl<'a> RowClasses<'a> {
     fn split_by_key(&mut self, input: &Input<'a, '_>, rows: &[u32]) {
         let Input { label, source, column, .. } = *input;
         let base_classes = if self.count > 1 { self.classes.clone() } else { Vec::new() };
-        self.key = Some(KeyColumn { label, source, column, base_count: self.count, base_classes });
+        let is_dense = self.count * column.code_count() <= MAX_DENSE_CLASSES;
+        self.key = Some(KeyColumn { label, source, column, base_count: self.count, is_dense, base_classes });
 
         self.split(rows, column.code_count() as u32, |row| column.codes[row as usize]);
     }
@@ -449,8 +459,9 @@ impl<'a> RowClasses<'a> {
         // Combine the classes as digits of a mixed-radix number while the product is small. Beyond that,
         // number only the pairs that occur.
         if self.count * count as usize <= MAX_DENSE_CLASSES {
+            let classes = &mut self.classes[..];
             for row in rows {
-                let class = &mut self.classes[*row as usize];
+                let class = &mut classes[*row as usize];
                 *class = *class * count + value_class(*row);
             }
             self.count *= count as usize;
@@ -565,9 +576,11 @@ impl ColumnFilter {
             }
             return;
         }
+
         let mut may_pass: Vec<Option<bool>> = vec![None; classes.count];
+        let row_classes = std::mem::take(&mut classes.classes);
         rows.retain(|row| {
-            let class = classes.classes[*row as usize] as usize;
+            let class = row_classes[*row as usize] as usize;
             *may_pass[class].get_or_insert_with(|| classes.evaluate(&mut task, *row).unwrap_or(true))
         });
     }

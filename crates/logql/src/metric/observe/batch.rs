@@ -10,7 +10,7 @@
 use std::ops::Range;
 
 use skald_model::labels::{pack_pair, pack_pair_bytes};
-use skald_model::{ColumnBatch, ColumnSource, Error, PREFETCH_BATCH};
+use skald_model::{ColumnBatch, ColumnSource, Error, PREFETCH_BATCH, Timestamp};
 
 use super::{RangeObserver, Sample, grouping_value};
 use crate::metric::aggregate::AccumulatorKind;
@@ -22,8 +22,10 @@ const MAX_TEMPLATE_BYTES: usize = 256 << 10;
 /// Longer label sets get no template.
 const MAX_TEMPLATE_LABEL_BYTES: usize = 2 << 10;
 
-/// The series of fewer classes fit in the CPU cache in any order.
-const MIN_SORTED_CLASSES: usize = 1024;
+/// The series of fewer classes fit in the CPU cache, so a merge join is no faster than hash lookups.
+const MIN_JOINED_CLASSES: usize = 1024;
+/// A join reserves the memory of its new series only when it ends, so their labels must be short.
+const MAX_JOINED_LABEL_BYTES: usize = 64;
 
 /// Receives the observer's size in bytes whenever it may have grown.
 type Reserve<'a> = &'a mut dyn FnMut(usize) -> Result<(), Error>;
@@ -166,13 +168,17 @@ impl BatchObserver<'_> {
 
     /// Sums the rows or bytes of a run by class, and adds each sum to its series.
     fn count_run(&mut self, run: &[u32], bucket: i64) -> Result<(), Error> {
-        let class_count = self.sum_by_class(run);
+        let mut class_count = self.sum_by_class(run);
         let timestamp = self.classes.batch.timestamps[run[0] as usize];
 
         let mut needs_lines = false;
         let mut first_rows = std::mem::take(&mut self.first_rows);
-        if class_count >= MIN_SORTED_CLASSES.max(self.classes.count / 8) {
-            self.sort_by_class(&mut first_rows[..class_count]);
+        if class_count >= MIN_JOINED_CLASSES.max(self.classes.count / 8) {
+            // These rows yield the common templates.
+            self.resolve(&first_rows[..PREFETCH_BATCH])?;
+            let joined = self.add_joined_totals(bucket, timestamp)?;
+            self.keep_unfinished(&mut first_rows[..class_count], class_count - joined);
+            class_count -= joined;
         }
         for rows in first_rows[..class_count].chunks(PREFETCH_BATCH) {
             self.resolve(rows)?;
@@ -198,16 +204,53 @@ impl BatchObserver<'_> {
         Ok(())
     }
 
-    /// Sorts rows of distinct classes in linear time. Classes follow the sorted dictionary in every batch, so their
-    /// values and series are then visited nearly in memory order.
-    fn sort_by_class(&self, rows: &mut [u32]) {
-        let mut row_by_class = vec![None; self.classes.count];
-        for row in &*rows {
-            row_by_class[self.class(*row)] = Some(*row);
+    /// Adds and clears the totals of the classes whose series a merge join finds. Returns their number.
+    fn add_joined_totals(&mut self, bucket: i64, timestamp: Timestamp) -> Result<usize, Error> {
+        let Some(key) = self.classes.key.as_ref().filter(|key| key.is_dense) else { return Ok(0) };
+        let observer = &mut *self.observer;
+        let mut labels = Vec::new();
+        let mut joined = 0;
+
+        for (template, totals) in self.templates.iter().zip(self.totals.chunks_mut(key.column.code_count())) {
+            let Template::Series { before, after, .. } = template else { continue };
+            if before.len() + key.label.len() + after.len() > MAX_JOINED_LABEL_BYTES {
+                continue;
+            }
+            let pack = |value: &[u8], labels: &mut Vec<u8>| {
+                self.template_labels[before.clone()].clone_into(labels);
+                pack_pair_bytes(labels, key.label.as_bytes(), value);
+                labels.extend_from_slice(&self.template_labels[after.clone()]);
+            };
+            pack(b"", &mut labels);
+            let Some(mut join) = observer.sorted_series.join(&labels) else { continue };
+
+            let series_count = observer.partial.series_count();
+            for (total, code) in totals.iter_mut().zip(0..).filter(|(total, _)| **total > 0) {
+                let value = key.column.value(code).unwrap_or_default();
+                let look_up = || {
+                    pack(value, &mut labels);
+                    observer.partial.get_or_insert_series(&labels)
+                };
+                let Some(series) = join.series(value, look_up) else { continue };
+
+                let sum = (std::mem::take(total) - 1) as f64;
+                let buckets = &mut observer.partial.buckets[series as usize];
+                observer.partial_bytes += buckets.add(AccumulatorKind::Sum, bucket, timestamp, sum);
+                joined += 1;
+            }
+
+            drop(join);
+            observer.charge_series_from(series_count);
+            (self.reserve)(observer.memory_bytes())?;
         }
-        for (slot, row) in rows.iter_mut().zip(row_by_class.into_iter().flatten()) {
-            *slot = row;
-        }
+        Ok(joined)
+    }
+
+    /// Moves the `count` rows whose classes still have a total to the start of `first_rows`.
+    fn keep_unfinished(&self, first_rows: &mut [u32], count: usize) {
+        let unfinished = first_rows.iter().filter(|row| self.totals[self.class(**row)] > 0);
+        let unfinished: Vec<u32> = unfinished.take(count).copied().collect();
+        first_rows[..count].copy_from_slice(&unfinished);
     }
 
     /// Fills `totals` and `first_rows`. Returns the number of classes in the run.
@@ -221,11 +264,14 @@ impl BatchObserver<'_> {
         }
 
         // Branchless, because it is unpredictable whether a class is new.
+        let totals = &mut self.totals[..];
+        let first_rows = &mut self.first_rows[..];
+        let classes = &self.classes.classes[..];
         let mut count = 0;
         for row in run {
             let weight = if needs_lengths { self.classes.batch.line_lengths[*row as usize] } else { 1 };
-            let total = &mut self.totals[self.classes.classes[*row as usize] as usize];
-            self.first_rows[count] = *row;
+            let total = &mut totals[classes[*row as usize] as usize];
+            first_rows[count] = *row;
             count += usize::from(*total == 0);
             *total = (*total).max(1) + u64::from(weight);
         }
