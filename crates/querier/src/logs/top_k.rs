@@ -14,12 +14,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use skald_logql::{PipelineTask, PlainLabels, ProcessedEntry};
-use skald_model::{
-    ColumnBatch, Direction, EntryHash, Labels, LogEntry, RequiredValue, Result, Step, TimeRange, Timestamp,
-};
+use skald_model::{ColumnBatch, Direction, EntryHash, Labels, LogEntry, Result, Step, TimeRange, Timestamp};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::LogTask;
-use skald_storage::block::{BlockMeta, Row, RowRun, RowSelection};
+use skald_storage::block::{BlockMeta, RowRun, RowSelection};
 use tokio::time::Instant;
 
 use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit, plan_filters, total_bytes};
@@ -191,6 +189,10 @@ impl TopK {
         if self.direction == Direction::Backward { Rank(timestamp, row) } else { Rank(!timestamp, !row) }
     }
 
+    fn timestamp(&self, rank: Rank) -> Timestamp {
+        if self.direction == Direction::Backward { rank.0 } else { !rank.0 }
+    }
+
     /// Returns the row that a better one would evict, once there are enough.
     fn worst(&self) -> Option<&Candidate> {
         self.heap.peek().filter(|_| self.heap.len() == self.limit).map(|Reverse(worst)| worst)
@@ -291,36 +293,36 @@ impl TopK {
         let started = Instant::now();
         let block = scan.block;
 
+        let base = rows.runs()[0].rows.start;
+        let mut timestamps = Vec::new();
+        block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;
+
         // Skip the rows that are known to be worse than `limit` results.
-        let worst = self.worst().map(|worst| worst.rank);
-        if worst.is_some() || self.is_unfiltered {
-            let base = rows.runs()[0].rows.start;
-            let mut timestamps = Vec::new();
-            block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;
-            rows.retain_time_range(
-                worst.map_or(self.range, |worst| self.range_until(worst)),
-                base,
-                &timestamps,
-            );
-        }
+        let range = self.worst().map_or(self.range, |worst| self.range_until(worst.rank));
+        rows.retain_time_range(range, base, &timestamps);
         if rows.is_empty() {
             return Ok(());
         }
 
         let bytes = total_bytes(rows.line_ranges(&block.meta));
-        let matches = scan.search_page(page, &rows, &self.compiled.filter.predicate)?;
+        let mut matches = scan.search_page(page, &rows, &self.compiled.filter.predicate)?;
+        let match_count = matches.row_count();
+        for required in &self.compiled.query.required_values {
+            block.check(scan.decoder.retain_value(&mut matches, required))?;
+        }
+
         // Visiting the best rows first avoids copying rows that a later one would evict.
         let mut ranked = Vec::new();
         for RowRun { stream, rows } in matches.runs() {
             for row in rows.clone() {
-                ranked.push((self.rank(block.check(scan.decoder.timestamp(row))?, row), *stream, row));
+                ranked.push((self.rank(timestamps[(row - base) as usize], row), *stream, row));
             }
         }
         ranked.sort_unstable();
         while let Some((rank, stream, row)) = ranked.pop().filter(|(rank, ..)| self.qualifies(*rank)) {
             self.offer(rank, stream, row, scan)?;
         }
-        scan.record(Step::Lines, started, matches.row_count(), bytes);
+        scan.record(Step::Lines, started, match_count, bytes);
         Ok(())
     }
 
@@ -328,11 +330,8 @@ impl TopK {
     fn offer(&mut self, rank: Rank, stream: u32, row: u32, scan: &mut ScanContext<'_>) -> Result<()> {
         let is_filtered = self.pipeline.is_some() || self.delete_filter.is_some();
         let labels = is_filtered.then(|| scan.stream_labels(stream)).transpose()?;
-        let row = scan.block.check(scan.decoder.row(stream, row))?;
+        let row = scan.block.check(scan.decoder.row_with_timestamp(stream, row, self.timestamp(rank)))?;
         if let Some(labels) = &labels {
-            if !self.compiled.query.required_values.iter().all(|value| may_have_value(value, labels, &row)) {
-                return Ok(());
-            }
             if self.delete_filter.as_mut().is_some_and(|filter| !filter.keeps(labels, &row)) {
                 return Ok(());
             }
@@ -382,15 +381,4 @@ impl TopK {
         }
         Ok(())
     }
-}
-
-/// Applies the test of the line indexes to one row, which is far cheaper than the pipeline.
-fn may_have_value(required: &RequiredValue, labels: &Labels, row: &Row<'_>) -> bool {
-    let value = required.value.as_str();
-    // Escapes can hide the value of a field.
-    required.name.is_none()
-        || required.may_be_label(labels.as_ref())
-        || row.metadata.iter_bytes().any(|(_, other)| other == value.as_bytes())
-        || row.line.contains(&b'\\')
-        || std::str::from_utf8(row.line).ok().is_none_or(|line| line.contains(value))
 }

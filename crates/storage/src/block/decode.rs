@@ -161,6 +161,11 @@ impl LinePage {
         Ok(())
     }
 
+    /// Returns the packed lengths and the lines, as far as they are decompressed.
+    pub(crate) fn body(&self) -> &[u8] {
+        &self.buffer
+    }
+
     /// Returns the concatenated lines of the page.
     pub(crate) fn data(&self) -> &[u8] {
         &self.buffer[self.data_start..]

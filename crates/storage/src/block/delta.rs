@@ -120,12 +120,10 @@ pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<u
             cursor.take(miniblock_size / 8 * usize::from(width))?;
             let n = remaining.min(miniblock_size);
             unpacker.unpack(packed, u32::from(width), n, |deltas| {
-                let mut values = [0; MINIBLOCK_SIZE];
-                for (slot, delta) in values.iter_mut().zip(deltas) {
+                out.extend(deltas.iter().map(|delta| {
                     value = value.wrapping_add(min_delta).wrapping_add(*delta as i64);
-                    *slot = value;
-                }
-                out.extend_from_slice(&values[..deltas.len()]);
+                    value
+                }));
             });
             remaining -= n;
         }
@@ -169,13 +167,14 @@ impl Unpacker {
 
 /// Unpacks 32 values. `packed` must have at least 8 more bytes after them.
 fn unpack_32(packed: &[u8], width: u32, values: &mut [u64; MINIBLOCK_SIZE]) {
-    /// A constant width compiles to a few instructions per value.
-    #[inline(always)]
+    /// Eight values take `WIDTH` bytes, so the inner loop unrolls to loads and shifts with constant operands.
     fn unpack_fixed_width<const WIDTH: usize>(packed: &[u8], values: &mut [u64; MINIBLOCK_SIZE]) {
-        let packed = &packed[..WIDTH * MINIBLOCK_SIZE / 8 + 8];
-        for (i, value) in values.iter_mut().enumerate() {
-            let bit = i * WIDTH;
-            *value = (load_u64_le(packed, bit / 8) >> (bit % 8)) & (u64::MAX >> (64 - WIDTH));
+        for (group, values) in values.as_chunks_mut::<8>().0.iter_mut().enumerate() {
+            let packed = &packed[group * WIDTH..][..WIDTH + 8];
+            for (i, value) in values.iter_mut().enumerate() {
+                let bit = i * WIDTH;
+                *value = (load_u64_le(packed, bit / 8) >> (bit % 8)) & (u64::MAX >> (64 - WIDTH));
+            }
         }
     }
     macro_rules! dispatch {
@@ -187,8 +186,8 @@ fn unpack_32(packed: &[u8], width: u32, values: &mut [u64; MINIBLOCK_SIZE]) {
             }
         };
     }
-    // Timestamp deltas and lengths are narrow, and each specialization costs a few hundred bytes of code.
-    dispatch!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32);
+    // Differences between the microseconds of one day take at most 38 bits.
+    dispatch!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32 33 34 35 36 37 38);
 }
 
 fn unpack_wide(packed: &[u8], width: u32, values: &mut [u64; MINIBLOCK_SIZE]) {

@@ -117,7 +117,8 @@ pub(crate) fn write(
     let mut value_locations = Vec::with_capacity(groups.len());
     for group in 0..groups.len() {
         let locations = values.iter().map(|column| {
-            let (start, chunk) = (out.len(), &column.chunks[group]);
+            let start = out.len();
+            let chunk = &column.chunks[group];
             let size = (chunk.end() - chunk.data_page_offset) as u32;
             write_offset_index(out, &[PageLocation { offset: chunk.data_page_offset, size, first_row: 0 }]);
             index_location(position, start, out.len())

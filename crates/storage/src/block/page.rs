@@ -107,6 +107,30 @@ pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
     Ok((header, &bytes[reader.position()..]))
 }
 
+/// Parameters of zstd's match finder. `docs/decisions/compression.md` has the measurements.
+///
+/// No predefined level is as good for its time. Short matches rarely pay off in logs, and a small hash table can beat a
+/// large one, because it forgets distant matches whose offsets cost more than they save.
+#[derive(Clone, Copy)]
+pub(crate) struct Tuning {
+    strategy: Strategy,
+    hash_log: u32,
+    search_log: u32,
+    min_match: u32,
+}
+
+impl Tuning {
+    /// Makes any lines 9% to 20% smaller than level 1, in seven times the time.
+    pub(crate) const THOROUGH: Self =
+        Self { strategy: Strategy::ZSTD_lazy2, hash_log: 15, search_log: 4, min_match: 6 };
+    /// As fast as level 1. Good for data that resembles what directly precedes it, and poor for any other.
+    pub(crate) const NEARBY: Self =
+        Self { strategy: Strategy::ZSTD_fast, hash_log: 8, search_log: 1, min_match: 7 };
+    /// For short values in sorted order, each of which shares a prefix with the previous one.
+    pub(crate) const SORTED_VALUES: Self =
+        Self { strategy: Strategy::ZSTD_lazy, hash_log: 6, search_log: 2, min_match: 6 };
+}
+
 /// A zstd compression context and output buffer, reused across pages.
 pub(crate) struct Compressor {
     context: CCtx<'static>,
@@ -120,17 +144,16 @@ impl Compressor {
         Ok(Self { context, buffer: Vec::new() })
     }
 
-    /// Creates a compressor that makes lines 8% to 15% smaller than level 1, in five times the time. No predefined
-    /// level is as good for that time: short matches rarely pay off in logs, so it looks for six bytes or more.
-    pub(crate) fn strong() -> Result<Self> {
+    /// Creates a compressor that is tuned for one kind of data.
+    pub(crate) fn tuned(tuning: Tuning) -> Result<Self> {
         let mut context = CCtx::create();
         for parameter in [
-            CParameter::Strategy(Strategy::ZSTD_lazy2),
+            CParameter::Strategy(tuning.strategy),
             CParameter::WindowLog(20),
-            CParameter::HashLog(17),
-            CParameter::ChainLog(17),
-            CParameter::SearchLog(3),
-            CParameter::MinMatch(6),
+            CParameter::HashLog(tuning.hash_log),
+            CParameter::ChainLog(tuning.hash_log),
+            CParameter::SearchLog(tuning.search_log),
+            CParameter::MinMatch(tuning.min_match),
         ] {
             context.set_parameter(parameter).map_err(zstd_error)?;
         }

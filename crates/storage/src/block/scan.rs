@@ -3,8 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use memchr::memmem::Finder;
 use skald_model::{
-    ColumnBatch, ColumnProjection, ColumnSource, DictionaryColumn, LabelProjection, LabelsRef, Timestamp,
+    ColumnBatch, ColumnProjection, ColumnSource, DictionaryColumn, LabelProjection, LabelsRef, RequiredValue,
+    Timestamp,
 };
 
 use super::decode::ScanBuffers;
@@ -149,6 +151,39 @@ impl<'a> BlockDecoder<'a> {
         Ok(matches)
     }
 
+    /// Removes rows of `selection`, which must be in the page searched last, that cannot have the `required` value.
+    /// This is the test of the line indexes for single rows. It is far cheaper than assembling their metadata.
+    pub fn retain_value(&mut self, selection: &mut RowSelection, required: &RequiredValue) -> Result<()> {
+        let Some(name) = &required.name else { return Ok(()) };
+        let value = Finder::new(&required.value);
+        // Escapes can hide the value of a field.
+        let may_have_field =
+            |text: &[u8]| value.find(text).is_some() || memchr::memchr(b'\\', text).is_some();
+
+        let ScanBuffers { lines, metadata, decompressor, .. } = &mut *self.buffers;
+        for run in std::mem::take(selection).runs() {
+            if self.meta.streams().label_value(run.stream, name)?.is_some() {
+                selection.push(run.stream, run.rows.clone());
+                continue;
+            }
+
+            let is_in_lines = may_have_field(&lines.data()[lines.data_range(&run.rows)]);
+            let found = metadata.find_value(
+                self.meta,
+                self.fetched,
+                run.rows.clone(),
+                value.needle(),
+                decompressor,
+            )?;
+            for (row, is_in_metadata) in run.rows.clone().zip(found) {
+                if is_in_metadata || (is_in_lines && may_have_field(lines.line(row))) {
+                    selection.push(run.stream, row..row + 1);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the total length of the lines of `selection`, which must be in the page searched last.
     pub fn line_bytes(&self, selection: &RowSelection) -> u64 {
         selection.runs().iter().map(|run| self.buffers.lines.data_range(&run.rows).len() as u64).sum()
@@ -170,6 +205,13 @@ impl<'a> BlockDecoder<'a> {
     #[inline]
     pub fn row(&mut self, stream: u32, row: u32) -> Result<Row<'_>> {
         let timestamp = self.timestamp(row)?;
+        self.row_with_timestamp(stream, row, timestamp)
+    }
+
+    /// Like [`Self::row`], for a caller that knows the timestamp. Rows that are visited out of order would otherwise
+    /// decode the same timestamp pages again and again.
+    #[inline]
+    pub fn row_with_timestamp(&mut self, stream: u32, row: u32, timestamp: Timestamp) -> Result<Row<'_>> {
         let ScanBuffers { lines, metadata, decompressor, .. } = &mut *self.buffers;
         let metadata = metadata.get(self.meta, self.fetched, row, decompressor)?;
         Ok(Row { stream, row, timestamp, line: lines.line(row), metadata })

@@ -9,6 +9,7 @@
 mod copy;
 mod fixed;
 mod line;
+mod line_compressor;
 mod totals;
 
 use std::io::Write;
@@ -17,6 +18,7 @@ use skald_model::{EntryHash, Labels, LabelsRef, StreamId, Timestamp};
 
 use fixed::FixedColumns;
 use line::LineColumn;
+pub(crate) use line::SourcePage;
 pub(crate) use totals::RowTotals;
 
 use super::columns::{ColumnsBuilder, FieldOptions, MAX_ROW_GROUP_ROWS};

@@ -7,13 +7,19 @@
 //!
 //! Both pages are compressed. The levels and the indices are one run each, so a row can be read on its own.
 
+use std::cmp::Ordering;
+
 use skald_model::DictionaryColumn;
 
 use super::corrupt_columns;
 use crate::block::error::{Error, Result};
 use crate::block::format::Encoding;
 use crate::block::hybrid::{self, Run};
-use crate::block::page::{self, Compressor, Decompressor};
+use crate::block::page::{self, Compressor, Decompressor, Tuning};
+
+/// A dictionary is compressed as [`Tuning::SORTED_VALUES`] from this many values of at most this average size.
+const MIN_TUNED_VALUES: usize = 1024;
+const MAX_TUNED_VALUE_BYTES: usize = 16;
 
 /// An encoded column chunk.
 #[derive(Debug, Default)]
@@ -39,8 +45,13 @@ pub(super) fn write(
         raw.extend_from_slice(&(value.len() as u32).to_le_bytes());
         raw.extend_from_slice(value);
     }
+
+    let has_many_short_values =
+        dictionary.len() >= MIN_TUNED_VALUES && raw.len() <= MAX_TUNED_VALUE_BYTES * dictionary.len();
+    let zstd =
+        if has_many_short_values { &mut Compressor::tuned(Tuning::SORTED_VALUES)? } else { &mut *compressor };
     let mut bytes = Vec::new();
-    let dictionary_size = write_page(&mut bytes, true, Encoding::Plain, dictionary.len(), &raw, compressor)?;
+    let dictionary_size = write_page(&mut bytes, true, Encoding::Plain, dictionary.len(), &raw, zstd)?;
     let dictionary_len = bytes.len();
 
     raw.clear();
@@ -162,6 +173,20 @@ impl PackedColumn {
         let code = self.indices.get(&self.data, position) + 1;
         self.check_code(code)?;
         Ok(self.dictionary.value(code))
+    }
+
+    /// Returns `true` if some row has `value`. This is a binary search in the sorted dictionary.
+    pub(crate) fn contains(&self, value: &[u8]) -> bool {
+        let mut codes = 1..self.dictionary.code_count() as u32;
+        while !codes.is_empty() {
+            let middle = codes.start.midpoint(codes.end);
+            match self.dictionary.value(middle).cmp(&Some(value)) {
+                Ordering::Less => codes.start = middle + 1,
+                Ordering::Equal => return true,
+                Ordering::Greater => codes.end = middle,
+            }
+        }
+        false
     }
 
     /// Decodes the codes of all rows: 0 for null, and the dictionary index plus one otherwise.

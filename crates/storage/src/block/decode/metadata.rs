@@ -65,10 +65,7 @@ impl MetadataReader {
         row: u32,
         decompressor: &mut Decompressor,
     ) -> Result<LabelsRef<'_>> {
-        let group = match &mut self.group {
-            Some(group) if group.rows.contains(&row) => group,
-            other => other.insert(LoadedGroup::load(meta, fetched, row, decompressor)?),
-        };
+        let group = LoadedGroup::get_or_load(&mut self.group, meta, fetched, row, decompressor)?;
         let mut pairs = if group.uses_map { self.map.pairs(meta, fetched, row, decompressor)? } else { 0..0 };
 
         self.packed.clear();
@@ -86,12 +83,53 @@ impl MetadataReader {
         Ok(LabelsRef::from_trusted(&self.packed))
     }
 
+    /// Returns for each of `rows`, which are in one row group, whether it has `value` under any name.
+    pub(crate) fn find_value(
+        &mut self,
+        meta: &BlockMeta,
+        fetched: &FetchedBytes,
+        rows: Range<u32>,
+        value: &[u8],
+        decompressor: &mut Decompressor,
+    ) -> Result<Vec<bool>> {
+        let group = LoadedGroup::get_or_load(&mut self.group, meta, fetched, rows.start, decompressor)?;
+        let mut found = vec![false; rows.len()];
+
+        for slot in group.slots.iter().filter(|slot| slot.values.contains(value)) {
+            for (found, row) in found.iter_mut().zip(rows.clone()) {
+                *found |= slot.values.get((row - group.rows.start) as usize)? == Some(value);
+            }
+        }
+        if group.uses_map {
+            for (found, row) in found.iter_mut().zip(rows) {
+                let mut pairs = self.map.pairs(meta, fetched, row, decompressor)?;
+                *found |= pairs.any(|pair| self.map.value(pair) == value);
+            }
+        }
+        Ok(found)
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.group.iter().flat_map(|group| &group.slots).map(|slot| slot.values.memory_bytes()).sum()
     }
 }
 
 impl LoadedGroup {
+    #[inline]
+    fn get_or_load<'g>(
+        cached: &'g mut Option<Self>,
+        meta: &BlockMeta,
+        fetched: &FetchedBytes,
+        row: u32,
+        decompressor: &mut Decompressor,
+    ) -> Result<&'g Self> {
+        cached.take_if(|group| !group.rows.contains(&row));
+        match cached {
+            Some(group) => Ok(group),
+            none => Ok(none.insert(Self::load(meta, fetched, row, decompressor)?)),
+        }
+    }
+
     fn load(
         meta: &BlockMeta,
         fetched: &FetchedBytes,
@@ -152,11 +190,15 @@ impl MapPage {
     }
 
     fn pack(&self, pair: usize, out: &mut Vec<u8>) {
-        pack_pair_bytes(out, self.key(pair), self.string(1, pair));
+        pack_pair_bytes(out, self.key(pair), self.value(pair));
     }
 
     fn key(&self, pair: usize) -> &[u8] {
         self.string(0, pair)
+    }
+
+    fn value(&self, pair: usize) -> &[u8] {
+        self.string(1, pair)
     }
 
     fn string(&self, column: usize, pair: usize) -> &[u8] {
@@ -202,7 +244,9 @@ impl MapPage {
             }
             offset += 4 + len;
         }
-        let (lengths, num_entries) = (&mut self.lengths, self.levels[1].iter().filter(|l| **l == 1).count());
+
+        let num_entries = self.levels[1].iter().filter(|l| **l == 1).count();
+        let lengths = &mut self.lengths;
         lengths.clear();
         let data_offset = offset + delta::decode(&buffer[offset..], num_entries, lengths)?;
         let total: i64 = lengths.iter().fold(0, |sum, l| sum.saturating_add(*l));

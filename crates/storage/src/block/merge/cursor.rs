@@ -21,7 +21,9 @@ use crate::block::error::Result;
 use crate::block::fetched::FetchedBytes;
 use crate::block::line_index::{LineIndexKeys, PageSet};
 use crate::block::meta::{BlockMeta, PageLocations};
+use crate::block::page;
 use crate::block::stream_index::{StreamInfo, StreamReader};
+use crate::block::writer::SourcePage;
 
 /// Maximum number of spans that a cursor looks ahead to plan a fetch.
 const MAX_LOOKAHEAD_SPANS: usize = 1024;
@@ -30,6 +32,11 @@ const MAX_LOOKAHEAD_SPANS: usize = 1024;
 pub(super) trait RowSink {
     /// Consumes a retained row. Returns `false` if it duplicates an earlier row.
     fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool>;
+
+    /// Announces that the rows of `page` come next, unless some are duplicates.
+    fn expect_page(&mut self, _page: SourcePage<'_>) -> Result<()> {
+        Ok(())
+    }
 
     /// Records that the row filter removed a row.
     fn record_removed(&mut self) {}
@@ -45,6 +52,8 @@ pub(super) struct StreamSpan {
     /// The index of the stream in its block.
     pub(super) ordinal: u32,
     rows: Range<u32>,
+    /// The last timestamp of the stream in its block.
+    max_ts: Timestamp,
     /// Whether some rows may be outside the merge's time range.
     needs_time_filter: bool,
     verdict: Verdict<RowFilter>,
@@ -175,6 +184,7 @@ impl Cursor {
                 id: info.id,
                 ordinal,
                 rows,
+                max_ts: info.max_ts,
                 needs_time_filter,
                 verdict,
             };
@@ -379,7 +389,18 @@ impl Cursor {
             *line_rows = 0..0;
             lines.load(meta, fetched, page, meta.pages.line.rows(page).end, decompressor)?;
             *line_rows = meta.pages.line.rows(page);
+
+            let is_whole_page = line_rows.start == rows.start && line_rows.end <= span.rows.end;
+            if is_whole_page && span.max_ts <= max_ts && matches!(span.verdict, Verdict::Keep) {
+                let (_, compressed) = page::read(fetched.get(meta.pages.line.byte_range(page))?)?;
+                sink.expect_page(SourcePage {
+                    rows: line_rows.len(),
+                    uncompressed: lines.body(),
+                    compressed,
+                })?;
+            }
         }
+
         let timestamps = timestamps.slice(meta, fetched, rows, decompressor)?;
         let count = timestamps.partition_point(|t| *t <= max_ts);
         for ts in &timestamps[..count] {

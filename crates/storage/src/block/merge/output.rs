@@ -12,7 +12,7 @@ use crate::block::error::Result;
 use crate::block::meta::BlockMeta;
 use crate::block::pushes::PushList;
 use crate::block::row_groups::RowGroupLayout;
-use crate::block::writer::{BlockOptions, BlockWriter};
+use crate::block::writer::{BlockOptions, BlockWriter, SourcePage};
 
 /// Deduplication scans a list for up to this many rows with the same timestamp, and uses a hash set for more.
 const MAX_LINEAR_SCAN_ROWS: usize = 16;
@@ -237,6 +237,10 @@ impl Output {
 }
 
 impl RowSink for Output {
+    fn expect_page(&mut self, page: SourcePage<'_>) -> Result<()> {
+        self.open_block.as_mut().map_or(Ok(()), |block| block.writer.expect_page(page))
+    }
+
     /// Writes a row of the current stream. Timestamps must not decrease.
     #[inline]
     fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {

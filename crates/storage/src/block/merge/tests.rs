@@ -16,7 +16,7 @@ use super::*;
 use crate::block::format::ROLLUP;
 use crate::block::tests::fixtures::*;
 use crate::block::tests::golden;
-use crate::block::{BlockSummary, BlockWriter, scan_all};
+use crate::block::{BlockSummary, BlockWriter, Compression, scan_all};
 
 /// Stream, timestamp, line and structured metadata.
 type Row = (u8, i64, String, Labels);
@@ -238,6 +238,35 @@ fn deduplicates_equal_timestamps_in_order() {
     let (files, _, stats) = merge(&files, |_| Verdict::Keep, MergeOptions::default());
     assert_eq!((stats.rows_written, stats.duplicates), (300, 150));
     assert_eq!(read_rows(&files[0]), model(&[even, all]));
+}
+
+#[test]
+fn reuses_only_pages_that_lose_no_row() {
+    let line_pages = |file: &Bytes| {
+        let pages = BlockMeta::parse(file, file.len() as u64).unwrap().pages.line;
+        let ranges = (0..pages.len()).map(|page| pages.byte_range(page));
+        ranges.map(|range| file.slice(range.start as usize..range.end as usize)).collect::<Vec<_>>()
+    };
+    let row = |n: i64| {
+        let id = xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes());
+        (0, n, format!("the job {id:016x} took {:07} ms", n * n), Labels::empty())
+    };
+
+    // The inputs are compressed in another way than the output, so equal bytes must have been copied.
+    let fast = BlockOptions { line_page_bytes: 4000, ..BlockOptions::default() };
+    let strong = BlockOptions { compression: Compression::Strong, ..fast };
+    let older: Vec<Row> = (0..30).map(row).collect();
+    let newer: Vec<Row> = (29..1029).map(row).collect();
+    let runs = [&older, &newer].map(|rows| vec![write_block(rows, &strong).0]);
+
+    let (files, ..) =
+        merge(&runs, |_| Verdict::Keep, MergeOptions { block: fast, ..MergeOptions::default() });
+    assert_eq!(read_rows(&files[0]), model(&[older, newer]));
+    assert_sections_match_rows(&files[0]);
+
+    let merged = line_pages(&files[0]);
+    let is_copied: Vec<bool> = line_pages(&runs[1][0]).iter().map(|page| merged.contains(page)).collect();
+    assert_eq!(is_copied[..4], [false, true, true, true], "the first page starts with a duplicate");
 }
 
 #[test]

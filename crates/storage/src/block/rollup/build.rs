@@ -120,16 +120,28 @@ impl RollupBuilder {
         if timestamp <= self.current_minute.0 || timestamp > self.current_minute.1 {
             self.select_minute(timestamp);
         }
-        self.levels.clear();
-        project(metadata, |name| LEVEL_NAMES.iter().any(|level| level.as_bytes() == name), &mut self.levels);
-        let known =
-            self.stream_classes.iter().find(|(levels, _)| *levels == self.levels).map(|(_, class)| *class);
-        let class = known.unwrap_or_else(|| self.select_class());
+
+        // Most rows have no metadata other than their level, and so need no projection.
+        let class = self.known_class(metadata.packed()).unwrap_or_else(|| {
+            self.levels.clear();
+            project(
+                metadata,
+                |name| LEVEL_NAMES.iter().any(|level| level.as_bytes() == name),
+                &mut self.levels,
+            );
+            self.known_class(&self.levels).unwrap_or_else(|| self.select_class())
+        });
         if let Some(class) = self.classes.get_mut(class) {
             class.streams += u64::from(std::mem::take(&mut self.is_first_row));
             class.rows[self.counter_indices.0] += 1;
             class.bytes[self.counter_indices.1] += line_len as u64;
         }
+    }
+
+    /// Returns the class of the current stream's earlier rows with these packed `levels`.
+    #[inline]
+    fn known_class(&self, levels: &[u8]) -> Option<usize> {
+        self.stream_classes.iter().find(|(known, _)| known == levels).map(|(_, class)| *class)
     }
 
     /// Selects the counters for `timestamp`. A minute excludes its start and includes its end.

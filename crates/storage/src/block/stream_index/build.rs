@@ -1,8 +1,8 @@
 //! Builds the stream index, which maps labels to streams and their rows. The parent module describes the
 //! format.
 
-use std::collections::BTreeMap;
-
+use foldhash::HashMap;
+use skald_model::labels::pack_pair_bytes;
 use skald_model::varint::put_varint;
 use skald_model::{Digest, Labels, StreamId, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
@@ -91,28 +91,23 @@ impl StreamIndexBuilder {
         let streams = std::mem::take(&mut self.pending);
         let Some(min_ts) = streams.iter().map(|s| s.min_ts).min() else { return Ok(()) };
         let max_ts = streams.iter().map(|s| s.max_ts).max().unwrap_or(min_ts);
-        let mut pairs: BTreeMap<(&str, &str), u32> = BTreeMap::new();
-        streams.iter().flat_map(|s| s.labels.iter()).for_each(|p| {
-            pairs.insert(p, 0);
-        });
-        let (filter_start, page_start) = (self.filters.len(), self.pages.len());
+        let PairDictionary { pairs, stream_pairs } = PairDictionary::new(&streams);
+
+        let filter_start = self.filters.len();
+        let page_start = self.pages.len();
         // Ten bits per label pair.
         self.filters.resize(filter_start + (pairs.len() * 10).div_ceil(8), 0);
         let filter = &mut self.filters[filter_start..];
         let mut raw = Vec::new();
-        for (pair_id, (pair, slot)) in pairs.iter_mut().enumerate() {
-            *slot = pair_id as u32;
+        for (name, value) in &pairs {
             let start = raw.len();
-            skald_model::labels::pack_pair(&mut raw, pair.0, pair.1);
+            pack_pair_bytes(&mut raw, name, value);
             for (byte, bit) in bloom_bits(xxh3_64(&raw[start..]), filter.len()) {
                 filter[byte] |= bit;
             }
         }
-        for s in &streams {
-            let pair_ids: Vec<u32> = s.labels.iter().map(|p| pairs[&p]).collect();
-            put_varint(&mut raw, pair_ids.len() as u64);
-            pair_ids.iter().for_each(|n| put_varint(&mut raw, u64::from(*n)));
-        }
+        raw.extend(stream_pairs);
+
         let mut compressor = Compressor::new(ZSTD_LEVEL)?;
         let compressed = compressor.compress(&raw)?;
         for v in [pairs.len(), raw.len(), compressed.len()] {
@@ -138,6 +133,33 @@ impl StreamIndexBuilder {
         self.pending_first_row += streams.iter().map(|s| s.rows).sum::<u32>();
         self.page_count += 1;
         Ok(())
+    }
+}
+
+/// The labels of a page's streams.
+struct PairDictionary<'a> {
+    /// The distinct names and values, sorted.
+    pairs: Vec<(&'a [u8], &'a [u8])>,
+    /// Varints per stream: the number of its pairs, and their positions in `pairs`.
+    stream_pairs: Vec<u8>,
+}
+
+impl<'a> PairDictionary<'a> {
+    fn new(streams: &'a [BuiltStream]) -> Self {
+        let all_pairs = streams.iter().flat_map(|stream| stream.labels.as_ref().iter_bytes());
+        let mut positions = HashMap::default();
+        // In stream order, the values of a name are mostly sorted already, which a stable sort exploits.
+        let mut pairs: Vec<_> = all_pairs.filter(|pair| positions.insert(*pair, 0).is_none()).collect();
+        pairs.sort_by_key(|(name, _)| *name);
+        pairs.chunk_by_mut(|a, b| a.0 == b.0).for_each(|pairs| pairs.sort_by_key(|(_, value)| *value));
+        positions.extend(pairs.iter().copied().zip(0..));
+
+        let mut stream_pairs = Vec::new();
+        for labels in streams.iter().map(|stream| stream.labels.as_ref()) {
+            put_varint(&mut stream_pairs, labels.iter_bytes().count() as u64);
+            labels.iter_bytes().for_each(|pair| put_varint(&mut stream_pairs, positions[&pair]));
+        }
+        Self { pairs, stream_pairs }
     }
 }
 

@@ -1,10 +1,10 @@
-//! Copies row groups of other blocks into a block without re-encoding them.
+//! Copies row groups and line pages of other blocks into a block without re-encoding them.
 
 use std::io::Write;
 
 use skald_model::{EntryHash, LabelsRef, Timestamp};
 
-use super::BlockWriter;
+use super::{BlockWriter, Compression, SourcePage};
 use crate::block::error::{Error, Result};
 use crate::block::footer::RowGroupMeta;
 use crate::block::format::MAX_BLOCK_ROWS;
@@ -12,6 +12,18 @@ use crate::block::meta::BlockMeta;
 use crate::block::row_groups::RowGroupLayout;
 
 impl<W: Write> BlockWriter<W> {
+    /// Announces that the next rows are probably those of `source`, whose compressed bytes can then be reused. A wrong
+    /// announcement only costs a short page.
+    pub(crate) fn expect_page(&mut self, source: SourcePage<'_>) -> Result<()> {
+        // The body also has the lengths of the lines.
+        let usual_bytes = self.page_bytes / 2..self.page_bytes * 9 / 8;
+        if self.compression == Compression::Fast && usual_bytes.contains(&source.uncompressed.len()) {
+            self.flush_line_page()?;
+            self.lines.expect_page(source);
+        }
+        Ok(())
+    }
+
     /// Copies the `bytes` of row group `group` of block `source`, whose indexes must be loaded. The caller must
     /// then pass each of its rows to [`BlockWriter::count_copied_row`].
     pub(crate) fn copy_row_group(

@@ -338,7 +338,7 @@ fn chunk_bounds(pages: &[Bounds], column: Column) -> Option<Bounds> {
 /// Appends the labels as a JSON object.
 fn write_json(labels: &Labels, out: &mut Vec<u8>) {
     out.push(b'{');
-    for (i, (name, value)) in labels.iter().enumerate() {
+    for (i, (name, value)) in labels.as_ref().iter_bytes().enumerate() {
         if i > 0 {
             out.push(b',');
         }
@@ -349,8 +349,15 @@ fn write_json(labels: &Labels, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-fn write_json_string(value: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, value).expect("writing to a Vec cannot fail");
+fn write_json_string(value: &[u8], out: &mut Vec<u8>) {
+    // `fold` does not short-circuit like `any`, so the compiler can vectorize it.
+    if value.iter().fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'"') | (*byte == b'\\')) {
+        return serde_json::to_writer(out, &String::from_utf8_lossy(value))
+            .expect("writing to a Vec cannot fail");
+    }
+    out.push(b'"');
+    out.extend_from_slice(value);
+    out.push(b'"');
 }
 
 /// The structured metadata of the current page.

@@ -1,11 +1,14 @@
 //! Encodes the `line` column as `DELTA_LENGTH_BYTE_ARRAY` pages of bounded uncompressed size.
 
-use super::{Compression, FAST_ZSTD_LEVEL};
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+use super::Compression;
+use super::line_compressor::LineCompressor;
 use crate::block::delta;
 use crate::block::error::Result;
 use crate::block::footer::{ColumnChunkMeta, PageLocation};
 use crate::block::format::{Column, Encoding};
-use crate::block::page::{self, Compressor};
+use crate::block::page;
 
 /// Bounds pages of very short or empty lines, which would not reach the size limit.
 const MAX_PAGE_ROWS: usize = 12 << 10;
@@ -14,9 +17,35 @@ const MAX_PAGE_ROWS: usize = 12 << 10;
 const PAGE_GROWTH_RATIO: usize = 6;
 const MAX_PAGE_GROWTH: usize = 4;
 
+/// A line page of another block.
+#[derive(Clone, Copy)]
+pub(crate) struct SourcePage<'a> {
+    pub(crate) rows: usize,
+    /// The page body: the packed lengths, then the lines.
+    pub(crate) uncompressed: &'a [u8],
+    pub(crate) compressed: &'a [u8],
+}
+
+/// The [`SourcePage`] that the current page is expected to equal.
+struct ExpectedPage {
+    rows: usize,
+    /// Of the uncompressed body.
+    hash: u128,
+    compressed: Vec<u8>,
+}
+
+impl ExpectedPage {
+    fn equals(&self, parts: &[&[u8]]) -> bool {
+        let mut hasher = Xxh3::new();
+        parts.iter().for_each(|part| hasher.update(part));
+        hasher.digest128() == self.hash
+    }
+}
+
 /// Buffers the lines of the current page and the pages of the current row group.
 pub(super) struct LineColumn {
-    compressor: Compressor,
+    compressor: LineCompressor,
+    expected: Option<ExpectedPage>,
     min_page_bytes: usize,
     max_page_bytes: usize,
     /// The size of the current page, which follows the compression ratio of the previous one.
@@ -36,12 +65,13 @@ pub(super) struct LineColumn {
 
 impl LineColumn {
     pub(super) fn new(page_bytes: usize, compression: Compression) -> Result<Self> {
-        let (compressor, max_page_bytes) = match compression {
-            Compression::Fast => (Compressor::new(FAST_ZSTD_LEVEL)?, page_bytes),
-            Compression::Strong => (Compressor::strong()?, MAX_PAGE_GROWTH * page_bytes),
+        let max_page_bytes = match compression {
+            Compression::Fast => page_bytes,
+            Compression::Strong => MAX_PAGE_GROWTH * page_bytes,
         };
         Ok(Self {
-            compressor,
+            compressor: LineCompressor::new(compression)?,
+            expected: None,
             min_page_bytes: page_bytes,
             max_page_bytes,
             page_bytes,
@@ -72,7 +102,15 @@ impl LineColumn {
 
     /// Returns `true` if a line of `len` bytes fits in the current page. Any line fits in an empty page.
     pub(super) fn has_capacity(&self, len: usize) -> bool {
-        self.is_empty() || (self.data.len() + len <= self.page_bytes && self.lengths.len() < MAX_PAGE_ROWS)
+        let max_rows = self.expected.as_ref().map_or(MAX_PAGE_ROWS, |page| page.rows.min(MAX_PAGE_ROWS));
+        self.is_empty() || (self.data.len() + len <= self.page_bytes && self.lengths.len() < max_rows)
+    }
+
+    /// Ends the current page after as many rows as `source` has. If it then has the same lines, it is not compressed again.
+    pub(super) fn expect_page(&mut self, source: SourcePage<'_>) {
+        let SourcePage { rows, uncompressed, compressed } = source;
+        self.expected =
+            Some(ExpectedPage { rows, hash: xxh3_128(uncompressed), compressed: compressed.to_vec() });
     }
 
     pub(super) fn push(&mut self, line: &[u8]) {
@@ -100,7 +138,13 @@ impl LineColumn {
         delta::encode(self.lengths.iter().map(|l| i64::from(*l)), &mut self.packed_lengths);
         let uncompressed_size = self.packed_lengths.len() + self.data.len();
         let (prefix, rest) = self.data.split_at(std::mem::take(&mut self.prefix_bytes));
-        let compressed = self.compressor.compress_parts(&[&self.packed_lengths, prefix, rest])?;
+        let parts = [&self.packed_lengths, prefix, rest];
+
+        let expected = self.expected.take();
+        let compressed = match &expected {
+            Some(page) if page.equals(&parts) => &page.compressed,
+            _ => self.compressor.compress(&parts)?,
+        };
 
         let n = self.lengths.len();
         let size = page::write(

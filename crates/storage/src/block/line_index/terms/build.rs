@@ -12,7 +12,7 @@ use skald_model::{PREFETCH_BATCH, StringInterner};
 use super::{METADATA, SEPARATOR, TermIndex};
 use crate::block::error::Result;
 use crate::block::line_index::{IndexBuilder, LoadedPart, PageMasks, PageSet, PageText};
-use crate::block::page::{Compressor, put_compressed};
+use crate::block::page::{Compressor, Tuning, put_compressed};
 
 /// Sorted terms compress better at this level than at the one for lines, and there are few of them.
 const ZSTD_LEVEL: i32 = 3;
@@ -203,9 +203,17 @@ impl IndexBuilder for TermIndexBuilder {
             }
             put_varint(&mut lengths, (postings.len() - start) as u64);
         }
-        let (mut header, mut compressor) = (Vec::new(), Compressor::new(ZSTD_LEVEL)?);
+
+        let mut header = Vec::new();
+        let mut general = Compressor::new(ZSTD_LEVEL)?;
+        let mut nearby = Compressor::tuned(Tuning::NEARBY)?;
         for part in [pages, dictionary, lengths, postings] {
-            put_compressed(&part, &mut compressor, &mut header)?;
+            // Words have recurring parts and occur together. Among IDs, any distant match is a costly accident.
+            let mut candidates = [Vec::new(), Vec::new()];
+            put_compressed(&part, &mut general, &mut candidates[0])?;
+            put_compressed(&part, &mut nearby, &mut candidates[1])?;
+            header
+                .extend_from_slice(std::cmp::min_by_key(&candidates[0], &candidates[1], |bytes| bytes.len()));
         }
         Ok((header, Vec::new()))
     }
