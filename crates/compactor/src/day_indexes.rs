@@ -14,15 +14,18 @@ use std::time::Duration;
 use skald_model::time::SECOND;
 use skald_model::{TenantId, TimeRange};
 use skald_storage::day_index::{DayIndex, DayIndexes, IndexOptions, Listing, MIN_BLOCKS, is_indexable};
+use skald_storage::rewrite::FINAL_LEVEL;
 use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, DaySummary, partition_date};
 
 use crate::Compactor;
-use crate::plan::FINAL_LEVEL;
 
 /// Bounds the header, the rows and the bitmaps of an index.
 const MAX_BLOCKS: usize = 1024;
 /// An open day gets a new index once this many blocks have none.
 const MIN_NEW_BLOCKS: usize = 8;
+/// A day with fewer than [`MIN_NEW_BLOCKS`] gets no index if the tails of its blocks exceed both of these sizes.
+const LARGE_TAIL_BYTES: u64 = 1 << 20;
+const LARGE_TAIL_PERCENT: u64 = 4;
 /// A new index absorbs an index with up to this many times as many blocks.
 const OPEN_DAY_RATIO: usize = 2;
 const CLOSED_DAY_RATIO: usize = 32;
@@ -101,6 +104,10 @@ impl Compactor {
                 return IndexWork::Later;
             }
         };
+
+        if existing.is_empty() && is_index_too_large(&uncovered) {
+            uncovered.clear();
+        }
 
         // Waiting for the rewrites saves work, but a busy day always has some. Its final blocks must not wait.
         if !rewritten.is_empty() {
@@ -231,6 +238,17 @@ pub(crate) async fn erase_covering(
         }
     }
     Ok(())
+}
+
+/// Returns `true` if an index of a day's `blocks` would save too few requests for its size.
+fn is_index_too_large(blocks: &[Arc<BlockEntry>]) -> bool {
+    // A large tail consists of the labels of many short streams, which the index would repeat.
+    let tail_bytes: u64 =
+        blocks.iter().map(|block| block.size().saturating_sub(block.summary.tail_offset)).sum();
+    let total_bytes: u64 = blocks.iter().map(|block| block.size()).sum();
+    let is_large = tail_bytes > LARGE_TAIL_BYTES.max(total_bytes * LARGE_TAIL_PERCENT / 100);
+
+    is_large && blocks.len() < MIN_NEW_BLOCKS
 }
 
 /// Returns how many of `blocks` one index can scan within its memory. The first always counts.

@@ -34,11 +34,9 @@ use std::sync::Arc;
 
 use skald_model::time::{DAY, SECOND};
 use skald_storage::block::Compression;
-use skald_storage::rewrite::{compression_for_level, slice_index, slices};
+use skald_storage::rewrite::{FINAL_LEVEL, compression_for_level, slice_index, slices};
 use skald_storage::table::BlockEntry;
 
-/// Blocks at or above this level are final.
-pub(crate) const FINAL_LEVEL: u8 = skald_storage::rewrite::FINAL_LEVEL;
 /// A merge of late runs must produce a run at least this many times as large as its largest input.
 const MIN_GROWTH_FACTOR: u64 = 4;
 /// A large slice is written as about this many final blocks, by raising the target block size.
