@@ -259,8 +259,8 @@ fn reuses_only_pages_that_lose_no_row() {
     let newer: Vec<Row> = (29..1029).map(row).collect();
     let runs = [&older, &newer].map(|rows| vec![write_block(rows, &strong).0]);
 
-    let (files, ..) =
-        merge(&runs, |_| Verdict::Keep, MergeOptions { block: fast, ..MergeOptions::default() });
+    let options = MergeOptions { block: fast, fields: Some(field_options()), ..MergeOptions::default() };
+    let (files, ..) = merge(&runs, |_| Verdict::Keep, options);
     assert_eq!(read_rows(&files[0]), model(&[older, newer]));
     assert_sections_match_rows(&files[0]);
 

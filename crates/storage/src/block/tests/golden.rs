@@ -11,6 +11,8 @@ use super::*;
 const V1: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v1.parquet"));
 /// The rows of [`entries`] in three row groups, with the fields that [`field_options`] extracts.
 pub(crate) const V2: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v2.parquet"));
+/// The same as [`V2`], with metadata slots.
+const V3: Bytes = Bytes::from_static(include_bytes!("../../../tests/golden/v3.parquet"));
 
 fn entries() -> Vec<Entry> {
     let entry = |n: u64| {
@@ -40,14 +42,16 @@ fn rejects_version_1() {
 
 /// Fails if the encoding of a section changes but its version does not.
 #[test]
-fn reads_version_2() {
-    assert_eq!(read_entries(&V2), entries());
-    assert_sections_match_rows(&V2);
-    let meta = parse_with_indexes(&V2);
-    assert_eq!((meta.version(), meta.row_groups.len()), (2, 3));
-    assert_eq!(meta.exposed_fields(), ["ip", "level", "run", "sha"]);
-    assert!(meta.sections().get(format::ROLLUP).is_some());
-    for absent in ["warning", "10.0.77.7", "exp_4299", "=0123456789abcdef"] {
-        assert!(meta.probe(&substring_keys(absent)).unwrap().is_empty(), "{absent}");
+fn reads_supported_versions() {
+    for (version, file) in [(2, V2), (3, V3)] {
+        assert_eq!(read_entries(&file), entries());
+        assert_sections_match_rows(&file);
+        let meta = parse_with_indexes(&file);
+        assert_eq!((meta.version(), meta.row_groups.len()), (version, 3));
+        assert_eq!(meta.exposed_fields(), ["ip", "level", "run", "sha"]);
+        assert!(meta.sections().get(format::ROLLUP).is_some());
+        for absent in ["warning", "10.0.77.7", "exp_4299", "=0123456789abcdef"] {
+            assert!(meta.probe(&substring_keys(absent)).unwrap().is_empty(), "{absent}");
+        }
     }
 }
