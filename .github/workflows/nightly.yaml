@@ -44,7 +44,11 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
       - run: cargo test --workspace --profile ci --no-run
-      - run: TZ=UTC faketime -m --exclude-monotonic "tomorrow ${{ matrix.start }}" cargo test --workspace --profile ci
+      # rustdoc hangs under faketime. The skipped tests compare the clock with times from the kernel, which it does not shift.
+      - run: >-
+          TZ=UTC faketime -m --exclude-monotonic "tomorrow ${{ matrix.start }}" cargo test --workspace --profile ci --tests --
+          --skip reads_generation_of_path_that_appeared_during_downtime --skip truncates_by_position_size_and_age
+          --skip exports_process_metrics
 
   advisories:
     runs-on: ubuntu-24.04
