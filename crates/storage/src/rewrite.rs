@@ -105,11 +105,10 @@ impl RewriteOptions {
         memory_bytes: u64,
         writer: String,
     ) -> Self {
+        // A block below the final level also stays until it expires if it is in the only run of its slice.
+        let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
         Self {
-            block: BlockOptions {
-                compression: compression_for_level(block.origin.level),
-                ..BlockOptions::default()
-            },
+            block: BlockOptions { compression, ..BlockOptions::default() },
             fields: fields
                 .map(|fields| FieldOptions { queried: block.summary.fields.clone().into(), ..fields }),
             target_bytes: u64::MAX / 2,
