@@ -224,17 +224,18 @@ impl StreamStats {
 
     /// Merges the streams of several sources into one item per label set, sorted by labels.
     pub fn merge_all(streams: impl IntoIterator<Item = StreamStats>) -> Vec<StreamStats> {
-        let mut by_labels: FxHashMap<Labels, StreamStats> = FxHashMap::default();
-        for s in streams {
-            match by_labels.get_mut(&s.labels) {
-                Some(existing) => existing.merge(&s),
-                None => {
-                    by_labels.insert(s.labels.clone(), s);
-                }
+        let mut positions: FxHashMap<Labels, usize> = FxHashMap::default();
+        let mut merged: Vec<StreamStats> = Vec::new();
+        for stream in streams {
+            let position = *positions.entry(stream.labels.clone()).or_insert(merged.len());
+            match merged.get_mut(position) {
+                Some(existing) => existing.merge(&stream),
+                None => merged.push(stream),
             }
         }
-        let mut merged: Vec<StreamStats> = by_labels.into_values().collect();
-        merged.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+
+        // Most sources are sorted, and the stable sort only has to merge such runs.
+        merged.sort_by(|a, b| a.labels.cmp(&b.labels));
         merged
     }
 }

@@ -96,20 +96,22 @@ impl Operator for ListStreams {
                     continue;
                 }
 
-                let stream = &selection.table.streams()[chunk.stream];
-                let stats = StreamStats {
-                    id: stream.id,
-                    labels: stream.labels.clone(),
-                    min_ts,
-                    max_ts,
-                    entries,
-                    bytes,
-                    digest: Digest::default(),
-                };
-                match &mut found[chunk.stream] {
-                    Some(total) => total.merge(&stats),
-                    none => *none = Some(stats),
-                }
+                let total = found[chunk.stream].get_or_insert_with(|| {
+                    let stream = &selection.table.streams()[chunk.stream];
+                    StreamStats {
+                        id: stream.id,
+                        labels: stream.labels.clone(),
+                        min_ts,
+                        max_ts,
+                        entries: 0,
+                        bytes: 0,
+                        digest: Digest::default(),
+                    }
+                });
+                total.min_ts = total.min_ts.min(min_ts);
+                total.max_ts = total.max_ts.max(max_ts);
+                total.entries += entries;
+                total.bytes += bytes;
             }
         }
 

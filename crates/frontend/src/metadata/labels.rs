@@ -3,7 +3,7 @@
 //! The Delta log stores a *summary* of each block, which includes its label values, except for
 //! high-cardinality labels. Day indexes have the rest, so most queries read no blocks.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures::future::try_join;
@@ -67,7 +67,7 @@ async fn run_at(
         let days = stream::iter(table.dates(task.range))
             .map(|date| run_on_day(frontend, task, query, replicas.view(), &table, date, &rules).boxed());
         let mut days = days.buffer_unordered(MAX_CONCURRENT_DAYS);
-        let mut results = BTreeSet::new();
+        let mut results = HashSet::new();
         let mut bytes = 0;
         while let Some(found) = days.try_next().await? {
             for text in found {
@@ -83,12 +83,15 @@ async fn run_at(
     let (in_memory, mut results) =
         try_join(ingester_streams(task, &replicas, &table, &rules), stored).await?;
 
-    let mut unflushed = BTreeSet::new();
+    let mut unflushed = HashSet::new();
     for stream in &in_memory {
         query.add_stream(stream, &mut unflushed);
     }
     results.extend(unflushed.into_iter().map(String::from));
-    Ok(results.into_iter().collect())
+
+    let mut results = Vec::from_iter(results);
+    results.sort_unstable();
+    Ok(results)
 }
 
 /// Returns the results in the blocks of one day, so that a query never holds the streams of its entire range.
@@ -103,7 +106,7 @@ async fn run_on_day(
 ) -> Result<Vec<String>> {
     let day = table.load([date]).await?;
     let mut remaining = RemainingBlocks::new(day.select(task.range, &task.selectors), rules, task.range);
-    let mut results = BTreeSet::new();
+    let mut results = HashSet::new();
 
     // Keep only the blocks whose summary cannot provide the result.
     remaining.blocks.retain(|block| {
@@ -129,7 +132,7 @@ fn selects_all_streams(block: &BlockEntry, task: &StreamsTask) -> bool {
 impl LabelQuery<'_> {
     /// Adds the results for all streams of a block from its summary. Returns `false` if the summary omits
     /// some of them.
-    fn try_add_summary<'b>(self, block: &'b BlockEntry, results: &mut BTreeSet<&'b str>) -> bool {
+    fn try_add_summary<'b>(self, block: &'b BlockEntry, results: &mut HashSet<&'b str>) -> bool {
         let labels = &block.summary.label_values;
         match self {
             Self::Names if labels.has_all_names() => results.extend(labels.names()),
@@ -143,7 +146,7 @@ impl LabelQuery<'_> {
         true
     }
 
-    fn add_stream<'s>(self, stream: &'s StreamStats, results: &mut BTreeSet<&'s str>) {
+    fn add_stream<'s>(self, stream: &'s StreamStats, results: &mut HashSet<&'s str>) {
         match self {
             Self::Names => results.extend(stream.labels.iter().map(|(name, _)| name)),
             Self::Values(name) => results.extend(stream.labels.get(name)),
