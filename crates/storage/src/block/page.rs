@@ -167,12 +167,12 @@ impl Compressor {
         Ok(&self.buffer[..n])
     }
 
-    /// Compresses one or more `parts` into one frame, starting a new zstd block for each. A reader can stop after any
+    /// Compresses up to three `parts` into one frame, starting a new zstd block for each. A reader can stop after any
     /// block, and each has its own entropy tables: keeping the lengths apart makes line pages 1.5% smaller.
     pub(crate) fn compress_parts(&mut self, parts: &[&[u8]]) -> Result<&[u8]> {
         let uncompressed_size: usize = parts.iter().map(|part| part.len()).sum();
         // Each flush may add a block header.
-        self.reserve(uncompressed_size + 32 * parts.len());
+        self.reserve(uncompressed_size + 64);
         self.context.set_pledged_src_size(Some(uncompressed_size as u64)).map_err(zstd_error)?;
         let mut out = OutBuffer::around(&mut self.buffer[..]);
         for (index, part) in parts.iter().enumerate() {
@@ -271,18 +271,9 @@ impl FrameReader<'_> {
     }
 }
 
-/// zstd may split a full block of 128 KiB into as many as 16, and a reader then spends more time on their entropy
-/// tables than on their data. It leaves smaller blocks whole.
-const UNSPLIT_BLOCK_BYTES: usize = 127 << 10;
-
 /// Appends `raw` compressed, prefixed with its uncompressed and compressed sizes as `u32`.
 pub(crate) fn put_compressed(raw: &[u8], compressor: &mut Compressor, out: &mut Vec<u8>) -> Result<()> {
-    let compressed = if raw.len() > UNSPLIT_BLOCK_BYTES {
-        compressor.compress_parts(&raw.chunks(UNSPLIT_BLOCK_BYTES).collect::<Vec<_>>())?
-    } else {
-        compressor.compress(raw)?
-    };
-
+    let compressed = compressor.compress(raw)?;
     out.extend_from_slice(&(raw.len() as u32).to_le_bytes());
     out.extend_from_slice(&(compressed.len() as u32).to_le_bytes());
     out.extend_from_slice(compressed);
