@@ -42,10 +42,10 @@ def join_prefixed(items):
     return b"".join(varint(len(item)) + item for item in items)
 
 
-def compress(data):
-    """Compresses with the smallest window, so that the repetition of copies saves nothing."""
-    parameters = zstandard.ZstdCompressionParameters.from_level(3, window_log=10)
-    packed = zstandard.ZstdCompressor(compression_params=parameters).compress(data)
+def compress(data, frames=1):
+    """Compresses `data` as independent frames. With one for each slice, the repetition of copies saves nothing."""
+    compressor, size = zstandard.ZstdCompressor(level=3, write_content_size=False), max(1, -(-len(data) // frames))
+    packed = b"".join(compressor.compress(data[at:at + size]) for at in range(0, max(1, len(data)), size))
     return struct.pack("<II", len(data), len(packed)) + packed
 
 
@@ -136,11 +136,11 @@ class RealIndex:
                     keys.append(bytes.fromhex(ids[1][:16]) + key[8:])
                 encoded.append(positions[ids])
             records += [b"".join([encoded[key] + totals for key, totals in chunks]) for chunks in self.chunks]
-        return compress(join_prefixed(keys)) + compress(join_prefixed(records))
+        return compress(join_prefixed(keys), SLICES_PER_DAY) + compress(join_prefixed(records), SLICES_PER_DAY)
 
     def counts(self):
         keys, records = self.parts(self.header["counts"])
-        return compress(keys) + compress(records * SLICES_PER_DAY)
+        return compress(keys) + compress(records * SLICES_PER_DAY, SLICES_PER_DAY)
 
     def terms(self, section, has_real_slice):
         """Every copy has the terms of its real block, except for the rare word."""
@@ -150,7 +150,7 @@ class RealIndex:
         for term, bitmap in zip(dictionary.split(), bitmaps, strict=True):
             slices = has_real_slice << count * (SLICES_PER_DAY - 1) if term == lines.RARE_WORD.encode() else every_slice
             postings.append((bitmap * slices).to_bytes(count * SLICES_PER_DAY // 8, "little"))
-        return compress(dictionary) + compress(b"".join(postings))
+        return compress(dictionary) + compress(b"".join(postings), SLICES_PER_DAY)
 
 
 class CopiedIndex:
