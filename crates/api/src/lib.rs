@@ -1,4 +1,4 @@
-//! Loki-compatible HTTP API: routing, authentication, push decoding and response encoding.
+//! Loki-compatible HTTP API: routing, push decoding and response encoding.
 //!
 //! This crate decodes pushes without copying lines, parses query parameters, and encodes responses in Loki's
 //! formats. Errors use the status codes and messages that Loki clients expect.
@@ -20,32 +20,18 @@
 //! }
 //! ```
 
-mod active_queries;
-mod analysis;
-pub mod audit;
-pub mod auth;
 mod body;
-mod browser_guard;
-pub mod cluster;
-mod compactor;
-pub mod config;
-pub mod deletes;
-mod drilldown;
-mod entries;
-pub mod error;
+mod handlers;
 mod metrics;
 pub mod push;
-pub mod query;
+mod request;
+mod response;
 pub mod router;
 pub mod routes;
-mod rules;
-pub mod status;
-mod tail;
-mod tenant;
-mod ui;
 
-pub use config::Config;
-pub use deletes::DeleteApi;
-pub use entries::{ResultEncoder, ResultEncoderFactory};
+pub use handlers::deletes::DeleteApi;
+pub use handlers::status::{Flush, Node};
+pub use handlers::{cluster, status};
+pub use response::parquet::{ResultEncoder, ResultEncoderFactory};
 pub use router::{ApiDeps, router};
-pub use status::{Flush, Node};
+pub use skald_http::config::Config;

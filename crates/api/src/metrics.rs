@@ -7,15 +7,13 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use prometheus::{HistogramVec, IntGaugeVec, Registry};
+use skald_auth::{Caller, Route};
+use skald_http::config::Config;
+use skald_http::tenant::tenant_name;
 use skald_runtime::MetricFactory;
 use skald_runtime::http::UncompressedSize;
 use tokio::time::Instant;
 use tracing::Instrument as _;
-
-use crate::auth::Caller;
-use crate::config::Config;
-use crate::routes::Route;
-use crate::tenant::tenant_name;
 
 /// Histogram buckets for request durations, in seconds.
 const DURATION_BUCKETS: &[f64] =

@@ -9,6 +9,12 @@ use axum::response::IntoResponse;
 use axum::{Extension, Router};
 use http::StatusCode;
 use prometheus::Registry;
+use skald_auth::audit::{self, AuditLog, Auditor};
+use skald_auth::signin::SignIn;
+use skald_auth::{Access, Auth, AuthGuard, Route};
+use skald_http::browser_guard::{self, BrowserGuard};
+use skald_http::config::Config;
+use skald_http::error::ApiError;
 use skald_model::TenantLimits;
 use skald_rpc::{Compaction, Distributor, QueryFrontend, Rules};
 use skald_runtime::pool::WorkPool;
@@ -17,28 +23,22 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
 
-use crate::audit::{self, AuditLog, Auditor};
-use crate::auth::signin::SignIn;
-use crate::auth::{self, Access, Auth, AuthGuard};
 use crate::body::budget::{BodyBudget, BodyBudgetConfig, FORMS, PUSHES};
-use crate::browser_guard::{self, BrowserGuard};
-use crate::cluster::{ClusterState, Lifecycle, LifecycleState, Members};
-use crate::compactor::CompactionState;
-use crate::config::Config;
-use crate::deletes::{DeleteApi, DeleteState};
-use crate::entries::ResultEncoderFactory;
-use crate::entries::format::PARQUET_MEDIA_TYPE;
-use crate::error::ApiError;
+use crate::handlers::cluster::{ClusterState, Lifecycle, LifecycleState, Members};
+use crate::handlers::compactor::CompactionState;
+use crate::handlers::deletes::{DeleteApi, DeleteState};
+use crate::handlers::query::QueryState;
+use crate::handlers::rules::RuleState;
+use crate::handlers::status::{Flush, FlushState, Node, StatusState};
+use crate::handlers::tail::TailState;
+use crate::handlers::ui::UiState;
 use crate::metrics::{Metrics, RouteObserver, observe};
 use crate::push::arrival::ArrivalClock;
-use crate::push::{PushState, otlp};
-use crate::query::QueryState;
-use crate::query::params::FormBudget;
-use crate::routes::{self, Route, RouteEntry};
-use crate::rules::RuleState;
-use crate::status::{Flush, FlushState, Node, StatusState};
-use crate::tail::TailState;
-use crate::ui::UiState;
+use crate::push::otlp;
+use crate::push::state::PushState;
+use crate::request::form::FormBudget;
+use crate::response::parquet::{PARQUET_MEDIA_TYPE, ResultEncoderFactory};
+use crate::routes::{self, RouteEntry};
 
 /// Dependencies of the HTTP API. A service is `None` if its role does not run in this process, and its routes
 /// then return 404.
@@ -219,7 +219,7 @@ impl Builder {
             }
             methods = methods.layer(Extension(self.forms.clone()));
             methods = methods.layer(from_fn_with_state(route, audit::admit));
-            methods = methods.layer(from_fn_with_state(self.guard(route.access), auth::require_auth));
+            methods = methods.layer(from_fn_with_state(self.guard(route.access), skald_auth::require_auth));
             self.router = std::mem::take(&mut self.router).route(route.path, methods);
             self.routes.push(route);
         }
@@ -232,7 +232,7 @@ impl Builder {
     /// Adds fallbacks and global middleware. The fallbacks require authentication too, so that
     /// unauthenticated clients get 401 for any path and cannot enumerate routes.
     fn finish(self, auditor: Arc<Auditor>) -> Api {
-        let guard = from_fn_with_state(self.guard(Access::Authenticated), auth::require_auth);
+        let guard = from_fn_with_state(self.guard(Access::Authenticated), skald_auth::require_auth);
         let mut router = self
             .router
             .fallback(not_found.layer(guard.clone()))
@@ -255,8 +255,8 @@ impl Builder {
     }
 }
 
-pub(crate) async fn not_found() -> impl IntoResponse {
-    ApiError::new(StatusCode::NOT_FOUND, "404 page not found")
+async fn not_found() -> impl IntoResponse {
+    ApiError::not_found()
 }
 
 async fn method_not_allowed() -> impl IntoResponse {

@@ -6,21 +6,23 @@
 
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
+use skald_auth::Access::{self, Admin, Authenticated, Delete, Metrics, Open, Operate, Read, Rules, Write};
+use skald_auth::Route;
+use skald_auth::signin::{self, SignIn};
+use skald_auth::whoami::whoami;
 
-use crate::auth::Access::{self, Admin, Authenticated, Delete, Metrics, Open, Operate, Read, Rules, Write};
-use crate::auth::signin::{self, SignIn};
-use crate::auth::whoami::whoami;
-use crate::cluster::{self, ClusterState, LifecycleState};
-use crate::compactor::{self, CompactionState};
-use crate::deletes::{self, DeleteState};
+use crate::handlers::cluster::{self, ClusterState, LifecycleState};
+use crate::handlers::compactor::{self, CompactionState};
+use crate::handlers::deletes::{self, DeleteState};
+use crate::handlers::query::QueryState;
+use crate::handlers::rules::{self, RuleState};
+use crate::handlers::status::{self, FlushState, StatusState};
+use crate::handlers::tail::{self, TailState};
+use crate::handlers::ui::{self, UiState};
+use crate::handlers::{active_queries, analysis, detected, drilldown, entries, query, volume};
+use crate::push;
 use crate::push::documents::{bulk, elasticsearch, json_lines, text};
-use crate::push::{self, PushState};
-use crate::query::{self, QueryState, detected, volume};
-use crate::rules::{self, RuleState};
-use crate::status::{self, FlushState, StatusState};
-use crate::tail::{self, TailState};
-use crate::ui::{self, UiState};
-use crate::{active_queries, analysis, drilldown, entries};
+use crate::push::state::PushState;
 
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
@@ -45,8 +47,8 @@ pub(crate) fn process_routes() -> Vec<RouteEntry<StatusState>> {
 
 pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
     vec![
-        route(Write, POST, "/loki/api/v1/push", push::push_v1),
-        route(Write, POST, "/api/prom/push", push::push_legacy),
+        route(Write, POST, "/loki/api/v1/push", push::loki::push_v1),
+        route(Write, POST, "/api/prom/push", push::loki::push_legacy),
         route(Write, POST, push::otlp::HTTP_PATH, push::otlp::export_http),
         route(Write, POST, push::otlp::GRPC_PATH, push::otlp::export_grpc),
         route(Write, POST, "/insert/jsonline", json_lines::push),
@@ -179,19 +181,6 @@ pub(crate) fn root_routes() -> Vec<RouteEntry<()>> {
     vec![route(Authenticated, GET.or(POST), "/", elasticsearch::root)]
 }
 
-/// A path and the methods that one handler serves on it.
-#[derive(Clone, Copy, Debug)]
-pub struct Route {
-    /// The required permission. A path whose methods need different permissions has one route per permission.
-    pub access: Access,
-    /// The HTTP methods. `GET` implies `HEAD`.
-    pub methods: MethodFilter,
-    /// The path, with parameters in braces.
-    pub path: &'static str,
-    /// Whether `GET` has side effects, for compatibility with Loki tooling. Browsers must then use `POST`.
-    pub has_mutating_get: bool,
-}
-
 /// A route and its handler, which takes the state `S`.
 pub(crate) type RouteEntry<S> = (Route, MethodRouter<S>);
 
@@ -213,18 +202,6 @@ fn mutating_get_route<S: Clone + Send + Sync + 'static, T: 'static>(
 ) -> RouteEntry<S> {
     let (route, methods) = route(access, methods, path, handler);
     (Route { has_mutating_get: true, ..route }, methods)
-}
-
-impl Route {
-    /// Derives the `route` metric label from the path as Loki does, for example
-    /// `loki_api_v1_label_name_values`.
-    pub(crate) fn metric_label(&self) -> String {
-        let words = self.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-        match words.collect::<Vec<_>>().join("_") {
-            root if root.is_empty() => "root".to_owned(),
-            name => name.to_ascii_lowercase(),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -77,8 +77,8 @@ pub(crate) struct Config {
     /// The tenant of all requests when `auth_enabled` is off.
     pub(crate) no_auth_tenant: String,
     /// Users and their permissions.
-    pub(crate) auth: skald_api::auth::AuthConfig,
-    pub(crate) audit: skald_api::audit::AuditConfig,
+    pub(crate) auth: skald_auth::AuthConfig,
+    pub(crate) audit: skald_auth::audit::AuditConfig,
     pub(crate) lbac: LbacSection,
     pub(crate) server: Server,
     pub(crate) common: Common,
@@ -110,8 +110,8 @@ impl Default for Config {
             target: "all".into(),
             auth_enabled: false,
             no_auth_tenant: "fake".into(),
-            auth: skald_api::auth::AuthConfig::default(),
-            audit: skald_api::audit::AuditConfig::default(),
+            auth: skald_auth::AuthConfig::default(),
+            audit: skald_auth::audit::AuditConfig::default(),
             lbac: LbacSection::default(),
             server: Server::default(),
             common: Common::default(),

@@ -111,9 +111,9 @@ fn print_secret_hash(is_token: bool) -> anyhow::Result<()> {
     std::io::stdin().read_line(&mut secret).map_err(|e| anyhow::anyhow!("failed to read the secret: {e}"))?;
     let secret = secret.trim_end_matches(['\r', '\n']);
     let (name, hash) = if is_token {
-        ("sha256", skald_api::auth::hash_token(secret))
+        ("sha256", skald_auth::hash_token(secret))
     } else {
-        ("password", skald_api::auth::hash_password(secret))
+        ("password", skald_auth::hash_password(secret))
     };
     println!("{name}: \"{}\"", hash.map_err(anyhow::Error::msg)?);
     Ok(())

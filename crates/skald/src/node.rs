@@ -26,7 +26,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use prometheus::Registry;
-use skald_api::auth::{Auth, MetricsOpen};
+use skald_auth::{Auth, MetricsOpen};
 use skald_cluster::PeerTokens;
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;

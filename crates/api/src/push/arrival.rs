@@ -7,7 +7,9 @@ use skald_model::time::SECOND;
 use skald_model::{EntryRef, Timestamp};
 use skald_runtime::Clock;
 
-use super::NO_TIMESTAMP;
+/// The timestamp that Loki assigns to an entry without one: Go's zero time, 0001-01-01, which as 64-bit
+/// nanoseconds wraps around to a date in 1754.
+pub const NO_TIMESTAMP: Timestamp = -6_795_364_578_871_345_152;
 
 /// How far timestamps may run ahead of the clock. They follow a clock that is set back by more, because
 /// entries from the future are rejected or hidden from queries.

@@ -1,6 +1,6 @@
 //! The memory budget for decoding a push, and the errors that decoders return.
 
-use skald_model::{Error, Limits};
+use skald_model::{EntryRef, Error, Limits, PushStream};
 
 /// Resource limits for decoding one push. The default is unlimited.
 #[derive(Clone, Copy, Debug)]
@@ -91,4 +91,19 @@ impl From<DecodeError> for Error {
             DecodeError::Invalid(error) => *error,
         }
     }
+}
+
+/// Returns the memory that a decoded push uses in addition to its body, in bytes. Each entry needs an
+/// `EntryRef`, which locates its line in the body, and each stream needs a `PushStream`.
+pub(super) fn overhead_bytes(entries: usize, streams: usize) -> usize {
+    entries * size_of::<EntryRef>() + streams * size_of::<PushStream>()
+}
+
+/// Returns the maximum [`overhead_bytes`] allowed for a body of `body_bytes`.
+///
+/// An empty protobuf entry takes two bytes in the body but needs a whole `EntryRef`, so without this limit a
+/// body of empty entries would expand to 12 times its size. Real pushes stay far below the limit, because the
+/// timestamp of each entry alone takes about 12 bytes of the body.
+pub(super) fn max_overhead_bytes(body_bytes: usize) -> usize {
+    body_bytes * 4 + (1 << 20)
 }

@@ -7,12 +7,9 @@ use bytes::{Buf as _, Bytes};
 use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use skald_model::Error;
 
-use super::encoding::Compression;
+use super::encoding::{Compression, DECOMPRESSED_SIZE_SETTING};
 use crate::body::budget::BodyReservation;
 use crate::body::too_large;
-
-/// Name of the setting that limits the decompressed size of a push.
-pub(super) const DECOMPRESSED_SIZE_SETTING: &str = "distributor.max_decompressed_size";
 
 /// Maximum output of one step, in bytes.
 const STEP_BYTES: usize = 4 << 20;

@@ -24,16 +24,16 @@ use std::sync::Arc;
 use axum::extract::Request;
 use bytes::Bytes;
 use http::{HeaderMap, header};
+use skald_http::params::Params;
+use skald_http::tenant::request_tenant;
 use skald_model::{Error, Limits, TenantId};
 
 use self::mapping::FieldMapping;
-use super::PushState;
 use super::arrival::ArrivalClock;
 use super::decode_budget::{DecodeBudget, DecodeError};
 use super::encoding::Compression;
+use super::state::{PushState, decode_with_budget};
 use crate::body::budget::BodyReservation;
-use crate::query::params::Params;
-use crate::tenant::request_tenant;
 
 /// What a decoder needs besides the body.
 struct DecodeContext {
@@ -79,7 +79,7 @@ impl Upload {
         let (reservation, budget) = (&mut self.reservation, DecodeBudget::from_limits(&self.context.limits));
         let body_bytes = reservation.bytes();
         let estimate = (estimate + 4096).min(reservation.max_growth_bytes());
-        let (decoded, used_bytes) = super::decode_with_budget(reservation, estimate, budget, work).await?;
+        let (decoded, used_bytes) = decode_with_budget(reservation, estimate, budget, work).await?;
         reservation.shrink_to(body_bytes + used_bytes);
         Ok(decoded)
     }

@@ -18,15 +18,15 @@ use bytes::Bytes;
 use skald_model::batch::Entries;
 use skald_model::label_text::is_label_name;
 use skald_model::labels::write_go_quoted;
-use skald_model::{EntryRef, Error, Labels, Push, PushLabels, PushStream, Timestamp};
-use skald_model::{line_time, rfc3339};
+use skald_model::{EntryRef, Error, Labels, Push, PushLabels, PushStream, Timestamp, line_time, rfc3339};
 
 use self::reader::{Reader, SyntaxError};
-use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
-use super::decompress::DECOMPRESSED_SIZE_SETTING;
+use super::arrival::NO_TIMESTAMP;
+use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError, max_overhead_bytes, overhead_bytes};
+use super::encoding::DECOMPRESSED_SIZE_SETTING;
 use super::malformed::MalformedRecords;
 use super::metadata::MetadataPacker;
-use super::{NO_TIMESTAMP, utf8};
+use super::utf8;
 
 /// The version of the push API, which determines the JSON format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,8 +204,7 @@ impl Decoder<'_> {
     fn add_stream(&mut self) -> Result<(), DecodeError> {
         // Before the vector grows, reject a flood of tiny streams, which would expand many times in memory.
         if self.streams.len() == self.streams.capacity()
-            && super::overhead_bytes(self.refs.len(), self.streams.len())
-                > super::max_overhead_bytes(self.reader.len())
+            && overhead_bytes(self.refs.len(), self.streams.len()) > max_overhead_bytes(self.reader.len())
         {
             return Err(SyntaxError::new(self.reader.offset(), "fewer streams in a push of this size").into());
         }

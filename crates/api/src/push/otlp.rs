@@ -8,41 +8,36 @@
 //! not retry it. See <https://opentelemetry.io/docs/specs/otlp/>.
 
 mod decode;
+mod format;
 mod grpc;
 mod json;
 mod response;
-mod rules;
+pub(super) mod rules;
+mod status;
 mod value;
 
 use axum::extract::{Request, State};
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
+use skald_http::error::HandlerResult;
+use skald_http::response::no_content;
+use skald_http::tenant::request_tenant;
 use skald_model::{Error, Kind, TenantId};
 
 use self::decode::Decoded;
+use self::format::Format;
 use self::response::PartialSuccess;
-pub(crate) use self::response::encode_errors;
-pub(crate) use self::rules::RuleCache;
 use super::decode_budget::DecodeBudget;
-use super::encoding::{self, Compression};
-use super::{PushState, no_content, no_streams_error};
+use super::encoding::Compression;
+use super::state::{PushState, decode_with_budget, memory_bytes, no_streams_error};
 use crate::body::budget::BodyReservation;
-use crate::error::HandlerResult;
-use crate::tenant::request_tenant;
 
-/// The path of OTLP/HTTP.
-pub(crate) const HTTP_PATH: &str = "/otlp/v1/logs";
+pub(crate) use self::format::HTTP_PATH;
+pub(crate) use self::response::encode_errors;
 
 /// The path of OTLP/gRPC. Clients cannot add a prefix to it.
 pub const GRPC_PATH: &str = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
-
-/// The encoding of a request and of its response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Format {
-    Json,
-    Protobuf,
-}
 
 /// An export request whose body has been read.
 struct Export {
@@ -99,8 +94,8 @@ impl Export {
         let estimate = decode::estimate_decode_bytes(message.len()).min(reservation.max_growth_bytes());
         let work = move |budget| decode::decode(format, &message, &rules, budget);
         let Decoded { mut push, mut partial, has_records } =
-            super::decode_with_budget(&mut reservation, estimate, budget, work).await?;
-        reservation.resize(super::memory_bytes(&push)).await?;
+            decode_with_budget(&mut reservation, estimate, budget, work).await?;
+        reservation.resize(memory_bytes(&push)).await?;
         if push.streams.is_empty() {
             return Ok((has_records || partial != PartialSuccess::default()).then_some(partial));
         }
@@ -129,25 +124,6 @@ impl Export {
 /// Returns `true` if ingestion is blocked with a 2xx status such as Loki's 260, which OTLP does not have.
 fn is_blocked_silently(error: &Error) -> bool {
     matches!(error.kind, Kind::Blocked(200..300))
-}
-
-impl Format {
-    fn from_headers(headers: &HeaderMap) -> Result<Self, Error> {
-        match encoding::media_type(headers)?.as_str() {
-            "application/json" => Ok(Self::Json),
-            "application/x-protobuf" | "application/protobuf" => Ok(Self::Protobuf),
-            other => Err(Error::invalid(format!(
-                "content type: {other} is not supported, expected application/json or application/x-protobuf"
-            ))),
-        }
-    }
-
-    fn media_type(self) -> &'static str {
-        match self {
-            Self::Json => "application/json",
-            Self::Protobuf => "application/x-protobuf",
-        }
-    }
 }
 
 fn compression(headers: &HeaderMap) -> Result<Compression, Error> {

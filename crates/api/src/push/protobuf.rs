@@ -12,12 +12,12 @@ use skald_model::batch::Entries;
 use skald_model::varint::{MAX_VARINT_BYTES, get_varint};
 use skald_model::{EntryRef, Error, Push, PushLabels, PushStream, Timestamp};
 
-use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
-use super::decompress::DECOMPRESSED_SIZE_SETTING;
-use super::encoding::{decompress_snappy, snappy_decompressed_len};
+use super::arrival::NO_TIMESTAMP;
+use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError, max_overhead_bytes, overhead_bytes};
+use super::encoding::{DECOMPRESSED_SIZE_SETTING, decompress_snappy, snappy_decompressed_len};
 use super::malformed::MalformedRecords;
 use super::metadata::MetadataPacker;
-use super::{NO_TIMESTAMP, utf8};
+use super::utf8;
 
 /// Estimates the memory to decode a typical message of `message_len` bytes, including the message.
 pub(crate) fn estimate_decode_bytes(message_len: usize) -> usize {
@@ -232,8 +232,8 @@ impl<'a> Decoder<'a> {
 
     /// Rejects a flood of tiny entries or streams, which would expand to many times its size in memory.
     fn check_overhead(&self) -> Result<(), ProtobufError> {
-        let overhead = super::overhead_bytes(self.refs.len(), self.streams.len());
-        if overhead > super::max_overhead_bytes(self.body.len()) {
+        let overhead = overhead_bytes(self.refs.len(), self.streams.len());
+        if overhead > max_overhead_bytes(self.body.len()) {
             Err(ProtobufError::ExcessiveOverhead)
         } else {
             Ok(())

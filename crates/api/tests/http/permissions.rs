@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
+use Kind::{ChangeRules, ControlTenant, Delete, Operate, Page, Public, Push, Read};
 use axum::body::Body;
 use axum::routing::MethodFilter;
 use http::{Method, Request};
-use skald_api::auth::{Auth, AuthConfig, hash_token};
+use skald_api::Config;
 use skald_api::router::{Api, build_api};
-use skald_api::{Config, routes::Route};
+use skald_auth::{Auth, AuthConfig, Route, hash_token};
 
 use crate::services::{MockServices, TestResponse, deps, send};
 
@@ -26,8 +27,6 @@ enum Kind {
     ControlTenant,
     Operate,
 }
-
-use Kind::{ChangeRules, ControlTenant, Delete, Operate, Page, Public, Push, Read};
 
 const PUSH_PATHS: [&str; 14] = [
     "/loki/api/v1/push",

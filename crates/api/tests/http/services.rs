@@ -10,14 +10,13 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use prometheus::Registry;
-use skald_api::auth::Auth;
 use skald_api::cluster::{Lifecycle, MemberStatus, Members};
 use skald_api::status::ConfigView;
 use skald_api::{ApiDeps, Config, DeleteApi, Node, router};
+use skald_auth::Auth;
 use skald_model::{
     Error, GroupVolume, Kind, LabelPolicy, Limits, Push, QueryStats, Result, StreamId, TenantId,
 };
-use skald_rpc::Rules;
 use skald_rpc::compaction::TableStatus;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
 use skald_rpc::frontend::{
@@ -31,7 +30,7 @@ use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, FieldColumnStats, LogResult, LogTask, MetricResult, MetricTask, StreamStats,
     StreamsTask, VolumesTask,
 };
-use skald_rpc::{Compaction, DeleteRequests, Distributor, Ingester, QueryFrontend, Rejections};
+use skald_rpc::{Compaction, DeleteRequests, Distributor, Ingester, QueryFrontend, Rejections, Rules};
 use skald_runtime::Tasks;
 use skald_runtime::clock::ManualClock;
 use skald_runtime::metrics::BuildInfo;

@@ -64,7 +64,7 @@ fn accepts_old_names_of_renamed_settings() {
 
 #[test]
 fn metrics_open_is_a_boolean_or_auto() {
-    use skald_api::auth::MetricsOpen::{Always, Auto, Never};
+    use skald_auth::MetricsOpen::{Always, Auto, Never};
     for (text, expected) in [("auto", Auto), ("true", Always), ("false", Never), ("no", Never)] {
         let config = load_yaml(&format!("auth: {{metrics_open: {text}}}")).unwrap().config;
         assert_eq!(config.auth.metrics_open, expected);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prometheus::Registry;
-use skald_api::audit::AuditLog;
+use skald_auth::audit::AuditLog;
 use skald_cluster::Topology;
 use skald_distributor::Distributor;
 use skald_model::TenantLimits;

@@ -18,7 +18,7 @@ mod support;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use skald_api::auth::hash_token;
+use skald_auth::hash_token;
 use support::{Server, now, url_encode};
 use tempfile::TempDir;
 

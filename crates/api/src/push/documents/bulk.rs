@@ -13,6 +13,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
+use skald_http::error::http_status;
 use skald_model::{Error, Kind, Labels, LabelsBuilder};
 use skald_rpc::{DiscardReason, Rejections};
 
@@ -21,10 +22,9 @@ use super::elasticsearch::{error_response, error_type, json_response};
 use super::mapping::{field_text, find_field};
 use super::repair::repair_json;
 use super::{DecodeContext, Line, Upload, json_records};
-use crate::error::http_status;
-use crate::push::PushState;
 use crate::push::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
 use crate::push::json::reader::{Reader, SyntaxError};
+use crate::push::state::PushState;
 
 /// The index of items that name none, if the path does not either.
 const DEFAULT_INDEX: &str = "default";

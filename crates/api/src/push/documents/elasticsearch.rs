@@ -9,11 +9,10 @@ use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
+use skald_http::error::ApiError;
 use skald_model::{Error, Kind};
 
-use crate::error::ApiError;
-use crate::push::PushState;
-use crate::router::not_found;
+use crate::push::state::PushState;
 
 const CLUSTER_NAME: &str = "skald";
 
@@ -44,7 +43,7 @@ pub(crate) async fn root(method: Method, headers: HeaderMap) -> Response {
     let is_client = contains(header::ACCEPT, &["elasticsearch", "application/json"])
         || contains(header::USER_AGENT, &["elastic", "logstash", "beat", "opensearch"])
         || headers.keys().any(|name| name.as_str().starts_with("x-elastic-"));
-    if is_client && method != Method::POST { info().await } else { not_found().await.into_response() }
+    if is_client && method != Method::POST { info().await } else { ApiError::not_found().into_response() }
 }
 
 /// `/_{api}`: the cluster and setup APIs.

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Request, State};
 use bytes::Bytes;
+use skald_http::error::HandlerResult;
+use skald_http::response::no_content;
 use skald_model::Error;
 use skald_rpc::Rejections;
 
 use super::builder::{DocumentPush, PushBuilder};
 use super::repair::repair_json;
 use super::{DecodeContext, Upload, json_records};
-use crate::error::HandlerResult;
 use crate::push::decode_budget::{DecodeBudget, DecodeError};
-use crate::push::{PushState, no_content, no_streams_error};
+use crate::push::state::{PushState, no_streams_error};
 
 /// Maximum number of lines that an error names.
 const MAX_LISTED_LINES: usize = 100;

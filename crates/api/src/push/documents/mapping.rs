@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
+use skald_http::params::Params;
 use skald_model::label_text::{is_label_name, parse_label_set};
 use skald_model::{Error, Labels, LabelsBuilder, Limits, Timestamp, line_time};
 
 use crate::push::json::reader::{Reader, SyntaxError};
-use crate::query::params::Params;
 
 /// Maps documents to entries. Built from the URL parameters.
 pub(super) struct FieldMapping {

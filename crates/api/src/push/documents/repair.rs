@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::push::decode_budget::{DecodeBudget, DecodeError};
-use crate::push::decompress::DECOMPRESSED_SIZE_SETTING;
+use crate::push::encoding::DECOMPRESSED_SIZE_SETTING;
 
 const REPLACEMENT: &str = "\u{fffd}";
 

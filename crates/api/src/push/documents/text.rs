@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use axum::extract::{Request, State};
 use bytes::Bytes;
+use skald_http::error::HandlerResult;
+use skald_http::response::no_content;
 use skald_model::batch::Entries;
 use skald_model::lines::split;
 use skald_model::{EntryRef, Limits, Push, PushLabels, PushStream};
@@ -11,9 +13,8 @@ use skald_model::{EntryRef, Limits, Push, PushLabels, PushStream};
 use super::builder::entry;
 use super::repair::repair_text;
 use super::{DecodeContext, Upload, lines};
-use crate::error::HandlerResult;
 use crate::push::decode_budget::{DecodeBudget, DecodeError};
-use crate::push::{PushState, no_content};
+use crate::push::state::PushState;
 
 /// `POST /insert/lines`. The `labels` parameter sets the stream.
 pub(crate) async fn push(State(state): State<PushState>, request: Request) -> HandlerResult {

@@ -12,14 +12,17 @@ use skald_model::batch::Entries;
 use skald_model::limits::OtlpAction;
 use skald_model::{EntryRef, Error, Kind, Labels, LabelsRef, Push, PushLabels, PushStream, Timestamp};
 
+use super::format::Format;
+use super::json;
 use super::response::PartialSuccess;
 use super::rules::OtlpRules;
 use super::value::{Attribute, TextWriter, Value, for_each_element, repair};
-use super::{Format, json};
-use crate::push::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
+use crate::push::arrival::NO_TIMESTAMP;
+use crate::push::decode_budget::{
+    BudgetExceeded, DecodeBudget, DecodeError, max_overhead_bytes, overhead_bytes,
+};
 use crate::push::metadata::MetadataPacker;
 use crate::push::protobuf::{ProtobufError, WireValue, for_each_field};
-use crate::push::{NO_TIMESTAMP, max_overhead_bytes, overhead_bytes};
 
 /// Upper bound on the metadata capacity that is allocated in advance, in bytes.
 const MAX_PREALLOCATED_METADATA_BYTES: usize = 4 << 20;

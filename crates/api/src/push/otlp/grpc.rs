@@ -14,10 +14,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message as _;
+use skald_http::error::ApiError;
 use skald_model::Error;
 
-use super::response::{Any, Status};
-use crate::error::ApiError;
+use super::status::{Any, Status};
 use crate::push::encoding::Compression;
 
 const MEDIA_TYPE: &str = "application/grpc";

@@ -10,7 +10,9 @@ use http::{HeaderValue, StatusCode, header};
 use prost::Message as _;
 use serde_json::json;
 
-use super::{Format, HTTP_PATH, grpc};
+use super::format::{Format, HTTP_PATH};
+use super::grpc;
+use super::status::Status;
 
 /// Upper bound on the size of an error's text, in bytes.
 const MAX_ERROR_BYTES: usize = 16 << 20;
@@ -29,27 +31,6 @@ pub(super) struct PartialSuccess {
 struct ExportResponse {
     #[prost(message, optional, tag = "1")]
     partial_success: Option<PartialSuccess>,
-}
-
-/// `google.rpc.Status`
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(super) struct Status {
-    /// A gRPC status code.
-    #[prost(int32, tag = "1")]
-    pub(super) code: i32,
-    #[prost(string, tag = "2")]
-    pub(super) message: String,
-    #[prost(message, repeated, tag = "3")]
-    pub(super) details: Vec<Any>,
-}
-
-/// `google.protobuf.Any`
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(super) struct Any {
-    #[prost(string, tag = "1")]
-    pub(super) type_url: String,
-    #[prost(bytes = "vec", tag = "2")]
-    pub(super) value: Vec<u8>,
 }
 
 impl PartialSuccess {

@@ -12,7 +12,7 @@ use skald_model::{Limits, Push, PushLabels};
 use super::decode::decode;
 use super::rules::OtlpRules;
 use super::*;
-use crate::push::NO_TIMESTAMP;
+use crate::push::arrival::NO_TIMESTAMP;
 use crate::push::decode_budget::DecodeError;
 
 fn decode_with(format: Format, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {

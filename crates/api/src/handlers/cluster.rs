@@ -1,0 +1,166 @@
+//! Cluster endpoints: ring and member status, and ingester shutdown.
+//!
+//! A member is a process that has joined the cluster by gossip (an instance in Loki). Its roles are the
+//! services that it runs (targets in Loki).
+
+pub(crate) mod html;
+mod member;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use axum::extract::{Request, State};
+use axum::response::{Html, IntoResponse as _, Response};
+use http::{HeaderMap, Method, StatusCode, header};
+use serde_json::{Value, json};
+use skald_http::error::{ApiError, HandlerResult};
+use skald_http::params::Params;
+use skald_http::response::json_response;
+use skald_model::{Result, rfc3339};
+use skald_runtime::Clock;
+
+use crate::request::form::Form;
+
+pub use self::member::MemberStatus;
+
+/// Cluster membership, as needed by the status endpoints.
+#[async_trait]
+pub trait Members: Send + Sync + 'static {
+    /// Returns all known members sorted by name, including those that failed or left.
+    fn members(&self) -> Vec<MemberStatus>;
+
+    /// Removes a dead ingester from the registry. Entries that only this ingester held are lost.
+    ///
+    /// # Errors
+    /// `Kind::NotFound` if no ingester has that name, `Kind::InvalidArgument` if it is alive.
+    async fn forget(&self, name: &str) -> Result<()>;
+}
+
+/// Controls the shutdown of this process's ingester.
+#[async_trait]
+pub trait Lifecycle: Send + Sync + 'static {
+    /// Returns `true` if the next shutdown is marked as permanent.
+    fn is_shutdown_prepared(&self) -> bool;
+
+    /// Marks or unmarks the next shutdown as permanent. On a permanent shutdown, the ingester flushes all
+    /// entries and is removed from the cluster. The mark survives restarts.
+    async fn prepare_shutdown(&self, prepared: bool) -> Result<()>;
+
+    /// Takes the ingester out of service. With `flush`, it first flushes all entries. With `terminate`, the
+    /// process then exits.
+    async fn shutdown(&self, flush: bool, terminate: bool) -> Result<()>;
+}
+
+/// State of the ring and membership handlers.
+#[derive(Clone)]
+pub(crate) struct ClusterState {
+    pub(crate) members: Arc<dyn Members>,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+/// `GET /ring`: lists the ingesters on the ring. `POST /ring` with the form `forget=NAME` removes a dead one.
+pub(crate) async fn ring(State(state): State<ClusterState>, request: Request) -> HandlerResult {
+    let path = request.uri().path().to_owned();
+    let (parts, params) = Form::from_request(request).await?;
+    if parts.method == Method::POST {
+        let name = params.first("forget");
+        if name.is_empty() {
+            return Err(ApiError::bad_request("missing form field \"forget\": expected an ingester name"));
+        }
+        state.members.forget(name).await?;
+        return Ok((StatusCode::FOUND, [(header::LOCATION, path)]).into_response());
+    }
+    let mut members = state.members.members();
+    members.retain(|m| m.registered_at != 0 || m.roles.iter().any(|r| r == "ingester"));
+    let now = state.clock.now();
+    if !accepts_json(&parts.headers) {
+        return Ok(Html(html::render_ring(&members, now)).into_response());
+    }
+    let shards: Vec<Value> = members.iter().map(shard_json).collect();
+    Ok(json_response(&json!({ "shards": shards, "now": rfc3339::format(now) })))
+}
+
+/// `GET /memberlist`: lists all cluster members.
+pub(crate) async fn memberlist(State(state): State<ClusterState>, headers: HeaderMap) -> Response {
+    let statuses = state.members.members();
+    let now = state.clock.now();
+    if !accepts_json(&headers) {
+        return Html(html::render_members(&statuses, now)).into_response();
+    }
+    let members: Vec<Value> = statuses.iter().map(member_json).collect();
+    json_response(&json!({ "members": members, "now": rfc3339::format(now) }))
+}
+
+/// State of the ingester shutdown handlers.
+#[derive(Clone)]
+pub(crate) struct LifecycleState {
+    pub(crate) lifecycle: Arc<dyn Lifecycle>,
+}
+
+/// `/ingester/prepare_shutdown`: `POST` marks the next shutdown as permanent, `DELETE` clears the mark, and
+/// `GET` returns `set` or `unset`.
+pub(crate) async fn prepare_shutdown(State(state): State<LifecycleState>, method: Method) -> HandlerResult {
+    if matches!(method, Method::GET | Method::HEAD) {
+        let status = if state.lifecycle.is_shutdown_prepared() { "set" } else { "unset" };
+        return Ok(format!("{status}\n").into_response());
+    }
+    state.lifecycle.prepare_shutdown(method == Method::POST).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// `GET` and `POST /ingester/shutdown`: returns 204 once the ingester is out of service. Ring tokens are
+/// derived from the member name, so `delete_ring_tokens` has no effect.
+pub(crate) async fn shutdown(State(state): State<LifecycleState>, request: Request) -> HandlerResult {
+    let (parts, params) = Form::from_request(request).await?;
+    // `flush` and `terminate` default to `true`. The result for `delete_ring_tokens` is discarded.
+    let [flush, _, terminate] = ["flush", "delete_ring_tokens", "terminate"]
+        .map(|name| bool_param(&params, name, name != "delete_ring_tokens"));
+    let (flush, terminate) = (flush?, terminate?);
+    skald_auth::audit::store_now(&parts.extensions).await;
+    state.lifecycle.shutdown(flush, terminate).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn bool_param(params: &Params, name: &str, default: bool) -> std::result::Result<bool, ApiError> {
+    match params.first(name) {
+        "" => Ok(default),
+        "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        other => Err(ApiError::bad_request(format!("invalid {name}: expected true or false, got {other:?}"))),
+    }
+}
+
+pub(crate) fn accepts_json(headers: &HeaderMap) -> bool {
+    let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
+    accept.is_some_and(|a| a.contains("application/json"))
+}
+
+/// Returns a `/ring` entry with Loki's field names, plus values that Loki shows only in HTML.
+pub(crate) fn shard_json(member: &MemberStatus) -> Value {
+    json!({
+        "id": member.name,
+        "state": member.state,
+        "address": member.grpc,
+        "timestamp": rfc3339::format(member.last_heartbeat),
+        "registered_timestamp": rfc3339::format(member.registered_at),
+        "read_only": false,
+        "zone": member.zone,
+        "tokens": member.tokens,
+        "ownership": member.ownership,
+    })
+}
+
+fn member_json(member: &MemberStatus) -> Value {
+    json!({
+        "name": member.name,
+        "roles": member.roles,
+        "state": member.state,
+        "alive": member.is_alive,
+        "zone": member.zone,
+        "grpc": member.grpc,
+        "http": member.http,
+        "tokens": member.tokens.len(),
+        "ownership": member.ownership,
+        "last_heartbeat": rfc3339::format(member.last_heartbeat),
+    })
+}

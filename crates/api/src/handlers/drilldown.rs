@@ -1,0 +1,43 @@
+//! `GET /loki/api/v1/drilldown-limits`, which Grafana's Logs Drilldown requests on startup.
+
+use axum::extract::{Request, State};
+use http::StatusCode;
+use serde_json::{Map, Value, json};
+use skald_http::error::{ApiError, HandlerResult};
+use skald_http::response::json_response;
+use skald_http::tenant::request_tenant;
+
+use crate::handlers::status::{LOKI_VERSION, StatusState};
+
+/// Returns the tenant limits listed in `tenant_limits_allow_publish`, and the enabled features.
+pub(crate) async fn limits(State(state): State<StatusState>, request: Request) -> HandlerResult {
+    let tenant = request_tenant(request.headers(), &state.config)?;
+    let limits = state.limits.for_tenant(&tenant);
+    let all = serde_json::to_value(&*limits).map_err(|e| {
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to serialize limits: {e}"))
+    })?;
+    let published: Map<String, Value> = limits
+        .tenant_limits_allow_publish
+        .iter()
+        .filter_map(|name| Some((name.clone(), format_limit(name, all.get(name)?))))
+        .collect();
+    Ok(json_response(&json!({
+        "limits": published,
+        "pattern_ingester_enabled": state.config.patterns_enabled,
+        "version": LOKI_VERSION,
+    })))
+}
+
+/// Converts a duration limit from nanoseconds to a Prometheus duration string. Other limits are unchanged.
+fn format_limit(name: &str, value: &Value) -> Value {
+    match value.as_i64() {
+        Some(nanos) if DURATION_LIMITS.contains(&name) => {
+            Value::from(skald_logql::units::format_prometheus_duration(nanos))
+        }
+        _ => value.clone(),
+    }
+}
+
+/// Limits that Grafana expects as duration strings.
+const DURATION_LIMITS: [&str; 5] =
+    ["max_query_length", "max_query_lookback", "max_query_range", "query_timeout", "retention_period"];

@@ -1,0 +1,252 @@
+//! Live tailing over WebSocket.
+//!
+//! Invalid parameters and query syntax errors are rejected before the upgrade, as plain text. Any later error
+//! closes the socket with code 1011 and a reason, which Grafana displays. Grafana does not reconnect after a
+//! close frame, whatever its code. On shutdown, the connection is therefore dropped without one.
+//!
+//! Unlike Loki, Skald rejects cross-origin connections by default. See
+//! [`browser_guard`](skald_http::browser_guard).
+
+mod frame;
+#[cfg(test)]
+mod tests;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code};
+use axum::extract::{FromRequestParts as _, Request, State};
+use futures::{SinkExt as _, StreamExt as _};
+use skald_auth::Reauthenticator;
+use skald_http::config::Config;
+use skald_http::error::{ApiError, HandlerResult};
+use skald_http::params::Params;
+use skald_http::tenant::request_tenant;
+use skald_logql::{ParseOptions, parse_with_budget};
+use skald_model::regex::RegexBudget;
+use skald_model::{Error, TenantLimits};
+use skald_rpc::QueryFrontend;
+use skald_rpc::tail::{TailBatch, TailQuery, TailStream};
+use skald_runtime::{CancellationToken, Clock, Tasks};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+
+use self::frame::FrameEncoder;
+use crate::request::form::Form;
+use crate::request::{parse, time};
+use crate::response::streams::EncodingFlags;
+
+/// Maximum `delay_for`, as in Loki.
+const MAX_DELAY_SECONDS: i64 = 5;
+/// Pings keep proxies from closing idle connections, and detect dead ones.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Entries within this interval are coalesced: on a busy tail, browsers cannot handle a frame per line.
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// The connection is dropped if the client does not read for this long.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the closing handshake.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Larger client messages terminate the connection. Clients are not expected to send any.
+const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// Maximum length of the reason in a close frame (RFC 6455, section 5.5).
+const MAX_REASON_BYTES: usize = 123;
+
+/// State of the tail handlers.
+#[derive(Clone)]
+pub(crate) struct TailState {
+    pub(crate) config: Arc<Config>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) limits: Arc<dyn TenantLimits>,
+    pub(crate) frontend: Arc<dyn QueryFrontend>,
+    pub(crate) tasks: Tasks,
+}
+
+/// `/loki/api/v1/tail`
+pub(crate) async fn tail(State(state): State<TailState>, request: Request) -> HandlerResult {
+    upgrade(state, request, false).await
+}
+
+/// `/api/prom/tail`
+pub(crate) async fn legacy_tail(State(state): State<TailState>, request: Request) -> HandlerResult {
+    upgrade(state, request, true).await
+}
+
+async fn upgrade(state: TailState, request: Request, legacy: bool) -> HandlerResult {
+    let tenant = request_tenant(request.headers(), &state.config)?;
+    let (mut parts, params) = Form::from_request(request).await?;
+    let loki_strict = state.limits.for_tenant(&tenant).loki_strict;
+    let query = TailQuery {
+        query: parse_query(&params, ParseOptions { loki_strict })?,
+        limit: parse::limit(&params)?,
+        start: parse::time_bounds(&params, state.clock.now())?.0,
+        delay: parse_delay(&params)?,
+        tenant,
+        policy: skald_auth::label_policy(&parts.extensions)?,
+    };
+    let encoder = FrameEncoder { flags: EncodingFlags::from_headers(&parts.headers), legacy };
+    let credentials = Reauthenticator::from_extensions(&parts.extensions);
+    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
+    let upgrade = upgrade.map_err(|e| upgrade_error(&e))?;
+    Ok(upgrade.max_message_size(MAX_MESSAGE_BYTES).on_upgrade(async move |socket| {
+        let TailState { frontend, tasks, .. } = state;
+        tasks.spawn("tail", move |token| {
+            serve(Connection { socket, token, credentials }, frontend, query, encoder)
+        });
+    }))
+}
+
+fn upgrade_error(rejection: &WebSocketUpgradeRejection) -> ApiError {
+    ApiError::bad_request(format!(
+        "Bad Request: tailing requires a WebSocket upgrade: {}",
+        rejection.body_text()
+    ))
+}
+
+/// Returns the validated query, with the `regexp` parameter appended as a line filter.
+fn parse_query(params: &Params, options: ParseOptions) -> Result<String, ApiError> {
+    let mut query = params.first("query").to_owned();
+    let regexp = params.first("regexp");
+    if !regexp.is_empty() {
+        query = format!("{query} |~ {}", time::go_quote(regexp));
+    }
+    let mut regex_budget = RegexBudget::for_inline();
+    match parse_with_budget(&query, options, &mut regex_budget) {
+        // The regexes are too expensive to compile here. The frontend parses the query on a worker thread.
+        Err(_) if regex_budget.is_exceeded() => Ok(query),
+        parsed => parsed.map(|_| query).map_err(|e| ApiError::bad_request(e.to_string())),
+    }
+}
+
+fn parse_delay(params: &Params) -> Result<Duration, ApiError> {
+    let text = params.first("delay_for");
+    if text.is_empty() {
+        return Ok(Duration::ZERO);
+    }
+    let seconds = time::parse_int(text, "Atoi").map_err(ApiError::bad_request)?;
+    if !(0..=MAX_DELAY_SECONDS).contains(&seconds) {
+        return Err(ApiError::bad_request(format!("delay_for can't be greater than {MAX_DELAY_SECONDS}")));
+    }
+    Ok(Duration::from_secs(seconds.unsigned_abs()))
+}
+
+/// An open socket, and a token that is cancelled on shutdown.
+struct Connection {
+    socket: WebSocket,
+    token: CancellationToken,
+    /// Checked before each ping.
+    credentials: Reauthenticator,
+}
+
+enum TailEvent {
+    Ping,
+    Batch(Option<Result<TailBatch, Error>>),
+}
+
+/// `Break` means that the connection ended because of a client disconnect, a tail failure or shutdown.
+type Step<T> = ControlFlow<(), T>;
+
+async fn serve(
+    mut connection: Connection,
+    frontend: Arc<dyn QueryFrontend>,
+    query: TailQuery,
+    encoder: FrameEncoder,
+) {
+    let opened = connection.while_connected(frontend.tail(query)).await;
+    let stream = match opened {
+        ControlFlow::Continue(Ok(stream)) => stream,
+        ControlFlow::Continue(Err(error)) => return connection.close(&error.message).await,
+        ControlFlow::Break(()) => return,
+    };
+    // Either way the connection has ended. Dropping the stream cancels the tail on the ingesters.
+    let (ControlFlow::Continue(()) | ControlFlow::Break(())) = connection.forward(stream, &encoder).await;
+}
+
+impl Connection {
+    /// Sends batches and pings until the connection ends.
+    async fn forward(&mut self, mut stream: TailStream, encoder: &FrameEncoder) -> Step<()> {
+        let mut pings = interval(PING_INTERVAL);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_batch_at = Instant::now();
+        loop {
+            let next = async {
+                let batch = async {
+                    sleep_until(next_batch_at).await;
+                    stream.next().await
+                };
+                tokio::select! {
+                    _ = pings.tick() => TailEvent::Ping,
+                    batch = batch => TailEvent::Batch(batch),
+                }
+            };
+            match self.while_connected(next).await? {
+                TailEvent::Ping => {
+                    if let Err(error) = self.credentials.check().await {
+                        self.close(&error.message).await;
+                        return ControlFlow::Break(());
+                    }
+                    self.send(Message::Ping(Default::default())).await?;
+                }
+                TailEvent::Batch(Some(Ok(batch))) => {
+                    for text in encoder.encode(batch) {
+                        self.send(Message::Text(text)).await?;
+                    }
+                    next_batch_at = Instant::now() + MIN_BATCH_INTERVAL;
+                }
+                TailEvent::Batch(Some(Err(error))) => {
+                    self.close(&error.message).await;
+                    return ControlFlow::Break(());
+                }
+                TailEvent::Batch(None) => {
+                    self.close("tail stream ended").await;
+                    return ControlFlow::Break(());
+                }
+            }
+        }
+    }
+
+    /// Awaits `work` while reading from the socket to detect a disconnect. Returns `Break` on disconnect or
+    /// shutdown.
+    async fn while_connected<T>(&mut self, work: impl Future<Output = T>) -> Step<T> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            let message = tokio::select! {
+                () = self.token.cancelled() => return ControlFlow::Break(()),
+                output = &mut work => return ControlFlow::Continue(output),
+                message = self.socket.recv() => message,
+            };
+            match message {
+                Some(Ok(Message::Close(_))) => {
+                    // Flush the close reply on a best-effort basis.
+                    let _ = timeout(CLOSE_TIMEOUT, self.socket.flush()).await;
+                    return ControlFlow::Break(());
+                }
+                // The WebSocket library replies to pings.
+                Some(Ok(_)) => {}
+                Some(Err(_)) | None => return ControlFlow::Break(()),
+            }
+        }
+    }
+
+    /// Sends a message. Returns `Break` on error, on shutdown, or after [`SEND_TIMEOUT`].
+    async fn send(&mut self, message: Message) -> Step<()> {
+        let sent = tokio::select! {
+            () = self.token.cancelled() => return ControlFlow::Break(()),
+            sent = timeout(SEND_TIMEOUT, self.socket.send(message)) => sent,
+        };
+        match sent {
+            Ok(Ok(())) => ControlFlow::Continue(()),
+            _ => ControlFlow::Break(()),
+        }
+    }
+
+    /// Closes the socket as Loki does when a tail fails.
+    async fn close(&mut self, reason: &str) {
+        let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
+        let frame = CloseFrame { code: close_code::ERROR, reason: Utf8Bytes::from(reason.to_owned()) };
+        if self.send(Message::Close(Some(frame))).await.is_continue() {
+            // Wait for the client's reply, so that the connection is not reset before it has read the reason.
+            let _ = timeout(CLOSE_TIMEOUT, self.socket.recv()).await;
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Encodes tail batches as JSON text frames, in the v1 or legacy format.
+
+use axum::extract::ws::Utf8Bytes;
+use skald_model::{LogEntry, rfc3339};
+use skald_rpc::tail::{DroppedEntries, TailBatch};
+
+use crate::response::chunks::RowWriter;
+use crate::response::json;
+use crate::response::legacy::LegacyStreamWriter;
+use crate::response::streams::{EncodingFlags, StreamWriter};
+
+/// Maximum number of entries per frame, as in Loki.
+const MAX_FRAME_ENTRIES: usize = 100;
+
+/// Encodes the frames of one tail connection.
+pub(super) struct FrameEncoder {
+    /// The encoding flags of the request.
+    pub(super) flags: EncodingFlags,
+    /// Whether to use the `/api/prom` format.
+    pub(super) legacy: bool,
+}
+
+impl FrameEncoder {
+    /// Splits a batch into frames, in order. Dropped entries are reported in the first frame.
+    pub(super) fn encode(&self, batch: TailBatch) -> Vec<Utf8Bytes> {
+        let TailBatch { mut entries, dropped } = batch;
+        let mut frames = Vec::with_capacity(entries.len() / MAX_FRAME_ENTRIES + 1);
+        let mut dropped = Some(dropped);
+        loop {
+            let rest = entries.split_off(entries.len().min(MAX_FRAME_ENTRIES));
+            frames.push(self.encode_frame(entries, &dropped.take().unwrap_or_default()));
+            if rest.is_empty() {
+                return frames;
+            }
+            entries = rest;
+        }
+    }
+
+    fn encode_frame(&self, entries: Vec<LogEntry>, dropped: &DroppedEntries) -> Utf8Bytes {
+        let mut out = b"{\"streams\":[".to_vec();
+        let mut rows: Box<dyn RowWriter> = if self.legacy {
+            Box::new(LegacyStreamWriter::new(entries))
+        } else {
+            Box::new(StreamWriter::new(entries, self.flags.should_categorize()))
+        };
+        while rows.write_next(&mut out) {}
+        out.push(b']');
+        if !dropped.samples.is_empty() {
+            out.extend_from_slice(b",\"dropped_entries\":[");
+            self.write_dropped(&mut out, dropped);
+            out.push(b']');
+        }
+        if !self.legacy {
+            out.push(b',');
+            self.flags.write(&mut out);
+            // Remove the trailing comma: the one after the flags or, without flags, the one just pushed.
+            out.pop();
+        }
+        out.push(b'}');
+        // Cannot fail, because the JSON writers only emit valid UTF-8.
+        Utf8Bytes::try_from(out).unwrap_or_default()
+    }
+
+    fn write_dropped(&self, out: &mut Vec<u8>, dropped: &DroppedEntries) {
+        for (i, entry) in dropped.samples.iter().enumerate() {
+            if i > 0 {
+                out.push(b',');
+            }
+            out.extend_from_slice(b"{\"timestamp\":\"");
+            if self.legacy {
+                out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
+                out.extend_from_slice(b"\",\"labels\":");
+                json::write_string(out, &entry.labels.to_string());
+            } else {
+                json::write_integer(out, entry.timestamp);
+                out.extend_from_slice(b"\",\"labels\":");
+                json::write_labels(out, entry.labels.as_ref());
+            }
+            out.push(b'}');
+        }
+    }
+}

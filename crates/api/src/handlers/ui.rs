@@ -1,0 +1,201 @@
+//! Serves the web UI: static assets built from `ui/` and embedded in the binary.
+//!
+//! The web UI is an ordinary API client, so this module runs no queries. `GET /` serves it only to clients
+//! that accept HTML. Others, except for Elasticsearch clients, get 404 as they do from Loki.
+
+use std::borrow::Cow;
+use std::io::{Read as _, Write as _};
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Path, Request, State};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use skald_http::browser_guard::accepts_html;
+use skald_http::error::{ApiError, HandlerResult};
+use skald_http::params::Params;
+use skald_logql::syntax::try_for_each_range;
+use skald_logql::{Expr, ParseOptions, canonical, parse_with_budget};
+use skald_model::regex::RegexBudget;
+
+use crate::push::documents::elasticsearch;
+
+/// Restricts the web UI to same-origin requests and scripts, and forbids embedding it in frames.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+                                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// Holds `index.html`, rewritten for the configured path prefix.
+#[derive(Clone)]
+pub(crate) struct UiState(Arc<Asset>);
+
+impl UiState {
+    /// `index.html` uses relative asset URLs, which work behind proxies that strip a prefix. If the server
+    /// itself has a `prefix`, such as `/logs`, the page's path has no trailing slash, and a browser would
+    /// resolve `ui/app.js` outside the prefix. The URLs are then rewritten to absolute paths.
+    pub(crate) fn new(prefix: &str) -> std::io::Result<Self> {
+        let [index, ..] = &ASSETS;
+        let gzipped = match prefix {
+            "" => index.gzipped.clone(),
+            prefix => {
+                let html = String::from_utf8_lossy(&index.decompress()).into_owned();
+                let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+                let html = ["ui", "api"].iter().fold(html, |html, directory| {
+                    html.replace(&format!("=\"{directory}/"), &format!("=\"{prefix}/{directory}/"))
+                });
+                encoder.write_all(html.as_bytes())?;
+                encoder.finish()?.into()
+            }
+        };
+        Ok(Self(Arc::new(Asset { gzipped, ..*index })))
+    }
+}
+
+/// A static file embedded in the binary.
+struct Asset {
+    name: &'static str,
+    content_type: &'static str,
+    gzipped: Cow<'static, [u8]>,
+}
+
+macro_rules! asset {
+    ($name:literal, $content_type:literal) => {
+        Asset {
+            name: $name,
+            content_type: $content_type,
+            gzipped: Cow::Borrowed(include_bytes!(concat!("../../../../ui/dist/", $name, ".gz"))),
+        }
+    };
+}
+
+/// All assets. `index.html` must come first.
+static ASSETS: [Asset; 6] = [
+    asset!("index.html", "text/html; charset=utf-8"),
+    asset!("app.js", "text/javascript; charset=utf-8"),
+    asset!("common.js", "text/javascript; charset=utf-8"),
+    asset!("editor.js", "text/javascript; charset=utf-8"),
+    asset!("app.css", "text/css; charset=utf-8"),
+    asset!("icon.svg", "image/svg+xml"),
+];
+
+/// `/`: serves the web UI to browsers.
+pub(crate) async fn root(
+    State(UiState(index)): State<UiState>,
+    method: Method,
+    headers: HeaderMap,
+) -> HandlerResult {
+    if accepts_html(&headers) && matches!(method, Method::GET | Method::HEAD) {
+        index.respond(&headers)
+    } else {
+        Ok(elasticsearch::root(method, headers).await)
+    }
+}
+
+/// `/explore`: redirects Grafana Explore URLs, which alerts link to, to the web UI. A metric query with a time
+/// range opens the comparison of its lines in that range with the period before.
+pub(crate) async fn explore(request: Request) -> HandlerResult {
+    // Grafana's `left` parameter holds the state of the left Explore pane, as JSON.
+    let left = Params::from_uri(request.uri())?.first("left").to_owned();
+    let left: serde_json::Value = serde_json::from_str(&left).unwrap_or_default();
+    let query = left["queries"][0]["expr"].as_str().unwrap_or_default();
+    let encode = |text: &str| {
+        percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+    };
+    let view = match ["from", "to"].map(|bound| left["range"][bound].as_str().map(encode)) {
+        [Some(from), Some(to)] => match inner_log_query(query) {
+            Some(log) => format!("query={}&from={from}&to={to}&tab=compare", encode(&log)),
+            None => format!("query={}&from={from}&to={to}", encode(query)),
+        },
+        _ => format!("query={}", encode(query)),
+    };
+    let location = HeaderValue::from_str(&format!("./?{view}"));
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    response.headers_mut().insert(
+        header::LOCATION,
+        location.map_err(|_| ApiError::bad_request("failed to encode query in redirect URL"))?,
+    );
+    Ok(response)
+}
+
+/// Returns the log query of the first range aggregation in a metric query.
+fn inner_log_query(query: &str) -> Option<String> {
+    let expr = parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::for_inline()).ok()?;
+    let Expr::Metric(metric) = expr else { return None };
+    // Returning `Err` stops the traversal.
+    let range = try_for_each_range(&metric, &mut Err).err()?;
+    Some(canonical(&Expr::Log(range.log.clone())))
+}
+
+/// `/ui/{name}`: serves a static asset.
+pub(crate) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> HandlerResult {
+    match ASSETS[1..].iter().find(|asset| asset.name == name) {
+        Some(asset) => asset.respond(&headers),
+        None => Ok(ApiError::not_found().into_response()),
+    }
+}
+
+impl Asset {
+    /// Serves the asset with an `ETag`. Browsers cache it, but revalidate it on every use.
+    fn respond(&self, headers: &HeaderMap) -> HandlerResult {
+        let etag = self.etag();
+        let mut response = Response::new(Body::empty());
+        let mut set = |name, value: &str| {
+            let value =
+                HeaderValue::from_str(value).map_err(|_| ApiError::bad_request("malformed header"))?;
+            response.headers_mut().insert(name, value);
+            Ok::<_, ApiError>(())
+        };
+        set(header::CONTENT_TYPE, self.content_type)?;
+        set(header::ETAG, &etag)?;
+        set(header::CACHE_CONTROL, "no-cache")?;
+        set(header::VARY, "accept, accept-encoding")?;
+        set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)?;
+        set(header::X_CONTENT_TYPE_OPTIONS, "nosniff")?;
+        set(header::REFERRER_POLICY, "no-referrer")?;
+        let header_contains = |name, needle: &str| {
+            headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(needle)))
+        };
+        if header_contains(header::IF_NONE_MATCH, &etag) {
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+        } else if header_contains(header::ACCEPT_ENCODING, "gzip") {
+            set(header::CONTENT_ENCODING, "gzip")?;
+            *response.body_mut() = Bytes::copy_from_slice(&self.gzipped).into();
+        } else {
+            *response.body_mut() = self.decompress().into();
+        }
+        Ok(response)
+    }
+
+    /// Derives the `ETag` from the gzip trailer, which holds the CRC-32 and length of the content (RFC 1952).
+    fn etag(&self) -> String {
+        let trailer = &self.gzipped[self.gzipped.len().saturating_sub(8)..];
+        let digits: String = trailer.iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("\"{digits}\"")
+    }
+
+    fn decompress(&self) -> Vec<u8> {
+        let mut content = Vec::new();
+        GzDecoder::new(&*self.gzipped)
+            .read_to_end(&mut content)
+            .expect("embedded assets should be valid gzip");
+        content
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn embedded_assets_are_valid_and_small() {
+        for asset in &ASSETS {
+            assert!(!asset.decompress().is_empty(), "{}", asset.name);
+        }
+        let bytes: usize = ASSETS.iter().map(|asset| asset.gzipped.len()).sum();
+        assert!(bytes < 250_000, "{bytes}");
+    }
+}

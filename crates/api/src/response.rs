@@ -1,0 +1,9 @@
+//! Encoders of query results.
+
+pub(crate) mod chunks;
+pub(crate) mod json;
+pub(crate) mod legacy;
+pub(crate) mod parquet;
+pub(crate) mod query;
+mod stats;
+pub(crate) mod streams;

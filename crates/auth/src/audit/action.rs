@@ -1,0 +1,92 @@
+//! Derives the action of a request from the route table.
+
+use http::Method;
+
+use crate::Access;
+use crate::route::Route;
+
+/// What a request did. This is the stream label `action`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Read entries, or anything computed from them.
+    Query,
+    Export,
+    Tail,
+    /// Read rules, delete requests, limits or the state of the cluster.
+    Inspect,
+    Delete,
+    CancelDelete,
+    SetRules,
+    DeleteRules,
+    CancelQuery,
+    /// Flush, shut down, change the log level, or forget an ingester.
+    Operate,
+    SignIn,
+    SignOut,
+    /// Any request that was not authenticated or not authorized, and any failed sign-in.
+    Refused,
+}
+
+impl Action {
+    /// Returns the action of an authorized request, or `None` if it is recorded only when refused.
+    ///
+    /// The access level decides whether a route is recorded, so that a new route is by default. The path only
+    /// selects a more specific action.
+    pub(super) fn for_request(route: &Route, method: &Method) -> Option<Self> {
+        let path = route.path;
+        let is_get = matches!(*method, Method::GET | Method::HEAD) && !route.has_mutating_get;
+        let is_delete = method == Method::DELETE;
+        Some(match route.access {
+            Access::Open if path == "/auth/callback" => Self::SignIn,
+            Access::Open if path == "/auth/logout" => Self::SignOut,
+            Access::Open | Access::Metrics | Access::Authenticated | Access::Write => return None,
+            // Clients probe this to detect the server.
+            Access::Read if path.ends_with("/buildinfo") => return None,
+            Access::Read if path.ends_with("/entries") => Self::Export,
+            Access::Read if path.ends_with("/tail") => Self::Tail,
+            Access::Read if INSPECTED.iter().any(|word| path.contains(word)) => Self::Inspect,
+            Access::Read => Self::Query,
+            Access::Rules | Access::Delete | Access::Admin | Access::Operate if is_get => Self::Inspect,
+            Access::Rules if is_delete => Self::DeleteRules,
+            Access::Rules => Self::SetRules,
+            Access::Delete if is_delete => Self::CancelDelete,
+            Access::Delete => Self::Delete,
+            Access::Admin if is_delete => Self::CancelQuery,
+            Access::Admin | Access::Operate => Self::Operate,
+        })
+    }
+
+    pub(super) fn is_change(self) -> bool {
+        match self {
+            Self::Query | Self::Export | Self::Tail | Self::Inspect => false,
+            Self::SignIn | Self::SignOut | Self::Refused => false,
+            Self::Delete
+            | Self::CancelDelete
+            | Self::SetRules
+            | Self::DeleteRules
+            | Self::CancelQuery
+            | Self::Operate => true,
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Query => "query",
+            Self::Export => "export",
+            Self::Tail => "tail",
+            Self::Inspect => "inspect",
+            Self::Delete => "delete",
+            Self::CancelDelete => "cancel_delete",
+            Self::SetRules => "set_rules",
+            Self::DeleteRules => "delete_rules",
+            Self::CancelQuery => "cancel_query",
+            Self::Operate => "operate",
+            Self::SignIn => "sign_in",
+            Self::SignOut => "sign_out",
+            Self::Refused => "refused",
+        }
+    }
+}
+
+/// Words in the paths of `Read` routes that do not query entries.
+const INSPECTED: [&str; 5] = ["rules", "alerts", "limits", "active-queries", "format_query"];

@@ -1,0 +1,93 @@
+//! The sender of a request, and the rules that decide whether it may use a route.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use skald_http::error::ApiError;
+use skald_model::TenantId;
+
+use super::account::{Account, Permission};
+
+/// The access level that a route requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// No authentication.
+    Open,
+    /// [`Self::Open`] if `auth.metrics_open` allows it, otherwise [`Self::Operate`].
+    Metrics,
+    /// Any authenticated account, regardless of its permissions.
+    Authenticated,
+    /// The `write` permission in the request's tenant.
+    Write,
+    /// The `read` permission in each of the request's tenants.
+    Read,
+    /// The `rules` and `read` permissions in the request's tenant.
+    Rules,
+    /// The `delete` permission in the request's tenant.
+    Delete,
+    /// The `admin` permission in the request's tenant, or the `operate` permission.
+    Admin,
+    /// The `operate` permission.
+    Operate,
+}
+
+impl Access {
+    /// Returns the permissions required in the request's tenant. If there are none, the route has no tenant.
+    pub fn tenant_permissions(self) -> &'static [Permission] {
+        match self {
+            Self::Open | Self::Metrics | Self::Authenticated | Self::Operate => &[],
+            Self::Write => &[Permission::Write],
+            Self::Read => &[Permission::Read],
+            Self::Rules => &[Permission::Rules, Permission::Read],
+            Self::Delete => &[Permission::Delete],
+            Self::Admin => &[Permission::Admin],
+        }
+    }
+}
+
+/// The sender of a request. Handlers find it in the request's extensions, which a client cannot set.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// `None` if authentication is disabled or the route is open.
+    pub account: Option<Arc<Account>>,
+    /// The tenant of the request, possibly several (`a|b`). `None` if the route has no tenant, or if the
+    /// request names no valid one; a handler that needs a tenant then rejects it.
+    pub tenant: Option<TenantId>,
+}
+
+/// Checks that `account` may use a route in `tenant`. Without a tenant, a permission in any tenant suffices.
+pub(super) fn authorize(
+    account: &Account,
+    access: Access,
+    tenant: Option<&TenantId>,
+    is_import: bool,
+) -> Result<(), ApiError> {
+    let forbidden = |reason: String| {
+        Err(ApiError::new(StatusCode::FORBIDDEN, format!("account {} has no {reason}", account.name())))
+    };
+    // The web UI explains missing grants and offers to sign out, so it has to load.
+    if !account.has_grants() && access != Access::Authenticated {
+        return forbidden("grants: its token lists no group of auth.file and no tenant".to_owned());
+    }
+    match access {
+        Access::Admin | Access::Operate | Access::Metrics if account.has_permission(Permission::Operate) => {
+            return Ok(());
+        }
+        Access::Operate | Access::Metrics => {
+            return forbidden(format!("permission to {}", Permission::Operate.verb()));
+        }
+        _ => {}
+    }
+    let import = (access == Access::Write && is_import).then_some(Permission::Import);
+    for permission in access.tenant_permissions().iter().copied().chain(import) {
+        let verb = permission.verb();
+        if !account.has_permission(permission) {
+            return forbidden(format!("permission to {verb}"));
+        }
+        let mut tenants = tenant.into_iter().flat_map(TenantId::tenants);
+        if let Some(tenant) = tenants.find(|tenant| !account.may(tenant, permission)) {
+            return forbidden(format!("access to tenant \"{tenant}\": no permission to {verb} there"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! Parsing of the `Authorization` header, and password verification.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use argon2::password_hash::rand_core::{OsRng, RngCore as _};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use http::{HeaderMap, StatusCode, header};
+use sha2::{Digest as _, Sha256};
+use skald_http::error::ApiError;
+use skald_model::Error;
+use skald_runtime::FairQueue;
+use skald_runtime::http::PeerAddress;
+
+use super::account::Account;
+use super::secrets::PasswordHash;
+use super::users::Users;
+
+/// A valid password is evicted from the cache after this long without use.
+const VALID_CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long an invalid password is cached. Agents with an outdated password send it on every request.
+const INVALID_CACHE_TTL: Duration = Duration::from_secs(60);
+/// Capacity of each of the two password caches, in entries.
+const MAX_CACHED_PASSWORDS: u64 = 10_000;
+/// Maximum number of queued verifications per user and client address. Further requests get 429.
+const MAX_QUEUED_VERIFICATIONS: usize = 1_000;
+/// Verified in place of an unknown user's hash, so that response times do not reveal which users exist.
+pub(super) const DUMMY_HASH: &str =
+    "$argon2id$v=19$m=19456,t=2,p=1$c2thbGQtbm9ib2R5$GD9pfBKRzXYDfgjBHtGNXCWSTnpWhlzmEV1G1sbQ7gs";
+
+/// The credentials of a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Credentials {
+    /// `Authorization: Bearer …`
+    Token(String),
+    /// `Authorization: Basic …`
+    Basic { user: String, password: String },
+}
+
+impl Credentials {
+    /// Parses the `Authorization` header. Returns `None` if it is missing or malformed.
+    pub(super) fn from_headers(headers: &HeaderMap) -> Option<Self> {
+        let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+        let (scheme, value) = authorization.split_once(' ')?;
+        let value = value.trim();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Self::Token(value.to_owned()));
+        }
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let decoded = String::from_utf8(BASE64_STANDARD.decode(value).ok()?).ok()?;
+        let (user, password) = decoded.split_once(':')?;
+        Some(Self::Basic { user: user.to_owned(), password: password.to_owned() })
+    }
+}
+
+/// Verifies passwords with bounded concurrency and caches the results, because Argon2 is deliberately slow.
+///
+/// Verifications wait in a fair queue keyed by user and client address, so a flood of invalid passwords
+/// delays only that user at that address.
+pub(super) struct PasswordVerifier {
+    valid: FingerprintCache,
+    invalid: FingerprintCache,
+    /// Random key mixed into the fingerprints, so that leaked fingerprints cannot be brute-forced.
+    secret: [u8; 32],
+    queue: FairQueue<QueueKey>,
+    /// Maximum number of concurrent verifications.
+    max_concurrency: usize,
+}
+
+/// Keyed by a hash of user name, password and stored hash, so changing a password invalidates its entries.
+type FingerprintCache = moka::sync::Cache<[u8; 32], ()>;
+
+/// Client address and claimed user name. All unknown names map to `None`, because their number is unbounded.
+type QueueKey = (Option<PeerAddress>, Option<String>);
+
+impl PasswordVerifier {
+    pub(super) fn new() -> Self {
+        let cache_builder = || moka::sync::Cache::builder().max_capacity(MAX_CACHED_PASSWORDS);
+        let mut secret = [0; 32];
+        OsRng.fill_bytes(&mut secret);
+        // Password verification may use at most half of the cores.
+        let max_concurrency = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+        Self {
+            valid: cache_builder().time_to_idle(VALID_CACHE_IDLE_TIMEOUT).build(),
+            invalid: cache_builder().time_to_live(INVALID_CACHE_TTL).build(),
+            secret,
+            queue: FairQueue::new(MAX_QUEUED_VERIFICATIONS, None),
+            max_concurrency,
+        }
+    }
+
+    /// Makes a test independent of the number of cores.
+    #[cfg(test)]
+    pub(super) fn set_max_concurrency(&mut self, max_concurrency: usize) {
+        self.max_concurrency = max_concurrency;
+    }
+
+    /// Returns the account of `user` if the password is valid. `peer` is the client's address.
+    pub(super) async fn verify(
+        &self,
+        users: &Users,
+        user: &str,
+        password: String,
+        peer: Option<PeerAddress>,
+    ) -> Result<Option<Arc<Account>>, ApiError> {
+        let (hash, account) = match users.by_name(user) {
+            Some((hash, account)) => (hash, Some(account)),
+            None => (dummy_hash(), None),
+        };
+        let key = self.fingerprint(user, &password, &hash);
+        if self.valid.contains_key(&key) {
+            return Ok(account);
+        }
+        let queue_key = (peer, account.as_ref().map(|_| user.to_owned()));
+        if self.invalid.contains_key(&key) {
+            return Ok(None);
+        }
+        let permit = self.queue.acquire(&queue_key, self.max_concurrency).await.map_err(|_| {
+            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many pending password verifications")
+        })?;
+        // The blocking task owns the permit, so it is held until hashing ends, even on cancellation.
+        let verified = skald_runtime::blocking(move || {
+            let _permit = permit;
+            hash.matches(&password)
+        });
+        let verified = verified.await;
+        let is_valid =
+            verified.map_err(|_| Error::internal("failed to verify password; see the server log"))?;
+        match account.filter(|_| is_valid) {
+            Some(account) => {
+                self.valid.insert(key, ());
+                Ok(Some(account))
+            }
+            None => {
+                self.invalid.insert(key, ());
+                Ok(None)
+            }
+        }
+    }
+
+    fn fingerprint(&self, user: &str, password: &str, hash: &PasswordHash) -> [u8; 32] {
+        let mut hasher = Sha256::new();
+        hasher.update(self.secret);
+        for part in [user, password, hash.as_str()] {
+            hasher.update((part.len() as u64).to_le_bytes());
+            hasher.update(part.as_bytes());
+        }
+        hasher.finalize().into()
+    }
+}
+
+fn dummy_hash() -> PasswordHash {
+    PasswordHash::parse(DUMMY_HASH).expect("dummy hash should be valid")
+}

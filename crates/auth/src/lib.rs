@@ -1,0 +1,311 @@
+//! Authentication, authorization and the [audit log](audit).
+//!
+//! Each [`Route`] declares an [`Access`] level, and every request passes through one
+//! middleware that enforces it. A request without valid credentials gets 401. An [`Account`] whose
+//! [`Grant`]s lack a permission in the request's tenant gets 403. Authorized requests continue with their
+//! tenant in `X-Scope-OrgID`, as they would behind an authenticating proxy.
+//!
+//! Authentication is disabled unless `auth.file` or [`auth.oidc.issuer`](oidc) is set. The file is reloaded
+//! when it changes; if the new version is invalid, the previous one stays in effect.
+
+mod account;
+pub mod audit;
+mod caller;
+mod credentials;
+pub mod oidc;
+mod policy;
+mod reauthenticate;
+mod route;
+mod secrets;
+pub mod signin;
+#[cfg(test)]
+mod tests;
+mod users;
+pub mod whoami;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use serde::{Deserialize, Serialize};
+use skald_http::config::{Config, IMPORT_HEADER};
+use skald_http::error::ApiError;
+use skald_http::tenant::{TENANT_HEADER, query_tenant};
+use skald_model::TenantId;
+use skald_runtime::http::PeerAddress;
+use skald_runtime::reload::FileWatcher;
+use skald_runtime::{Clock, SystemClock, Tasks};
+
+use credentials::{Credentials, PasswordVerifier};
+use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider};
+use signin::SignIn;
+use users::UsersFile;
+
+pub use account::{Account, AccountKind, Grant, Permission};
+pub use caller::Access;
+pub use caller::Caller;
+pub use policy::label_policy;
+pub use reauthenticate::Reauthenticator;
+pub use route::Route;
+pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
+pub use skald_http::config::MetricsOpen;
+pub use users::UsersFileError;
+
+/// Configuration of the built-in authentication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AuthConfig {
+    /// Path of the file with users, tokens and groups. May be empty.
+    pub file: PathBuf,
+    /// Interval at which the file is polled for changes.
+    #[serde(with = "skald_runtime::units::duration")]
+    pub reload_period: Duration,
+    /// Whether `/metrics` is served without authentication. The router reads [`Config::metrics_open`].
+    pub metrics_open: MetricsOpen,
+    /// Allows any client to import entries from another store when multi-tenancy is enabled and `file` is not
+    /// set.
+    pub imports_open: bool,
+    /// Allows authentication to be enabled although gossip or gRPC accepts processes without credentials.
+    pub cluster_open: bool,
+    /// The OpenID Connect provider whose tokens are accepted.
+    pub oidc: OidcConfig,
+}
+
+impl Default for AuthConfig {
+    fn default() -> Self {
+        Self {
+            file: PathBuf::new(),
+            reload_period: Duration::from_secs(10),
+            metrics_open: MetricsOpen::Auto,
+            imports_open: false,
+            cluster_open: false,
+            oidc: OidcConfig::default(),
+        }
+    }
+}
+
+impl AuthConfig {
+    /// Returns `true` if requests need credentials.
+    pub fn is_enabled(&self) -> bool {
+        !self.file.as_os_str().is_empty() || self.oidc.is_enabled()
+    }
+}
+
+/// The configuration of authentication cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The users file is unreadable or invalid.
+    #[error("auth.file: {0}")]
+    UsersFile(UsersFileError),
+    /// A setting of `auth.oidc` is invalid. The message names it.
+    #[error("{0}")]
+    Oidc(String),
+}
+
+/// Authenticates requests against the users file and the OpenID Connect provider.
+pub struct Auth {
+    config: AuthConfig,
+    users: Arc<FileWatcher<UsersFile>>,
+    verifier: PasswordVerifier,
+    oidc: Option<Arc<Provider>>,
+}
+
+impl Auth {
+    /// Loads the users file. Returns `None` if authentication is disabled.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or invalid. Does not contact the provider.
+    pub fn load(config: &AuthConfig) -> Result<Option<Arc<Self>>, LoadError> {
+        Self::load_with_clock(config, Arc::new(SystemClock))
+    }
+
+    fn load_with_clock(config: &AuthConfig, clock: Arc<dyn Clock>) -> Result<Option<Arc<Self>>, LoadError> {
+        if !config.is_enabled() {
+            return Ok(None);
+        }
+        let users =
+            Arc::new(FileWatcher::load(UsersFile(config.file.clone())).map_err(LoadError::UsersFile)?);
+        let oidc = Provider::new(&config.oidc, clock).map_err(LoadError::Oidc)?;
+        Ok(Some(Arc::new(Self { config: config.clone(), users, verifier: PasswordVerifier::new(), oidc })))
+    }
+
+    /// Spawns the background tasks that reload the file when it changes, and fetch the provider's keys.
+    pub fn watch(&self, tasks: &Tasks) {
+        self.users.clone().watch(tasks, self.config.reload_period);
+        if let Some(provider) = &self.oidc {
+            provider.clone().watch(tasks);
+        }
+    }
+
+    /// Returns `true` if any grant in the users file is limited by selectors.
+    pub fn has_selectors(&self) -> bool {
+        self.users.current().has_selectors()
+    }
+
+    /// Returns the grants that the users file gives to the members of `groups`. Unknown groups give none.
+    pub fn group_grants<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Vec<Grant> {
+        let users = self.users.current();
+        groups.into_iter().flat_map(|group| users.group(group)).cloned().collect()
+    }
+
+    /// Returns the user name in credentials that were not accepted, if there is such a user. Any other name may
+    /// be a password that was typed into the wrong field.
+    fn claimed_user(&self, headers: &HeaderMap) -> Option<String> {
+        let Credentials::Basic { user, .. } = Credentials::from_headers(headers)? else { return None };
+        self.users.current().by_name(&user).map(|_| user)
+    }
+
+    /// Returns the account that matches the credentials in `headers`. `peer` is the client's address.
+    async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<PeerAddress>,
+    ) -> Result<Arc<Account>, ApiError> {
+        let users = self.users.current();
+        let credentials = Credentials::from_headers(headers);
+        let account = match credentials {
+            Some(Credentials::Token(token)) => match users.by_token(&token) {
+                Some(account) => Some(account),
+                None => self.authenticate_oidc(&token, headers.get(ID_TOKEN_HEADER)).await?,
+            },
+            Some(Credentials::Basic { user, password }) => {
+                self.verifier.verify(&users, &user, password, peer).await?
+            }
+            None => None,
+        };
+        account.ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, "authentication required"))
+    }
+}
+
+/// Per-route state of the [`require_auth`] middleware.
+#[derive(Clone)]
+pub struct AuthGuard {
+    /// `None` if authentication is disabled.
+    pub auth: Option<Arc<Auth>>,
+    /// The configuration of the API.
+    pub config: Arc<Config>,
+    /// What the route requires.
+    pub access: Access,
+}
+
+/// Middleware that forwards authorized requests with their [`Caller`], and rejects others with 401 or 403.
+pub async fn require_auth(State(guard): State<AuthGuard>, request: Request, next: Next) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let mut caller = Caller { account: None, tenant: None };
+    let admitted = guard.admit(&mut caller, &mut parts).await;
+    audit::note_caller(&parts.extensions, &caller);
+    if let Some(user) = guard.required_auth().and_then(|auth| auth.claimed_user(&parts.headers)) {
+        audit::note(&parts.extensions, "claimed_user", &user);
+    }
+    match admitted {
+        Ok(()) => next.run(Request::from_parts(parts, body)).await,
+        Err(error) => match guard.sign_in() {
+            Some(sign_in) => sign_in.adapt_refusal(&parts, refusal(error)),
+            None => refusal(error),
+        },
+    }
+}
+
+impl AuthGuard {
+    /// Decides whether a request may proceed, and prepares it for its handler. Fills in `caller` step by
+    /// step, so that it also describes a refused request.
+    async fn admit(&self, caller: &mut Caller, parts: &mut Parts) -> Result<(), ApiError> {
+        if let Some(auth) = self.required_auth() {
+            if let Some(sign_in) = self.sign_in() {
+                sign_in.adopt_session(parts);
+            }
+            let peer = parts.extensions.get().copied();
+            let account = auth.authenticate(&parts.headers, peer).await?;
+            if self.access == Access::Read {
+                let again = Reauthenticator::new(auth, &parts.headers, peer, &account);
+                parts.extensions.insert(again);
+            }
+            caller.account = Some(account);
+            parts.headers.remove(header::AUTHORIZATION);
+            parts.headers.remove(ID_TOKEN_HEADER);
+        } else if self.access == Access::Metrics && self.auth.is_none() && !self.are_metrics_open() {
+            return Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "/metrics is closed because lbac.enabled is set; block it at your proxy, then set auth.metrics_open to true",
+            ));
+        }
+        caller.tenant = self.resolve_tenant(caller.account.as_deref(), &mut parts.headers)?;
+        if let Some(account) = &caller.account {
+            let is_import = parts.headers.contains_key(IMPORT_HEADER);
+            caller::authorize(account, self.access, caller.tenant.as_ref(), is_import)?;
+        }
+        let policy = policy::for_request(caller, self.access, &parts.headers, self.config.lbac_enabled)?;
+        parts.extensions.insert(policy);
+        parts.extensions.insert(caller.clone());
+        Ok(())
+    }
+
+    fn sign_in(&self) -> Option<SignIn> {
+        SignIn::new(self.auth.as_deref(), &self.config)
+    }
+
+    /// Returns the authenticator, unless the route needs no credentials.
+    fn required_auth(&self) -> Option<&Arc<Auth>> {
+        self.auth.as_ref().filter(|_| match self.access {
+            Access::Open => false,
+            Access::Metrics => !self.are_metrics_open(),
+            _ => true,
+        })
+    }
+
+    /// Decided for each request, because a reload of the users file can add or remove selectors.
+    fn are_metrics_open(&self) -> bool {
+        match (self.config.metrics_open, &self.auth) {
+            (MetricsOpen::Always, _) => true,
+            (MetricsOpen::Never, Some(_)) => false,
+            (MetricsOpen::Auto, Some(auth)) => !self.config.lbac_enabled && !auth.has_selectors(),
+            (_, None) => !self.config.lbac_enabled,
+        }
+    }
+
+    /// Returns the tenant that the request acts on. For an account, `X-Scope-OrgID` defaults to its sole
+    /// tenant, and is rewritten so that the handler reads exactly the tenant that is authorized.
+    fn resolve_tenant(
+        &self,
+        account: Option<&Account>,
+        headers: &mut HeaderMap,
+    ) -> Result<Option<TenantId>, ApiError> {
+        let Some(&permission) = self.access.tenant_permissions().first() else {
+            // A proxy that authenticates in Skald's place can limit the list of active queries to a tenant.
+            if self.auth.is_some() || self.access != Access::Operate {
+                headers.remove(TENANT_HEADER);
+            }
+            return Ok(None);
+        };
+        let Some(account) = account else { return Ok(query_tenant(headers, &self.config).ok()) };
+        let invalid = || ApiError::bad_request("tenant ID contains unsupported characters");
+        let tenant = match headers.get(TENANT_HEADER) {
+            Some(ids) => Some(TenantId::parse_multi(ids.to_str().map_err(|_| invalid())?)?),
+            None => account.sole_tenant(permission),
+        };
+        if let Some(tenant) = &tenant {
+            headers.insert(TENANT_HEADER, HeaderValue::from_str(tenant.as_str()).map_err(|_| invalid())?);
+        }
+        Ok(tenant)
+    }
+}
+
+/// Returns the response to a refused request. A 401 names the token's fault or the supported schemes.
+fn refusal(error: ApiError) -> Response {
+    let needs_challenge = error.status == StatusCode::UNAUTHORIZED;
+    let token_challenge = oidc::challenge(&error);
+    let mut response = error.into_response();
+    if let Some(challenge) = token_challenge {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    } else if needs_challenge {
+        for scheme in ["Basic realm=\"skald\", charset=\"UTF-8\"", "Bearer realm=\"skald\""] {
+            response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
+        }
+    }
+    response
+}

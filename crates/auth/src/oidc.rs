@@ -1,0 +1,271 @@
+//! Verifies the tokens of an OpenID Connect provider.
+//!
+//! A background task fetches the provider's discovery document and keys: at startup, periodically, and when
+//! no known key verifies a token. Only requests with such a token wait for the provider. If a fetch fails,
+//! the previous keys stay in effect.
+
+mod accounts;
+mod client;
+mod config;
+mod keys;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use sha2::{Digest as _, Sha256};
+use skald_model::{Secret, Timestamp};
+use skald_runtime::{Backoff, Clock, LogThrottle, Tasks};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use keys::KeySet;
+use token::UnverifiedToken;
+
+pub(super) use accounts::{ID_TOKEN_HEADER, challenge};
+pub use client::{Discovery, send};
+pub use config::OidcConfig;
+pub use token::{Claims, Identity, TokenError};
+
+/// Minimum interval between the refreshes that requests cause, in nanoseconds.
+const MIN_REFRESH_INTERVAL: u64 = 5_000_000_000;
+/// Delay after a failed refresh.
+const RETRY: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(30) };
+/// Capacity of the cache of verified tokens, as the sum of their lengths.
+const MAX_CACHED_TOKEN_BYTES: u64 = 4 << 20;
+
+/// The configured OpenID Connect provider.
+pub struct Provider {
+    config: OidcConfig,
+    client_secret: Secret,
+    http: reqwest::Client,
+    clock: Arc<dyn Clock>,
+    state: watch::Sender<State>,
+    metrics: Metrics,
+}
+
+struct State {
+    /// The result of the last successful refresh.
+    snapshot: Option<Arc<Snapshot>>,
+    /// Whether requests are waiting for a refresh.
+    is_refresh_pending: bool,
+    /// When a request last caused a refresh.
+    requested_at: Option<Timestamp>,
+}
+
+struct Snapshot {
+    discovery: Discovery,
+    keys: KeySet,
+    /// The tokens that `keys` verified, by SHA-256, with their lengths. The cache is replaced together with
+    /// the keys, so a token never outlives its key.
+    verified: moka::sync::Cache<[u8; 32], (Arc<Identity>, u32)>,
+}
+
+struct Metrics {
+    refresh_failures: IntCounter,
+    last_refresh: IntGauge,
+    rejected: IntCounterVec,
+}
+
+impl Provider {
+    /// Creates a provider without contacting it. Returns `None` if no issuer is configured.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid, or if a file that it names is unreadable.
+    pub fn new(config: &OidcConfig, clock: Arc<dyn Clock>) -> Result<Option<Arc<Self>>, String> {
+        config.validate()?;
+        if !config.is_enabled() {
+            return Ok(None);
+        }
+        let file = &config.client_secret_file;
+        let client_secret = if file.as_os_str().is_empty() {
+            config.client_secret.clone()
+        } else {
+            let secret = std::fs::read_to_string(file).map_err(|e| {
+                format!("auth.oidc.client_secret_file: failed to read {}: {e}", file.display())
+            })?;
+            Secret::new(secret.trim())
+        };
+        Ok(Some(Arc::new(Self {
+            config: config.clone(),
+            client_secret,
+            http: client::build(config)?,
+            clock,
+            state: watch::Sender::new(State { snapshot: None, is_refresh_pending: true, requested_at: None }),
+            metrics: Metrics::new().map_err(|e| e.to_string())?,
+        })))
+    }
+
+    /// Returns the settings.
+    pub fn config(&self) -> &OidcConfig {
+        &self.config
+    }
+
+    /// Returns the client secret, from the setting or its file, unless the client is public.
+    pub fn client_secret(&self) -> Option<&Secret> {
+        Some(&self.client_secret).filter(|secret| !secret.is_empty())
+    }
+
+    /// Returns the client for requests to the provider. Use [`send`] to bound the response.
+    pub fn http(&self) -> &reqwest::Client {
+        &self.http
+    }
+
+    /// Returns the provider's endpoints.
+    ///
+    /// # Errors
+    /// Fails with [`TokenError::Unavailable`] if the provider has not responded since startup.
+    pub async fn discovery(&self) -> Result<Discovery, TokenError> {
+        if self.snapshot().is_err() {
+            self.request_refresh().await;
+        }
+        Ok(self.snapshot()?.discovery.clone())
+    }
+
+    /// Verifies the signature, issuer, audience and validity period of a token.
+    ///
+    /// # Errors
+    /// Returns the reason why the token is not accepted.
+    pub async fn verify(&self, token: &str) -> Result<Arc<Identity>, TokenError> {
+        let identity = match self.verify_with_known_keys(token) {
+            // A provider that has no key IDs, or reuses them, shows a new key only by a signature mismatch.
+            Err(TokenError::UnknownKey | TokenError::Signature | TokenError::Unavailable) => {
+                self.request_refresh().await;
+                self.verify_with_known_keys(token)
+            }
+            result => result,
+        }?;
+        identity.check_time(self.clock.now())?;
+        Ok(identity)
+    }
+
+    /// Counts a request that was refused because of its token.
+    fn record_rejection(&self, error: TokenError) {
+        self.metrics.rejected.with_label_values(&[error.label()]).inc();
+    }
+
+    fn verify_with_known_keys(&self, token: &str) -> Result<Arc<Identity>, TokenError> {
+        let hash: [u8; 32] = Sha256::digest(token).into();
+        let snapshot = self.snapshot();
+        if let Some((identity, _)) = snapshot.as_ref().ok().and_then(|snapshot| snapshot.verified.get(&hash))
+        {
+            return Ok(identity);
+        }
+        let unverified = UnverifiedToken::parse(token, &self.config)?;
+        let snapshot = snapshot?;
+        let identity = Arc::new(unverified.verify(&snapshot.keys, &self.config)?);
+        snapshot.verified.insert(hash, (identity.clone(), token.len() as u32));
+        Ok(identity)
+    }
+
+    fn snapshot(&self) -> Result<Arc<Snapshot>, TokenError> {
+        self.state.borrow().snapshot.clone().ok_or(TokenError::Unavailable)
+    }
+
+    /// Waits for a refresh, which concurrent callers share. Returns at once if one was requested recently.
+    ///
+    /// The background task makes the requests, so a client cannot abort a refresh by disconnecting.
+    async fn request_refresh(&self) {
+        let now = self.clock.now();
+        self.state.send_if_modified(|state| {
+            let is_recent = state.requested_at.is_some_and(|at| now.abs_diff(at) < MIN_REFRESH_INTERVAL);
+            let is_due = !is_recent && !state.is_refresh_pending;
+            if is_due {
+                state.is_refresh_pending = true;
+                state.requested_at = Some(now);
+            }
+            is_due
+        });
+        let mut state = self.state.subscribe();
+        let _ = timeout(client::TIMEOUT, state.wait_for(|state| !state.is_refresh_pending)).await;
+    }
+
+    /// Spawns the task that fetches the keys. Without it, no token is accepted.
+    pub fn watch(self: Arc<Self>, tasks: &Tasks) {
+        tasks.spawn_cancellable("refresh auth.oidc", async move {
+            let (mut state, throttle, mut failures) = (self.state.subscribe(), LogThrottle::default(), 0_u32);
+            loop {
+                let mut delay = self.config.keys_refresh_period;
+                match self.refresh().await {
+                    Ok(()) => failures = 0,
+                    Err(error) => {
+                        failures = failures.saturating_add(1);
+                        delay = delay.min(RETRY.delay(failures));
+                        if throttle.record().is_some() {
+                            let issuer = self.config.issuer.as_str();
+                            tracing::warn!(
+                                error,
+                                issuer,
+                                "failed to fetch the OpenID Connect provider's keys"
+                            );
+                        }
+                    }
+                }
+                let _ = timeout(delay, state.wait_for(|state| state.is_refresh_pending)).await;
+            }
+        });
+    }
+
+    async fn refresh(&self) -> Result<(), String> {
+        // A request that arrives during a periodic refresh gets another one, because its key may be newer.
+        let was_requested = self.state.borrow().is_refresh_pending;
+        let result = self.fetch().await.map(Arc::new);
+        match result {
+            Ok(_) => self.metrics.last_refresh.set(self.clock.now() / 1_000_000_000),
+            Err(_) => self.metrics.refresh_failures.inc(),
+        }
+        self.state.send_modify(|state| {
+            if let Ok(snapshot) = &result {
+                state.snapshot = Some(snapshot.clone());
+            }
+            state.is_refresh_pending &= !was_requested;
+        });
+        // A set without keys is applied nonetheless, because the provider may have revoked them all.
+        if result?.keys.is_empty() {
+            return Err("the key set has no supported signing key".into());
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self) -> Result<Snapshot, String> {
+        let discovery = Discovery::fetch(&self.http, &self.config).await?;
+        let document = client::get_json(&self.http, discovery.jwks_uri.as_str()).await;
+        let keys = KeySet::new(&document.map_err(|e| format!("key set: {e}"))?);
+        let verified = moka::sync::Cache::builder()
+            .max_capacity(MAX_CACHED_TOKEN_BYTES)
+            .weigher(|_, (_, token_bytes): &(Arc<Identity>, u32)| *token_bytes)
+            .build();
+        Ok(Snapshot { discovery, keys, verified })
+    }
+
+    pub fn register_metrics(&self, registry: &Registry) -> prometheus::Result<()> {
+        registry.register(Box::new(self.metrics.refresh_failures.clone()))?;
+        registry.register(Box::new(self.metrics.last_refresh.clone()))?;
+        registry.register(Box::new(self.metrics.rejected.clone()))
+    }
+}
+
+impl Metrics {
+    fn new() -> prometheus::Result<Self> {
+        Ok(Self {
+            refresh_failures: IntCounter::new(
+                "skald_oidc_key_refresh_failures_total",
+                "Number of failed attempts to fetch the OpenID Connect provider's keys.",
+            )?,
+            last_refresh: IntGauge::new(
+                "skald_oidc_key_refresh_last_success_timestamp_seconds",
+                "When the OpenID Connect provider's keys were last fetched, or 0.",
+            )?,
+            rejected: IntCounterVec::new(
+                Opts::new(
+                    "skald_oidc_rejected_tokens_total",
+                    "Number of requests whose bearer token was not accepted.",
+                ),
+                &["reason"],
+            )?,
+        })
+    }
+}

@@ -1,0 +1,82 @@
+//! Turns the tokens of a request into an [`Account`].
+
+use std::sync::Arc;
+
+use http::{HeaderValue, StatusCode};
+use skald_http::error::ApiError;
+use skald_model::TenantId;
+
+use super::{Identity, Provider, TokenError};
+use crate::account::WILDCARD;
+use crate::{Account, AccountKind, Auth, Grant};
+
+/// The header in which Grafana forwards the user's ID token.
+pub(crate) const ID_TOKEN_HEADER: &str = "x-id-token";
+
+/// Starts the name of every account from the provider, where users may be able to choose their own names.
+const NAME_PREFIX: &str = "oidc:";
+
+/// Starts the message of a [`TokenError`].
+const INVALID_TOKEN: &str = "invalid token: ";
+
+impl Auth {
+    /// Returns the OpenID Connect provider, if one is configured.
+    pub fn oidc(&self) -> Option<&Arc<Provider>> {
+        self.oidc.as_ref()
+    }
+
+    /// Returns the account of a verified token. Its grants come from the current users file.
+    pub fn oidc_account(&self, identity: &Identity) -> Account {
+        let mut grants = self.group_grants(identity.groups.iter().map(String::as_str));
+        let is_ordinary = |id: &&String| *id != WILDCARD && TenantId::new(id).is_ok_and(|id| !id.is_audit());
+        let tenants: Vec<_> = identity.tenants.iter().filter(is_ordinary).cloned().collect();
+        if !tenants.is_empty() {
+            grants.extend(Grant::new(&tenants, self.config.oidc.tenant_permissions.clone(), &[]));
+        }
+        identity.to_account(grants)
+    }
+
+    /// Returns the account of a bearer token, or `None` if no provider is configured.
+    ///
+    /// Grafana forwards an access token that may be opaque, be for another audience, or lack the groups. Its
+    /// ID token is therefore used unless the bearer token has grants. The two are never combined.
+    pub(crate) async fn authenticate_oidc(
+        &self,
+        bearer_token: &str,
+        id_token: Option<&HeaderValue>,
+    ) -> Result<Option<Arc<Account>>, TokenError> {
+        let Some(provider) = &self.oidc else { return Ok(None) };
+        let mut result = provider.verify(bearer_token).await.map(|identity| self.oidc_account(&identity));
+        if let Some(id_token) = id_token.filter(|_| !result.as_ref().is_ok_and(Account::has_grants)) {
+            result = match (result, provider.verify(id_token.to_str().unwrap_or_default()).await) {
+                (_, Ok(identity)) => Ok(self.oidc_account(&identity)),
+                // The bearer token was not meant for us, so the ID token's error is the useful one.
+                (Err(TokenError::Malformed | TokenError::Issuer | TokenError::Audience), Err(e)) => Err(e),
+                (bearer, Err(_)) => bearer,
+            };
+        }
+        result.map(|account| Some(Arc::new(account))).inspect_err(|error| provider.record_rejection(*error))
+    }
+}
+
+impl Identity {
+    pub(crate) fn to_account(&self, grants: Vec<Grant>) -> Account {
+        Account::new(format!("{NAME_PREFIX}{}", self.name), AccountKind::Oidc, grants)
+    }
+}
+
+impl From<TokenError> for ApiError {
+    fn from(error: TokenError) -> Self {
+        match error {
+            // Log agents retry after 503, but drop their entries after 401.
+            TokenError::Unavailable => Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+            _ => Self::new(StatusCode::UNAUTHORIZED, format!("{INVALID_TOKEN}{error}")),
+        }
+    }
+}
+
+/// Returns the `WWW-Authenticate` header (RFC 6750, section 3) if `error` is a [`TokenError`].
+pub(crate) fn challenge(error: &ApiError) -> Option<HeaderValue> {
+    let reason = error.message.strip_prefix(INVALID_TOKEN)?;
+    format!("Bearer realm=\"skald\", error=\"invalid_token\", error_description=\"{reason}\"").try_into().ok()
+}

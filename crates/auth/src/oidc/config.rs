@@ -1,0 +1,153 @@
+//! The settings under `auth.oidc`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skald_model::Secret;
+use url::{Host, Url};
+
+use crate::Permission;
+use crate::signin::parse_redirect_url;
+
+/// Configuration of the OpenID Connect provider whose tokens are accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct OidcConfig {
+    /// The provider's URL, exactly as in the `iss` claim. An empty string disables OpenID Connect.
+    pub issuer: String,
+    /// The accepted values of the `aud` claim, in addition to `client_id`.
+    pub audiences: Vec<String>,
+    /// The client that signs users in to the web UI. An empty string disables sign-in.
+    pub client_id: String,
+    /// The secret of that client. A public client has none.
+    pub client_secret: Secret,
+    /// A file that contains `client_secret`.
+    pub client_secret_file: PathBuf,
+    /// The scopes that sign-in requests.
+    pub scopes: Vec<String>,
+    /// The public URL of `/auth/callback`. If it is empty, it is derived from each request.
+    pub redirect_url: String,
+    /// A PEM file with the CA certificates to trust for the provider. Defaults to the system roots.
+    pub ca_file: PathBuf,
+    /// Allows a provider without TLS on an address other than loopback.
+    pub insecure_allow_http: bool,
+    /// Interval at which the provider's signing keys are fetched.
+    #[serde(with = "skald_runtime::units::duration")]
+    pub keys_refresh_period: Duration,
+    /// The claim that names the account.
+    pub name_claim: String,
+    /// The claim that lists the account's groups, which the users file maps to grants.
+    pub groups_claim: String,
+    /// A claim that lists tenants in which the account has `tenant_permissions`. May be empty.
+    pub tenants_claim: String,
+    /// The permissions in the tenants of `tenants_claim`.
+    pub tenant_permissions: Vec<Permission>,
+}
+
+impl Default for OidcConfig {
+    fn default() -> Self {
+        Self {
+            issuer: String::new(),
+            audiences: vec![],
+            client_id: String::new(),
+            client_secret: Secret::default(),
+            client_secret_file: PathBuf::new(),
+            scopes: ["openid", "profile", "email"].map(String::from).into(),
+            redirect_url: String::new(),
+            ca_file: PathBuf::new(),
+            insecure_allow_http: false,
+            keys_refresh_period: Duration::from_secs(300),
+            name_claim: "sub".into(),
+            groups_claim: "groups".into(),
+            tenants_claim: String::new(),
+            tenant_permissions: vec![Permission::Read],
+        }
+    }
+}
+
+impl OidcConfig {
+    /// Returns `true` if an issuer is configured.
+    pub fn is_enabled(&self) -> bool {
+        !self.issuer.is_empty()
+    }
+
+    /// Validates the settings without reading files or contacting the provider.
+    ///
+    /// # Errors
+    /// Returns a message that names the invalid setting.
+    pub fn validate(&self) -> Result<(), String> {
+        self.check().map_err(|reason| format!("auth.oidc.{reason}"))
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let require = |condition: bool, reason: &str| if condition { Ok(()) } else { Err(reason.to_owned()) };
+        if !self.is_enabled() {
+            // An issuer from an unset environment variable must not silently disable authentication.
+            return require(
+                *self == Self::default(),
+                "issuer is required by the other settings of auth.oidc",
+            );
+        }
+        let issuer = self.parse_url(&self.issuer).map_err(|reason| format!("issuer {reason}"))?;
+        require(
+            issuer.query().is_none() && issuer.fragment().is_none(),
+            "issuer must not have a query or a fragment",
+        )?;
+        require(
+            !self.audiences.is_empty() || !self.client_id.is_empty(),
+            "audiences or auth.oidc.client_id is required, so that tokens for other services are refused",
+        )?;
+        require(!self.audiences.iter().any(String::is_empty), "audiences must not contain an empty string")?;
+        require(
+            self.client_secret.is_empty() || self.client_secret_file.as_os_str().is_empty(),
+            "client_secret and auth.oidc.client_secret_file are mutually exclusive",
+        )?;
+        require(
+            self.redirect_url.is_empty() || parse_redirect_url(&self.redirect_url).is_some(),
+            "redirect_url must be an HTTP or HTTPS URL without credentials that ends with /auth/callback",
+        )?;
+        require(self.scopes.iter().any(|scope| scope == "openid"), "scopes must contain openid")?;
+        require(
+            self.keys_refresh_period >= Duration::from_secs(1),
+            "keys_refresh_period must be at least 1s",
+        )?;
+        require(
+            !self.tenant_permissions.is_empty() && !self.tenant_permissions.contains(&Permission::Operate),
+            "tenant_permissions must list permissions other than operate",
+        )?;
+        require(!self.name_claim.is_empty(), "name_claim must not be empty")
+    }
+
+    pub(super) fn accepts_audience(&self, audience: &str) -> bool {
+        !audience.is_empty() && (audience == self.client_id || self.audiences.iter().any(|a| a == audience))
+    }
+
+    /// Returns `true` if the provider runs on this machine.
+    pub(super) fn is_local(&self) -> bool {
+        Url::parse(&self.issuer).is_ok_and(|issuer| is_loopback(&issuer))
+    }
+
+    /// Parses a URL of the provider, and checks that it is safe to use. The error omits the URL, which may
+    /// contain a password.
+    pub(super) fn parse_url(&self, text: &str) -> Result<Url, &'static str> {
+        let url = Url::parse(text).map_err(|_| "is not a valid URL")?;
+        if !url.username().is_empty() || url.password().is_some() {
+            return Err("must not contain credentials");
+        }
+        match url.scheme() {
+            "https" => Ok(url),
+            "http" if self.insecure_allow_http || (self.is_local() && is_loopback(&url)) => Ok(url),
+            _ => Err("must use https, unless it is on loopback or auth.oidc.insecure_allow_http is set"),
+        }
+    }
+}
+
+fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        None => false,
+    }
+}

@@ -1,0 +1,30 @@
+//! The description of a route, from which its authorization and auditing follow.
+
+use axum::routing::MethodFilter;
+
+use crate::caller::Access;
+
+/// A path and the methods that one handler serves on it.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The required permission. A path whose methods need different permissions has one route per permission.
+    pub access: Access,
+    /// The HTTP methods. `GET` implies `HEAD`.
+    pub methods: MethodFilter,
+    /// The path, with parameters in braces.
+    pub path: &'static str,
+    /// Whether `GET` has side effects, for compatibility with Loki tooling. Browsers must then use `POST`.
+    pub has_mutating_get: bool,
+}
+
+impl Route {
+    /// Derives the `route` metric label from the path as Loki does, for example
+    /// `loki_api_v1_label_name_values`.
+    pub fn metric_label(&self) -> String {
+        let words = self.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        match words.collect::<Vec<_>>().join("_") {
+            root if root.is_empty() => "root".to_owned(),
+            name => name.to_ascii_lowercase(),
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Protection against cross-site request forgery (CSRF) and DNS rebinding, and CORS configuration.
+//!
+//! A malicious site can make a browser send requests to servers on the same machine or network. The
+//! same-origin policy hides the responses from the site unless CORS allows its origin. That leaves three
+//! attacks:
+//!
+//! - Cross-origin writes and WebSockets. Any request other than a plain read must come from this server's
+//!   origin or an allowed one. Non-browser clients, including Grafana's proxy, send no `Origin` and are not
+//!   affected.
+//! - `GET` routes with side effects. Browsers must use `POST` for these.
+//! - DNS rebinding. An attacker points their own domain at this server, which makes their site same-origin. A
+//!   loopback-only server therefore accepts only host names that an attacker cannot register.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
+
+use crate::config::Config;
+use crate::error::ApiError;
+
+/// The original host, added by proxies that rewrite `Host`. A cross-origin script cannot set it without
+/// passing a CORS preflight.
+const X_FORWARDED_HOST: &str = "x-forwarded-host";
+/// Fetch metadata header. Browsers send it, and scripts cannot change it.
+pub const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const ANY_ORIGIN: &str = "*";
+
+/// Middleware state for validating the `Host` and `Origin` headers.
+#[derive(Clone)]
+pub struct BrowserGuard(Arc<Config>);
+
+impl BrowserGuard {
+    /// Creates a guard for the hosts and origins that `config` allows.
+    pub fn new(config: &Arc<Config>) -> Self {
+        Self(config.clone())
+    }
+
+    fn validate(&self, request: &Request) -> Result<(), ApiError> {
+        let host = request_host(request);
+        if self.0.check_hosts && !host.is_none_or(|host| self.is_trusted_host(strip_port(host))) {
+            return Err(forbidden(format!(
+                "host {:?} is not allowed (DNS rebinding protection); if it is a name of this server, add it to \
+                 server.http_allowed_hosts",
+                host.unwrap_or_default()
+            )));
+        }
+        let headers = request.headers();
+        let Some(origin) = header_str(headers, &header::ORIGIN) else { return Ok(()) };
+        let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
+            && !headers.contains_key(header::SEC_WEBSOCKET_KEY);
+        let authority = origin.split_once("://").map(|(_, authority)| authority);
+        let is_same_origin = |host: Option<&str>| authority.is_some() && host == authority;
+        if is_read_only
+            || is_same_origin(host)
+            || is_same_origin(header_str(headers, &HeaderName::from_static(X_FORWARDED_HOST)))
+            || self.0.allowed_origins.iter().any(|allowed| allowed == ANY_ORIGIN || allowed == origin)
+        {
+            return Ok(());
+        }
+        Err(forbidden(format!(
+            "cross-origin request from {origin:?} is not allowed; to allow it, add the origin to \
+             server.http_allowed_origins"
+        )))
+    }
+
+    /// Returns `true` for allowed hosts and for names that an attacker cannot register: IP addresses,
+    /// single-label names, and names under `.localhost` or `.internal`.
+    fn is_trusted_host(&self, name: &str) -> bool {
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        let last_label = name.rsplit('.').next().unwrap_or_default();
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || last_label == name
+            || matches!(last_label, "localhost" | "internal")
+            || self.0.allowed_hosts.iter().any(|allowed| strip_port(allowed).eq_ignore_ascii_case(&name))
+    }
+}
+
+/// Middleware that rejects requests with a disallowed `Host` or `Origin` with 403.
+pub async fn check(State(guard): State<BrowserGuard>, request: Request, next: Next) -> Response {
+    match guard.validate(&request) {
+        Ok(()) => next.run(request).await,
+        Err(rejection) => rejection.into_response(),
+    }
+}
+
+/// Middleware for routes whose `GET` has side effects. Rejects browser requests other than `POST` with 403.
+pub async fn reject_browser_get(request: Request, next: Next) -> Response {
+    if is_browser(request.headers()) && request.method() != Method::POST {
+        let path = request.uri().path();
+        return forbidden(format!("GET {path} has side effects and is not allowed from browsers; use POST"))
+            .into_response();
+    }
+    next.run(request).await
+}
+
+/// Returns `true` if the request has a header that is typical of browsers.
+pub fn is_browser(headers: &HeaderMap) -> bool {
+    [header::ORIGIN, header::REFERER, header::COOKIE, SEC_FETCH_SITE]
+        .iter()
+        .any(|name| headers.contains_key(name))
+        || header_str(headers, &header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
+}
+
+/// Returns `true` if `Accept` lists HTML.
+pub fn accepts_html(headers: &HeaderMap) -> bool {
+    headers
+        .get_all(header::ACCEPT)
+        .iter()
+        .any(|value| value.to_str().is_ok_and(|text| text.contains("text/html")))
+}
+
+/// Returns the CORS layer for the allowed origins, or `None` if none are configured.
+pub fn cors(config: &Config) -> Option<CorsLayer> {
+    let origins = &config.allowed_origins;
+    let allowed = if origins.iter().any(|origin| origin == ANY_ORIGIN) {
+        AllowOrigin::any()
+    } else {
+        AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok()))
+    };
+    let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
+    (!origins.is_empty()).then(|| {
+        CorsLayer::new()
+            .allow_origin(allowed)
+            .allow_methods(methods)
+            .allow_headers(AllowHeaders::mirror_request())
+    })
+}
+
+fn forbidden(message: String) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, message)
+}
+
+/// Returns the `host[:port]` from the request URI, falling back to the `Host` header.
+fn request_host(request: &Request) -> Option<&str> {
+    match request.uri().authority() {
+        Some(authority) => Some(authority.as_str()),
+        None => header_str(request.headers(), &header::HOST),
+    }
+}
+
+fn strip_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => name,
+        _ => host,
+    }
+}
+
+fn header_str<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or("?"))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    fn guard(hosts: &[&str], origins: &[&str]) -> BrowserGuard {
+        let owned = |values: &[&str]| values.iter().map(ToString::to_string).collect();
+        BrowserGuard(Arc::new(Config {
+            check_hosts: true,
+            allowed_hosts: owned(hosts),
+            allowed_origins: owned(origins),
+            ..Config::default()
+        }))
+    }
+
+    fn request(method: &Method, headers: &[(&str, &str)]) -> Request {
+        let mut request = Request::builder().method(method).uri("/loki/api/v1/push");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        request.body(Body::empty()).unwrap()
+    }
+
+    #[test]
+    fn rejects_untrusted_host() {
+        let guard = guard(&["logs.example.com"], &[]);
+        let validate_host = |host| guard.validate(&request(&Method::GET, &[("host", host)]));
+        for trusted in [
+            "127.0.0.1:3100",
+            "localhost:3100",
+            "LOCALHOST",
+            "a.localhost.",
+            "[::1]:3100",
+            "[::1]",
+            "10.0.0.1",
+            "skald",
+            "host.docker.internal:3100",
+            "logs.example.com",
+            "Logs.Example.com:8080",
+        ] {
+            assert!(validate_host(trusted).is_ok(), "{trusted}");
+        }
+        for untrusted in
+            ["evil.example:3100", "127.0.0.1.evil.example", "localhost.evil.example", "example.com", "a.b:x"]
+        {
+            let rejection = validate_host(untrusted).unwrap_err();
+            assert!(rejection.message.contains("server.http_allowed_hosts"), "{untrusted}: {rejection:?}");
+        }
+        assert!(guard.validate(&request(&Method::GET, &[])).is_ok(), "HTTP/1.0 clients may omit Host");
+    }
+
+    #[test]
+    fn rejects_cross_origin_writes_and_websockets() {
+        let guard = guard(&[], &["https://grafana.example.com"]);
+        let host = ("host", "localhost:3100");
+        let websocket = ("sec-websocket-key", "x");
+        for (method, headers, is_allowed) in [
+            (Method::POST, vec![host], true),
+            (Method::POST, vec![host, ("origin", "http://localhost:3100")], true),
+            (Method::POST, vec![host, ("origin", "https://grafana.example.com")], true),
+            (Method::POST, vec![host, ("x-forwarded-host", "a.com"), ("origin", "https://a.com")], true),
+            (Method::POST, vec![host, ("origin", "http://localhost:3000")], false),
+            (Method::POST, vec![host, ("origin", "null")], false),
+            (Method::DELETE, vec![host, ("origin", "https://evil.example")], false),
+            (Method::GET, vec![host, ("origin", "https://evil.example")], true),
+            (Method::GET, vec![host, websocket, ("origin", "https://evil.example")], false),
+            (Method::GET, vec![host, websocket], true),
+        ] {
+            let result = guard.validate(&request(&method, &headers));
+            assert_eq!(result.is_ok(), is_allowed, "{method} {headers:?}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! HTTP errors in Loki's format: a status code and a plain-text message.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderValue, StatusCode, header};
+use skald_model::{Error, Kind};
+
+/// The result of a handler.
+pub type HandlerResult = Result<Response, ApiError>;
+
+/// Response extension that marks a refusal, and explains it. A 401 or 403 is a refusal even without it.
+#[derive(Clone)]
+pub struct RefusalReason(pub String);
+
+/// An error response. The body is the bare message, as written by Go's `http.Error`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApiError {
+    /// The status code.
+    pub status: StatusCode,
+    /// The error message. Matches Loki's where Loki has the same error.
+    pub message: String,
+    /// How long the client should back off before retrying. Sent as `Retry-After`.
+    pub retry_after: Option<Duration>,
+}
+
+impl ApiError {
+    /// Creates an error with the given status code.
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into(), retry_after: None }
+    }
+
+    /// Creates the 404 error for an unknown path.
+    pub fn not_found() -> Self {
+        Self::new(StatusCode::NOT_FOUND, "404 page not found")
+    }
+
+    /// Creates a 400 Bad Request error.
+    pub fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+}
+
+/// Maps an error kind to its HTTP status code. This is the only such mapping.
+pub fn http_status(kind: Kind) -> StatusCode {
+    match kind {
+        Kind::InvalidArgument => StatusCode::BAD_REQUEST,
+        Kind::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Kind::NotFound => StatusCode::NOT_FOUND,
+        Kind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Kind::Unprocessable => StatusCode::UNPROCESSABLE_ENTITY,
+        Kind::Blocked(status) => StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST),
+        Kind::LimitExceeded => StatusCode::TOO_MANY_REQUESTS,
+        // 499 is nginx's "client closed request". The `http` crate has no constant for it.
+        Kind::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
+        Kind::Unavailable | Kind::SnapshotTooOld => StatusCode::SERVICE_UNAVAILABLE,
+        Kind::Timeout => StatusCode::GATEWAY_TIMEOUT,
+        Kind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+impl From<Error> for ApiError {
+    fn from(e: Error) -> Self {
+        Self { status: http_status(e.kind), message: e.message, retry_after: e.retry_after }
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let mut message = self.message;
+        let is_refusal = matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let reason = is_refusal.then(|| RefusalReason(message.clone()));
+        if !message.ends_with('\n') {
+            message.push('\n');
+        }
+        let mut response = Response::new(Body::from(message));
+        *response.status_mut() = self.status;
+        if let Some(reason) = reason {
+            response.extensions_mut().insert(reason);
+        }
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        let is_retryable =
+            matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+        if is_retryable || self.retry_after.is_some() {
+            headers.insert(header::RETRY_AFTER, retry_after_header(self.retry_after));
+        }
+        response
+    }
+}
+
+/// Formats `delay` as whole seconds, rounded up. The minimum is 1, because 0 makes clients retry immediately.
+fn retry_after_header(delay: Option<Duration>) -> HeaderValue {
+    let seconds = delay.map_or(1, |d| d.as_millis().div_ceil(1000).max(1));
+    HeaderValue::from_str(&seconds.to_string()).unwrap_or(HeaderValue::from_static("1"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_up_retry_after() {
+        assert_eq!(retry_after_header(None), "1");
+        assert_eq!(retry_after_header(Some(Duration::ZERO)), "1");
+        assert_eq!(retry_after_header(Some(Duration::from_millis(1001))), "2");
+    }
+
+    #[test]
+    fn responds_with_plain_text_and_retry_after() {
+        let response = ApiError::from(Error::limit("slow down", Duration::from_secs(3))).into_response();
+        assert_eq!(response.status(), 429);
+        assert_eq!(response.headers()["content-type"], "text/plain; charset=utf-8");
+        assert_eq!(response.headers()["x-content-type-options"], "nosniff");
+        assert_eq!(response.headers()["retry-after"], "3");
+        let response = ApiError::bad_request("no").into_response();
+        assert!(!response.headers().contains_key("retry-after"));
+    }
+}
