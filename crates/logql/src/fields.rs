@@ -3,19 +3,20 @@
 //! A field is a structured metadata pair, a label produced by the query's pipeline, or a label that `json`
 //! extracts from the line. Lines that are not JSON fall back to `logfmt`. Fields are named as those parsers
 //! would name them. Cardinality is counted with 64-bit hashes, so it is exact except for hash collisions.
+//! Detection stops early once the [current](Cancellation::current) work is cancelled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
-use skald_model::{EntryLabels, LabelsRef, LogEntry};
+use skald_model::{Cancellation, EntryLabels, LabelsRef, LogEntry};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ast::Stage;
 use crate::pipeline::{Pipeline, PipelineTask, json_paths};
 use crate::units;
 
-/// Maximum total size of the values returned for one field.
+/// Maximum total size of the names of the fields, and of the values returned for one field.
 const MAX_VALUES_BYTES: usize = 4 << 20;
 
 /// A detected field.
@@ -84,17 +85,20 @@ impl FieldKind {
     }
 }
 
-/// Returns the first `limit` fields detected in `entries`, sorted by name.
+/// Returns the first `limit` fields detected in `entries`, sorted by name. Stops at 4 MiB of names.
 pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
     let mut fields: BTreeMap<String, FieldStats> = BTreeMap::new();
+    let mut name_bytes = 0;
     let mut extractor = FieldExtractor::default();
-    for entry in sort_by_stream(entries) {
+    let cancellation = Cancellation::current();
+    for entry in sort_by_stream(entries).into_iter().take_while(|_| !cancellation.is_cancelled()) {
         let (mut paths, mut missing_paths) = (None, Vec::new());
         extractor.for_each_field(entry, |name, value, parser| {
             if !fields.contains_key(name) {
-                if fields.len() >= limit {
+                if fields.len() >= limit || name_bytes >= MAX_VALUES_BYTES {
                     return;
                 }
+                name_bytes += name.len();
                 fields.insert(name.to_owned(), FieldStats::default());
             }
             let Some(field) = fields.get_mut(name) else { return };
@@ -129,7 +133,8 @@ pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
 pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
     let mut extractor = FieldExtractor::default();
     let (mut values, mut bytes) = (BTreeSet::new(), 0);
-    for entry in entries {
+    let cancellation = Cancellation::current();
+    for entry in entries.iter().take_while(|_| !cancellation.is_cancelled()) {
         extractor.for_each_field(entry, |n, value, _| {
             if n == name && values.len() < limit && bytes < MAX_VALUES_BYTES && !values.contains(value) {
                 bytes += value.len();

@@ -20,6 +20,8 @@ use lalr::Action;
 
 /// The maximum query length in bytes.
 pub const MAX_INPUT_BYTES: usize = 131_072;
+/// The canonical form of a query adds spaces, parentheses and escapes.
+const MAX_CANONICAL_BYTES: usize = 4 * MAX_INPUT_BYTES;
 /// The maximum depth of the AST. Redundant parentheses do not count.
 pub const MAX_DEPTH: u32 = 600;
 
@@ -60,9 +62,18 @@ pub fn parse_with_budget(
     options: ParseOptions,
     regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
-    if query.len() > MAX_INPUT_BYTES {
+    parse_within(query, MAX_INPUT_BYTES, options, regex_budget)
+}
+
+fn parse_within(
+    query: &str,
+    max_bytes: usize,
+    options: ParseOptions,
+    regex_budget: &mut RegexBudget,
+) -> Result<Expr, ParseError> {
+    if query.len() > max_bytes {
         return Err(ParseError::without_position(format!(
-            "input size too long ({} > {MAX_INPUT_BYTES})",
+            "input size too long ({} > {max_bytes})",
             query.len()
         )));
     }
@@ -87,7 +98,7 @@ pub fn parse_with_budget(
 /// Fails like [`parse_with_budget`], or if the policy is malformed.
 pub fn parse_canonical(text: &str, regex_budget: &mut RegexBudget) -> skald_model::Result<Expr> {
     let (policy, query) = LabelPolicy::split_prefix(text, regex_budget)?;
-    let mut expr = parse_with_budget(query, ParseOptions::default(), regex_budget)?;
+    let mut expr = parse_within(query, MAX_CANONICAL_BYTES, ParseOptions::default(), regex_budget)?;
     restrict(&mut expr, &policy);
     Ok(expr)
 }

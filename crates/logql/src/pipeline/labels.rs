@@ -130,6 +130,8 @@ pub(crate) struct Savepoint {
 struct StreamState {
     labels: Labels,
     names: Vec<NameId>,
+    /// What stages such as `drop` last left of `labels`. Entries share it, because labels can be long.
+    remaining: Option<Labels>,
     sets: FxHashMap<Box<[u8]>, Arc<EntryLabels>>,
     hits: u32,
     misses: u32,
@@ -139,7 +141,15 @@ struct StreamState {
 
 impl StreamState {
     fn new(labels: Labels, names: Vec<NameId>) -> Self {
-        Self { labels, names, sets: FxHashMap::default(), hits: 0, misses: 0, bypass_remaining: 0 }
+        Self {
+            labels,
+            names,
+            remaining: None,
+            sets: FxHashMap::default(),
+            hits: 0,
+            misses: 0,
+            bypass_remaining: 0,
+        }
     }
 
     fn get_cached(&mut self, key: &[u8]) -> Option<Arc<EntryLabels>> {
@@ -541,7 +551,7 @@ impl EntryState {
         labels
     }
 
-    fn build(&self) -> EntryLabels {
+    fn build(&mut self) -> EntryLabels {
         // Stream labels are usually unchanged, in which case the result shares their buffer.
         let unchanged_stream = self
             .current
@@ -563,7 +573,16 @@ impl EntryState {
             }
         }
         let [stream, structured_metadata, parsed] = groups.map(pack);
-        EntryLabels { stream: unchanged_stream.cloned().unwrap_or(stream), structured_metadata, parsed }
+        let stream = unchanged_stream.cloned().unwrap_or_else(|| self.share_remaining(stream));
+        EntryLabels { stream, structured_metadata, parsed }
+    }
+
+    /// Returns the previous entry's buffer if it has the same stream `labels`.
+    fn share_remaining(&mut self, labels: Labels) -> Labels {
+        let Some(current) = self.current else { return labels };
+        let remaining = &mut self.streams[current].remaining;
+        remaining.take_if(|previous| *previous != labels);
+        remaining.get_or_insert(labels).clone()
     }
 }
 

@@ -15,7 +15,11 @@ pub fn format_query(expr: &Expr) -> String {
     let printer = Printer { lossless: false, is_one_line: false };
     match expr {
         Expr::Log(log) => printer.pretty_log(log, 0),
-        Expr::Metric(metric) => printer.pretty_metric(metric, 0),
+        Expr::Metric(metric) => {
+            let mut out = String::new();
+            printer.pretty_metric(metric, 0, &mut out);
+            out
+        }
     }
 }
 
@@ -61,9 +65,23 @@ struct Printer {
 
 /// Expressions longer than this many bytes are wrapped.
 const MAX_LINE_WIDTH: usize = 100;
+/// Bounds the size of the output, in which each of thousands of stages may have a line.
+const MAX_INDENT_LEVEL: usize = 32;
+/// Each level of nesting takes at least five bytes, as in `sum()`.
+const MAX_ONE_LINE_DEPTH: usize = MAX_LINE_WIDTH / 5;
+
+fn is_deeper_than(expr: &MetricExpr, depth: usize) -> bool {
+    let is_deep = |inner: &MetricExpr| depth == 0 || is_deeper_than(inner, depth - 1);
+    match expr {
+        MetricExpr::Vector(v) => is_deep(&v.inner),
+        MetricExpr::LabelReplace(r) => is_deep(&r.inner),
+        MetricExpr::Binary(b) => is_deep(&b.left) || is_deep(&b.right),
+        MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => false,
+    }
+}
 
 fn indent(level: usize) -> String {
-    "  ".repeat(level)
+    "  ".repeat(level.min(MAX_INDENT_LEVEL))
 }
 
 impl Printer {
@@ -228,16 +246,20 @@ impl Printer {
         out
     }
 
-    fn pretty_metric(self, expr: &MetricExpr, level: usize) -> String {
-        let flat = self.metric(expr);
+    fn pretty_metric(self, expr: &MetricExpr, level: usize, out: &mut String) {
         let margin = indent(level);
-        if flat.len() <= MAX_LINE_WIDTH {
-            return margin + &flat;
+        // Trying one line at every level of a deep query would take cubic time.
+        if !is_deeper_than(expr, MAX_ONE_LINE_DEPTH) {
+            let flat = self.metric(expr);
+            if flat.len() <= MAX_LINE_WIDTH {
+                return out.extend([margin, flat]);
+            }
         }
+
         let inner = indent(level + 1);
         match expr {
             MetricExpr::Range(range) => {
-                let mut out = format!("{margin}{}(\n", range.function.name);
+                let _ = writeln!(out, "{margin}{}(", range.function.name);
                 if let Some(argument) = first_argument(range) {
                     let _ = writeln!(out, "{inner}{argument},");
                 }
@@ -251,33 +273,30 @@ impl Printer {
                 }
                 let _ = write!(out, "\n{margin})");
                 out.push_str(&range.grouping.as_ref().map(pretty_grouping).unwrap_or_default());
-                out
             }
             MetricExpr::Vector(v) => {
                 let grouping = v.grouping.as_ref().map(pretty_grouping).unwrap_or_default();
-                let mut out = format!("{margin}{}{grouping}(\n", v.function.name);
+                let _ = writeln!(out, "{margin}{}{grouping}(", v.function.name);
                 if let Some(p) = v.parameter {
                     let _ = writeln!(out, "{inner}{p},");
                 }
-                let _ = write!(out, "{}\n{margin})", self.pretty_metric(&v.inner, level + 1));
-                out
+                self.pretty_metric(&v.inner, level + 1, out);
+                let _ = write!(out, "\n{margin})");
             }
-            MetricExpr::Binary(b) => format!(
-                "{}\n{margin}{}\n{}",
-                self.pretty_metric(&b.left, level + 1),
-                operator(b),
-                self.pretty_metric(&b.right, level + 1)
-            ),
+            MetricExpr::Binary(b) => {
+                self.pretty_metric(&b.left, level + 1, out);
+                let _ = writeln!(out, "\n{margin}{}", operator(b));
+                self.pretty_metric(&b.right, level + 1, out);
+            }
             MetricExpr::LabelReplace(r) => {
-                let arguments = [&r.destination, &r.replacement, &r.source, &r.pattern]
-                    .map(|a| format!(",\n{inner}{}", quote(a)))
-                    .concat();
-                format!(
-                    "{margin}label_replace(\n{}{arguments}\n{margin})",
-                    self.pretty_metric(&r.inner, level + 1)
-                )
+                let _ = writeln!(out, "{margin}label_replace(");
+                self.pretty_metric(&r.inner, level + 1, out);
+                for argument in [&r.destination, &r.replacement, &r.source, &r.pattern] {
+                    let _ = write!(out, ",\n{inner}{}", quote(argument));
+                }
+                let _ = write!(out, "\n{margin})");
             }
-            MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => margin + &flat,
+            MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => out.extend([margin, self.metric(expr)]),
         }
     }
 }
