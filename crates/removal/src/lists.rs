@@ -11,8 +11,10 @@
 //! it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_model::{Error, Result, TenantId, Timestamp};
+use skald_runtime::Backoff;
 use skald_storage::table::{self, Catalog, DeleteListCodec, TableHeader};
 
 use crate::delete::CompiledDelete;
@@ -22,8 +24,9 @@ use crate::rules::RemovalRules;
 
 /// The maximum number of cached lists.
 const CACHE_CAPACITY: u64 = 1024;
-/// The maximum number of attempts for an update that conflicts with other writers.
-const MAX_ATTEMPTS: usize = 16;
+/// The maximum number of attempts for an update that conflicts with other processes.
+const MAX_ATTEMPTS: u32 = 32;
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_secs(1) };
 
 /// Decodes and re-encodes delete lists for table checks and repairs.
 pub const DELETE_LIST_CODEC: DeleteListCodec = DeleteListCodec {
@@ -46,6 +49,8 @@ pub struct DeleteLists {
     catalog: Arc<Catalog>,
     cache: moka::sync::Cache<(TenantId, u64), Arc<CompiledList>>,
     queries: CompiledQueryCache,
+    /// The updates of a tenant take turns, so that they conflict only with those of other processes.
+    turns: moka::sync::Cache<TenantId, Arc<tokio::sync::Mutex<()>>>,
 }
 
 /// A delete list with its requests compiled.
@@ -68,7 +73,12 @@ impl DeleteLists {
     /// Creates a handle to the delete lists of the tables in `catalog`.
     pub fn new(catalog: Arc<Catalog>) -> Self {
         let cache = moka::sync::Cache::new(CACHE_CAPACITY);
-        Self { catalog, cache, queries: CompiledQueryCache::default() }
+        Self {
+            catalog,
+            cache,
+            queries: CompiledQueryCache::default(),
+            turns: moka::sync::Cache::new(CACHE_CAPACITY),
+        }
     }
 
     /// Returns the counter of stored requests that are ignored (*quarantined*) because they are invalid or
@@ -109,7 +119,14 @@ impl DeleteLists {
         tenant: &TenantId,
         mut change: impl FnMut(&CompiledList) -> Result<(Option<DeleteList>, T)>,
     ) -> Result<T> {
-        for _ in 0..MAX_ATTEMPTS {
+        let turns = self.turns.get_with_by_ref(tenant, Arc::default);
+        let _turn = turns.lock().await;
+
+        for conflicts in 0..MAX_ATTEMPTS {
+            if conflicts > 0 {
+                tokio::time::sleep(BACKOFF.delay(conflicts)).await;
+            }
+
             let snapshot = self.catalog.view(tenant).await?;
             let loaded = self.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
             let (next, value) = change(&loaded)?;
