@@ -18,6 +18,8 @@ use super::{NamespaceRules, RuleStore, group_not_found, namespace_not_found, pro
 use crate::rules::RuleGroup;
 
 const RULES_PREFIX: &str = "rules";
+/// In Base64, a longer name would not fit in a file name.
+const MAX_NAME_BYTES: usize = 180;
 const MAX_CONCURRENT_READS: usize = 16;
 
 /// A [`RuleStore`] with one object per rule group.
@@ -101,13 +103,13 @@ impl RuleStore for BucketRuleStore {
     }
 
     async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<Arc<RuleGroup>> {
-        let path = group_path(tenant, namespace, name);
+        let path = group_path(tenant, namespace, name)?;
         let group = proto::decode(&self.read(&path).await?);
         group.map(Arc::new).map_err(|e| Error::internal(format!("corrupt rule group at {path}: {e}")))
     }
 
     async fn set(&self, tenant: &TenantId, namespace: &str, group: &RuleGroup) -> Result<()> {
-        let path = group_path(tenant, namespace, &group.name);
+        let path = group_path(tenant, namespace, &group.name)?;
         let bytes = proto::encode(tenant.as_str(), namespace, group);
         self.store.put(&path, bytes.into()).await.map(drop).map_err(|e| store_error("write", &path, &e))
     }
@@ -116,12 +118,13 @@ impl RuleStore for BucketRuleStore {
         let objects = match group {
             Some(name) => {
                 // The group is not decoded, so that a corrupt one can be deleted.
-                let path = group_path(tenant, namespace, name);
+                let path = group_path(tenant, namespace, name)?;
                 self.read(&path).await?;
                 vec![path]
             }
             None => {
-                let listed = self.list(tenant_prefix(tenant).join(URL_SAFE.encode(namespace))).await?;
+                let listed =
+                    self.list(tenant_prefix(tenant).join(encode_name("namespace", namespace)?)).await?;
                 let paths = listed.into_iter().map(|object| object.location);
                 paths.filter(|path| parse_group_path(path).is_some()).collect()
             }
@@ -140,8 +143,19 @@ fn tenant_prefix(tenant: &TenantId) -> Path {
     Path::from_iter([RULES_PREFIX, tenant.as_str()])
 }
 
-fn group_path(tenant: &TenantId, namespace: &str, name: &str) -> Path {
-    tenant_prefix(tenant).join(URL_SAFE.encode(namespace)).join(URL_SAFE.encode(name))
+fn group_path(tenant: &TenantId, namespace: &str, name: &str) -> Result<Path> {
+    Ok(tenant_prefix(tenant).join(encode_name("namespace", namespace)?).join(encode_name("group", name)?))
+}
+
+/// Encodes the name of a namespace or a group, as `kind` says, as one segment of a path.
+fn encode_name(kind: &str, name: &str) -> Result<String> {
+    if name.len() > MAX_NAME_BYTES {
+        return Err(Error::invalid(format!(
+            "the name of the {kind} has {} bytes; the limit is {MAX_NAME_BYTES}",
+            name.len()
+        )));
+    }
+    Ok(URL_SAFE.encode(name))
 }
 
 /// Decodes `(namespace, group name)` from an object path; `None` if the object is not a rule group.
@@ -204,7 +218,7 @@ mod tests {
         rules.groups(&tenant).await.unwrap();
         rules.set(&tenant, "m", &RuleGroup { limit: 7, ..group("x") }).await.unwrap();
         assert_eq!(rules.groups(&tenant).await.unwrap()["m"].as_ref().unwrap()[0].limit, 7);
-        store.put(&group_path(&tenant, "n", "y"), "x".into()).await.unwrap();
+        store.put(&group_path(&tenant, "n", "y").unwrap(), "x".into()).await.unwrap();
         let groups = rules.groups(&tenant).await.unwrap();
         assert!(groups["m"].is_ok() && groups["n"].as_ref().unwrap_err().contains("corrupt"));
     }
