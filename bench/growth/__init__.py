@@ -56,9 +56,10 @@ def queries(month):
     yield "newest 100 lines", "query_range", {"query": ALL, "limit": 100, **span}, newest, 100
     yield "label names", "labels", span, data, {"service_name"}.union(*labels)
     yield "values of namespace", "label/namespace/values", span, data, {pod["namespace"] for pod in labels}
-    yield "values of pod", "label/pod/values", span, data, {pod["pod"] for pod in labels}
+    # A block at the edge of the range would be opened, and a copy has the streams of its original.
+    yield "values of pod", "label/pod/values", whole_days, data, {pod["pod"] for pod in labels}
     team = {pod["pod"] for pod in labels if pod["namespace"] == "team-3"}
-    yield "values of pod in a namespace", "label/pod/values", {"query": '{namespace="team-3"}', **span}, data, team
+    yield "values of pod in a namespace", "label/pod/values", {"query": '{namespace="team-3"}', **whole_days}, data, team
     yield "histogram by level", "query_range", histogram(ALL, **whole_days, step=3600), total, month.rows
     yield "histogram by level of all jobs", "query_range", histogram('{job=~".+"}', **whole_days, step=3600), total, month.rows
     by_pod = {"query": f"topk(10, sum by (pod) (count_over_time({ALL}[1d])))", "step": 86400, **whole_days}
@@ -73,7 +74,6 @@ def queries(month):
     ranking = lambda response: response.get("data", response)["total_groups"]
     yield "cost by service", "/api/v1/cost", {"query": ALL, "patterns": 0, **span}, ranking, len({pod["app"] for pod in labels})
     runs = lambda response: response.get("data", response)["total_runs"]
-    # A block at the edge of the range would be opened, and a copy has the streams of its original.
     yield "runs", "/api/v1/runs", {"query": ALL, **whole_days}, runs, sum("run_id" in pod for pod in labels)
 
 

@@ -380,9 +380,17 @@ impl Querier for FakeQuerier {
             .filter(|key| task.entries.contains(key))
             .collect())
     }
-    async fn volumes(&self, task: VolumesTask, _: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
+    async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
         self.handle_call("volumes").await?;
-        Ok(VolumeCollector::new(task.spec, task.streams.range).finish())
+        let mut collector = VolumeCollector::new(task.spec, task.streams.range);
+        for stream in stream_stats(&self.entries_in(&blocks), &task.streams, false) {
+            let StreamStats { labels, min_ts, max_ts, entries, bytes, .. } = stream;
+            collector.add_chunk(
+                &labels,
+                &skald_model::Chunk { min_ts, max_ts, entries, bytes, stored_bytes: 0 },
+            )?;
+        }
+        Ok(collector.finish())
     }
     async fn field_columns(&self, _: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
         self.handle_call("columns").await?;

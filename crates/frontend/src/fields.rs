@@ -34,7 +34,7 @@ pub(crate) async fn detected_field_values(
     analyze_entries(frontend, query, move |entries| fields::values(&entries, &name, limit)).await
 }
 
-/// Runs a log query and passes its entries to `analyze` on a blocking thread.
+/// Runs a log query and passes its entries to `analyze` on the work pool.
 async fn analyze_entries<T: Send + 'static>(
     frontend: &Frontend,
     query: DetectedFieldsQuery,
@@ -48,8 +48,10 @@ async fn analyze_entries<T: Send + 'static>(
     ) {
         return Err(not_a_log_query());
     }
+
+    let tenant = query.tenant;
     let query = RangeQuery {
-        tenant: query.tenant,
+        tenant: tenant.clone(),
         policy: query.policy,
         query: query.query,
         start: query.start,
@@ -62,19 +64,19 @@ async fn analyze_entries<T: Send + 'static>(
         tags: String::new(),
     };
     let response = frontend.query_range(query).await?;
-    // Hold the memory reservation until the blocking task finishes, even if this future is dropped.
-    let memory = response.memory;
-    let analyze = |entries| {
-        let result = analyze(entries);
-        drop(memory);
-        result
+    let QueryData::Streams(entries) = response.data else { return Err(not_a_log_query()) };
+
+    // The names and the hashes of the values take up to about twice the size of the lines.
+    let mut working_memory = frontend.memory.new_tenant_reservation(&tenant);
+    working_memory.resize(2 * entries.iter().map(|entry| entry.line.len()).sum::<usize>()).await?;
+
+    // The work holds the reservations until it finishes, even if this future is dropped.
+    let reservations = (response.memory, working_memory);
+    let work = move |_: &_| {
+        let _reservations = reservations;
+        Ok(analyze(entries))
     };
-    match response.data {
-        QueryData::Streams(entries) => skald_runtime::blocking(move || analyze(entries))
-            .await
-            .map_err(|_| Error::internal("field detection panicked; see the server log for details")),
-        _ => Err(not_a_log_query()),
-    }
+    Ok(frontend.pool.run_for(&tenant, work).await?.0)
 }
 
 fn not_a_log_query() -> Error {

@@ -50,6 +50,7 @@ mod metrics;
 mod multi_tenant;
 mod parse;
 mod queriers;
+mod query_log;
 mod removals;
 mod replicas;
 mod table_cache;
@@ -426,7 +427,12 @@ impl Frontend {
             Err(_) => ("unknown", "400"),
         };
         self.metrics.query_seconds.with_label_values(&[kind, range_type, status]).observe(seconds);
+
         // The enclosing request span records the tenant.
+        tracing::debug!(query, tags, "query text");
+        // The name of a rule is often what it searches for.
+        let tags = tags.split(",rule_name=").next().unwrap_or_default();
+        let query = query_log::without_search_terms(query);
         match outcome {
             Err(e) => tracing::info!(query, status, latency_seconds = seconds, error = %e, "query failed"),
             Ok((_, stats)) => tracing::info!(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
-use skald_model::{Direction, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange};
+use skald_model::{Direction, EntrySizer, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange};
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::{Arrival, BlockRef};
@@ -18,6 +18,7 @@ use skald_storage::table::BlockEntry;
 use self::search::{Plan, Search};
 use crate::admission::ReadLimit;
 use crate::day_index::Scan;
+use crate::parse::MAX_INLINE_TEXT_BYTES;
 use crate::replicas::Warnings;
 use crate::{Frontend, with_timeout};
 
@@ -30,8 +31,12 @@ pub(crate) async fn run(
     canonical_query: &str,
     limits: &Limits,
 ) -> Result<QueryResponse> {
-    let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
-    let scan = Scan::new(&expr.selector, &predicate, &required_values);
+    let scan = if canonical_query.len() <= MAX_INLINE_TEXT_BYTES {
+        plan_scan(expr)
+    } else {
+        let expr = expr.clone();
+        frontend.pool.run_for(&query.tenant, move |_| Ok(plan_scan(&expr))).await?.0
+    };
     let plan = Plan {
         waves: WaveSchedule::new(&scan, limits.max_query_parallelism),
         scan,
@@ -46,6 +51,11 @@ pub(crate) async fn run(
         Some(progress) if error.kind == Kind::Timeout => progress.explain(&error),
         _ => error,
     })
+}
+
+fn plan_scan(expr: &LogExpr) -> Scan {
+    let PushdownFilters { predicate, required_values } = PushdownFilters::from_expr(expr);
+    Scan::new(&expr.selector, &predicate, &required_values)
 }
 
 async fn run_plan(
@@ -141,7 +151,7 @@ impl LogPage {
         self.entries.extend(tied.entries.into_iter().take(count));
         self.stats.merge(&tied.stats);
         drop(tied.reservation);
-        self.reservation.resize(self.entries.iter().map(LogEntry::memory_bytes).sum()).await
+        self.reservation.resize(EntrySizer::total(&self.entries)).await
     }
 }
 
@@ -194,7 +204,7 @@ where
             }
             sampled.push(entry);
         }
-        reservation.resize(sampled.iter().map(LogEntry::memory_bytes).sum()).await?;
+        reservation.resize(EntrySizer::total(&sampled)).await?;
         if !is_full || sampled.len() == limit || task.range.is_empty() {
             return Ok(LogPage { entries: sampled, stats, reservation });
         }
@@ -222,7 +232,7 @@ where
     page.entries.extend(tied);
     page.stats.merge(&stats);
     drop(reservation);
-    page.reservation.resize(page.entries.iter().map(LogEntry::memory_bytes).sum()).await?;
+    page.reservation.resize(EntrySizer::total(&page.entries)).await?;
     Ok(page)
 }
 

@@ -13,12 +13,12 @@ use futures::future::{try_join, try_join_all};
 use skald_cluster::View;
 use skald_logql::ParseOptions;
 use skald_model::time::epoch_day;
-use skald_model::{Error, Labels, Result, TenantId, TimeRange, Timestamp};
+use skald_model::{Error, Labels, Limits, Result, TenantId, TimeRange, Timestamp, VolumeGroups, VolumeSpec};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{DetectedLabel, MetadataRequest};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::{FieldColumnStats, StreamStats, StreamsTask};
+use skald_rpc::tasks::{FieldColumnStats, StreamStats, StreamsTask, VolumesTask};
 use skald_rpc::{Ingester, Querier};
 use skald_storage::table::{BlockEntry, TableView};
 
@@ -82,18 +82,30 @@ pub(crate) async fn detected_labels(
     frontend: &Frontend,
     request: MetadataRequest,
 ) -> Result<Vec<DetectedLabel>> {
+    let tenant = request.tenant.clone();
+    let limits = frontend.limits.for_tenant(&tenant);
     let matched = find_streams(frontend, request).await?;
-    Ok(detect_labels(matched.table_streams().iter().chain(&matched.in_memory).map(|s| &s.labels)))
+
+    let detect = move |_: &_| {
+        Ok(detect_labels(
+            matched.table_streams().iter().chain(&matched.in_memory).map(|s| &s.labels),
+            &limits,
+        ))
+    };
+    Ok(frontend.pool.run_for(&tenant, detect).await?.0)
 }
 
 /// Returns the labels that are useful for grouping, with their cardinalities.
-pub(crate) fn detect_labels<'a>(streams: impl Iterator<Item = &'a Labels>) -> Vec<DetectedLabel> {
+pub(crate) fn detect_labels<'a>(
+    streams: impl Iterator<Item = &'a Labels>,
+    limits: &Limits,
+) -> Vec<DetectedLabel> {
     let mut values: BTreeMap<&str, HashSet<&str>> = BTreeMap::new();
     for (name, value) in streams.flat_map(|labels| labels.iter()) {
         values.entry(name).or_default().insert(value);
     }
     let should_report = |(name, values): &(&str, HashSet<&str>)| {
-        ALWAYS_REPORTED_LABELS.contains(name) || !values.iter().all(|v| is_id(v))
+        ALWAYS_REPORTED_LABELS.contains(name) || !values.iter().all(|v| is_id(v, limits))
     };
     let label = |(name, values): (&str, HashSet<&str>)| DetectedLabel {
         name: name.to_owned(),
@@ -105,9 +117,9 @@ pub(crate) fn detect_labels<'a>(streams: impl Iterator<Item = &'a Labels>) -> Ve
 /// Labels that are reported even if all their values are IDs.
 const ALWAYS_REPORTED_LABELS: [&str; 4] = ["cluster", "namespace", "instance", "pod"];
 
-/// Returns `true` for a number or a UUID. Such values are not useful for grouping logs.
-fn is_id(value: &str) -> bool {
-    value.parse::<f64>().is_ok() || is_uuid(value)
+/// Returns `true` for a UUID. Loki also takes any number for an ID, which hides labels such as `rank` and `status`.
+fn is_id(value: &str, limits: &Limits) -> bool {
+    is_uuid(value) || (limits.loki_strict && value.parse::<f64>().is_ok())
 }
 
 fn is_uuid(value: &str) -> bool {
@@ -162,8 +174,76 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
 
 async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<MatchedStreams> {
     let (task, _reservation) = streams_task(frontend, request).await?;
-    let attempt = |replicas, snapshot, rules| find_streams_at(frontend, &task, replicas, snapshot, rules);
-    with_snapshot_and_timeout(frontend, &task, attempt).await
+    let task = &task;
+    let attempt = |replicas: Arc<Replicas>, snapshot: TableView, rules: RemovalRules| async move {
+        let mut matched =
+            find_streams_at(frontend, task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
+        if !frontend.limits.for_tenant(&task.tenant).loki_strict {
+            matched.table = Box::pin(without_idle_streams(
+                frontend,
+                task,
+                replicas.view(),
+                &snapshot,
+                &rules,
+                matched.table,
+            ))
+            .await?;
+        }
+        Ok(matched)
+    };
+    with_snapshot_and_timeout(frontend, task, attempt).await
+}
+
+/// Removes the streams that a block has only before and after the task's range. Only their timestamps tell.
+async fn without_idle_streams(
+    frontend: &Frontend,
+    task: &StreamsTask,
+    view: &View,
+    snapshot: &TableView,
+    rules: &RemovalRules,
+    table: Arc<TableStreams>,
+) -> Result<Arc<TableStreams>> {
+    let range = task.range;
+    let may_be_idle = |stream: &StreamStats| stream.min_ts < range.start && range.end <= stream.max_ts;
+    // No block spans two days.
+    if epoch_day(range.start) != epoch_day(range.end) || !table.0.iter().any(may_be_idle) {
+        return Ok(table);
+    }
+
+    let day = snapshot.load([epoch_day(range.start)]).await?;
+    let remaining = RemainingBlocks::new(day.select(range, &task.selectors), rules, range);
+    // The volumes of a partly deleted or expired block are estimates.
+    if remaining.removals.is_some() || !remaining.blocks.iter().any(|block| encloses(block, range)) {
+        return Ok(table);
+    }
+
+    let active = active_groups(frontend, task, view, remaining, VolumeGroups::Streams).await?;
+    let streams =
+        table.0.iter().filter(|stream| !may_be_idle(stream) || active.binary_search(&stream.labels).is_ok());
+    Ok(Arc::new(TableStreams(streams.cloned().collect())))
+}
+
+fn encloses(block: &BlockEntry, range: TimeRange) -> bool {
+    block.summary.min_ts < range.start && range.end <= block.summary.max_ts
+}
+
+/// Returns the sorted labels of the `groups` that have entries in `blocks` within the task's range.
+async fn active_groups(
+    frontend: &Frontend,
+    task: &StreamsTask,
+    view: &View,
+    blocks: RemainingBlocks<'_>,
+    groups: VolumeGroups,
+) -> Result<Vec<Labels>> {
+    if blocks.blocks.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let spec = VolumeSpec { step: 0, origin: 0, groups, round_to_kib: false, stored: false };
+    let task = VolumesTask { streams: task.clone(), spec };
+    let volumes = crate::volume::block_volumes(frontend, &task, view, blocks, &Warnings::default()).await?;
+    let active = volumes.iter().filter(|group| group.steps.iter().any(|step| step.entries > 0));
+    Ok(active.map(|group| group.labels.clone()).collect())
 }
 
 /// Validates `request` and converts it to a task. The reservation covers the compiled selectors.

@@ -1,5 +1,6 @@
 //! Multi-tenant queries: runs a query per tenant and merges the results, adding the `__tenant_id__` label.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -9,12 +10,14 @@ use skald_logql::ast::{Expr, LogExpr};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{TENANT_LABEL, log_for_tenant};
 use skald_model::{
-    Direction, EntryLabels, LabelPolicy, Labels, LabelsBuilder, Limits, LogEntry, LogMerger, QueryStats,
-    Result, Selector, TenantId, page_length,
+    Direction, EntryLabels, EntrySizer, LabelPolicy, Labels, LabelsBuilder, Limits, LogEntry, LogMerger,
+    QueryStats, Result, Selector, TenantId, page_length,
 };
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, QueryResponse, RangeQuery};
+use skald_rpc::memory::RequestMemory;
 use skald_rpc::tasks::StreamStats;
 
+use crate::parse::MAX_INLINE_TEXT_BYTES;
 use crate::{Frontend, log_query, metadata, volume};
 
 /// Maximum number of tenants queried concurrently.
@@ -72,7 +75,7 @@ async fn sample_logs(
             sampled.push(entry);
         }
         drop(response.memory);
-        reservation.resize(sampled.iter().map(LogEntry::memory_bytes).sum()).await?;
+        reservation.resize(EntrySizer::total(&sampled)).await?;
         if !is_full {
             break;
         }
@@ -89,13 +92,20 @@ async fn merge_logs(
     expr: &LogExpr,
     limits: &Limits,
 ) -> Result<QueryResponse> {
+    let is_short = query.query.len() <= MAX_INLINE_TEXT_BYTES;
+    let shared = &Arc::new(expr.clone());
     let queries = query.tenant.tenants().map(|tenant| async move {
-        let expr = log_for_tenant(expr, &tenant);
-        let canonical_query = canonical(&Expr::Log(expr.clone()));
-        let query = RangeQuery { tenant, ..query.clone() };
-        log_query::run(frontend, &query, &expr, &canonical_query, limits).await
+        let tenant_query = RangeQuery { tenant: tenant.clone(), ..query.clone() };
+        let shared = shared.clone();
+        let prepare = move |_: &_| {
+            let expr = log_for_tenant(&shared, &tenant);
+            Ok((canonical(&Expr::Log(expr.clone())), expr))
+        };
+        let ((canonical_query, expr), _) = frontend.pool.run_for(&query.tenant, prepare).await?;
+        log_query::run(frontend, &tenant_query, &expr, &canonical_query, limits).await
     });
-    let mut queries = stream::iter(queries).buffered(TENANT_CONCURRENCY);
+    // Each tenant gets its own copy of the query.
+    let mut queries = stream::iter(queries).buffered(if is_short { TENANT_CONCURRENCY } else { 1 });
     // `with_ties` extends a page past `limit` to include all entries that share the last entry's timestamp.
     // The merger must not cut those off, so it keeps everything and the page is truncated afterwards.
     let max_entries = if query.with_ties { usize::MAX } else { query.limit };
@@ -107,7 +117,9 @@ async fn merge_logs(
         stats.merge(&response.stats);
         warnings.extend(response.warnings);
         if let QueryData::Streams(entries) = response.data {
-            merger.add(promote_tenant_label(entries));
+            let memory = RequestMemory::new(frontend.memory.new_tenant_reservation(&query.tenant));
+            let promote = move |_: &_| promote_tenant_label(entries, &memory);
+            merger.add(frontend.pool.run_for(&query.tenant, promote).await?.0);
         }
         drop(response.memory);
         reservation.resize(merger.memory_bytes()).await?;
@@ -123,25 +135,36 @@ async fn merge_logs(
 
 /// Turns the tenant label into a stream label. `log_for_tenant` adds the label with a pipeline stage, so the
 /// entries arrive with it among their parsed labels.
-fn promote_tenant_label(mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
-    // Entries with the same label set share one allocation, so cache by address.
+fn promote_tenant_label(mut entries: Vec<LogEntry>, memory: &RequestMemory) -> Result<Vec<LogEntry>> {
+    // Entries share their label sets and those of their streams, so both are cached by address.
     let mut promoted: HashMap<*const EntryLabels, Arc<EntryLabels>> = HashMap::new();
-    let mut originals = Vec::new();
-    for entry in &mut entries {
-        let promote = || Arc::new(move_tenant_label(&entry.labels));
-        let labels = promoted.entry(Arc::as_ptr(&entry.labels)).or_insert_with(promote);
-        // Keep the original labels alive, so that their addresses are not reused while they are keys.
-        originals.push(std::mem::replace(&mut entry.labels, labels.clone()));
-    }
-    entries
-}
+    let mut streams: HashMap<(*const u8, &str), Labels> = HashMap::new();
+    // Keeps the addresses from being reused while they are keys.
+    let originals: Vec<_> = entries.iter().map(|entry| entry.labels.clone()).collect();
 
-fn move_tenant_label(labels: &EntryLabels) -> EntryLabels {
-    let Some(tenant) = labels.parsed.get(TENANT_LABEL) else { return labels.clone() };
-    let mut stream = LabelsBuilder::from_labels(&labels.stream);
-    stream.set(TENANT_LABEL, tenant);
-    let parsed = Labels::from_pairs(labels.parsed.iter().filter(|(name, _)| *name != TENANT_LABEL));
-    EntryLabels { stream: stream.build(), structured_metadata: labels.structured_metadata.clone(), parsed }
+    for (entry, labels) in entries.iter_mut().zip(&originals) {
+        let Some(tenant) = labels.parsed.get(TENANT_LABEL) else { continue };
+        let stream = match streams.entry((labels.stream.packed().as_ptr(), tenant)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                memory.charge(labels.stream.packed().len())?;
+                let mut stream = LabelsBuilder::from_labels(&labels.stream);
+                stream.set(TENANT_LABEL, tenant);
+                new.insert(stream.build())
+            }
+        };
+
+        let promote = || {
+            let parsed = Labels::from_pairs(labels.parsed.iter().filter(|(name, _)| *name != TENANT_LABEL));
+            Arc::new(EntryLabels {
+                stream: stream.clone(),
+                structured_metadata: labels.structured_metadata.clone(),
+                parsed,
+            })
+        };
+        entry.labels = promoted.entry(Arc::as_ptr(labels)).or_insert_with(promote).clone();
+    }
+    Ok(entries)
 }
 
 /// Returns the label names across all tenants.
@@ -167,8 +190,18 @@ pub(crate) async fn label_values(
         return Ok(requests.into_iter().map(|r| r.tenant.to_string()).collect());
     }
     let queries = requests.into_iter().map(|r| metadata::label_values(frontend, r, name));
-    let results: Vec<_> = stream::iter(queries).buffered(TENANT_CONCURRENCY).try_collect().await?;
-    let values: BTreeSet<String> = results.into_iter().flatten().collect();
+    let mut results = stream::iter(queries).buffered(TENANT_CONCURRENCY);
+
+    let memory = RequestMemory::new(frontend.memory.new_tenant_reservation(&request.tenant));
+    let mut values = BTreeSet::new();
+    while let Some(found) = results.try_next().await? {
+        for value in found {
+            let bytes = 2 * size_of::<String>() + value.len();
+            if values.insert(value) {
+                memory.charge(bytes)?;
+            }
+        }
+    }
     Ok(values.into_iter().collect())
 }
 
@@ -178,14 +211,20 @@ pub(crate) async fn series(frontend: &Frontend, request: &MetadataRequest) -> Re
         let tenant = r.tenant.clone();
         Ok::<_, skald_model::Error>((tenant, metadata::series(frontend, r).await?))
     });
-    let results: Vec<_> = stream::iter(queries).buffered(TENANT_CONCURRENCY).try_collect().await?;
-    let labeled = results.into_iter().flat_map(|(tenant, streams)| {
-        streams.into_iter().map(move |s| StreamStats { labels: with_tenant_label(&s.labels, &tenant), ..s })
-    });
+    let mut results = stream::iter(queries).buffered(TENANT_CONCURRENCY);
+
+    let mut reservation = frontend.memory.new_tenant_reservation(&request.tenant);
+    let mut labeled = Vec::new();
+    while let Some((tenant, streams)) = results.try_next().await? {
+        reservation.grow_to(reservation.bytes() + metadata::streams_memory_bytes(&streams))?;
+        labeled.extend(
+            streams.into_iter().map(|s| StreamStats { labels: with_tenant_label(&s.labels, &tenant), ..s }),
+        );
+    }
     Ok(StreamStats::merge_all(labeled))
 }
 
-fn with_tenant_label(labels: &Labels, tenant: &TenantId) -> Labels {
+pub(crate) fn with_tenant_label(labels: &Labels, tenant: &TenantId) -> Labels {
     let mut labels = LabelsBuilder::from_labels(labels);
     labels.set(TENANT_LABEL, tenant.as_str());
     labels.build()
@@ -197,7 +236,9 @@ pub(crate) async fn detected_labels(
     request: &MetadataRequest,
 ) -> Result<Vec<DetectedLabel>> {
     let streams = series(frontend, request).await?;
-    Ok(metadata::detect_labels(streams.iter().map(|s| &s.labels)))
+    let limits = frontend.limits.for_query(&request.tenant);
+    let detect = move |_: &_| Ok(metadata::detect_labels(streams.iter().map(|s| &s.labels), &limits));
+    Ok(frontend.pool.run_for(&request.tenant, detect).await?.0)
 }
 
 /// Returns the index statistics summed over all tenants.

@@ -304,9 +304,6 @@ async fn metadata_merges_table_and_ingesters() {
         assert_eq!(frontend.label_names(all.clone()).await.unwrap(), ["app"]);
         assert_eq!(frontend.label_values(all.clone(), "app").await.unwrap(), ["a"]);
         assert!(frontend.label_values(all.clone(), "nosuch").await.unwrap().is_empty());
-        // Label names and values cover the whole day, not just the requested range.
-        let later = request(TimeRange::new(50, 60));
-        assert_eq!(frontend.label_values(later.clone(), "app").await.unwrap(), ["a"]);
         let backwards = frontend.label_names(request(TimeRange::new(9, 3))).await.unwrap_err();
         assert!(backwards.message.starts_with("this data is no longer available"), "{backwards}");
         let series = frontend.series(all).await.unwrap();

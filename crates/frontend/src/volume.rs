@@ -7,11 +7,12 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use skald_cluster::View;
 use skald_logql::tenants::TENANT_LABEL;
 use skald_logql::{ParseOptions, Steps};
 use skald_model::{
-    Error, GroupVolume, LabelPolicy, Limits, MatchOp, Matcher, QueryStats, Result, Selector, StreamId,
-    TenantId, TimeRange, Timestamp, VolumeCollector, VolumeGroups, VolumeSpec,
+    Error, GroupVolume, LabelPolicy, Labels, Limits, MatchOp, Matcher, QueryStats, Result, Selector,
+    StreamId, TenantId, TimeRange, Timestamp, VolumeCollector, VolumeGroups, VolumeSpec,
 };
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
@@ -21,6 +22,7 @@ use skald_rpc::ingester::IngesterStreams;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{StreamsTask, VolumesTask};
 use skald_rpc::{Ingester, Querier};
+use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::table::TableView;
 
 use crate::day_index::{self, SumVolumes};
@@ -28,7 +30,7 @@ use crate::log_query::apply_range_limits;
 use crate::metadata::{clamp_to_blocks, fan_out_to_queriers};
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
-use crate::table_cache::{TableKey, TableResult};
+use crate::table_cache::{TableKey, TableResult, volumes_memory_bytes};
 use crate::{Frontend, batches, multi_tenant, replicas, with_timeout};
 
 /// Maximum number of series in a response if the request sets no limit.
@@ -75,11 +77,11 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
     }
     let (mut selector, _reservation) =
         parse_selector(frontend, &query.tenant, &query.policy, &query.query, &limits, true).await?;
-    let tenants = split_tenants(&query.tenant, &mut selector);
     let groups = grouping(&query, &selector);
+    let tenants = split_tenants(&query.tenant, &mut selector);
     // Exclude streams that are missing any target label.
     if !query.by_name {
-        for name in &query.target_labels {
+        for name in query.target_labels.iter().filter(|name| !(tenants.has_label && *name == TENANT_LABEL)) {
             if !selector.matchers.iter().any(|m| *m.name == **name) {
                 let present = Matcher::new(name, MatchOp::Match, ".+");
                 selector.matchers.push(present.map_err(Error::internal)?);
@@ -192,7 +194,7 @@ fn build_result(query: &VolumeQuery, spec: &VolumeSpec, groups: Vec<GroupVolume>
 }
 
 /// Returns the label name of a by-name group, with an empty value.
-fn name_only(group: &GroupVolume) -> skald_model::Labels {
+fn name_only(group: &GroupVolume) -> Labels {
     let mut packed = Vec::new();
     for (name, _) in group.labels.iter() {
         skald_model::labels::pack_pair(&mut packed, name, "");
@@ -200,41 +202,85 @@ fn name_only(group: &GroupVolume) -> skald_model::Labels {
     skald_model::LabelsRef::from_trusted(&packed).to_owned()
 }
 
+/// The tenants that a query selects.
+struct Tenants {
+    selected: Vec<TenantId>,
+    /// Whether their streams have the label `__tenant_id__`, because the request names several tenants.
+    has_label: bool,
+}
+
 /// Returns the individual tenants that the query selects. For a multi-tenant query, also removes the
 /// `__tenant_id__` matchers from `selector`.
-fn split_tenants(tenant: &TenantId, selector: &mut Selector) -> Vec<TenantId> {
+fn split_tenants(tenant: &TenantId, selector: &mut Selector) -> Tenants {
     if !tenant.is_multi_tenant() {
-        return vec![tenant.clone()];
+        return Tenants { selected: vec![tenant.clone()], has_label: false };
     }
     let selected = tenant.tenants().filter(|t| multi_tenant::selector_for(selector, t).is_some()).collect();
     selector.matchers.retain(|m| &*m.name != TENANT_LABEL);
-    selected
+    Tenants { selected, has_label: true }
 }
 
-/// Sums the volumes of several tenants by group labels, because the response has no tenant label.
+/// Sums the volumes of several tenants by group labels.
 async fn sum_tenant_volumes(
     frontend: &Frontend,
     limits: &Limits,
-    tenants: &[TenantId],
+    tenants: &Tenants,
     selector: &Selector,
     range: TimeRange,
     spec: VolumeSpec,
 ) -> Result<Volumes> {
-    if let [tenant] = tenants {
+    if let [tenant] = &tenants.selected[..]
+        && !tenants.has_label
+    {
         return tenant_volumes(frontend, limits, tenant, selector, range, spec).await;
     }
-    let mut collector = VolumeCollector::new(spec.clone(), range);
+
+    let Some(payer) = tenants.selected.first() else { return Ok(Volumes::default()) };
+    let mut collector = frontend.memory.volume_collector(payer, spec.clone(), range);
     let mut blocks = 0;
     let mut warnings = BTreeSet::new();
-    for tenant in tenants {
-        let volumes = tenant_volumes(frontend, limits, tenant, selector, range, spec.clone()).await?;
+    for tenant in &tenants.selected {
+        let volumes = labeled_volumes(frontend, limits, tenant, selector, range, &spec).await?;
         blocks += volumes.blocks;
         warnings.extend(volumes.warnings);
-        for group in volumes.groups {
-            collector.merge(group)?;
-        }
+        collector = merge(frontend, tenant, collector, volumes.groups).await?;
     }
     Ok(Volumes { groups: collector.finish(), blocks, warnings: warnings.into_iter().collect() })
+}
+
+/// Returns the volumes of one tenant as if its streams had the label `__tenant_id__`.
+async fn labeled_volumes(
+    frontend: &Frontend,
+    limits: &Limits,
+    tenant: &TenantId,
+    selector: &Selector,
+    range: TimeRange,
+    spec: &VolumeSpec,
+) -> Result<Volumes> {
+    let mut volumes = tenant_volumes(frontend, limits, tenant, selector, range, spec.clone()).await?;
+    let has_tenant = |names: &[String]| names.iter().any(|name| name == TENANT_LABEL);
+
+    match &spec.groups {
+        VolumeGroups::Names(names) if names.is_empty() || has_tenant(names) => {
+            // No stored stream has the label, so grouping by it yields the total.
+            let spec =
+                VolumeSpec { groups: VolumeGroups::Labels(vec![TENANT_LABEL.to_owned()]), ..spec.clone() };
+            for total in tenant_volumes(frontend, limits, tenant, selector, range, spec).await?.groups {
+                volumes.groups.push(GroupVolume {
+                    labels: Labels::from_pairs([(TENANT_LABEL, TENANT_LABEL)]),
+                    ..total
+                });
+            }
+        }
+        VolumeGroups::Names(_) => {}
+        VolumeGroups::Labels(names) if !has_tenant(names) => {}
+        VolumeGroups::Labels(_) | VolumeGroups::Streams => {
+            for group in &mut volumes.groups {
+                group.labels = multi_tenant::with_tenant_label(&group.labels, tenant);
+            }
+        }
+    }
+    Ok(volumes)
 }
 
 /// Returns the volumes of one tenant.
@@ -269,12 +315,11 @@ async fn volumes_at(
 ) -> Result<Volumes> {
     let VolumesTask { streams, spec } = task;
 
-    let mut collector = VolumeCollector::new(spec.clone(), streams.range);
+    let mut collector = frontend.memory.volume_collector(&streams.tenant, spec.clone(), streams.range);
     let ingester_task = narrow_task(task, streams.range, rules.within(streams.range).to_spec());
     let attempt = || ingester_volumes(&replicas, &ingester_task, snapshot.version);
-    for group in replicas.retry_on_ingester_loss(attempt).await? {
-        collector.merge(group)?;
-    }
+    collector =
+        merge(frontend, &streams.tenant, collector, replicas.retry_on_ingester_loss(attempt).await?).await?;
 
     let mut blocks = 0;
     for dates in batches::largest(&snapshot, streams.range) {
@@ -282,11 +327,23 @@ async fn volumes_at(
         let remaining =
             RemainingBlocks::new(batch.select(streams.range, &streams.selectors), &rules, streams.range);
         blocks += remaining.blocks.len() as u64;
-        for group in block_volumes(frontend, task, &replicas, remaining, warnings).await?.iter() {
-            collector.merge(group.clone())?;
-        }
+        let groups = block_volumes(frontend, task, replicas.view(), remaining, warnings).await?;
+        collector = merge(frontend, &streams.tenant, collector, groups.to_vec()).await?;
     }
     Ok(Volumes { groups: collector.finish(), blocks, warnings: Vec::new() })
+}
+
+/// Adds `groups` to `collector`, on the work pool if they are large.
+async fn merge(
+    frontend: &Frontend,
+    tenant: &TenantId,
+    mut collector: VolumeCollector,
+    groups: Vec<GroupVolume>,
+) -> Result<VolumeCollector> {
+    let is_short = volumes_memory_bytes(&groups) <= MAX_INLINE_BYTES;
+    let work =
+        move |_: &_| groups.into_iter().try_for_each(|group| collector.merge(group)).map(|()| collector);
+    Ok(frontend.pool.run_inline_if(is_short, tenant, work).await?.0)
 }
 
 fn narrow_task(
@@ -298,10 +355,10 @@ fn narrow_task(
 }
 
 /// Computes the volumes of the `remaining` blocks, from the table cache, day indexes and queriers.
-async fn block_volumes(
+pub(crate) async fn block_volumes(
     frontend: &Frontend,
     task: &VolumesTask,
-    replicas: &Replicas,
+    view: &View,
     remaining: RemainingBlocks<'_>,
     warnings: &Warnings,
 ) -> Result<Arc<Vec<GroupVolume>>> {
@@ -331,14 +388,12 @@ async fn block_volumes(
         let task = task.clone();
         async move { querier.volumes(task, blocks).await }
     };
-    let responses =
-        fan_out_to_queriers(frontend, replicas.view(), &streams.tenant, indexed.remaining, send).await?;
+    let responses = fan_out_to_queriers(frontend, view, &streams.tenant, indexed.remaining, send).await?;
 
-    let mut collector = VolumeCollector::new(spec.clone(), range);
+    let mut collector = frontend.memory.volume_collector(&streams.tenant, spec.clone(), range);
     let from_indexes = indexed.results.iter().flat_map(|result| &result.output).cloned();
-    for group in responses.into_iter().flatten().chain(from_indexes) {
-        collector.merge(group)?;
-    }
+    let groups = responses.into_iter().flatten().chain(from_indexes).collect();
+    collector = merge(frontend, &streams.tenant, collector, groups).await?;
     let volumes = Arc::new(collector.finish());
     frontend.table_cache.insert(key, TableResult::Volumes(volumes.clone()));
     Ok(volumes)

@@ -398,7 +398,10 @@ impl skald_rpc::Ingester for Ingester {
             return Ok(Vec::new());
         }
         let tenant = task.streams.tenant.clone();
-        let count = move |cancelled: &Cancellation| query::volumes(&segments, task, &skip, cancelled);
+        let collector = self.query_memory.volume_collector(&tenant, task.spec, task.streams.range);
+        let count = move |cancelled: &Cancellation| {
+            query::volumes(&segments, &task.streams, collector, &skip, cancelled)
+        };
         Ok(self.pool.run_for(&tenant, count).await?.0)
     }
 

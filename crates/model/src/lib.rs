@@ -75,7 +75,7 @@ pub use line_filter::{LineFilter, LinePredicate};
 pub use matcher::{MatchOp, Matcher, Selector};
 pub use merge::{LogMerger, page_length};
 pub use removal::{RemovalSpec, Verdict};
-pub use result::{CacheStats, EntryLabels, LogEntry, QueryStats, ResultCells, ResultRows};
+pub use result::{CacheStats, EntryLabels, EntrySizer, LogEntry, QueryStats, ResultCells, ResultRows};
 pub use retention::Retention;
 pub use secret::{Secret, SecretUrl};
 pub use stamp::{PushId, PushStamp};

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::result::LogEntry;
+use crate::result::{EntrySizer, LogEntry};
 use crate::time::{Direction, TimeRange, Timestamp};
 
 /// Collects the first `limit` entries in the query direction.
@@ -103,7 +103,7 @@ impl LogMerger {
 
     /// Returns the approximate memory size of the retained entries, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.entries.iter().map(LogEntry::memory_bytes).sum()
+        EntrySizer::total(&self.entries)
     }
 
     /// Returns the merged entries and the number of duplicates dropped.

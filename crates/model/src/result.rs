@@ -1,5 +1,6 @@
 //! Query results and statistics.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -49,6 +50,30 @@ impl LogEntry {
             size_of::<EntryLabels>() + structured_metadata.packed().len() + parsed.packed().len() + 64
         };
         size_of::<Self>() + self.line.len() + labels
+    }
+}
+
+/// Stream labels up to this size are not worth tracking.
+const SHORT_LABELS_BYTES: usize = 1 << 10;
+
+/// Measures the memory of a set of entries. Long stream labels count once for all entries that share them.
+#[derive(Default)]
+pub struct EntrySizer {
+    addresses: HashSet<usize>,
+}
+
+impl EntrySizer {
+    /// Returns the approximate size of `entries`, in bytes.
+    pub fn total(entries: &[LogEntry]) -> usize {
+        let mut sizer = Self::default();
+        entries.iter().map(|entry| sizer.add(entry)).sum()
+    }
+
+    /// Returns the bytes that `entry` adds. The earlier entries must still exist.
+    pub fn add(&mut self, entry: &LogEntry) -> usize {
+        let stream = entry.labels.stream.packed();
+        let is_new = stream.len() > SHORT_LABELS_BYTES && self.addresses.insert(stream.as_ptr().addr());
+        entry.memory_bytes() + if is_new { stream.len() } else { 0 }
     }
 }
 

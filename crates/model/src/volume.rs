@@ -114,19 +114,28 @@ impl VolumeSpec {
     }
 }
 
+/// Reserves that many more bytes.
+type Charge = Box<dyn Fn(usize) -> Result<()> + Send + Sync>;
+
 /// Accumulates volumes by group and step.
-#[derive(Debug)]
 pub struct VolumeCollector {
     spec: VolumeSpec,
     range: TimeRange,
     groups: BTreeMap<Labels, Vec<StepVolume>>,
     points: usize,
+    charge: Charge,
 }
 
 impl VolumeCollector {
     /// Creates a collector for entries in `range`.
     pub fn new(spec: VolumeSpec, range: TimeRange) -> Self {
-        Self { spec, range, groups: BTreeMap::new(), points: 0 }
+        Self { spec, range, groups: BTreeMap::new(), points: 0, charge: Box::new(|_| Ok(())) }
+    }
+
+    /// Calls `charge` with the size in bytes of each new group and point. Adding fails if it does.
+    #[must_use]
+    pub fn with_charge(self, charge: impl Fn(usize) -> Result<()> + Send + Sync + 'static) -> Self {
+        Self { charge: Box::new(charge), ..self }
     }
 
     /// Returns the aggregation parameters.
@@ -189,10 +198,16 @@ impl VolumeCollector {
     }
 
     fn add_to_group(&mut self, labels: Labels, steps: &[StepVolume]) -> Result<()> {
-        let existing = self.groups.entry(labels).or_default();
+        let group_bytes = size_of::<GroupVolume>() + labels.packed().len();
+        let existing = self.groups.entry(labels).or_insert_with(|| Vec::with_capacity(steps.len()));
         let before = existing.len();
         merge_steps(existing, steps);
-        self.points += existing.len() - before;
+
+        let new_points = existing.len() - before;
+        if new_points > 0 {
+            (self.charge)(new_points * size_of::<StepVolume>() + if before == 0 { group_bytes } else { 0 })?;
+        }
+        self.points += new_points;
         if self.points > MAX_POINTS {
             return Err(Error::invalid(format!(
                 "volume result has more than {MAX_POINTS} points; use a larger step, fewer labels, a narrower \

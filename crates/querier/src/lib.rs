@@ -51,7 +51,7 @@ use async_trait::async_trait;
 use futures::stream::TryStreamExt;
 use prometheus::Registry;
 use serde::{Deserialize, Serialize};
-use skald_model::{Error, GroupVolume, Result, TenantId, VolumeCollector};
+use skald_model::{Error, GroupVolume, Result, TenantId};
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{
@@ -210,7 +210,7 @@ impl skald_rpc::Querier for Querier {
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
         let StreamsTask { tenant, range, removals, .. } = &task.streams;
         let rules = self.rules.compile(&self.pool, tenant, removals.as_ref()).await?;
-        let mut collector = VolumeCollector::new(task.spec.clone(), *range);
+        let mut collector = self.memory.volume_collector(tenant, task.spec.clone(), *range);
         let mut opened = self.blocks.open_all(tenant, &blocks);
         while let Some((reference, block)) = opened.try_next().await? {
             collector = BlockTask::new(self, tenant, u64::MAX)

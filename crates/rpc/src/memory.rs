@@ -14,13 +14,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skald_model::{Error, QueryBounds, Result, TenantId};
+use skald_model::{Error, QueryBounds, Result, TenantId, TimeRange, VolumeCollector, VolumeSpec};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::units::format_bytes;
 
 /// Headroom that a scan reserves in advance, so that one step can allocate this much without reserving.
 pub const SCAN_HEADROOM_BYTES: usize = 1 << 20;
+/// A result up to this size needs no reservation, so that it is sent even while large ones exhaust the budget.
+pub const SMALL_RESULT_BYTES: usize = 64 << 10;
 /// Each tenant must leave 1/N of the budget to other tenants.
 const TENANT_HEADROOM_DIVISOR: usize = 8;
 
@@ -113,6 +115,12 @@ impl QueryMemory {
         QueryReservation { tenant: Some((budget.empty_reservation(), budget)), ..self.new_reservation() }
     }
 
+    /// Creates a collector whose groups are charged to `tenant`.
+    pub fn volume_collector(&self, tenant: &TenantId, spec: VolumeSpec, range: TimeRange) -> VolumeCollector {
+        let memory = RequestMemory::new(self.new_tenant_reservation(tenant));
+        VolumeCollector::new(spec, range).with_charge(move |bytes| memory.charge(bytes))
+    }
+
     /// Returns the bytes reserved by all queries.
     pub fn used(&self) -> usize {
         self.0.budget.used()
@@ -191,6 +199,37 @@ impl QueryReservation {
                  by fewer labels"
             )));
         }
+        Ok(())
+    }
+}
+
+/// The memory of a request's result and response. Clones share it, and the last one releases it.
+#[derive(Clone, Debug)]
+pub struct RequestMemory(Arc<Mutex<Charges>>);
+
+#[derive(Debug)]
+struct Charges {
+    bytes: usize,
+    reservation: QueryReservation,
+}
+
+impl RequestMemory {
+    /// Shares `reservation`.
+    pub fn new(reservation: QueryReservation) -> Self {
+        Self(Arc::new(Mutex::new(Charges { bytes: 0, reservation })))
+    }
+
+    /// Reserves `bytes` more, without waiting.
+    ///
+    /// # Errors
+    /// See [`QueryReservation::grow_to`].
+    pub fn charge(&self, bytes: usize) -> Result<()> {
+        let mut charges = self.0.lock();
+        let total = charges.bytes.saturating_add(bytes);
+        if total > SMALL_RESULT_BYTES {
+            charges.reservation.grow_to(total)?;
+        }
+        charges.bytes = total;
         Ok(())
     }
 }

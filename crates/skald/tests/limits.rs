@@ -188,12 +188,14 @@ fn serves_multi_tenant_queries() {
         assert_eq!(status, 200, "{path} {query}: {body}");
         serde_json::from_str::<Value>(&body).unwrap()
     };
-    for (query, streams, entries) in [(all, 2, 3), (only_b, 1, 2)] {
+    for (query, streams, entries, group) in
+        [(all, 2, 3, json!({"app": "x"})), (only_b, 1, 2, json!({"app": "x", "__tenant_id__": "b"}))]
+    {
         let stats = get_json("index/stats", query);
         assert_eq!((&stats["streams"], &stats["entries"]), (&json!(streams), &json!(entries)), "{stats}");
         let volume = get_json("index/volume", query);
         let result = volume["data"]["result"].as_array().unwrap();
-        assert_eq!((result.len(), &result[0]["metric"]), (1, &json!({"app": "x"})), "{volume}");
+        assert_eq!((result.len(), &result[0]["metric"]), (1, &group), "{volume}");
         get_json("patterns", query);
         get_json("index/volume_range", query);
         get_json("detected_fields", query);

@@ -9,13 +9,17 @@ use std::sync::Arc;
 use futures::future::try_join;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use skald_cluster::View;
-use skald_model::{Result, Verdict};
+use skald_model::{Labels, Result, Verdict, VolumeGroups};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::MetadataRequest;
-use skald_rpc::tasks::{StreamStats, StreamsTask};
+use skald_rpc::tasks::StreamsTask;
+use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::table::{BlockEntry, TableView};
 
-use super::{ingester_streams, streams_in_blocks, streams_task, whole_days, with_snapshot_and_timeout};
+use super::{
+    active_groups, encloses, ingester_streams, streams_in_blocks, streams_task, whole_days,
+    with_snapshot_and_timeout,
+};
 use crate::Frontend;
 use crate::day_index::MAX_CONCURRENT_DAYS;
 use crate::removals::RemainingBlocks;
@@ -41,16 +45,19 @@ pub(crate) async fn label_values(
     run(frontend, request, LabelQuery::Values(name)).await
 }
 
-async fn run(frontend: &Frontend, request: MetadataRequest, query: LabelQuery<'_>) -> Result<Vec<String>> {
-    let (task, _reservation) = streams_task(frontend, extend_to_whole_days(request)).await?;
+async fn run(
+    frontend: &Frontend,
+    mut request: MetadataRequest,
+    query: LabelQuery<'_>,
+) -> Result<Vec<String>> {
+    if frontend.limits.for_tenant(&request.tenant).loki_strict {
+        // Loki's index has one file per day, and a label query covers every file that its range overlaps.
+        request.range = whole_days(request.range);
+    }
+
+    let (task, _reservation) = streams_task(frontend, request).await?;
     let attempt = |replicas, snapshot, rules| run_at(frontend, &task, query, replicas, snapshot, rules);
     with_snapshot_and_timeout(frontend, &task, attempt).await
-}
-
-/// Extends the time range to day boundaries. As in Loki, whose index has one file per day, label queries
-/// cover every day that the range overlaps. Series queries use the exact range.
-fn extend_to_whole_days(request: MetadataRequest) -> MetadataRequest {
-    MetadataRequest { range: whole_days(request.range), ..request }
 }
 
 /// Runs the query against one table snapshot.
@@ -85,13 +92,17 @@ async fn run_at(
 
     let mut unflushed = HashSet::new();
     for stream in &in_memory {
-        query.add_stream(stream, &mut unflushed);
+        query.add_labels(&stream.labels, &mut unflushed);
     }
+    reservation.grow_to(reservation.bytes() + unflushed.iter().map(|text| text.len()).sum::<usize>())?;
     results.extend(unflushed.into_iter().map(String::from));
 
-    let mut results = Vec::from_iter(results);
-    results.sort_unstable();
-    Ok(results)
+    let sort = move |_: &_| {
+        let mut results = Vec::from_iter(results);
+        results.sort_unstable();
+        Ok(results)
+    };
+    Ok(frontend.pool.run_inline_if(reservation.bytes() <= MAX_INLINE_BYTES, &task.tenant, sort).await?.0)
 }
 
 /// Returns the results in the blocks of one day, so that a query never holds the streams of its entire range.
@@ -115,9 +126,23 @@ async fn run_on_day(
         !can_use_summary || !query.try_add_summary(block, &mut results)
     });
 
+    remaining.blocks.retain(|block| query.may_add(block, &results));
+
+    // The volumes of a partly deleted or expired block are estimates, which could omit a stream.
+    let enclosing: Vec<_> = remaining
+        .blocks
+        .extract_if(.., |block| encloses(block, task.range) && rules.block_verdict(block) == Verdict::Keep)
+        .collect();
     let streams = streams_in_blocks(frontend, task, view, remaining).await?;
     for stream in streams.streams() {
-        query.add_stream(stream, &mut results);
+        query.add_labels(&stream.labels, &mut results);
+    }
+
+    // A stream may have entries before and after the range and none within it. Only its timestamps tell.
+    let enclosing = RemainingBlocks::new(enclosing.into_iter(), rules, task.range);
+    let active = active_groups(frontend, task, view, enclosing, query.groups()).await?;
+    for labels in &active {
+        query.add_labels(labels, &mut results);
     }
     Ok(results.into_iter().map(String::from).collect())
 }
@@ -146,10 +171,24 @@ impl LabelQuery<'_> {
         true
     }
 
-    fn add_stream<'s>(self, stream: &'s StreamStats, results: &mut HashSet<&'s str>) {
+    /// Returns `false` if the summary of `block` shows that it has only what is already in `results`.
+    fn may_add(self, block: &BlockEntry, results: &HashSet<&str>) -> bool {
+        let mut listed = HashSet::new();
+        !self.try_add_summary(block, &mut listed) || !listed.is_subset(results)
+    }
+
+    /// Returns the coarsest grouping of streams that keeps the result.
+    fn groups(self) -> VolumeGroups {
         match self {
-            Self::Names => results.extend(stream.labels.iter().map(|(name, _)| name)),
-            Self::Values(name) => results.extend(stream.labels.get(name)),
+            Self::Names => VolumeGroups::Names(Vec::new()),
+            Self::Values(name) => VolumeGroups::Labels(vec![name.to_owned()]),
+        }
+    }
+
+    fn add_labels<'s>(self, labels: &'s Labels, results: &mut HashSet<&'s str>) {
+        match self {
+            Self::Names => results.extend(labels.iter().map(|(name, _)| name)),
+            Self::Values(name) => results.extend(labels.get(name)),
         }
     }
 }

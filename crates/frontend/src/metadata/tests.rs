@@ -83,9 +83,9 @@ proptest! {
                 let (uncached, _) = cluster(&[FakeIngester::new([])], &blocks, 1).await;
                 let series = frontend.series(request()).await.unwrap();
                 prop_assert_eq!(&series, &uncached.series(request()).await.unwrap());
-                // Label value queries cover whole days.
+                let in_range = blocks.iter().flatten().filter(|e| (start..end).contains(&e.timestamp));
                 let is_selected = |app: &u8| [true, *app == 1, *app % 2 == 1][selector];
-                let apps: BTreeSet<u8> = blocks.iter().flatten().map(|e| e.stream).filter(is_selected).collect();
+                let apps: BTreeSet<u8> = in_range.map(|e| e.stream).filter(is_selected).collect();
                 let apps: Vec<String> = apps.iter().map(u8::to_string).collect();
                 if start < end {
                     prop_assert_eq!(frontend.label_values(request(), "app").await.unwrap(), apps);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use skald_logql::{LogQuery, PipelineTask, PlainLabels, ProcessedEntry};
 use skald_model::{
-    EntryHash, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, TimeRange, Timestamp,
+    EntryHash, EntrySizer, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, TimeRange, Timestamp,
 };
 use skald_removal::DeleteFilter;
 use skald_rpc::memory::QueryReservation;
@@ -52,6 +52,7 @@ pub(crate) fn query_logs(
     stages.set_bounds(reservation.bounds(), cancellation);
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
     let mut entries = Vec::new();
+    let mut sizer = EntrySizer::default();
     let (mut bytes, mut reserved) = (0, 0);
     let cursors = sources.list.iter().map(Source::cursor).collect();
     let mut merge = Merge::new(cursors, task.direction);
@@ -92,7 +93,7 @@ pub(crate) fn query_logs(
             // Unflushed entries sort after those of all blocks.
             sequence: u32::MAX,
         };
-        bytes += entry.memory_bytes();
+        bytes += sizer.add(&entry);
         entries.push(entry);
         if bytes - reserved >= RESERVATION_STEP_BYTES {
             reserved = bytes;

@@ -181,7 +181,7 @@ proptest! {
         prop_assert_eq!(listed, counts.clone());
         let volume = VolumeSpec { step: 0, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task, spec: volume };
-        let found = volumes(&segments, task, &HashSet::new(), &cancellation).unwrap();
+        let found = volumes(&segments, &task.streams, skald_model::VolumeCollector::new(task.spec, task.streams.range), &HashSet::new(), &cancellation).unwrap();
         let found: BTreeMap<_, _> = found.iter().map(|g| {
             let entries: u64 = g.steps.iter().map(|s| s.entries).sum();
             (position(&APPS, g.labels.get("app").unwrap()), entries as usize)

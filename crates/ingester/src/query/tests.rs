@@ -346,7 +346,14 @@ fn computes_exact_volumes() {
         let spec =
             VolumeSpec { step, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task(&[selector], range), spec };
-        volumes(&segments, task, &HashSet::new(), &Cancellation::default()).unwrap()
+        volumes(
+            &segments,
+            &task.streams,
+            skald_model::VolumeCollector::new(task.spec, task.streams.range),
+            &HashSet::new(),
+            &Cancellation::default(),
+        )
+        .unwrap()
     };
     let metadata = skald_model::volume::metadata_text_bytes(
         segments[0].batches().metadata(&segments[0].streams()[0].rows[1]),

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeCollector, VolumeSpec};
-use skald_rpc::tasks::VolumesTask;
+use skald_rpc::tasks::StreamsTask;
 use skald_runtime::pool::Cancellation;
 
 use super::{removals, stored};
@@ -17,13 +17,13 @@ const SAMPLE_BYTES: u64 = 8 << 20;
 /// Computes exact volumes for the task's streams, excluding those in `skip`.
 pub(crate) fn volumes(
     segments: &[Arc<Segment>],
-    VolumesTask { streams: task, spec }: VolumesTask,
+    task: &StreamsTask,
+    mut collector: VolumeCollector,
     skip: &HashSet<StreamId>,
     cancellation: &Cancellation,
 ) -> Result<Vec<GroupVolume>> {
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
     let is_selected = |s: &StreamRows| !skip.contains(&s.id) && task.matches(s.labels.as_ref());
-    let mut collector = VolumeCollector::new(spec, task.range);
     for segment in segments {
         let mut streams = Vec::new();
         for stream in segment.streams().iter().filter(|s| is_selected(s)) {

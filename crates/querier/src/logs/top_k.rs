@@ -14,7 +14,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use skald_logql::{PipelineTask, PlainLabels, ProcessedEntry};
-use skald_model::{ColumnBatch, Direction, EntryHash, Labels, LogEntry, Result, Step, TimeRange, Timestamp};
+use skald_model::{
+    ColumnBatch, Direction, EntryHash, EntrySizer, Labels, LogEntry, Result, Step, TimeRange, Timestamp,
+};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::LogTask;
 use skald_storage::block::{BlockMeta, RowRun, RowSelection};
@@ -358,6 +360,7 @@ impl TopK {
         // Labels are decoded once per stream.
         candidates.sort_unstable_by_key(|candidate| candidate.stream);
         let mut entries = Vec::with_capacity(candidates.len());
+        let mut sizer = EntrySizer::default();
         for candidate in candidates {
             self.bytes -= candidate.memory_bytes();
             let Candidate { rank, stream, timestamp, line, metadata } = candidate;
@@ -370,7 +373,7 @@ impl TopK {
             let Some(ProcessedEntry { line, labels }) = processed else { continue };
             let stream = block.check(block.meta.streams().id(stream))?;
             let entry = LogEntry { timestamp, line, labels, stream, identity, sequence: self.sequence };
-            self.bytes += entry.memory_bytes();
+            self.bytes += sizer.add(&entry);
             scan.reserve(self.bytes)?;
             entries.push((rank, entry));
         }
