@@ -517,6 +517,10 @@ paths:
         "200": {$ref: "#/components/responses/RulerStatus"}
         "400": {$ref: "#/components/responses/RulerStatus"}
         default: {$ref: "#/components/responses/Error"}
+  /ruler/rule_groups:
+    get: {operationId: listAllRules, summary: List the rule groups of all tenants, tags: [Rules], x-access: operate,
+      responses: {"200": {description: "The groups by tenant and namespace. A tenant whose rules are unreadable has `null` and a comment.",
+        content: {application/yaml: {}}}, default: {$ref: "#/components/responses/Error"}}}
   /prometheus/api/v1/alerts:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
     get: {operationId: listAlerts, summary: List pending and firing alerts, tags: [Rules], x-access: read,
@@ -800,10 +804,10 @@ components:
     LineLimit: {name: line_limit, in: query, description: The number of entries to sample.,
       schema: {type: integer, minimum: 1, default: 100}}
     FieldLimit: {name: limit, in: query, description: "Maximum results. Alias: `field_limit`.",
-      schema: {type: integer, minimum: 1, default: 1000}}
+      schema: {type: integer, minimum: 1, maximum: 20000, default: 1000}}
     VolumeLimit: {name: limit, in: query, description: Maximum series. Defaults to `volume_max_series`.,
       schema: {type: integer, minimum: 0}}
-    TargetLabels: {name: targetLabels, in: query, description: Comma-separated labels to group by. Defaults to the selector's.,
+    TargetLabels: {name: targetLabels, in: query, description: Up to 100 comma-separated labels to group by. Defaults to the selector's.,
       schema: {type: string}}
     AggregateBy: {name: aggregateBy, in: query, description: "`labels` groups by label name.",
       schema: {enum: [series, labels], default: series}}
@@ -1309,7 +1313,7 @@ components:
       type: object
       properties:
         id: {type: string}
-        route: {enum: [query, query_range, entries]}
+        route: {type: string, description: "The path without the prefix of its API, such as `query_range`."}
         tenant: {type: string}
         query: {type: string, description: "Truncated to 2,000 characters."}
         tags: {type: string}

@@ -2923,6 +2923,15 @@ spec:
         > 0
       labels:
         severity: critical
+    - alert: SkaldUsersFileInvalid
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid
+        summary: '{{ $labels.instance }}: auth.file failed to reload, so revoked access
+          still applies'
+      expr: skald_auth_file_last_reload_successful == 0
+      for: 2m
+      labels:
+        severity: critical
     - alert: SkaldCollectorDown
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown

@@ -564,6 +564,7 @@ data:
     
             location /loki/api/v1/rules { proxy_pass http://ruler; }
             location /api/prom/rules { proxy_pass http://ruler; }
+            location /ruler { proxy_pass http://ruler; }
             location /prometheus { proxy_pass http://ruler; }
     
             location /compactor/status { proxy_pass http://compactor; }
@@ -2759,7 +2760,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: 9fe543294f5bc82462135bee9e7beb60558ae25f0e40f9f1b8cafce4dc83497e
+        checksum/config: 1849ee23de06777d3cf445643e7d9b1c3125e1a7803f766e46cb5df753fbf3a4
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false
@@ -4177,6 +4178,15 @@ spec:
           }} were not stored'
       expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m]))
         > 0
+      labels:
+        severity: critical
+    - alert: SkaldUsersFileInvalid
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid
+        summary: '{{ $labels.instance }}: auth.file failed to reload, so revoked access
+          still applies'
+      expr: skald_auth_file_last_reload_successful == 0
+      for: 2m
       labels:
         severity: critical
     - alert: SkaldCollectorDown

@@ -228,3 +228,16 @@ tests:
       exp_annotations:
         summary: "a: audit events of the class read were not stored"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldauditeventsdropped
+- interval: 1m
+  input_series:
+  - series: 'skald_auth_file_last_reload_successful{instance="a"}'
+    values: "1x10 0x10"
+  alert_rule_test:
+  - {eval_time: 5m, alertname: SkaldUsersFileInvalid}
+  - eval_time: 15m
+    alertname: SkaldUsersFileInvalid
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: a}
+      exp_annotations:
+        summary: "a: auth.file failed to reload, so revoked access still applies"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid

@@ -122,6 +122,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }}: audit events of the class {{ $labels.class }} were not stored"
       runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldauditeventsdropped
+  - alert: SkaldUsersFileInvalid
+    expr: skald_auth_file_last_reload_successful == 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }}: auth.file failed to reload, so revoked access still applies"
+      runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid
   - alert: SkaldCollectorDown
     expr: up == 0 and on (namespace, job, instance) max_over_time(promtail_build_info{product="skald-collector"}[6h])
     for: 5m

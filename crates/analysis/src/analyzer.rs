@@ -10,6 +10,7 @@ use skald_model::{
 use skald_patterns::Summary;
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{MetadataRequest, QueryData, RangeQuery, SummaryQuery, SummaryResponse};
+use skald_rpc::memory::RequestMemory;
 use skald_runtime::pool::WorkPool;
 
 use crate::memory::{Reservation, mining_bytes, shrink};
@@ -21,6 +22,8 @@ pub struct Analyzer {
     pub frontend: Arc<dyn QueryFrontend>,
     /// Runs CPU-bound work.
     pub pool: Arc<WorkPool>,
+    /// Covers the rows of the result, each of which repeats the query.
+    pub memory: RequestMemory,
     /// The tenant or tenants to query.
     pub tenant: TenantId,
     /// The streams that the caller may see.

@@ -199,6 +199,10 @@ pub async fn report(
     baseline: &[Selection],
     limit: usize,
 ) -> Result<Report> {
+    // Each pattern and each field repeats the queries of both sides.
+    let query_bytes = selection.query.len() + baseline.first().map_or(0, |part| part.query.len());
+    analyzer.memory.charge(2 * limit * query_bytes)?;
+
     let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: 0, sample: true };
     let scans = [selection].into_iter().chain(baseline).map(|part| analyzer.summarize(part, spec.clone()));
     let mut parts = try_join_all(scans.collect::<Vec<_>>()).await?;

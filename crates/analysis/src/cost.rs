@@ -17,6 +17,7 @@ use skald_model::{
     Cancellation, Error, GroupVolume, Labels, Limits, Result, Selector, SummarySpec, TimeRange, Timestamp,
 };
 use skald_rpc::frontend::StoredVolumes;
+use skald_rpc::memory::RequestMemory;
 
 use self::breakdown::Breakdown;
 pub use self::savings::{Action, Saving};
@@ -129,7 +130,9 @@ pub async fn report(analyzer: &Analyzer, request: Request) -> Result<Report> {
     let StoredVolumes { groups, warnings } =
         volumes(analyzer, &request, &request.selector, request.range).await?;
     let ranked = request.clone();
-    let (mut report, chosen) = analyzer.compute(move |_| rank(&groups, &ranked)).await?;
+    let memory = analyzer.memory.clone();
+    let (mut report, chosen) =
+        analyzer.compute(move |cancellation| rank(groups, &ranked, &memory, cancellation)).await?;
     report.warnings.extend(warnings);
     match chosen {
         _ if request.patterns == 0 => {}
@@ -159,23 +162,47 @@ async fn volumes(
 }
 
 /// Returns the report without its detail, and the group to break down.
-fn rank(volumes: &[GroupVolume], request: &Request) -> Result<(Report, Option<Group>)> {
-    let to_group = |volume: &GroupVolume| {
+fn rank(
+    mut volumes: Vec<GroupVolume>,
+    request: &Request,
+    memory: &RequestMemory,
+    cancellation: &Cancellation,
+) -> Result<(Report, Option<Group>)> {
+    let size = |volume: &GroupVolume| Size::sum(std::slice::from_ref(volume));
+    volumes.sort_by_key(|volume| Reverse(size(volume).stored_bytes));
+
+    let mut groups = Vec::new();
+    let mut chosen = None;
+    for volume in &volumes {
+        cancellation.check()?;
         let value = volume.labels.get(&request.by).unwrap_or_default().to_owned();
         let query = selectors::narrow(&request.selector, &request.by, &value)?.to_string();
-        Ok(Group { value, query, size: Size::sum(std::slice::from_ref(volume)) })
-    };
-    let mut groups = volumes.iter().map(to_group).collect::<Result<Vec<_>>>()?;
-    groups.sort_by_key(|group| Reverse(group.size.stored_bytes));
-    let is_chosen = |group: &&Group| ["", &group.value, &group.query].contains(&request.group.as_str());
-    let (chosen, total_groups) = (groups.iter().find(is_chosen).cloned(), groups.len());
+        let group = Group { value, query, size: size(volume) };
+
+        if chosen.is_none() && ["", &group.value, &group.query].contains(&request.group.as_str()) {
+            chosen = Some(group.clone());
+        }
+        if groups.len() < request.limit {
+            memory.charge(group.value.len() + group.query.capacity())?;
+            groups.push(group);
+        } else if chosen.is_some() {
+            break;
+        }
+    }
+
     let mut warnings = Vec::new();
-    if matches!(&groups[..], [only] if only.value.is_empty()) {
+    if matches!(&volumes[..], [only] if only.labels.get(&request.by).is_none()) {
         warnings.push(format!("no stream in the time range has the label {:?}", request.by));
     }
-    groups.truncate(request.limit);
-    let (by, size) = (request.by.clone(), Size::sum(volumes));
-    Ok((Report { by, size, total_groups, groups, detail: None, warnings }, chosen))
+    let report = Report {
+        by: request.by.clone(),
+        size: Size::sum(&volumes),
+        total_groups: volumes.len(),
+        groups,
+        detail: None,
+        warnings,
+    };
+    Ok((report, chosen))
 }
 
 /// Scans `group`. Also returns warnings.
@@ -206,6 +233,7 @@ async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(
         expired = Size::sum(&volumes(analyzer, &request, &selector, old).await?.groups);
     }
 
+    let memory = analyzer.memory.clone();
     let build = move |cancellation: &Cancellation| {
         let mined = patterns::mine_groups(&summaries.groups, cancellation)?;
         let breakdown = Breakdown::new(&mined, &summaries.groups, group.size, cancellation)?;
@@ -219,13 +247,16 @@ async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(
         let to_row = |(index, size): (usize, Size)| {
             cancellation.check()?;
             let pattern = &mined.patterns[index];
-            Ok(PatternCost {
+            let row = PatternCost {
                 pattern: pattern.pattern.to_string(),
                 query: format!("{} {}", group.query, patterns::filter(pattern)),
                 level: patterns::main_level(pattern, &summaries.groups).to_owned(),
                 size,
                 savings: advisor.iter().flat_map(|advisor| advisor.for_pattern(index, pattern)).collect(),
-            })
+            };
+            let snippet_bytes: usize = row.savings.iter().map(|saving| saving.snippet.capacity()).sum();
+            memory.charge(row.query.capacity() + snippet_bytes)?;
+            Ok(row)
         };
         let rows = sizes.into_iter().take(request.patterns).map(to_row).collect::<Result<_>>()?;
 

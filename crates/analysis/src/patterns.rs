@@ -90,13 +90,18 @@ pub struct LokiSeries {
 /// # Errors
 /// See [`Analyzer::summarize`].
 pub async fn report(analyzer: &Analyzer, selection: &Selection, step: i64, limit: usize) -> Result<Report> {
-    let (summaries, query) = (summarize(analyzer, selection, step).await?, selection.query.clone());
+    let summaries = summarize(analyzer, selection, step).await?;
+    let query = selection.query.clone();
+    let memory = analyzer.memory.clone();
+
     let build = move |cancellation: &Cancellation| {
         let mut patterns = mine_groups(&summaries.groups, cancellation)?.patterns;
         patterns.sort_by_cached_key(|mined| Reverse(line_count(mined)));
+        memory.charge(patterns.len().min(limit) * query.len())?;
+
         let rows = patterns.iter().take(limit).map(|mined| PatternRow {
             pattern: mined.pattern.to_string(),
-            query: format!("{query} {}", filter(mined)),
+            query: [query.as_str(), &filter(mined)].join(" "),
             level: main_level(mined, &summaries.groups).to_owned(),
             stats: Stats::new(mined.stats.iter().map(|(_, stats)| stats)),
         });

@@ -27,6 +27,8 @@ const MAX_DIAGNOSED_RUNS: usize = 200;
 /// The same limit for a selection that is too large to read. Its blocks are large, so a diagnosis takes more requests.
 const MAX_DIAGNOSED_RUNS_OF_LARGE_SELECTION: usize = 20;
 const MAX_CONCURRENT_DIAGNOSES: usize = 4;
+/// A listed run has two queries, one of them with spare capacity, and its ID.
+const QUERY_COPIES: usize = 4;
 
 /// The response of `/api/v1/runs`.
 #[derive(Debug, Serialize)]
@@ -184,6 +186,10 @@ pub async fn list(
     }
 
     let listed = &candidates[..candidates.len().min(limit)];
+    for candidate in listed {
+        analyzer.memory.charge(size_of::<Run>() + QUERY_COPIES * candidate.query(selection).len())?;
+    }
+
     let (newest, older) = listed.split_at(listed.len().min(max_diagnosed));
     let reports: Vec<_> =
         newest.iter().map(|run| report(analyzer, selection, run, &candidates, Depth::List, now)).collect();
@@ -264,6 +270,8 @@ async fn report(
         context_query: scope.context.query.clone(),
         ..undiagnosed(candidate, selection)
     };
+
+    let memory = analyzer.memory.clone();
     let build = move |cancellation: &Cancellation| {
         let mut workers = Vec::new();
         // A list shows no workers, and their queries take time that is quadratic in their number.
@@ -274,6 +282,7 @@ async fn report(
                 diagnosis.findings.iter().find(|finding| finding.worker == name && !finding.recovered);
             let state = finding.map(|finding| finding.kind);
             let (query, others_query) = evidence.worker_queries(&run.context_query, &diagnosis.workers, id);
+            memory.charge(query.capacity() + others_query.capacity())?;
             workers.push(Worker {
                 name,
                 host: stats.host.clone(),

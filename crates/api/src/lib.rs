@@ -7,7 +7,8 @@
 //! most of them defined in `skald-rpc`.
 //!
 //! The entry point is [`router`](router::router), which builds an axum router from [`ApiDeps`]. [`routes`]
-//! lists every route with its handler and the permission it requires.
+//! lists every route with its handler and the permission it requires. Dependencies point one way: from the routes to
+//! `handlers` and [`push`], from those to `request`, and from that to `response` and `body`.
 //!
 //! ```no_run
 //! use axum::body::Body;

@@ -1,7 +1,9 @@
 //! What a handler knows about its request.
 
 pub(crate) mod active;
-pub(crate) mod form;
+mod bounds;
+pub(crate) mod context;
+mod form;
 pub(crate) mod limits;
 pub(crate) mod owner;
 pub(crate) mod parse;

@@ -5,5 +5,6 @@ pub(crate) mod json;
 pub(crate) mod legacy;
 pub(crate) mod parquet;
 pub(crate) mod query;
+pub(crate) mod responder;
 mod stats;
 pub(crate) mod streams;

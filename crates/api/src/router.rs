@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
+use axum::Router;
+use axum::extract::Request;
 use axum::handler::Handler as _;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::IntoResponse;
-use axum::{Extension, Router};
+use axum::routing::on;
 use http::StatusCode;
 use prometheus::Registry;
 use skald_auth::audit::{self, AuditLog, Auditor};
@@ -16,6 +18,7 @@ use skald_http::browser_guard::{self, BrowserGuard};
 use skald_http::config::Config;
 use skald_http::error::ApiError;
 use skald_model::TenantLimits;
+use skald_rpc::memory::QueryMemory;
 use skald_rpc::{Compaction, Distributor, QueryFrontend, Rules};
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, Tasks};
@@ -26,7 +29,7 @@ use tower_http::compression::predicate::{NotForContentType, Predicate as _, Size
 use crate::body::budget::{BodyBudget, BodyBudgetConfig, FORMS, PUSHES};
 use crate::handlers::cluster::{ClusterState, Lifecycle, LifecycleState, Members};
 use crate::handlers::compactor::CompactionState;
-use crate::handlers::deletes::{DeleteApi, DeleteState};
+use crate::handlers::deletes::DeleteApi;
 use crate::handlers::query::QueryState;
 use crate::handlers::rules::RuleState;
 use crate::handlers::status::{Flush, FlushState, Node, StatusState};
@@ -36,7 +39,7 @@ use crate::metrics::{Metrics, RouteObserver, observe};
 use crate::push::arrival::ArrivalClock;
 use crate::push::otlp;
 use crate::push::state::PushState;
-use crate::request::form::FormBudget;
+use crate::request::context::{self, Handler, Shared};
 use crate::response::parquet::{PARQUET_MEDIA_TYPE, ResultEncoderFactory};
 use crate::routes::{self, RouteEntry};
 
@@ -53,6 +56,8 @@ pub struct ApiDeps {
     pub node: Arc<dyn Node>,
     /// Per-tenant limits.
     pub limits: Arc<dyn TenantLimits>,
+    /// The budget that results and responses share with queries.
+    pub query_memory: QueryMemory,
     /// Handles pushes.
     pub distributor: Option<Arc<dyn Distributor>>,
     /// Executes queries.
@@ -109,6 +114,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
         registry,
         node,
         limits,
+        query_memory,
         distributor,
         frontend,
         parquet_encoders,
@@ -124,19 +130,27 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     } = deps;
     let config = Arc::new(config);
     let metrics = Metrics::new(&registry)?;
-    if let Some(provider) = auth.as_deref().and_then(Auth::oidc) {
-        provider.register_metrics(&registry)?;
+    if let Some(auth) = &auth {
+        auth.register_metrics(&registry)?;
     }
     let auditor = Auditor::new(audit, clock.clone());
     let (wait, max_lag) = (config.inflight_wait, config.max_body_lag);
     let push_config = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
     let budget = BodyBudget::new(PUSHES, push_config, &registry)?;
     let form_config = BodyBudgetConfig { capacity: config.max_inflight_form_bytes, max_wait: wait, max_lag };
-    let forms = FormBudget(BodyBudget::new(FORMS, form_config, &registry)?);
-    let mut builder =
-        Builder { router: Router::new(), routes: vec![], metrics, config: config.clone(), forms, auth };
+    let shared = Arc::new(Shared {
+        config: config.clone(),
+        clock: clock.clone(),
+        limits: limits.clone(),
+        active: Arc::default(),
+        forms: BodyBudget::new(FORMS, form_config, &registry)?,
+        memory: query_memory,
+        pool: Arc::new(WorkPool::new(0)),
+        encoders: Arc::new(WorkPool::new(0)),
+    });
+    let mut builder = Builder { router: Router::new(), routes: vec![], metrics, shared, auth };
 
-    let status = StatusState { config: config.clone(), node, limits: limits.clone(), registry };
+    let status = StatusState { node, registry };
     builder.add_routes(routes::process_routes(), &status);
     if config.ui_enabled && frontend.is_some() {
         let ui = UiState::new(&config.path_prefix)?;
@@ -159,42 +173,29 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
         builder.add_routes(routes::distributor_routes(), &push);
     }
     if let Some(deletes) = deletes {
-        let (config, clock, limits) = (config.clone(), clock.clone(), limits.clone());
-        builder.add_routes(routes::delete_request_routes(), &DeleteState { config, clock, limits, deletes });
+        builder.add_routes(routes::delete_request_routes(), &deletes);
     }
     if let Some(frontend) = frontend {
-        let (config, clock) = (config.clone(), clock.clone());
-        let query = QueryState {
-            config: config.clone(),
-            clock: clock.clone(),
-            limits: limits.clone(),
-            frontend: frontend.clone(),
-            tenant_limits: limits.clone(),
-            parquet_encoders,
-            pool: Arc::new(WorkPool::new(0)),
-            active: Arc::default(),
-        };
-        builder.add_routes(routes::query_frontend_routes(), &query);
         builder.add_routes(
-            routes::tail_routes(),
-            &TailState { config, clock, limits, frontend, tasks: tasks.clone() },
+            routes::query_frontend_routes(),
+            &QueryState { frontend: frontend.clone(), parquet_encoders },
         );
+        builder.add_routes(routes::tail_routes(), &TailState { frontend, tasks: tasks.clone() });
     }
     if let Some(flush) = flush {
-        let config = config.clone();
-        builder.add_routes(routes::flush_routes(), &FlushState { config, flush, tasks });
+        builder.add_routes(routes::flush_routes(), &FlushState { flush, tasks });
     }
     if let Some(lifecycle) = lifecycle {
         builder.add_routes(routes::ingester_routes(), &LifecycleState { lifecycle });
     }
     if let Some(compaction) = compaction {
-        builder.add_routes(routes::compactor_routes(), &CompactionState { compaction, clock: clock.clone() });
+        builder.add_routes(routes::compactor_routes(), &CompactionState { compaction });
     }
     if let Some(rules) = rules {
-        builder.add_routes(routes::ruler_routes(), &RuleState { config, rules });
+        builder.add_routes(routes::ruler_routes(), &RuleState { rules });
     }
     if let Some(members) = members {
-        builder.add_routes(routes::cluster_routes(), &ClusterState { members, clock });
+        builder.add_routes(routes::cluster_routes(), &ClusterState { members });
     }
     Ok(builder.finish(auditor))
 }
@@ -204,29 +205,34 @@ struct Builder {
     router: Router,
     routes: Vec<Route>,
     metrics: Metrics,
-    config: Arc<Config>,
-    forms: FormBudget,
+    shared: Arc<Shared>,
     auth: Option<Arc<Auth>>,
 }
 
 impl Builder {
-    fn add_routes<S: Clone + Send + Sync + 'static>(&mut self, routes: Vec<RouteEntry<S>>, state: &S) {
-        for (route, methods) in routes {
-            let observer = RouteObserver::new(&self.metrics, &self.config, &route);
-            let mut methods = methods.with_state(state.clone()).layer(from_fn_with_state(observer, observe));
-            if route.has_mutating_get {
-                methods = methods.layer(from_fn(browser_guard::reject_browser_get));
-            }
-            methods = methods.layer(Extension(self.forms.clone()));
-            methods = methods.layer(from_fn_with_state(route, audit::admit));
-            methods = methods.layer(from_fn_with_state(self.guard(route.access), skald_auth::require_auth));
-            self.router = std::mem::take(&mut self.router).route(route.path, methods);
-            self.routes.push(route);
+    fn add_routes<S: Clone>(&mut self, routes: Vec<RouteEntry<S>>, state: &S) {
+        for RouteEntry { route, bind } in routes {
+            self.add_route(route, bind(state.clone()));
         }
     }
 
+    fn add_route(&mut self, route: Route, handler: Handler) {
+        let shared = self.shared.clone();
+        let serve = move |request: Request| context::serve(shared, route, handler, request);
+
+        let observer = RouteObserver::new(&self.metrics, &self.shared.config, &route);
+        let mut methods = on(route.methods, serve).layer(from_fn_with_state(observer, observe));
+        if route.has_mutating_get {
+            methods = methods.layer(from_fn(browser_guard::reject_browser_get));
+        }
+        methods = methods.layer(from_fn_with_state(self.guard(route.access), skald_auth::require_auth));
+
+        self.router = std::mem::take(&mut self.router).route(route.path, methods);
+        self.routes.push(route);
+    }
+
     fn guard(&self, access: Access) -> AuthGuard {
-        AuthGuard { auth: self.auth.clone(), config: self.config.clone(), access }
+        AuthGuard { auth: self.auth.clone(), config: self.shared.config.clone(), access }
     }
 
     /// Adds fallbacks and global middleware. The fallbacks require authentication too, so that
@@ -237,13 +243,14 @@ impl Builder {
             .router
             .fallback(not_found.layer(guard.clone()))
             .method_not_allowed_fallback(method_not_allowed.layer(guard));
-        if let Some(cors) = browser_guard::cors(&self.config) {
+        if let Some(cors) = browser_guard::cors(&self.shared.config) {
             router = router.layer(cors);
         }
-        router = router.layer(from_fn_with_state(BrowserGuard::new(&self.config), browser_guard::check));
+        router =
+            router.layer(from_fn_with_state(BrowserGuard::new(&self.shared.config), browser_guard::check));
         router = router.layer(from_fn_with_state(auditor, audit::record));
         router = router.layer(from_fn(otlp::encode_errors));
-        if self.config.compress_responses {
+        if self.shared.config.compress_responses {
             let compression = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(
                 SizeAbove::new(COMPRESSION_THRESHOLD_BYTES)
                     .and(NotForContentType::GRPC)

@@ -4,8 +4,11 @@
 //! covers one component. [`build_api`](crate::router::build_api) registers the tables of the components that
 //! run in this process.
 
-use axum::handler::Handler;
-use axum::routing::{MethodFilter, MethodRouter, on};
+use std::sync::Arc;
+
+use axum::response::IntoResponse;
+use axum::routing::MethodFilter;
+use futures::FutureExt as _;
 use skald_auth::Access::{self, Admin, Authenticated, Delete, Metrics, Open, Operate, Read, Rules, Write};
 use skald_auth::Route;
 use skald_auth::signin::{self, SignIn};
@@ -13,7 +16,7 @@ use skald_auth::whoami::whoami;
 
 use crate::handlers::cluster::{self, ClusterState, LifecycleState};
 use crate::handlers::compactor::{self, CompactionState};
-use crate::handlers::deletes::{self, DeleteState};
+use crate::handlers::deletes::{self, DeleteApi};
 use crate::handlers::query::QueryState;
 use crate::handlers::rules::{self, RuleState};
 use crate::handlers::status::{self, FlushState, StatusState};
@@ -23,6 +26,7 @@ use crate::handlers::{active_queries, analysis, detected, drilldown, entries, qu
 use crate::push;
 use crate::push::documents::{bulk, elasticsearch, json_lines, text};
 use crate::push::state::PushState;
+use crate::request::context::{Handler, RequestContext};
 
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
@@ -33,7 +37,7 @@ pub(crate) fn process_routes() -> Vec<RouteEntry<StatusState>> {
     vec![
         route(Open, GET, "/ready", status::ready),
         route(Metrics, GET, "/metrics", status::metrics),
-        route(Authenticated, GET, "/api/v1/whoami", whoami),
+        route(Authenticated, GET, "/api/v1/whoami", |_, request| async move { whoami(&request.parts) }),
         route(Operate, GET, "/services", status::services),
         route(Operate, GET, "/config", status::config),
         route(Read, GET, "/config/tenant/v1/limits", status::tenant_limits),
@@ -106,7 +110,7 @@ pub(crate) fn tail_routes() -> Vec<RouteEntry<TailState>> {
     ]
 }
 
-pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteState>> {
+pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteApi>> {
     vec![
         route(Delete, GET, "/loki/api/v1/delete", deletes::list),
         route(Delete, POST.or(PUT), "/loki/api/v1/delete", deletes::add),
@@ -117,7 +121,7 @@ pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteState>> {
 
 pub(crate) fn flush_routes() -> Vec<RouteEntry<FlushState>> {
     vec![
-        mutating_get_route(Operate, GET.or(POST), "/flush", status::flush),
+        route(Operate, GET.or(POST), "/flush", status::flush).with_mutating_get(),
         route(Admin, POST, "/flush/tenant", status::flush_tenant),
     ]
 }
@@ -125,7 +129,7 @@ pub(crate) fn flush_routes() -> Vec<RouteEntry<FlushState>> {
 pub(crate) fn ingester_routes() -> Vec<RouteEntry<LifecycleState>> {
     vec![
         route(Operate, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown),
-        mutating_get_route(Operate, GET.or(POST), "/ingester/shutdown", cluster::shutdown),
+        route(Operate, GET.or(POST), "/ingester/shutdown", cluster::shutdown).with_mutating_get(),
     ]
 }
 
@@ -136,19 +140,20 @@ pub(crate) fn compactor_routes() -> Vec<RouteEntry<CompactionState>> {
 pub(crate) fn ruler_routes() -> Vec<RouteEntry<RuleState>> {
     vec![
         route(Read, GET, "/loki/api/v1/rules", rules::list),
-        route(Read, GET, "/loki/api/v1/rules/{namespace}", rules::list_namespace),
+        route(Read, GET, "/loki/api/v1/rules/{namespace}", rules::list),
         route(Rules, POST, "/loki/api/v1/rules/{namespace}", rules::set),
-        route(Rules, DELETE, "/loki/api/v1/rules/{namespace}", rules::delete_namespace),
+        route(Rules, DELETE, "/loki/api/v1/rules/{namespace}", rules::delete),
         route(Read, GET, "/loki/api/v1/rules/{namespace}/{group}", rules::get),
         route(Rules, DELETE, "/loki/api/v1/rules/{namespace}/{group}", rules::delete),
         route(Read, GET, "/api/prom/rules", rules::list),
-        route(Read, GET, "/api/prom/rules/{namespace}", rules::list_namespace),
+        route(Read, GET, "/api/prom/rules/{namespace}", rules::list),
         route(Rules, POST, "/api/prom/rules/{namespace}", rules::set),
-        route(Rules, DELETE, "/api/prom/rules/{namespace}", rules::delete_namespace),
+        route(Rules, DELETE, "/api/prom/rules/{namespace}", rules::delete),
         route(Read, GET, "/api/prom/rules/{namespace}/{group}", rules::get),
         route(Rules, DELETE, "/api/prom/rules/{namespace}/{group}", rules::delete),
         route(Read, GET, "/prometheus/api/v1/rules", rules::group_states),
         route(Read, GET, "/prometheus/api/v1/alerts", rules::alerts),
+        route(Operate, GET, "/ruler/rule_groups", rules::list_all),
     ]
 }
 
@@ -170,9 +175,9 @@ pub(crate) fn ui_routes() -> Vec<RouteEntry<UiState>> {
 
 pub(crate) fn sign_in_routes() -> Vec<RouteEntry<SignIn>> {
     vec![
-        route(Open, GET, "/auth/login", signin::login),
-        route(Open, GET, "/auth/callback", signin::callback),
-        route(Open, POST, "/auth/logout", signin::logout),
+        route(Open, GET, "/auth/login", |state, request| signin::login(state, request.parts)),
+        route(Open, GET, "/auth/callback", |state, request| signin::callback(state, request.parts)),
+        route(Open, POST, "/auth/logout", |state, request| signin::logout(state, request.parts)),
     ]
 }
 
@@ -182,26 +187,35 @@ pub(crate) fn root_routes() -> Vec<RouteEntry<()>> {
 }
 
 /// A route and its handler, which takes the state `S`.
-pub(crate) type RouteEntry<S> = (Route, MethodRouter<S>);
-
-fn route<S: Clone + Send + Sync + 'static, T: 'static>(
-    access: Access,
-    methods: MethodFilter,
-    path: &'static str,
-    handler: impl Handler<T, S>,
-) -> RouteEntry<S> {
-    (Route { access, methods, path, has_mutating_get: false }, on(methods, handler))
+pub(crate) struct RouteEntry<S> {
+    pub(crate) route: Route,
+    pub(crate) bind: Box<dyn FnOnce(S) -> Handler>,
 }
 
-/// Creates a route whose `GET` has side effects.
-fn mutating_get_route<S: Clone + Send + Sync + 'static, T: 'static>(
+fn route<S, F>(
     access: Access,
     methods: MethodFilter,
     path: &'static str,
-    handler: impl Handler<T, S>,
-) -> RouteEntry<S> {
-    let (route, methods) = route(access, methods, path, handler);
-    (Route { has_mutating_get: true, ..route }, methods)
+    handler: fn(S, RequestContext) -> F,
+) -> RouteEntry<S>
+where
+    S: Clone + Send + Sync + 'static,
+    F: Future<Output: IntoResponse> + Send + 'static,
+{
+    let bind = move |state: S| -> Handler {
+        Arc::new(move |request| {
+            handler(state.clone(), request).map(|output| Ok(output.into_response())).boxed()
+        })
+    };
+    RouteEntry { route: Route { access, methods, path, has_mutating_get: false }, bind: Box::new(bind) }
+}
+
+impl<S> RouteEntry<S> {
+    /// Marks a route whose `GET` has side effects.
+    fn with_mutating_get(mut self) -> Self {
+        self.route.has_mutating_get = true;
+        self
+    }
 }
 
 #[cfg(test)]
@@ -233,7 +247,7 @@ mod tests {
     }
 
     fn routes<S>(entries: &[RouteEntry<S>]) -> Vec<Route> {
-        entries.iter().map(|(route, _)| *route).collect()
+        entries.iter().map(|entry| entry.route).collect()
     }
 
     /// Returns every route table with the component that the gateway should forward it to.

@@ -127,9 +127,17 @@ impl Account {
         self.grants.iter().any(|grant| grant.tenants.contains(tenant))
     }
 
-    /// Returns the tenant of a request that names none: the only one with `permission`.
+    /// Returns the tenant of a request that names none: the only one with `permission`. The audit log counts only if
+    /// there is no other.
     pub(super) fn sole_tenant(&self, permission: Permission) -> Option<TenantId> {
         let mut tenants = self.tenants(permission);
+        if tenants.is_empty() {
+            // An operator needs no permission in the tenant that it flushes.
+            tenants = self.tenants(Permission::Operate);
+        }
+        if tenants.len() > 1 {
+            tenants.retain(|tenant| !tenant.is_audit());
+        }
         if tenants.len() == 1 && !self.has_all_tenants(permission) { tenants.pop() } else { None }
     }
 
@@ -142,15 +150,16 @@ impl Grant {
     /// Parses a grant. `tenants` may contain `"*"`, and `selectors` are LogQL stream selectors.
     ///
     /// # Errors
-    /// Fails if a tenant or selector is invalid, or if permissions or the tenants for them are missing.
+    /// Fails if a tenant or selector is invalid.
     pub fn new(
         tenants: &[String],
-        permissions: Vec<Permission>,
+        mut permissions: Vec<Permission>,
         selectors: &[String],
     ) -> Result<Self, String> {
-        if permissions.is_empty() || (tenants.is_empty() && permissions != [Permission::Operate]) {
-            return Err("no tenants or no permissions; use \"*\" for all tenants".to_owned());
+        if tenants.is_empty() {
+            permissions.retain(|permission| *permission == Permission::Operate);
         }
+
         let named = tenants.iter().filter(|tenant| *tenant != WILDCARD);
         let parse_tenant =
             |id: &String| TenantId::new(id).map_err(|e| format!("an invalid tenant {id:?}: {e}"));

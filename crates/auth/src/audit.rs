@@ -1,37 +1,40 @@
 //! The audit log: who read or changed what, and who was refused. See `docs/audit.md`.
 //!
-//! The outermost middleware, `record`, puts a `Record` into each request's extensions, and the inner layers add
-//! what they learn: the account, the route's action, the parameters of a form. The record becomes an event
-//! before the response headers are sent, or when the client disconnects. A client therefore never receives
-//! data that is not in the process log yet.
+//! The outermost middleware, [`record`], puts a record into each request's extensions, and the inner layers add
+//! what they learn. Before its handler runs, a request must be [admitted](admit): it gets room in the queue, so that
+//! nothing can displace its events, and a change also waits until it is stored. The outcome is recorded before the
+//! response headers are sent, or when the client disconnects.
 //!
 //! Without an [`AuditLog`], only changes and a bounded number of refusals are logged, and nothing is stored.
 
 mod action;
 mod event;
 mod log;
+mod quota;
 
 use std::sync::Arc;
 
-use axum::extract::{FromRequestParts as _, RawPathParams, Request, State};
+use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use http::request::Parts;
 use http::{Extensions, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skald_http::error::{ApiError, HandlerResult, RefusalReason};
-use skald_http::params::{Params, decode_segment};
-use skald_model::limits::{RateLimit, TokenBucket};
-use skald_model::{LabelPolicy, TenantId};
+use skald_http::error::{ApiError, RefusalReason};
+use skald_http::params::Params;
+use skald_model::limits::RateLimit;
+use skald_model::{Error, LabelPolicy, TenantId};
 use skald_runtime::Clock;
 use skald_runtime::telemetry::AUDIT_TARGET;
 use tokio::time::Instant;
 
-use self::action::Action;
-use self::event::{Details, Draft, MAX_QUERY_BYTES};
+use self::event::{Details, Draft, Event, Outcome};
+use self::quota::{Class, Client, Quotas, Room, SHARE_BYTES};
 use crate::route::Route;
 use crate::{Access, Account, Caller};
 
+pub use action::Action;
 pub use log::AuditLog;
 
 /// Maximum number of tenants in a recorded request, because each gets an event.
@@ -41,14 +44,15 @@ const MAX_TENANTS: usize = 256;
 const REFUSAL_LOG_RATE: RateLimit =
     RateLimit { bytes_per_second: 1.0, burst_bytes: 20.0, allows_debt: false };
 
-/// Limits the refusals without an account, which any client can cause, while the audit log is enabled.
-const ANONYMOUS_EVENT_RATE: RateLimit = RateLimit { burst_bytes: 500.0, ..REFUSAL_LOG_RATE };
+/// Limits each client's requests that are not admitted. A token is [`REFUSAL_TOKEN_BYTES`] of an event, or part of that.
+const REFUSAL_EVENT_RATE: RateLimit = RateLimit { burst_bytes: 500.0, ..REFUSAL_LOG_RATE };
+const REFUSAL_TOKEN_BYTES: usize = 2 << 10;
 
 /// nginx's status for a request whose client disconnected.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// Configuration of the audit log.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuditConfig {
     /// Records requests in the tenant `_audit` and in the process log.
@@ -56,6 +60,15 @@ pub struct AuditConfig {
     /// Age at which events expire, in nanoseconds. 0 means never.
     #[serde(with = "skald_runtime::units::nanos")]
     pub retention_period: i64,
+    /// The bytes per second of events that one account may cause in one process. 0 means no limit.
+    #[serde(with = "skald_runtime::units::bytes")]
+    pub account_rate_limit: u64,
+}
+
+impl Default for AuditConfig {
+    fn default() -> Self {
+        Self { enabled: false, retention_period: 0, account_rate_limit: 256 << 10 }
+    }
 }
 
 /// Writes the events of finished requests to the process log and the audit log.
@@ -63,8 +76,7 @@ pub struct Auditor {
     /// `None` if the audit log is disabled.
     log: Option<AuditLog>,
     clock: Arc<dyn Clock>,
-    /// The rate limiter for refusals, and the number of those suppressed since the last recorded one.
-    refusals: Mutex<(TokenBucket, u64)>,
+    quotas: Quotas,
 }
 
 /// What is known about a request in progress. Clones share it.
@@ -73,7 +85,13 @@ struct Record {
     auditor: Arc<Auditor>,
     start: Instant,
     /// Taken when the request is finished, so that it is recorded only once.
-    draft: Arc<Mutex<Option<Draft>>>,
+    state: Arc<Mutex<Option<Unfinished>>>,
+}
+
+struct Unfinished {
+    draft: Draft,
+    /// Set once the request is admitted.
+    room: Option<Arc<Room>>,
 }
 
 /// Finishes the record of a request that ends without a response.
@@ -81,8 +99,8 @@ struct AbortGuard(Record);
 
 /// Middleware that records a request. It must enclose every layer that can refuse one.
 pub async fn record(State(auditor): State<Arc<Auditor>>, mut request: Request, next: Next) -> Response {
-    let draft = Arc::new(Mutex::new(Some(Draft::new(&request))));
-    let guard = AbortGuard(Record { auditor, start: Instant::now(), draft });
+    let state = Arc::new(Mutex::new(Some(Unfinished { draft: Draft::new(&request), room: None })));
+    let guard = AbortGuard(Record { auditor, start: Instant::now(), state });
     request.extensions_mut().insert(guard.0.clone());
     let mut response = next.run(request).await;
     if let Some(RefusalReason(reason)) = response.extensions_mut().remove() {
@@ -95,51 +113,114 @@ pub async fn record(State(auditor): State<Arc<Auditor>>, mut request: Request, n
     response
 }
 
-/// Middleware for authorized requests. Protects the audit tenant, and selects what is recorded for `route`.
-pub async fn admit(State(route): State<Route>, request: Request, next: Next) -> HandlerResult {
-    let (mut parts, body) = request.into_parts();
-    let tenant = parts.extensions.get::<Caller>().and_then(|caller| caller.tenant.clone());
-    let tenants = || tenant.iter().flat_map(TenantId::tenants);
+/// Selects what is recorded for an authorized request to `route`.
+///
+/// # Errors
+/// 403 if the request would change the audit log.
+pub fn select(route: &Route, parts: &Parts) -> Result<(), ApiError> {
+    let tenant = parts.extensions.get::<Caller>().and_then(|caller| caller.tenant.as_ref());
+    let is_audit = tenant.into_iter().flat_map(TenantId::tenants).any(|tenant| tenant.is_audit());
     // `Admin` routes only flush the tenant and cancel its queries.
-    if !matches!(route.access, Access::Read | Access::Admin) && tenants().any(|tenant| tenant.is_audit()) {
+    if is_audit && !matches!(route.access, Access::Read | Access::Admin) {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
             "tenant _audit holds the audit log and is read-only",
         ));
     }
-    if let Some(action) = Action::for_request(&route, &parts.method)
-        && let Some(record) = parts.extensions.get::<Record>().cloned()
+
+    if let Some(action) = Action::for_request(route, &parts.method)
+        && let Some(record) = parts.extensions.get::<Record>()
         && (record.auditor.log.is_some() || action.is_change())
     {
-        if tenants().count() > MAX_TENANTS {
-            let message = format!("too many tenants in a request that is audited (limit {MAX_TENANTS})");
-            return Err(ApiError::bad_request(message));
-        }
-        let path_params = RawPathParams::from_request_parts(&mut parts, &()).await;
         record.update(|draft| {
-            (draft.action, draft.route) = (Some(action), Some(route.path));
+            draft.action = Some(action);
+            draft.route = Some(route.path);
             draft.policy = parts.extensions.get::<LabelPolicy>().cloned().unwrap_or_default();
-            for (name, value) in path_params.iter().flatten() {
-                match name {
-                    "namespace" => draft.details.add("rule_namespace", &decode_segment(value)),
-                    "group" => draft.details.add("rule_group", &decode_segment(value)),
-                    _ => {}
-                }
-            }
         });
     }
-    Ok(next.run(Request::from_parts(parts, body)).await)
+    Ok(())
+}
+
+/// Ensures that a request will be recorded, with its whole `params` and the `document` in its body, if any.
+/// A change is durably recorded when this returns.
+///
+/// # Errors
+/// The request must then not run: 400 if its events are too large, 429 if its account exceeds
+/// `audit.account_rate_limit`, and 503 if events cannot be stored.
+pub async fn admit(extensions: &Extensions, params: &Params, document: &str) -> Result<(), Error> {
+    let Some(record) = extensions.get::<Record>() else { return Ok(()) };
+    let Auditor { log: Some(log), clock, quotas } = &*record.auditor else { return Ok(()) };
+    let Some(mut draft) = record.draft_to_admit() else { return Ok(()) };
+    let Some(action) = draft.action else { return Ok(()) };
+
+    if document.len() > SHARE_BYTES {
+        return Err(too_large());
+    }
+    draft.params = Some(Details::whole(params, document));
+    let bytes = measure(draft.events(action, None, clock.now()))?;
+
+    let quota = quotas.get(draft.client(), if action.is_change() { Class::Change } else { Class::Read });
+    if log.rate.bytes_per_second > 0.0
+        && let Err(delay) = quota.throttle(&log.rate, bytes, clock.now())
+    {
+        return Err(Error::limit("too many audited requests (setting audit.account_rate_limit)", delay));
+    }
+    let room = quota.reserve(bytes).await?;
+
+    let announcement = action
+        .is_change()
+        .then(|| write_to_process_log(&draft, action, draft.events(action, None, clock.now())));
+    *record.state.lock() = Some(Unfinished { draft, room: Some(room.clone()) });
+    match announcement {
+        Some(events) => log.store(events, room).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns the size of a request's `events` in bytes, and stops as soon as they exceed a limit.
+fn measure(events: impl Iterator<Item = Event>) -> Result<usize, Error> {
+    let mut bytes = 0;
+    for (count, event) in events.enumerate() {
+        if count == MAX_TENANTS {
+            return Err(Error::invalid(format!(
+                "too many tenants in a request that is audited (limit {MAX_TENANTS})"
+            )));
+        }
+        bytes += event.bytes();
+        if bytes > SHARE_BYTES {
+            return Err(too_large());
+        }
+    }
+    Ok(bytes)
+}
+
+fn too_large() -> Error {
+    Error::invalid(format!(
+        "the audit events of this request would exceed {SHARE_BYTES} bytes; shorten it or name fewer tenants"
+    ))
+}
+
+/// Logs `events` regardless of the log level, and returns them.
+fn write_to_process_log(draft: &Draft, action: Action, events: impl Iterator<Item = Event>) -> Vec<Event> {
+    let account = draft.account.as_deref().map(Account::name);
+    let mut events: Vec<_> = events.collect();
+    for event in &mut events {
+        let summary = event.summary.take();
+        let line = summary.as_deref().unwrap_or(&event.line);
+        tracing::info!(target: AUDIT_TARGET, action = action.name(), account, event = line, "audit");
+    }
+    events
 }
 
 /// Notes who sent a request, whether or not it is allowed.
-pub fn note_caller(extensions: &Extensions, caller: &Caller) {
+pub(crate) fn note_caller(extensions: &Extensions, caller: &Caller) {
     update(extensions, |draft| {
         (draft.account, draft.tenant) = (caller.account.clone(), caller.tenant.clone());
     });
 }
 
 /// Notes the account that signs in or out.
-pub fn note_account(extensions: &Extensions, account: Account) {
+pub(crate) fn note_account(extensions: &Extensions, account: Account) {
     update(extensions, |draft| draft.account = Some(Arc::new(account)));
 }
 
@@ -148,11 +229,11 @@ pub fn note_tenant(extensions: &Extensions, tenant: TenantId) {
     update(extensions, |draft| draft.tenant = Some(tenant));
 }
 
-/// Notes the parameters of a request, which may come from a form.
+/// Notes excerpts of the parameters of a request, in case it is not admitted.
 pub fn note_params(extensions: &Extensions, params: &Params) {
     update(extensions, |draft| {
-        if draft.action.is_some() {
-            draft.params = Some(Details::from_params(params, usize::MAX));
+        if draft.action.is_some_and(Action::needs_admission) {
+            draft.params = Some(Details::excerpts(params));
         }
     });
 }
@@ -162,17 +243,10 @@ pub fn note(extensions: &Extensions, name: &'static str, value: &str) {
     update(extensions, |draft| draft.details.add(name, value));
 }
 
-/// Adds a query that is not a parameter to the event of a request.
-pub fn note_query(extensions: &Extensions, query: &str) {
-    update(extensions, |draft| draft.details.append("query", query, MAX_QUERY_BYTES));
-}
-
-/// Records a request as accepted, and waits until the event is stored. For requests that stop the ingester.
-pub async fn store_now(extensions: &Extensions) {
-    let Some(record) = extensions.get::<Record>() else { return };
-    record.finish(StatusCode::ACCEPTED.as_u16());
-    if let Some(log) = &record.auditor.log {
-        log.drain().await;
+/// Ends the record of a change that stops the ingester, after which its outcome could not be stored.
+pub fn omit_outcome(extensions: &Extensions) {
+    if let Some(record) = extensions.get::<Record>() {
+        record.state.lock().take_if(|state| state.room.is_some());
     }
 }
 
@@ -184,42 +258,32 @@ fn update(extensions: &Extensions, change: impl FnOnce(&mut Draft)) {
 
 impl Record {
     fn update(&self, change: impl FnOnce(&mut Draft)) {
-        if let Some(draft) = self.draft.lock().as_mut() {
-            change(draft);
+        if let Some(state) = self.state.lock().as_mut() {
+            change(&mut state.draft);
         }
     }
 
+    fn draft_to_admit(&self) -> Option<Draft> {
+        let state = self.state.lock();
+        let draft = &state.as_ref()?.draft;
+        draft.action?.needs_admission().then(|| draft.clone())
+    }
+
     fn finish(&self, status: u16) {
-        let Some(mut draft) = self.draft.lock().take() else { return };
+        let Some(Unfinished { mut draft, room }) = self.state.lock().take() else { return };
         if matches!(status, 401 | 403) {
             draft.action = Some(Action::Refused);
         }
         let Some(action) = draft.action else { return };
-        let Auditor { log, clock, .. } = &*self.auditor;
-        let mut suppressed = 0;
-        let (is_limited, rate) = match log {
-            Some(_) => (draft.is_anonymous_refusal(action), &ANONYMOUS_EVENT_RATE),
-            None => (action == Action::Refused, &REFUSAL_LOG_RATE),
-        };
-        if is_limited {
-            let Some(count) = self.auditor.throttle_refusal(rate) else { return };
-            suppressed = count;
-        }
-        if log.is_some() && suppressed > 0 {
-            draft.details.add("suppressed", &suppressed.to_string());
-        }
-        let account = draft.account.clone();
-        let (account, name) = (account.as_ref().map(|account| account.name()), action.name());
-        for mut event in draft.into_events(action, status, clock.now(), self.start.elapsed()) {
-            let summary = event.summary.take();
-            let line = summary.as_deref().unwrap_or(&event.line);
-            if let Some(log) = log {
-                tracing::info!(target: AUDIT_TARGET, action = name, account, event = line, "audit");
-                log.enqueue(event);
-            } else {
-                let suppressed = (suppressed > 0).then_some(suppressed);
-                tracing::info!(action = name, account, suppressed, event = line, "audit");
+        let outcome = Outcome { status, duration_ms: self.start.elapsed().as_millis() as u64 };
+
+        match &self.auditor.log {
+            Some(log) if room.is_some() => {
+                let events = draft.events(action, Some(outcome), self.auditor.clock.now());
+                log.enqueue(write_to_process_log(&draft, action, events), room);
             }
+            Some(log) => self.auditor.record_unadmitted(log, draft, action, outcome),
+            None => self.auditor.log_only(draft, action, outcome),
         }
     }
 }
@@ -233,17 +297,42 @@ impl Drop for AbortGuard {
 impl Auditor {
     /// Creates an auditor. Without `log`, nothing is stored.
     pub fn new(log: Option<AuditLog>, clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { log, clock, refusals: Mutex::default() })
+        Arc::new(Self { log, clock, quotas: Quotas::new() })
     }
 
-    /// Counts a refusal. If it is to be logged, returns the number of those suppressed before it.
-    fn throttle_refusal(&self, rate: &RateLimit) -> Option<u64> {
-        let mut refusals = self.refusals.lock();
-        let (bucket, suppressed) = &mut *refusals;
-        if bucket.try_acquire(rate, 1, self.clock.now()).is_ok() {
-            return Some(std::mem::take(suppressed));
+    /// Records a request that has read and changed nothing, unless its client sends too many of those.
+    fn record_unadmitted(&self, log: &AuditLog, mut draft: Draft, action: Action, outcome: Outcome) {
+        let now = self.clock.now();
+        draft.keep_one_tenant();
+        let bytes: usize = draft.events(action, Some(outcome), now).map(|event| event.bytes()).sum();
+
+        let quota = self.quotas.get(draft.client(), Class::Refusal);
+        let Ok(suppressed) = quota.throttle(&REFUSAL_EVENT_RATE, bytes.div_ceil(REFUSAL_TOKEN_BYTES), now)
+        else {
+            return;
+        };
+        if suppressed > 0 {
+            draft.details.add("suppressed", &suppressed.to_string());
         }
-        *suppressed += 1;
-        None
+
+        let events = write_to_process_log(&draft, action, draft.events(action, Some(outcome), now));
+        log.enqueue(events, quota.try_reserve(bytes));
+    }
+
+    /// Logs a change or a refusal while the audit log is disabled.
+    fn log_only(&self, mut draft: Draft, action: Action, outcome: Outcome) {
+        let now = self.clock.now();
+        let mut suppressed = None;
+        if action == Action::Refused {
+            let quota = self.quotas.get(Client::Anonymous, Class::Refusal);
+            let Ok(count) = quota.throttle(&REFUSAL_LOG_RATE, 1, now) else { return };
+            suppressed = (count > 0).then_some(count);
+        }
+
+        draft.keep_one_tenant();
+        let account = draft.account.as_deref().map(Account::name);
+        for event in draft.events(action, Some(outcome), now) {
+            tracing::info!(action = action.name(), account, suppressed, event = event.line, "audit");
+        }
     }
 }

@@ -6,7 +6,7 @@ use http::StatusCode;
 use skald_http::error::ApiError;
 use skald_model::TenantId;
 
-use super::account::{Account, Permission};
+use super::account::{Account, AccountKind, Permission};
 
 /// The access level that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,11 @@ pub(super) fn authorize(
     };
     // The web UI explains missing grants and offers to sign out, so it has to load.
     if !account.has_grants() && access != Access::Authenticated {
-        return forbidden("grants: its token lists no group of auth.file and no tenant".to_owned());
+        let reason = match account.kind() {
+            AccountKind::Oidc => "grants: its token lists no group of auth.file and no tenant",
+            AccountKind::User | AccountKind::Token => "grants",
+        };
+        return forbidden(reason.to_owned());
     }
     match access {
         Access::Admin | Access::Operate | Access::Metrics if account.has_permission(Permission::Operate) => {

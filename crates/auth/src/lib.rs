@@ -32,6 +32,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use prometheus::Registry;
 use serde::{Deserialize, Serialize};
 use skald_http::config::{Config, IMPORT_HEADER};
 use skald_http::error::ApiError;
@@ -129,7 +130,7 @@ impl Auth {
             return Ok(None);
         }
         let users =
-            Arc::new(FileWatcher::load(UsersFile(config.file.clone())).map_err(LoadError::UsersFile)?);
+            Arc::new(FileWatcher::load(UsersFile::new(config.file.clone())).map_err(LoadError::UsersFile)?);
         let oidc = Provider::new(&config.oidc, clock).map_err(LoadError::Oidc)?;
         Ok(Some(Arc::new(Self { config: config.clone(), users, verifier: PasswordVerifier::new(), oidc })))
     }
@@ -140,6 +141,15 @@ impl Auth {
         if let Some(provider) = &self.oidc {
             provider.clone().watch(tasks);
         }
+    }
+
+    /// Registers the metrics of the users file and the provider.
+    ///
+    /// # Errors
+    /// Fails if they are already registered.
+    pub fn register_metrics(&self, registry: &Registry) -> prometheus::Result<()> {
+        registry.register(Box::new(self.users.source().last_reload_successful.clone()))?;
+        self.oidc.as_ref().map_or(Ok(()), |provider| provider.register_metrics(registry))
     }
 
     /// Returns `true` if any grant in the users file is limited by selectors.

@@ -241,7 +241,7 @@ impl Provider {
         Ok(Snapshot { discovery, keys, verified })
     }
 
-    pub fn register_metrics(&self, registry: &Registry) -> prometheus::Result<()> {
+    pub(crate) fn register_metrics(&self, registry: &Registry) -> prometheus::Result<()> {
         registry.register(Box::new(self.metrics.refresh_failures.clone()))?;
         registry.register(Box::new(self.metrics.last_refresh.clone()))?;
         registry.register(Box::new(self.metrics.rejected.clone()))

@@ -18,6 +18,12 @@ pub struct Route {
 }
 
 impl Route {
+    /// Returns the path without the prefix of its API, such as `query_range`.
+    pub fn name(&self) -> &'static str {
+        let prefixes = ["/loki/api/v1/", "/api/v1/", "/api/prom/"];
+        prefixes.iter().find_map(|prefix| self.path.strip_prefix(prefix)).unwrap_or(self.path)
+    }
+
     /// Derives the `route` metric label from the path as Loki does, for example
     /// `loki_api_v1_label_name_values`.
     pub fn metric_label(&self) -> String {

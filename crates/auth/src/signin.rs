@@ -11,7 +11,6 @@ mod tests;
 
 use std::sync::Arc;
 
-use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
@@ -60,7 +59,7 @@ pub struct SignIn {
 pub(super) struct Session;
 
 /// `GET /auth/login`: redirects to the provider. `next` is the path and query to return to.
-pub async fn login(State(sign_in): State<SignIn>, request: Parts) -> HandlerResult {
+pub async fn login(sign_in: SignIn, request: Parts) -> HandlerResult {
     let (site, params) = (sign_in.site(&request)?, Params::from_uri(&request.uri)?);
     let mut cookies = Cookies::new(&site, &request.headers);
     let attempt = Attempt::new(params.first("next"));
@@ -72,7 +71,7 @@ pub async fn login(State(sign_in): State<SignIn>, request: Parts) -> HandlerResu
 }
 
 /// `GET /auth/callback`: starts the session, and redirects to the page that the user had opened.
-pub async fn callback(State(sign_in): State<SignIn>, request: Parts) -> HandlerResult {
+pub async fn callback(sign_in: SignIn, request: Parts) -> HandlerResult {
     let (site, params) = (sign_in.site(&request)?, Params::from_uri(&request.uri)?);
     let mut cookies = Cookies::new(&site, &request.headers);
     let state = params.first("state");
@@ -94,7 +93,7 @@ pub async fn callback(State(sign_in): State<SignIn>, request: Parts) -> HandlerR
 }
 
 /// `POST /auth/logout`: ends the session in this browser.
-pub async fn logout(State(sign_in): State<SignIn>, request: Parts) -> HandlerResult {
+pub async fn logout(sign_in: SignIn, request: Parts) -> HandlerResult {
     let site = sign_in.site(&request)?;
     if !may_use_session(&request, &site) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "another origin may not sign out"));

@@ -170,6 +170,52 @@ async fn invalid_password_flood_does_not_starve_other_clients() {
     assert!(completed_first < queued / 2, "{completed_first} of {queued} invalid attempts completed first");
 }
 
+fn account_with(keys: &str) -> Arc<Account> {
+    let yaml = format!("tokens: [{{name: n, sha256: '{}', {keys}}}]", hash_token(TOKEN).unwrap());
+    Users::parse(&yaml).unwrap().by_token(TOKEN).unwrap()
+}
+
+#[test]
+fn empty_list_allows_nothing() {
+    for keys in [
+        "tenants: ['*'], permissions: [read, admin], selectors: []",
+        "grants: [{tenants: [a], permissions: [read, delete], selectors: []}]",
+        "tenants: [], permissions: [read, admin]",
+        "tenants: [a], permissions: []",
+        "grants: []",
+    ] {
+        for permission in [Permission::Read, Permission::Rules, Permission::Delete, Permission::Operate] {
+            assert!(!account_with(keys).has_permission(permission), "{keys}: {permission:?}");
+        }
+    }
+}
+
+#[test]
+fn only_tenant_is_the_default() {
+    for (keys, permission, expected) in [
+        ("tenants: [a, _audit], permissions: [read]", Permission::Read, Some("a")),
+        ("tenants: [_audit], permissions: [read]", Permission::Read, Some("_audit")),
+        ("tenants: [a], permissions: [operate]", Permission::Admin, Some("a")),
+        ("tenants: [a, b], permissions: [read]", Permission::Read, None),
+        ("tenants: [a, '*'], permissions: [read]", Permission::Read, None),
+    ] {
+        let tenant = account_with(keys).sole_tenant(permission);
+        assert_eq!(tenant.as_ref().map(TenantId::as_str), expected, "{keys}");
+    }
+}
+
+#[test]
+fn metric_reports_failed_reload() {
+    let (_dir, auth) = load_auth("{}");
+    for (yaml, expected) in [("users: 1", 0), ("users: []", 1)] {
+        std::fs::write(&auth.config.file, yaml).unwrap();
+        // A change applies once two polls have read it.
+        auth.users.poll().unwrap();
+        assert_eq!(auth.users.poll().is_ok(), expected == 1);
+        assert_eq!(auth.users.source().last_reload_successful.get(), expected);
+    }
+}
+
 #[test]
 fn rejects_invalid_users_file() {
     let (password, token) = (hash_password("x").unwrap(), hash_token(TOKEN).unwrap());
@@ -178,10 +224,7 @@ fn rejects_invalid_users_file() {
             "users: [{name: a, password: plain, tenants: [t], permissions: [read]}]".to_owned(),
             "invalid password of a",
         ),
-        (
-            format!("users: [{{name: a, password: '{password}', tenants: [], permissions: [read]}}]"),
-            "a has no tenants",
-        ),
+        (format!("users: [{{name: a, password: '{password}', permissions: [read]}}]"), "a has no tenants"),
         (format!("users: [{{name: a, password: '{password}', tenants: [a/b], permissions: [read]}}]"), "a/b"),
         (format!("users: [{{name: a, password: '{password}', tenants: [t], permissions: [fly]}}]"), "fly"),
         ("tokens: [{name: a, sha256: abc, tenants: [t], permissions: [read]}]".to_owned(), "sha256 of a"),

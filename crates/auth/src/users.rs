@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use prometheus::IntGauge;
 use serde::{Deserialize, Deserializer};
 use skald_runtime::reload::FileSource;
 
@@ -26,11 +27,22 @@ pub(super) struct Users {
 }
 
 /// The reloadable source of [`Users`]. An empty path stands for a file without entries.
-pub(super) struct UsersFile(pub(super) PathBuf);
+pub(super) struct UsersFile {
+    path: PathBuf,
+    pub(super) last_reload_successful: IntGauge,
+}
 
 impl UsersFile {
+    pub(super) fn new(path: PathBuf) -> Self {
+        let gauge = IntGauge::new(
+            "skald_auth_file_last_reload_successful",
+            "0 while auth.file is unreadable or invalid, and its previous version applies.",
+        );
+        Self { path, last_reload_successful: gauge.expect("the metric's name is valid") }
+    }
+
     fn error(&self, reason: String) -> UsersFileError {
-        UsersFileError { file: self.0.clone(), reason }
+        UsersFileError { file: self.path.clone(), reason }
     }
 }
 
@@ -44,10 +56,10 @@ impl FileSource for UsersFile {
     }
 
     fn read(&self) -> Result<String, UsersFileError> {
-        if self.0.as_os_str().is_empty() {
+        if self.path.as_os_str().is_empty() {
             return Ok("{}".to_owned());
         }
-        std::fs::read_to_string(&self.0).map_err(|e| self.error(format!("failed to read file: {e}")))
+        std::fs::read_to_string(&self.path).map_err(|e| self.error(format!("failed to read file: {e}")))
     }
 
     fn build(&self, yaml: &String) -> Result<Users, UsersFileError> {
@@ -56,6 +68,10 @@ impl FileSource for UsersFile {
 
     fn summary(&self, users: &Users) -> String {
         format!("{} accounts", users.len())
+    }
+
+    fn on_poll(&self, is_valid: bool) {
+        self.last_reload_successful.set(i64::from(is_valid));
     }
 }
 
@@ -76,42 +92,71 @@ struct Entry {
     name: String,
     password: Option<String>,
     sha256: Option<String>,
-    #[serde(default)]
-    tenants: Vec<String>,
+    tenants: Option<Vec<String>>,
     #[serde(default, alias = "rights")]
-    permissions: Vec<Permission>,
+    permissions: Option<Vec<Permission>>,
     #[serde(default, deserialize_with = "deserialize_selectors")]
-    selectors: Vec<String>,
-    #[serde(default)]
-    grants: Vec<GrantEntry>,
+    selectors: Option<Vec<String>>,
+    grants: Option<Vec<GrantEntry>>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct GrantEntry {
-    tenants: Vec<String>,
+    tenants: Option<Vec<String>>,
     #[serde(alias = "rights")]
-    permissions: Vec<Permission>,
+    permissions: Option<Vec<Permission>>,
     #[serde(deserialize_with = "deserialize_selectors")]
-    selectors: Vec<String>,
+    selectors: Option<Vec<String>>,
 }
 
 /// Refuses a key without a value, which remains when the last selector is removed and would grant all streams.
-fn deserialize_selectors<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+fn deserialize_selectors<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Vec<String>>, D::Error> {
     Option::<Vec<String>>::deserialize(deserializer)?
+        .map(Some)
         .ok_or_else(|| serde::de::Error::custom("selectors has no value; omit the key to grant all streams"))
+}
+
+impl GrantEntry {
+    /// An empty list allows nothing. It is not an error, because a failed reload would keep the wider grant in effect.
+    fn to_grant(&self) -> Result<Grant, String> {
+        let mut permissions = self.permissions.clone().ok_or("no permissions")?;
+        if self.tenants.is_none() && permissions.iter().any(|permission| *permission != Permission::Operate) {
+            return Err("no tenants; use \"*\" for all tenants".to_owned());
+        }
+
+        if self.selectors.as_ref().is_some_and(Vec::is_empty) {
+            // Selectors never limit these.
+            permissions.retain(|permission| {
+                matches!(permission, Permission::Write | Permission::Import | Permission::Operate)
+            });
+        }
+        Grant::new(
+            self.tenants.as_deref().unwrap_or_default(),
+            permissions,
+            self.selectors.as_deref().unwrap_or_default(),
+        )
+    }
 }
 
 impl Entry {
     fn grants(&self) -> Result<Vec<Grant>, String> {
-        let has_inline =
-            !(self.tenants.is_empty() && self.permissions.is_empty() && self.selectors.is_empty());
-        let grants = if self.grants.is_empty() {
-            Grant::new(&self.tenants, self.permissions.clone(), &self.selectors).map(|grant| vec![grant])
-        } else if has_inline {
-            Err("both grants and its own tenants, permissions or selectors; move them into grants".to_owned())
-        } else {
-            self.grants.iter().map(|g| Grant::new(&g.tenants, g.permissions.clone(), &g.selectors)).collect()
+        let inline = GrantEntry {
+            tenants: self.tenants.clone(),
+            permissions: self.permissions.clone(),
+            selectors: self.selectors.clone(),
+        };
+        let grants = match &self.grants {
+            None => inline.to_grant().map(|grant| vec![grant]),
+            Some(grants) if inline == GrantEntry::default() => {
+                grants.iter().map(GrantEntry::to_grant).collect()
+            }
+            Some(_) => {
+                Err("both grants and its own tenants, permissions or selectors; move them into grants"
+                    .to_owned())
+            }
         };
         grants.map_err(|reason| format!("{} has {reason}", self.name))
     }

@@ -17,7 +17,7 @@ use super::{Account, Caller};
 const TENANT_PERMISSIONS: [Permission; 6] = [Write, Import, Read, Rules, Delete, Admin];
 
 /// `GET /api/v1/whoami`
-pub async fn whoami(request: Parts) -> Response {
+pub fn whoami(request: &Parts) -> Response {
     let body = match request.extensions.get::<Caller>().and_then(|caller| caller.account.as_deref()) {
         Some(account) => describe(account, request.extensions.get::<Session>().is_some()),
         None => json!({"name": "", "kind": "anonymous", "session": false, "operate": true, "tenants": []}),

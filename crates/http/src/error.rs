@@ -42,6 +42,11 @@ impl ApiError {
     }
 }
 
+/// Returns the 400 response for a bad value of the parameter `name`.
+pub fn invalid(name: &str, reason: impl std::fmt::Display) -> ApiError {
+    ApiError::bad_request(format!("invalid parameter '{name:.100}': {reason}"))
+}
+
 /// Maps an error kind to its HTTP status code. This is the only such mapping.
 pub fn http_status(kind: Kind) -> StatusCode {
     match kind {

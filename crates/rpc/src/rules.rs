@@ -46,6 +46,12 @@ pub struct GroupFilter {
 /// exists only for callers whose policy [contains](LabelPolicy::contains) that one.
 #[async_trait]
 pub trait Rules: Send + Sync + 'static {
+    /// Returns the tenants that may have stored groups.
+    ///
+    /// # Errors
+    /// Fails if the rule store cannot be listed.
+    async fn tenants(&self) -> Result<Vec<TenantId>>;
+
     /// Returns the stored groups by namespace, as YAML.
     ///
     /// # Errors
@@ -64,7 +70,7 @@ pub trait Rules: Send + Sync + 'static {
         name: &str,
     ) -> Result<String>;
 
-    /// Creates a group, or replaces the group of the same name.
+    /// Creates a group, or replaces the group of the same name. Returns that name.
     ///
     /// # Errors
     /// `InvalidArgument` if `yaml` is not a valid group, or if the tenant would exceed its limits.
@@ -75,7 +81,7 @@ pub trait Rules: Send + Sync + 'static {
         policy: &LabelPolicy,
         namespace: &str,
         yaml: &str,
-    ) -> Result<()>;
+    ) -> Result<String>;
 
     /// Deletes a group, or the entire namespace if `group` is `None`.
     ///

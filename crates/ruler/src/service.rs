@@ -43,6 +43,10 @@ impl Request {
 
 #[async_trait]
 impl Rules for Ruler {
+    async fn tenants(&self) -> Result<Vec<TenantId>> {
+        self.rules.tenants().await
+    }
+
     async fn groups(&self, tenant: &TenantId, policy: &LabelPolicy, filter: &GroupFilter) -> Result<String> {
         let request = self.begin_request(tenant).await?;
         let mut by_namespace = self.visible_groups(tenant, policy, filter.namespace.as_deref()).await?;
@@ -77,7 +81,7 @@ impl Rules for Ruler {
         policy: &LabelPolicy,
         namespace: &str,
         yaml: &str,
-    ) -> Result<()> {
+    ) -> Result<String> {
         validate_namespace(namespace)?;
         let request = self.begin_request(tenant).await?;
         let (yaml, owned_namespace, group_policy) =
@@ -107,7 +111,7 @@ impl Rules for Ruler {
         self.check_limits(tenant, namespace, &group, &request.memory).await?;
         self.rules.set(tenant, namespace, &group).await?;
         self.notify_rules_changed(tenant);
-        Ok(())
+        Ok(group.name)
     }
 
     async fn delete(

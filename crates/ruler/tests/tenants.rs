@@ -104,7 +104,7 @@ impl Caller {
 
     async fn set(&self, ruler: &Ruler, name: &str, rules: Value) -> Result<()> {
         let group = json!({ "name": name, "interval": "100ms", "policy": "", "rules": rules });
-        ruler.set_group(&self.tenant, &self.policy, "ns", &group.to_string()).await
+        ruler.set_group(&self.tenant, &self.policy, "ns", &group.to_string()).await.map(drop)
     }
 
     async fn states(&self, ruler: &Ruler) -> String {

@@ -10,6 +10,8 @@ mod demo;
 mod disk;
 mod fd_limit;
 mod health;
+#[cfg(test)]
+mod inflation_tests;
 mod inspect;
 mod last_start;
 mod node;
@@ -28,6 +30,7 @@ use cli::{AuthCommand, BlockCommand, Cli, Command, ConfigCommand, RetentionComma
 use config::{Config, IgnoredSummary, LoadedConfig, Sources};
 
 /// mimalloc is faster than the system allocator under concurrency, and returns freed memory to the OS sooner.
+#[cfg(not(test))]
 #[global_allocator]
 static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
 

@@ -8,58 +8,44 @@ pub(crate) mod patterns;
 pub(crate) mod runs;
 pub(crate) mod search;
 
-use std::ops::RangeInclusive;
+use std::ops::{Deref, RangeInclusive};
 
-use axum::extract::Request;
-use http::request::Parts;
-use serde::Serialize;
 use skald_analysis::{Analyzer, Selection};
-use skald_http::error::{ApiError, HandlerResult};
+use skald_http::error::{ApiError, invalid};
 use skald_logql::{Expr, LogExpr, ParseOptions};
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, QueryBounds, TimeRange, Timestamp};
 
-use crate::handlers::query::{QueryState, tags_from_headers};
-use crate::request::form::Form;
-use crate::request::limits::RequestLimits;
-use crate::request::owner::Owner;
-use crate::request::parse;
-use crate::request::parse::Scope;
-use crate::response;
+use crate::handlers::query::QueryState;
+use crate::request::context::RequestContext;
+use crate::request::parse::{self, Scope};
 
-/// The parts that all analysis requests have.
-pub(crate) struct AnalysisRequest {
+/// A request, and the analyzer that reads on its behalf.
+pub(crate) struct AnalysisRequest<'a> {
+    context: &'a RequestContext,
     pub(crate) analyzer: Analyzer,
-    pub(crate) params: Form,
-    pub(crate) now: Timestamp,
-    state: QueryState,
-    limits: RequestLimits,
-    owner: Owner,
 }
 
-impl AnalysisRequest {
-    pub(crate) async fn parse(state: QueryState, request: Request) -> Result<Self, ApiError> {
-        let (scope, parts, params) = state.parse_request(request).await?;
-        Self::new(state, scope, &parts, params)
-    }
+impl Deref for AnalysisRequest<'_> {
+    type Target = RequestContext;
 
-    pub(crate) fn new(
-        state: QueryState,
-        scope: Scope,
-        parts: &Parts,
-        params: Form,
-    ) -> Result<Self, ApiError> {
-        let headers = &parts.headers;
-        let (frontend, pool, tags) = (state.frontend.clone(), state.pool.clone(), tags_from_headers(headers));
-        let limits = RequestLimits::from_headers(headers, &state.config)?;
-        Ok(Self {
-            owner: Owner::new(&scope.tenant, &parts.extensions)?,
-            analyzer: Analyzer { frontend, pool, tenant: scope.tenant, policy: scope.policy, tags },
-            params,
-            now: state.clock.now(),
-            state,
-            limits,
-        })
+    fn deref(&self) -> &RequestContext {
+        self.context
+    }
+}
+
+impl<'a> AnalysisRequest<'a> {
+    pub(crate) fn new(state: &QueryState, context: &'a RequestContext) -> Result<Self, ApiError> {
+        let Scope { tenant, policy } = context.scope()?;
+        let analyzer = Analyzer {
+            frontend: state.frontend.clone(),
+            pool: context.shared.pool.clone(),
+            memory: context.responder().memory.clone(),
+            tenant,
+            policy,
+            tags: context.tags(),
+        };
+        Ok(Self { context, analyzer })
     }
 
     /// Returns the entries that the parameters `query`, `start`, `end` and `since` select.
@@ -94,7 +80,7 @@ impl AnalysisRequest {
 
     /// Parses LogQL. The inner error is the parser's.
     async fn parse_logql(&self, text: &str) -> Result<Result<Expr, Error>, ApiError> {
-        let (text, expression_bytes) = (text.to_owned(), self.state.config.query_expression_bytes);
+        let (text, expression_bytes) = (text.to_owned(), self.shared.config.query_expression_bytes);
         let parse = move |_: &_| {
             let mut budget = RegexBudget::new(expression_bytes);
             Ok(match skald_logql::parse_with_budget(&text, ParseOptions::default(), &mut budget) {
@@ -121,7 +107,7 @@ impl AnalysisRequest {
         let query = if is_open { text.to_owned() } else { skald_logql::canonical(&Expr::Log(log)) };
         range.start =
             range.start.max(trailing.map_or(Timestamp::MIN, |nanos| range.end.saturating_sub(nanos)));
-        self.limits.check_query(&query)?;
+        self.check_query(&query).await?;
         Ok(Selection { query, range: self.limits.clamp(range, self.now)? })
     }
 
@@ -132,43 +118,11 @@ impl AnalysisRequest {
         default: usize,
         bounds: RangeInclusive<usize>,
     ) -> Result<usize, ApiError> {
-        let text = self.params.first(name);
-        let value = if text.is_empty() { Some(default) } else { text.parse().ok() };
-        value.filter(|value| bounds.contains(value)).ok_or_else(|| {
-            invalid(
-                name,
-                format!("expected an integer from {} to {}, got {text:?}", bounds.start(), bounds.end()),
-            )
-        })
+        parse::count(&self.params, name, default, bounds)
     }
 
     /// Returns the parameter `step` in nanoseconds.
     pub(crate) fn step(&self, range: TimeRange) -> Result<i64, ApiError> {
         parse::step(&self.params, range.start, range.end).map_err(|e| invalid("step", e.message))
     }
-
-    /// Awaits an analysis of `selection` as an active query that can be cancelled.
-    pub(crate) async fn run<T>(
-        &self,
-        route: &'static str,
-        selection: &Selection,
-        analysis: impl Future<Output = skald_model::Result<T>>,
-    ) -> Result<T, ApiError> {
-        let (Selection { query, range }, tags, owner) = (selection, &self.analyzer.tags, self.owner.clone());
-        let active_query =
-            self.state.active.register(route, owner, query, tags, range.start..range.end, self.now);
-        active_query.run(self.limits.with_timeout(Box::pin(analysis))).await
-    }
-}
-
-/// Returns the 400 response for a bad value of the parameter `name`.
-pub(crate) fn invalid(name: &str, reason: impl std::fmt::Display) -> ApiError {
-    ApiError::bad_request(format!("invalid parameter '{name}': {reason}"))
-}
-
-/// Serializes the result of an analysis as JSON.
-pub(crate) fn respond(result: &impl Serialize) -> HandlerResult {
-    let mut body = serde_json::to_vec(result).map_err(|e| Error::internal(e.to_string()))?;
-    body.push(b'\n');
-    Ok(response::query::json_response(body))
 }

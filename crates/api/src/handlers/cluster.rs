@@ -9,7 +9,6 @@ mod member;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use axum::extract::{Request, State};
 use axum::response::{Html, IntoResponse as _, Response};
 use http::{HeaderMap, Method, StatusCode, header};
 use serde_json::{Value, json};
@@ -17,9 +16,8 @@ use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
 use skald_http::response::json_response;
 use skald_model::{Result, rfc3339};
-use skald_runtime::Clock;
 
-use crate::request::form::Form;
+use crate::request::context::RequestContext;
 
 pub use self::member::MemberStatus;
 
@@ -55,14 +53,13 @@ pub trait Lifecycle: Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct ClusterState {
     pub(crate) members: Arc<dyn Members>,
-    pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// `GET /ring`: lists the ingesters on the ring. `POST /ring` with the form `forget=NAME` removes a dead one.
-pub(crate) async fn ring(State(state): State<ClusterState>, request: Request) -> HandlerResult {
-    let path = request.uri().path().to_owned();
-    let (parts, params) = Form::from_request(request).await?;
-    if parts.method == Method::POST {
+pub(crate) async fn ring(state: ClusterState, request: RequestContext) -> HandlerResult {
+    let path = request.parts.uri.path().to_owned();
+    let params = &request.params;
+    if request.parts.method == Method::POST {
         let name = params.first("forget");
         if name.is_empty() {
             return Err(ApiError::bad_request("missing form field \"forget\": expected an ingester name"));
@@ -72,8 +69,8 @@ pub(crate) async fn ring(State(state): State<ClusterState>, request: Request) ->
     }
     let mut members = state.members.members();
     members.retain(|m| m.registered_at != 0 || m.roles.iter().any(|r| r == "ingester"));
-    let now = state.clock.now();
-    if !accepts_json(&parts.headers) {
+    let now = request.now;
+    if !accepts_json(&request.parts.headers) {
         return Ok(Html(html::render_ring(&members, now)).into_response());
     }
     let shards: Vec<Value> = members.iter().map(shard_json).collect();
@@ -81,10 +78,10 @@ pub(crate) async fn ring(State(state): State<ClusterState>, request: Request) ->
 }
 
 /// `GET /memberlist`: lists all cluster members.
-pub(crate) async fn memberlist(State(state): State<ClusterState>, headers: HeaderMap) -> Response {
+pub(crate) async fn memberlist(state: ClusterState, request: RequestContext) -> Response {
     let statuses = state.members.members();
-    let now = state.clock.now();
-    if !accepts_json(&headers) {
+    let now = request.now;
+    if !accepts_json(&request.parts.headers) {
         return Html(html::render_members(&statuses, now)).into_response();
     }
     let members: Vec<Value> = statuses.iter().map(member_json).collect();
@@ -99,7 +96,8 @@ pub(crate) struct LifecycleState {
 
 /// `/ingester/prepare_shutdown`: `POST` marks the next shutdown as permanent, `DELETE` clears the mark, and
 /// `GET` returns `set` or `unset`.
-pub(crate) async fn prepare_shutdown(State(state): State<LifecycleState>, method: Method) -> HandlerResult {
+pub(crate) async fn prepare_shutdown(state: LifecycleState, request: RequestContext) -> HandlerResult {
+    let method = request.parts.method;
     if matches!(method, Method::GET | Method::HEAD) {
         let status = if state.lifecycle.is_shutdown_prepared() { "set" } else { "unset" };
         return Ok(format!("{status}\n").into_response());
@@ -110,13 +108,13 @@ pub(crate) async fn prepare_shutdown(State(state): State<LifecycleState>, method
 
 /// `GET` and `POST /ingester/shutdown`: returns 204 once the ingester is out of service. Ring tokens are
 /// derived from the member name, so `delete_ring_tokens` has no effect.
-pub(crate) async fn shutdown(State(state): State<LifecycleState>, request: Request) -> HandlerResult {
-    let (parts, params) = Form::from_request(request).await?;
+pub(crate) async fn shutdown(state: LifecycleState, request: RequestContext) -> HandlerResult {
+    let params = &request.params;
     // `flush` and `terminate` default to `true`. The result for `delete_ring_tokens` is discarded.
     let [flush, _, terminate] = ["flush", "delete_ring_tokens", "terminate"]
-        .map(|name| bool_param(&params, name, name != "delete_ring_tokens"));
+        .map(|name| bool_param(params, name, name != "delete_ring_tokens"));
     let (flush, terminate) = (flush?, terminate?);
-    skald_auth::audit::store_now(&parts.extensions).await;
+    skald_auth::audit::omit_outcome(&request.parts.extensions);
     state.lifecycle.shutdown(flush, terminate).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

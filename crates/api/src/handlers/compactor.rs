@@ -4,31 +4,28 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use axum::extract::State;
 use axum::response::{Html, IntoResponse as _, Response};
-use http::HeaderMap;
 use serde_json::{Value, json};
 use skald_http::response::{escape, json_response};
 use skald_model::{Timestamp, rfc3339};
 use skald_rpc::Compaction;
 use skald_rpc::compaction::TableStatus;
-use skald_runtime::Clock;
 
 use crate::handlers::cluster::html::{HTML_HEAD, format_age};
 use crate::handlers::cluster::{ClusterState, accepts_json, html, shard_json};
+use crate::request::context::RequestContext;
 
 /// State of the compaction status handler.
 #[derive(Clone)]
 pub(crate) struct CompactionState {
     pub(crate) compaction: Arc<dyn Compaction>,
-    pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// `GET /compactor/status`: lists the tables owned by this process's compactor.
-pub(crate) async fn status(State(state): State<CompactionState>, headers: HeaderMap) -> Response {
+pub(crate) async fn status(state: CompactionState, request: RequestContext) -> Response {
     let rows = state.compaction.tables();
-    let now = state.clock.now();
-    if !accepts_json(&headers) {
+    let now = request.now;
+    if !accepts_json(&request.parts.headers) {
         return Html(render_tables(&rows, now)).into_response();
     }
     let tables: Vec<Value> = rows.iter().map(table_json).collect();
@@ -36,11 +33,11 @@ pub(crate) async fn status(State(state): State<CompactionState>, headers: Header
 }
 
 /// `GET /compactor/ring`: lists the compactors in the cluster.
-pub(crate) async fn ring(State(state): State<ClusterState>, headers: HeaderMap) -> Response {
+pub(crate) async fn ring(state: ClusterState, request: RequestContext) -> Response {
     let mut rows = state.members.members();
     rows.retain(|m| m.roles.iter().any(|r| r == "compactor"));
-    let now = state.clock.now();
-    if !accepts_json(&headers) {
+    let now = request.now;
+    if !accepts_json(&request.parts.headers) {
         return Html(html::render_members(&rows, now)).into_response();
     }
     let shards: Vec<Value> = rows.iter().map(shard_json).collect();

@@ -5,28 +5,24 @@ mod policy;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
-use http::{HeaderMap, HeaderValue, StatusCode};
-use skald_auth::label_policy;
-use skald_http::config::Config;
+use http::{HeaderValue, StatusCode};
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
-use skald_http::response::{no_content, with_content_type};
-use skald_http::tenant::request_tenant;
+use skald_http::response::no_content;
 use skald_logql::units::{format_go_duration, parse_go_duration};
 use skald_model::limits::DeletionMode;
 use skald_model::time::SECOND;
-use skald_model::{Error, Kind, TenantId, TenantLimits, Timestamp, rfc3339};
+use skald_model::{Cancellation, Error, Kind, TenantId, Timestamp, rfc3339};
 use skald_rpc::DeleteRequests;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
-use skald_runtime::Clock;
 
 use self::policy::parse_query;
-use crate::request::form::Form;
+use crate::request::context::RequestContext;
 use crate::request::time;
 use crate::response;
+use crate::response::chunks::{JsonDocument, ListWriter};
 use crate::response::json;
+use crate::response::responder::Cost;
 
 /// Dependencies of the deletion endpoints.
 #[derive(Clone)]
@@ -37,39 +33,55 @@ pub struct DeleteApi {
     pub max_interval: Duration,
 }
 
-/// State of the delete request handlers.
-#[derive(Clone)]
-pub(crate) struct DeleteState {
-    pub(crate) config: Arc<Config>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) limits: Arc<dyn TenantLimits>,
-    pub(crate) deletes: DeleteApi,
-}
-
-impl DeleteState {
-    /// Returns the request's tenant, or 403 if deletion is disabled for it.
-    fn tenant(&self, headers: &HeaderMap) -> Result<TenantId, ApiError> {
-        let tenant = request_tenant(headers, &self.config)?;
-        match self.limits.for_tenant(&tenant).deletion_mode {
-            DeletionMode::Disabled => {
-                Err(ApiError::new(StatusCode::FORBIDDEN, "deletion is not available for this tenant"))
-            }
-            DeletionMode::FilterOnly | DeletionMode::FilterAndDelete => Ok(tenant),
+/// Returns the request's tenant, or 403 if deletion is disabled for it.
+fn enabled_tenant(request: &RequestContext) -> Result<TenantId, ApiError> {
+    let tenant = request.tenant()?;
+    match request.shared.limits.for_tenant(&tenant).deletion_mode {
+        DeletionMode::Disabled => {
+            Err(ApiError::new(StatusCode::FORBIDDEN, "deletion is not available for this tenant"))
         }
+        DeletionMode::FilterOnly | DeletionMode::FilterAndDelete => Ok(tenant),
     }
 }
 
+/// Returns the delete requests that the caller's label policy allows it to see.
+async fn visible_requests(
+    state: &DeleteApi,
+    request: &RequestContext,
+) -> Result<Vec<DeleteStatus>, ApiError> {
+    let tenant = enabled_tenant(request)?;
+    let mut requests = state.requests.list(&tenant).await?;
+
+    let policy = request.policy.clone();
+    let filter = move |cancellation: &Cancellation| {
+        requests.retain(|found| {
+            !cancellation.is_cancelled() && policy::is_confined(&policy, &tenant, &found.query)
+        });
+        requests
+    };
+    Ok(request.compute(filter).await?)
+}
+
 /// `POST` and `PUT /loki/api/v1/delete`
-pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> HandlerResult {
-    let tenant = state.tenant(request.headers())?;
-    let (parts, params) = Form::from_request(request).await?;
-    let max_interval = i64::try_from(state.deletes.max_interval.as_nanos()).unwrap_or(i64::MAX);
-    let request = parse_request(&params, tenant, state.clock.now(), max_interval)?;
+pub(crate) async fn add(state: DeleteApi, mut request: RequestContext) -> HandlerResult {
+    let tenant = enabled_tenant(&request)?;
+    let params = std::mem::take(&mut request.params);
+    let max_interval = i64::try_from(state.max_interval.as_nanos()).unwrap_or(i64::MAX);
+    let policy = request.policy.clone();
+    let now = request.now;
+    let parse = move |_: &_| {
+        let new = parse_request(&params, tenant, now, max_interval)?;
+        let queries = policy::confine(&policy, &new.tenant, &new.query)?;
+        Ok::<Vec<_>, ApiError>(
+            queries.into_iter().map(|query| NewDeleteRequest { query, ..new.clone() }).collect(),
+        )
+    };
+
     let mut ids = Vec::new();
-    for query in policy::confine(&label_policy(&parts.extensions)?, &request.tenant, &request.query)? {
-        let id = state.deletes.requests.add(NewDeleteRequest { query, ..request.clone() }).await?;
+    for new in request.compute(parse).await?? {
+        let id = state.requests.add(new).await?;
         // This request stays in effect even if the next one fails or the client disconnects.
-        skald_auth::audit::note(&parts.extensions, "delete_request_id", &id);
+        skald_auth::audit::note(&request.parts.extensions, "delete_request_id", &id);
         ids.push(id);
     }
     let id = ids.join(",");
@@ -81,35 +93,39 @@ pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> H
 }
 
 /// `GET /loki/api/v1/delete`
-pub(crate) async fn list(State(state): State<DeleteState>, request: Request) -> HandlerResult {
-    let tenant = state.tenant(request.headers())?;
-    let policy = label_policy(request.extensions())?;
-    let mut requests = state.deletes.requests.list(&tenant).await?;
-    requests.retain(|request| policy::is_confined(&policy, &tenant, &request.query));
-    Ok(list_response(&requests))
+pub(crate) async fn list(state: DeleteApi, request: RequestContext) -> HandlerResult {
+    let requests = visible_requests(&state, &request).await?;
+    let bytes = requests.iter().map(|found| size_of_val(found) + found.query.len()).sum();
+
+    let rows = ListWriter::new(requests, write_status);
+    let document = JsonDocument { prefix: b"[".into(), rows, suffix: b"]\n".into(), _reservation: None };
+    request
+        .responder()
+        .stream("application/json", Cost { result_bytes: bytes, unreserved_bytes: bytes }, || document)
+        .await
 }
 
 /// `DELETE /loki/api/v1/delete`
-pub(crate) async fn cancel(State(state): State<DeleteState>, request: Request) -> HandlerResult {
-    let tenant = state.tenant(request.headers())?;
-    let params = Params::from_uri(request.uri())?;
+pub(crate) async fn cancel(state: DeleteApi, request: RequestContext) -> HandlerResult {
+    let tenant = enabled_tenant(&request)?;
+    let params = &request.params;
     let force = params.first("force") == "true";
-    let (id, policy) = (params.first("request_id"), label_policy(request.extensions())?);
-    if !policy.is_unrestricted() {
-        let requests = state.deletes.requests.list(&tenant).await?;
-        if !requests.iter().any(|r| r.id == id && policy::is_confined(&policy, &tenant, &r.query)) {
+    let id = params.first("request_id");
+    if !request.policy.is_unrestricted() {
+        let requests = visible_requests(&state, &request).await?;
+        if !requests.iter().any(|found| found.id == id) {
             return Err(Error::new(Kind::NotFound, "could not find delete request with given id").into());
         }
     }
-    state.deletes.requests.cancel(&tenant, id, force).await?;
+    state.requests.cancel(&tenant, id, force).await?;
     Ok(no_content())
 }
 
 /// `GET /loki/api/v1/cache/generation_numbers`: returns a number that increases whenever the tenant's list of
 /// delete requests changes.
-pub(crate) async fn generation(State(state): State<DeleteState>, request: Request) -> HandlerResult {
-    let tenant = state.tenant(request.headers())?;
-    let generation = state.deletes.requests.generation(&tenant).await?;
+pub(crate) async fn generation(state: DeleteApi, request: RequestContext) -> HandlerResult {
+    let tenant = enabled_tenant(&request)?;
+    let generation = state.requests.generation(&tenant).await?;
     Ok(response::query::json_response(format!("\"{generation}\"\n").into_bytes()))
 }
 
@@ -185,32 +201,27 @@ fn check_interval(text: &str, length: i64, max: i64) -> Result<(), ApiError> {
     }
 }
 
-fn list_response(requests: &[DeleteStatus]) -> Response {
-    let mut out = b"[".to_vec();
-    for (i, r) in requests.iter().enumerate() {
-        out.extend_from_slice(if i > 0 { b",{\"request_id\":" } else { b"{\"request_id\":" });
-        json::write_string(&mut out, &r.id);
-        out.extend_from_slice(b",\"start_time\":");
-        json::write_seconds(&mut out, r.start);
-        out.extend_from_slice(b",\"end_time\":");
-        json::write_seconds(&mut out, r.end);
-        out.extend_from_slice(b",\"query\":");
-        json::write_string(&mut out, &r.query);
-        out.extend_from_slice(b",\"status\":");
-        match r.progress {
-            DeleteProgress::Received => json::write_string(&mut out, "received"),
-            DeleteProgress::Percent(n) => json::write_string(&mut out, &format!("{n}% Complete")),
-            DeleteProgress::Processed => json::write_string(&mut out, "processed"),
-        }
-        out.extend_from_slice(b",\"created_at\":");
-        json::write_seconds(&mut out, r.created);
-        if r.is_in_archive {
-            out.extend_from_slice(br#","warning":"the archive may still hold matching entries""#);
-        }
-        out.push(b'}');
+fn write_status(out: &mut Vec<u8>, r: &DeleteStatus) {
+    out.extend_from_slice(b"{\"request_id\":");
+    json::write_string(out, &r.id);
+    out.extend_from_slice(b",\"start_time\":");
+    json::write_seconds(out, r.start);
+    out.extend_from_slice(b",\"end_time\":");
+    json::write_seconds(out, r.end);
+    out.extend_from_slice(b",\"query\":");
+    json::write_string(out, &r.query);
+    out.extend_from_slice(b",\"status\":");
+    match r.progress {
+        DeleteProgress::Received => json::write_string(out, "received"),
+        DeleteProgress::Percent(n) => json::write_string(out, &format!("{n}% Complete")),
+        DeleteProgress::Processed => json::write_string(out, "processed"),
     }
-    out.extend_from_slice(b"]\n");
-    with_content_type(out, "application/json")
+    out.extend_from_slice(b",\"created_at\":");
+    json::write_seconds(out, r.created);
+    if r.is_in_archive {
+        out.extend_from_slice(br#","warning":"the archive may still hold matching entries""#);
+    }
+    out.push(b'}');
 }
 
 #[cfg(test)]

@@ -1,15 +1,17 @@
 //! Discovery of labels and fields to filter by: `detected_labels`, `detected_fields`,
 //! `detected_field/{name}/values` and `field-columns`.
 
-use axum::extract::{Path, Request, State};
+use serde::ser::SerializeMap as _;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
 use skald_model::Timestamp;
-use skald_rpc::frontend::DetectedFieldsQuery;
+use skald_rpc::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel};
 use skald_rpc::tasks::FieldColumnStats;
 
-use crate::handlers::query::QueryState;
+use crate::handlers::query::{QueryState, labels_request};
+use crate::request::context::RequestContext;
 use crate::request::parse;
 use crate::request::parse::Scope;
 use crate::response;
@@ -18,24 +20,22 @@ use crate::response;
 const DEFAULT_LINE_LIMIT: usize = 100;
 /// Default maximum number of fields or values to return.
 const DEFAULT_LIMIT: usize = 1000;
+/// Maximum of both.
+const MAX_LIMIT: usize = 20_000;
 
 /// `/loki/api/v1/detected_labels`
-pub(crate) async fn labels(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, _, params) = state.parse_request(request).await?;
-    let labels =
-        state.frontend.detected_labels(parse::labels_request(&params, scope, state.clock.now())?).await?;
-    let labels: Vec<Value> =
-        labels.iter().map(|l| json!({ "label": l.name, "cardinality": l.cardinality })).collect();
-    Ok(respond("detectedLabels", labels, None))
+pub(crate) async fn labels(state: QueryState, request: RequestContext) -> HandlerResult {
+    let labels = state.frontend.detected_labels(labels_request(&request)?).await?;
+    let to_json = |label: &DetectedLabel| json!({ "label": label.name, "cardinality": label.cardinality });
+    request.responder().json(List { name: "detectedLabels", items: labels, to_json, limit: None }).await
 }
 
 /// `/loki/api/v1/detected_fields`
-pub(crate) async fn fields(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, _, params) = state.parse_request(request).await?;
-    let query = parse_query(&params, scope, state.clock.now())?;
+pub(crate) async fn fields(state: QueryState, request: RequestContext) -> HandlerResult {
+    let query = parse_query(&request.params, request.scope()?, request.now)?;
     let limit = query.limit;
     let fields = state.frontend.detected_fields(query).await?;
-    let field = |f: &skald_rpc::frontend::DetectedField| {
+    let to_json = |f: &DetectedField| {
         let parsers = if f.parsers.is_empty() { Value::Null } else { json!(f.parsers) };
         let mut field =
             json!({ "label": f.name, "type": f.kind, "cardinality": f.cardinality, "parsers": parsers });
@@ -44,14 +44,13 @@ pub(crate) async fn fields(State(state): State<QueryState>, request: Request) ->
         }
         field
     };
-    Ok(respond("fields", fields.iter().map(field).collect(), Some(limit)))
+    request.responder().json(List { name: "fields", items: fields, to_json, limit: Some(limit) }).await
 }
 
 /// `/api/v1/field-columns`: lists the `json` and `logfmt` fields that are stored in their own Parquet column,
 /// each with the fraction of entries in files that have that column.
-pub(crate) async fn field_columns(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, _, params) = state.parse_request(request).await?;
-    let request = parse::labels_request(&params, scope, state.clock.now())?;
+pub(crate) async fn field_columns(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = labels_request(&request)?;
     let FieldColumnStats { entries, fields } = state.frontend.field_columns(request).await?;
     let to_fraction = |(name, count): (String, u64)| (name, json!(count as f64 / entries.max(1) as f64));
     let fractions: Map<String, Value> = fields.into_iter().map(to_fraction).collect();
@@ -59,26 +58,45 @@ pub(crate) async fn field_columns(State(state): State<QueryState>, request: Requ
 }
 
 /// `/loki/api/v1/detected_field/{name}/values`
-pub(crate) async fn field_values(
-    State(state): State<QueryState>,
-    Path(name): Path<String>,
-    request: Request,
-) -> HandlerResult {
-    let (scope, _, params) = state.parse_request(request).await?;
-    let query = parse_query(&params, scope, state.clock.now())?;
+pub(crate) async fn field_values(state: QueryState, request: RequestContext) -> HandlerResult {
+    let query = parse_query(&request.params, request.scope()?, request.now)?;
     let limit = query.limit;
-    let values = state.frontend.detected_field_values(query, &name).await?;
-    Ok(respond("values", values.into_iter().map(Value::from).collect(), Some(limit)))
+    let values = state.frontend.detected_field_values(query, request.path_param("name")).await?;
+    request
+        .responder()
+        .json(List { name: "values", items: values, to_json: |value| json!(value), limit: Some(limit) })
+        .await
 }
 
-/// Encodes `items` under the key `name`. As in Loki, an empty list yields an empty object.
-fn respond(name: &str, items: Vec<Value>, limit: Option<usize>) -> axum::response::Response {
-    let mut body = Map::new();
-    if !items.is_empty() {
-        body.insert(name.to_owned(), items.into());
-        body.extend(limit.map(|limit| ("limit".to_owned(), limit.into())));
+/// Serializes as an object with `items` under the key `name`. As in Loki, an empty list yields an empty object.
+struct List<T> {
+    name: &'static str,
+    items: Vec<T>,
+    /// Called for one item at a time, because a JSON value takes many times the memory of its text.
+    to_json: fn(&T) -> Value,
+    limit: Option<usize>,
+}
+
+/// Serializes as the array in a [`List`].
+struct Items<'a, T>(&'a List<T>);
+
+impl<T> Serialize for List<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_map(None)?;
+        if !self.items.is_empty() {
+            object.serialize_entry(self.name, &Items(self))?;
+            if let Some(limit) = self.limit {
+                object.serialize_entry("limit", &limit)?;
+            }
+        }
+        object.end()
     }
-    response::query::json_response(Value::Object(body).to_string().into_bytes())
+}
+
+impl<T> Serialize for Items<'_, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.items.iter().map(self.0.to_json))
+    }
 }
 
 fn parse_query(params: &Params, scope: Scope, now: Timestamp) -> Result<DetectedFieldsQuery, ApiError> {
@@ -86,12 +104,15 @@ fn parse_query(params: &Params, scope: Scope, now: Timestamp) -> Result<Detected
     if end < start {
         return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
     }
-    let line_limit = parse::parse_limit(params.first("line_limit"), DEFAULT_LINE_LIMIT)?;
-    let limit = match params.first("limit") {
-        "" => params.first("field_limit"),
-        text => text,
+
+    let count = |name: &str, default: usize| {
+        // Loki's errors come first.
+        parse::parse_limit(params.first(name), default)?;
+        parse::count(params, name, default, 1..=MAX_LIMIT)
     };
-    let limit = parse::parse_limit(limit, DEFAULT_LIMIT)?;
+    let line_limit = count("line_limit", DEFAULT_LINE_LIMIT)?;
+    let limit = count(if params.first("limit").is_empty() { "field_limit" } else { "limit" }, DEFAULT_LIMIT)?;
+
     let Scope { tenant, policy } = scope;
     Ok(DetectedFieldsQuery {
         tenant,

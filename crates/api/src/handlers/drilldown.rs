@@ -1,18 +1,17 @@
 //! `GET /loki/api/v1/drilldown-limits`, which Grafana's Logs Drilldown requests on startup.
 
-use axum::extract::{Request, State};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::json_response;
-use skald_http::tenant::request_tenant;
 
 use crate::handlers::status::{LOKI_VERSION, StatusState};
+use crate::request::context::RequestContext;
 
 /// Returns the tenant limits listed in `tenant_limits_allow_publish`, and the enabled features.
-pub(crate) async fn limits(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let tenant = request_tenant(request.headers(), &state.config)?;
-    let limits = state.limits.for_tenant(&tenant);
+pub(crate) async fn limits(_: StatusState, request: RequestContext) -> HandlerResult {
+    let tenant = request.tenant()?;
+    let limits = request.shared.limits.for_tenant(&tenant);
     let all = serde_json::to_value(&*limits).map_err(|e| {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to serialize limits: {e}"))
     })?;
@@ -23,7 +22,7 @@ pub(crate) async fn limits(State(state): State<StatusState>, request: Request) -
         .collect();
     Ok(json_response(&json!({
         "limits": published,
-        "pattern_ingester_enabled": state.config.patterns_enabled,
+        "pattern_ingester_enabled": request.shared.config.patterns_enabled,
         "version": LOKI_VERSION,
     })))
 }

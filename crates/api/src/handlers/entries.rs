@@ -10,14 +10,13 @@ mod pagination;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, header};
 use skald_analysis::distinctive::Distinctive;
 use skald_auth::Reauthenticator;
-use skald_http::error::{ApiError, HandlerResult};
+use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
 use skald_model::regex::RegexBudget;
@@ -27,14 +26,15 @@ use skald_rpc::memory::QueryReservation;
 
 use self::format::Format;
 use self::pagination::{Cursor, Paginator};
-use crate::handlers::analysis::{AnalysisRequest, invalid};
-use crate::handlers::query::{QueryState, sanitize_tags, tags_from_headers};
+use crate::handlers::analysis::AnalysisRequest;
+use crate::handlers::query::{QueryState, apply_headers};
 use crate::request::active::ActiveQueryGuard;
+use crate::request::context::RequestContext;
 use crate::request::limits::RequestLimits;
-use crate::request::owner::Owner;
 use crate::request::parse;
-use crate::request::parse::Scope;
-use crate::response::parquet::{ResultEncoder, to_rows};
+use crate::response::chunks::CHUNK_BYTES;
+use crate::response::parquet::{self, ResultEncoder};
+use crate::response::responder::{Cost, Responder};
 
 /// Maximum value of the `limit` parameter.
 const MAX_LIMIT: usize = 10_000;
@@ -43,8 +43,6 @@ const FIRST_PAGE_ENTRIES: usize = 500;
 /// Later pages are sized to about this many bytes, up to [`MAX_PAGE_ENTRIES`] entries.
 const TARGET_PAGE_BYTES: usize = 8 << 20;
 const MAX_PAGE_ENTRIES: usize = 50_000;
-/// Approximate size of each chunk of the response body.
-const CHUNK_BYTES: usize = 64 << 10;
 
 /// Carries the cursor for the next page.
 const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
@@ -52,11 +50,10 @@ const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
 const WARNING_HEADER: HeaderName = HeaderName::from_static("x-warning");
 
 /// `GET` and `POST /api/v1/entries`
-pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, parts, params) = state.parse_request(request).await?;
-    let now = state.clock.now();
-    let format = Format::negotiate(&params, &parts.headers)?;
-    let mut query = parse::range_query(&params, scope, now)?;
+pub(crate) async fn entries(state: QueryState, request: RequestContext) -> HandlerResult {
+    let params = &request.params;
+    let format = Format::negotiate(params, &request.parts.headers)?;
+    let mut query = parse::range_query(&request.params, request.scope()?, request.now)?;
     if query.interval > 0 {
         return Err(ApiError::bad_request("interval is not supported by this endpoint"));
     }
@@ -68,20 +65,11 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
             "limit must not exceed {MAX_LIMIT}; omit it to stream all entries, or paginate with the cursor"
         )));
     }
-    // Download links cannot set headers, so tags may also be passed as a parameter.
-    query.tags = match params.first("tags") {
-        "" => tags_from_headers(&parts.headers),
-        text => sanitize_tags(text),
-    };
-    if let Some(trailing) = trailing_range(&query.query) {
+    if let Some(trailing) = trailing_range(&request).await? {
         query.start = query.start.max(query.end.saturating_sub(trailing));
     }
-    let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
-    limits.apply_to_range(&mut query, now)?;
 
-    let owner = Owner::new(&query.tenant, &parts.extensions)?;
-    let active_query = state.active.register_range("entries", owner, &query, now);
-    let mut paginator = Paginator::new(query.clone());
+    let mut paginator = Paginator::new(apply_headers(&request, query).await?);
     let cursor = params.first("cursor");
     if !cursor.is_empty() {
         paginator.seek(cursor.parse().map_err(ApiError::bad_request)?);
@@ -90,10 +78,7 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
         .iter()
         .any(|name| params.all(name).next().is_some());
     let distinctive = if has_baseline {
-        let scope = Scope { tenant: query.tenant, policy: query.policy };
-        let mut request = AnalysisRequest::new(state.clone(), scope, &parts, params)?;
-        (request.now, request.analyzer.tags) = (now, query.tags);
-        Some(active_query.run(Box::pin(compare(&request, &limits))).await?)
+        Some(Box::pin(compare(&AnalysisRequest::new(&state, &request)?)).await?)
     } else {
         None
     };
@@ -101,18 +86,18 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
         Format::Parquet => Some(state.parquet_encoder(true)?),
         _ => None,
     };
-    let page = Page::default();
+
     let mut entry_stream = EntryStream {
         state,
-        limits,
+        limits: request.limits.clone(),
+        responder: request.responder().clone(),
+        active_query: request.active_query()?,
+        credentials: Reauthenticator::from_extensions(&request.parts.extensions),
         paginator,
         distinctive,
         format,
-        active_query,
-        credentials: Reauthenticator::from_extensions(&parts.extensions),
         encoder,
-        page,
-        next_index: 0,
+        page: Page::default(),
     };
     // Fetch the first page before sending headers, so that query errors still produce an error status.
     entry_stream.fetch_page().await?;
@@ -124,15 +109,12 @@ pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -
 }
 
 /// Compares the request's selection with its baseline.
-async fn compare(
-    request: &AnalysisRequest,
-    limits: &RequestLimits,
-) -> std::result::Result<Distinctive, ApiError> {
+async fn compare(request: &AnalysisRequest<'_>) -> std::result::Result<Distinctive, ApiError> {
     let selection = request.selection().await?;
     let baseline = request.baseline(&selection).await?;
-    limits.with_timeout(Distinctive::new(&request.analyzer, &selection, &baseline)).await?.ok_or_else(|| {
-        invalid("baseline", "the baseline is empty; check its query, 'baseline_start' and 'baseline_end'")
-    })
+    request.limits.with_timeout(Distinctive::new(&request.analyzer, &selection, &baseline)).await?.ok_or_else(
+        || invalid("baseline", "the baseline is empty; check its query, 'baseline_start' and 'baseline_end'"),
+    )
 }
 
 /// Builds the streaming response. `next_cursor` is where the next page starts, if there is one.
@@ -159,16 +141,21 @@ fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
     response
 }
 
-/// Returns the trailing range of a log query in nanoseconds, such as the `5m` in `{app="a"} [5m]`.
-fn trailing_range(query: &str) -> Option<i64> {
+/// Returns the trailing range of the log query in nanoseconds, such as the `5m` in `{app="a"} [5m]`.
+async fn trailing_range(request: &RequestContext) -> Result<Option<i64>> {
+    let query = request.params.first("query").to_owned();
     if !query.trim_end().ends_with(']') {
-        return None;
+        return Ok(None);
     }
-    match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::for_inline()) {
+
+    let parse = move |_: &_| {
+        skald_logql::parse_with_budget(&query, ParseOptions::default(), &mut RegexBudget::for_inline())
+    };
+    Ok(match request.compute(parse).await? {
         Ok(Expr::Log(log)) => log.range,
         // The frontend reports parse errors.
         _ => None,
-    }
+    })
 }
 
 /// The state of a streaming response.
@@ -179,20 +166,23 @@ struct EntryStream {
     /// Set if the request has a baseline.
     distinctive: Option<Distinctive>,
     format: Format,
-    active_query: ActiveQueryGuard,
+    responder: Responder,
+    active_query: Arc<ActiveQueryGuard>,
     /// Checked before each page after the first.
     credentials: Reauthenticator,
     /// Set if the format is Parquet.
     encoder: Option<Box<dyn ResultEncoder>>,
     page: Page,
-    /// Index of the next entry to send from `page`.
-    next_index: usize,
 }
 
 /// A page of buffered entries.
 #[derive(Default)]
 struct Page {
     entries: Vec<LogEntry>,
+    /// Index of the next entry to send.
+    next_index: usize,
+    /// Covers the encoding of a chunk.
+    encoding_memory: Option<QueryReservation>,
     /// Holds the entries' query memory until the page is dropped.
     _reservation: Option<Arc<QueryReservation>>,
     /// Where to continue, if the page is short but not the last.
@@ -204,10 +194,9 @@ impl EntryStream {
     async fn fetch_page(&mut self) -> std::result::Result<(), ApiError> {
         // Release the current page's memory before fetching the next one.
         self.page = Page::default();
-        self.next_index = 0;
         while let Some(query) = self.paginator.next_query() {
             let request = read_page(&self.state, self.distinctive.as_mut(), query.clone());
-            let mut page = self.active_query.run(self.limits.with_timeout(Box::pin(request))).await?;
+            let mut page = self.limits.with_timeout(Box::pin(request)).await?;
             page.entries = self.paginator.advance(page.entries);
             if let Some(timestamp) = page.resume_at {
                 self.paginator.seek(Cursor::before(timestamp));
@@ -217,6 +206,12 @@ impl EntryStream {
                 let entry_bytes = (bytes / page.entries.len()).max(1);
                 self.paginator.set_limit((TARGET_PAGE_BYTES / entry_bytes).clamp(1, MAX_PAGE_ENTRIES));
                 self.active_query.add_entries(page.entries.len());
+
+                let cost = match self.format {
+                    Format::Parquet => parquet::entries_cost(&page.entries),
+                    _ => Cost { result_bytes: bytes, unreserved_bytes: 0 },
+                };
+                page.encoding_memory = Some(self.responder.reserve(cost).await?);
                 self.page = page;
                 return Ok(());
             }
@@ -226,34 +221,46 @@ impl EntryStream {
 
     /// Returns the next chunk of the body, and whether it is the last one.
     async fn next_chunk(&mut self) -> std::result::Result<(Vec<u8>, bool), ApiError> {
-        self.active_query.check_cancelled()?;
-        if self.next_index == self.page.entries.len() {
+        if self.page.next_index == self.page.entries.len() {
             self.credentials.check().await?;
             self.fetch_page().await?;
         }
         let is_last = self.page.entries.is_empty();
-        if let Some(mut encoder) = self.encoder.take() {
-            let page = std::mem::take(&mut self.page);
-            let write = move |_: &_| {
-                if is_last {
-                    encoder.finish().map(|bytes| (bytes, None))
-                } else {
-                    encoder.encode(&to_rows(&page.entries)).map(|bytes| (bytes, Some(encoder)))
-                }
-            };
-            let ((chunk, encoder), _) = self.state.pool.run(write).await?;
-            self.encoder = encoder;
-            return Ok((chunk, is_last));
-        }
-        let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
-        for entry in &self.page.entries[self.next_index..] {
-            self.format.write_entry(&mut chunk, entry);
-            self.next_index += 1;
-            if chunk.len() >= CHUNK_BYTES {
-                break;
-            }
-        }
+
+        let format = self.format;
+        let mut page = std::mem::take(&mut self.page);
+        let mut encoder = self.encoder.take();
+        let encode = move || Ok((page.next_chunk(format, &mut encoder)?, page, encoder));
+        let (chunk, page, encoder) = self.responder.encode(encode).await?;
+
+        self.page = page;
+        self.encoder = encoder;
         Ok((chunk, is_last))
+    }
+}
+
+impl Page {
+    /// Encodes the next entries. An empty page ends a Parquet file.
+    fn next_chunk(
+        &mut self,
+        format: Format,
+        encoder: &mut Option<Box<dyn ResultEncoder>>,
+    ) -> Result<Vec<u8>> {
+        let mut chunk = Vec::new();
+        if format == Format::Parquet {
+            let rows = parquet::first_row_group(&self.entries[self.next_index..]);
+            self.next_index += rows.times.len();
+            parquet::write_row_group(encoder, &rows, &mut chunk)?;
+            return Ok(chunk);
+        }
+
+        while chunk.len() < CHUNK_BYTES
+            && let Some(entry) = self.entries.get(self.next_index)
+        {
+            format.write_entry(&mut chunk, entry);
+            self.next_index += 1;
+        }
+        Ok(chunk)
     }
 }
 
@@ -266,7 +273,7 @@ async fn read_page(
     if let Some(distinctive) = distinctive {
         let page =
             distinctive.page(TimeRange::new(query.start, query.end), query.direction, query.limit).await?;
-        return Ok(Page { entries: page.entries, _reservation: None, resume_at: page.resume_at });
+        return Ok(Page { entries: page.entries, resume_at: page.resume_at, ..Page::default() });
     }
     let response = state.frontend.query_range(query).await?;
     // The output formats cannot carry warnings, and a finished response must be complete.
@@ -278,5 +285,5 @@ async fn read_page(
             "metric queries are not supported by this endpoint; use /loki/api/v1/query_range",
         ));
     };
-    Ok(Page { entries, _reservation: response.memory, resume_at: None })
+    Ok(Page { entries, _reservation: response.memory, ..Page::default() })
 }

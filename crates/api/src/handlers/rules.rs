@@ -1,63 +1,60 @@
 //! Ruler API: rule group management at `/loki/api/v1/rules`, and evaluation state at
 //! `/prometheus/api/v1/rules` and `/prometheus/api/v1/alerts`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::{Path, Request, State};
+use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
+use futures::{StreamExt as _, stream};
 use http::StatusCode;
-use http::request::Parts;
-use serde::Deserialize;
-use skald_auth::label_policy;
-use skald_http::config::Config;
 use skald_http::error::{ApiError, HandlerResult, http_status};
 use skald_http::params::{Params, decode_segment};
 use skald_http::response::with_content_type;
-use skald_http::tenant::request_tenant;
 use skald_model::{Error, Kind, LabelPolicy, TenantId};
 use skald_rpc::Rules;
 use skald_rpc::rules::{GroupFilter, RuleFilter, RuleKind};
 
-use crate::body::BodyLimit;
-use crate::request::form::FormBudget;
+use crate::request::context::RequestContext;
 use crate::response::json;
-
-/// Maximum size of a rule group definition.
-const RULE_GROUP_LIMIT: BodyLimit =
-    BodyLimit { bytes: 10 << 20, setting: "for rule group size (fixed at 10 MiB)" };
 
 /// State of the ruler handlers.
 #[derive(Clone)]
 pub(crate) struct RuleState {
-    pub(crate) config: Arc<Config>,
     pub(crate) rules: Arc<dyn Rules>,
 }
 
-impl RuleState {
-    /// Returns the tenant and the label policy of a request.
-    fn scope(&self, request: &Parts) -> Result<(TenantId, LabelPolicy), ApiError> {
-        Ok((request_tenant(&request.headers, &self.config)?, label_policy(&request.extensions)?))
+/// `GET /ruler/rule_groups`: the groups of all tenants, by tenant and namespace. Loads one tenant at a time.
+pub(crate) async fn list_all(state: RuleState, _: RequestContext) -> HandlerResult {
+    let mut tenants = state.rules.tenants().await?;
+    tenants.sort();
+    if tenants.is_empty() {
+        return Ok(yaml_response("{}\n".to_owned()));
     }
+
+    let sections = stream::iter(tenants).then(move |tenant| tenant_section(state.rules.clone(), tenant));
+    Ok(with_content_type(Body::from_stream(sections), "application/yaml"))
 }
 
-/// `GET /loki/api/v1/rules`
-pub(crate) async fn list(State(state): State<RuleState>, request: Request) -> HandlerResult {
-    list_groups(&state, request.into_parts().0, None).await
+/// Returns the groups of `tenant` as one key of a YAML mapping.
+async fn tenant_section(rules: Arc<dyn Rules>, tenant: TenantId) -> Result<String, Error> {
+    let filter = GroupFilter { namespace: None, labels: Vec::new() };
+    let groups = match rules.groups(&tenant, &LabelPolicy::default(), &filter).await {
+        Ok(groups) => groups,
+        Err(error) if error.kind == Kind::NotFound => "{}\n".to_owned(),
+        // One tenant's broken file must not hide the others.
+        Err(error) => format!("null # {:?}\n", error.message),
+    };
+
+    let mut section = format!("\"{tenant}\":\n");
+    section.extend(groups.lines().flat_map(|line| ["  ", line, "\n"]));
+    Ok(section)
 }
 
-/// `GET /loki/api/v1/rules/{namespace}`
-pub(crate) async fn list_namespace(
-    State(state): State<RuleState>,
-    Path(namespace): Path<String>,
-    request: Request,
-) -> HandlerResult {
-    list_groups(&state, request.into_parts().0, Some(decode_segment(&namespace))).await
-}
-
-async fn list_groups(state: &RuleState, request: Parts, namespace: Option<String>) -> HandlerResult {
-    let (tenant, policy) = state.scope(&request)?;
-    let params = Params::from_uri(&request.uri)?;
+/// `GET /loki/api/v1/rules` and `GET /loki/api/v1/rules/{namespace}`
+pub(crate) async fn list(state: RuleState, request: RequestContext) -> HandlerResult {
+    let namespace = segment(&request, "namespace");
+    let tenant = request.tenant()?;
+    let params = &request.params;
     let labels = params.first("labels").split(',').map(str::trim).filter(|pair| !pair.is_empty());
     let labels = labels.map(|pair| {
         let (name, value) = pair.split_once(':').ok_or_else(|| {
@@ -66,124 +63,55 @@ async fn list_groups(state: &RuleState, request: Parts, namespace: Option<String
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     });
     let labels = labels.collect::<Result<Vec<_>, ApiError>>()?;
-    Ok(yaml_response(state.rules.groups(&tenant, &policy, &GroupFilter { namespace, labels }).await?))
+    Ok(yaml_response(state.rules.groups(&tenant, &request.policy, &GroupFilter { namespace, labels }).await?))
 }
 
 /// `GET /loki/api/v1/rules/{namespace}/{group}`
-pub(crate) async fn get(
-    State(state): State<RuleState>,
-    Path((namespace, group)): Path<(String, String)>,
-    request: Parts,
-) -> HandlerResult {
-    let (tenant, policy) = state.scope(&request)?;
-    Ok(yaml_response(
-        state.rules.group(&tenant, &policy, &decode_segment(&namespace), &decode_segment(&group)).await?,
-    ))
+pub(crate) async fn get(state: RuleState, request: RequestContext) -> HandlerResult {
+    let namespace = segment(&request, "namespace").unwrap_or_default();
+    let group = segment(&request, "group").unwrap_or_default();
+    Ok(yaml_response(state.rules.group(&request.tenant()?, &request.policy, &namespace, &group).await?))
 }
 
 /// `POST /loki/api/v1/rules/{namespace}`
-pub(crate) async fn set(
-    State(state): State<RuleState>,
-    Path(namespace): Path<String>,
-    request: Request,
-) -> HandlerResult {
-    let (parts, body) = request.into_parts();
-    let (tenant, policy) = state.scope(&parts)?;
-    let budget = parts.extensions.get::<FormBudget>();
-    let budget = budget.ok_or_else(|| Error::internal("missing form budget request extension"))?;
-    let mut reservation = budget.0.empty_reservation();
-    let text = reservation.read_body(&parts.headers, body, RULE_GROUP_LIMIT).await?;
-    // Reserve memory for both the YAML source and the parsed group.
-    reservation.grow_to(3 * text.len()).await?;
-    state
-        .rules
-        .set_group(&tenant, &policy, &decode_segment(&namespace), &String::from_utf8_lossy(&text))
-        .await?;
-    // Parse only what the ruler has accepted.
-    if let Ok(Some(group)) = reservation.run_cpu_bound(move || parse_group(&text)).await {
-        skald_auth::audit::note(&parts.extensions, "rule_group", &group.name);
-        for query in group.queries() {
-            skald_auth::audit::note_query(&parts.extensions, query);
-        }
-    }
+pub(crate) async fn set(state: RuleState, request: RequestContext) -> HandlerResult {
+    let namespace = segment(&request, "namespace").unwrap_or_default();
+    let name =
+        state.rules.set_group(&request.tenant()?, &request.policy, &namespace, &request.document).await?;
+    skald_auth::audit::note(&request.parts.extensions, "rule_group", &name);
     Ok(accepted())
 }
 
-/// The parts of a rule group that the audit log records.
-#[derive(Deserialize)]
-struct AuditedGroup {
-    name: String,
-    labels: Option<Templates>,
-    rules: Option<Vec<Option<AuditedRule>>>,
+/// `DELETE /loki/api/v1/rules/{namespace}` and `DELETE /loki/api/v1/rules/{namespace}/{group}`
+pub(crate) async fn delete(state: RuleState, request: RequestContext) -> HandlerResult {
+    let namespace = segment(&request, "namespace").unwrap_or_default();
+    let group = segment(&request, "group");
+    delete_response(
+        state.rules.delete(&request.tenant()?, &request.policy, &namespace, group.as_deref()).await,
+    )
 }
 
-#[derive(Deserialize)]
-struct AuditedRule {
-    expr: Option<String>,
-    labels: Option<Templates>,
-    annotations: Option<Templates>,
-}
-
-/// Labels or annotations, by name.
-type Templates = BTreeMap<String, Option<String>>;
-
-impl AuditedGroup {
-    /// Returns the expressions, followed by the templates that may run queries of their own.
-    ///
-    /// A template can call the function `query` only by its name.
-    fn queries(&self) -> impl Iterator<Item = &str> {
-        let rules = || self.rules.iter().flatten().flatten();
-        let maps =
-            self.labels.iter().chain(rules().flat_map(|rule| rule.labels.iter().chain(&rule.annotations)));
-        let templates = maps.flat_map(BTreeMap::values).filter_map(Option::as_deref);
-        let expressions = rules().filter_map(|rule| rule.expr.as_deref());
-        expressions.chain(templates.filter(|text| text.contains("{{") && text.contains("query")))
-    }
-}
-
-/// Parses the rule group in the first document of `yaml`.
-fn parse_group(yaml: &[u8]) -> Option<AuditedGroup> {
-    let yaml = String::from_utf8_lossy(yaml);
-    let document = serde_yaml_ng::Deserializer::from_str(&yaml).next()?;
-    AuditedGroup::deserialize(document).ok()
-}
-
-/// `DELETE /loki/api/v1/rules/{namespace}`
-pub(crate) async fn delete_namespace(
-    State(state): State<RuleState>,
-    Path(namespace): Path<String>,
-    request: Parts,
-) -> HandlerResult {
-    let (tenant, policy) = state.scope(&request)?;
-    delete_response(state.rules.delete(&tenant, &policy, &decode_segment(&namespace), None).await)
-}
-
-/// `DELETE /loki/api/v1/rules/{namespace}/{group}`
-pub(crate) async fn delete(
-    State(state): State<RuleState>,
-    Path((namespace, group)): Path<(String, String)>,
-    request: Parts,
-) -> HandlerResult {
-    let (tenant, policy) = state.scope(&request)?;
-    let group = decode_segment(&group);
-    delete_response(state.rules.delete(&tenant, &policy, &decode_segment(&namespace), Some(&group)).await)
+/// Returns the segment of the path that the route calls `name`, if it has one.
+fn segment(request: &RequestContext, name: &str) -> Option<String> {
+    let segment = request.path_param(name);
+    (!segment.is_empty()).then(|| decode_segment(segment))
 }
 
 /// `GET /prometheus/api/v1/rules`
-pub(crate) async fn group_states(State(state): State<RuleState>, request: Parts) -> HandlerResult {
-    let (tenant, policy) = state.scope(&request)?;
-    let filter = match parse_filter(&Params::from_uri(&request.uri)?) {
+pub(crate) async fn group_states(state: RuleState, request: RequestContext) -> HandlerResult {
+    let tenant = request.tenant()?;
+    let filter = match parse_filter(&request.params) {
         Ok(filter) => filter,
         Err(error) => return Ok(prometheus_response(StatusCode::BAD_REQUEST, "null", "bad_data", &error)),
     };
-    let groups = state.rules.group_states(&tenant, &policy, &filter).await?;
+    let groups = state.rules.group_states(&tenant, &request.policy, &filter).await?;
     Ok(prometheus_response(StatusCode::OK, &format!("{{\"groups\":{groups}}}"), "", ""))
 }
 
 /// `GET /prometheus/api/v1/alerts`
-pub(crate) async fn alerts(State(state): State<RuleState>, request: Parts) -> HandlerResult {
-    let (tenant, policy) = state.scope(&request)?;
-    let alerts = state.rules.alerts(&tenant, &policy).await?;
+pub(crate) async fn alerts(state: RuleState, request: RequestContext) -> HandlerResult {
+    let tenant = request.tenant()?;
+    let alerts = state.rules.alerts(&tenant, &request.policy).await?;
     Ok(prometheus_response(StatusCode::OK, &format!("{{\"alerts\":{alerts}}}"), "", ""))
 }
 
@@ -257,28 +185,5 @@ mod tests {
         assert!(filter.exclude_alerts && filter.groups.is_empty());
         assert_eq!(parse("type=recording").unwrap_err(), "not supported value \"recording\"");
         assert_eq!(parse("type=").unwrap(), RuleFilter::default());
-    }
-
-    #[test]
-    fn audits_templates_that_may_run_queries() {
-        let yaml = br#"
-name: g
-labels: {a: '{{ query "group" }}', number: 1, empty: null}
-rules:
-- alert: A
-  expr: vector(1)
-  labels: {b: '{{ "label" | query }}'}
-  annotations: {c: '{{ query "annotation" }}', d: '{{ $value }}', e: slow query}
-- {alert: B, expr: vector(2), labels: null}
-"#;
-        let group = parse_group(yaml).unwrap();
-        let expected = [
-            "vector(1)",
-            "vector(2)",
-            r#"{{ query "group" }}"#,
-            r#"{{ "label" | query }}"#,
-            r#"{{ query "annotation" }}"#,
-        ];
-        assert_eq!(group.queries().collect::<Vec<_>>(), expected);
     }
 }

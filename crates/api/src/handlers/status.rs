@@ -3,23 +3,19 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{Method, StatusCode};
 use prometheus::{Encoder as _, Registry, TextEncoder};
 use serde_json::json;
-use skald_http::config::Config;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::{json_response, with_content_type};
-use skald_http::tenant::request_tenant;
-use skald_logql::ParseOptions;
+use skald_model::TenantId;
 use skald_model::regex::RegexBudget;
-use skald_model::{TenantId, TenantLimits};
 use skald_rpc::Ingester;
 use skald_runtime::Tasks;
 use skald_runtime::metrics::BuildInfo;
 
-use crate::request::form::Form;
+use crate::request::context::RequestContext;
 
 /// The Loki API version that Skald reports. Grafana enables features based on it.
 pub const LOKI_VERSION: &str = "3.5.0";
@@ -69,14 +65,12 @@ pub enum ConfigView {
 /// State of the status handlers.
 #[derive(Clone)]
 pub(crate) struct StatusState {
-    pub(crate) config: Arc<Config>,
     pub(crate) node: Arc<dyn Node>,
-    pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) registry: Registry,
 }
 
 /// `GET /ready`
-pub(crate) async fn ready(State(state): State<StatusState>) -> Response {
+pub(crate) async fn ready(state: StatusState, _: RequestContext) -> Response {
     match state.node.not_ready_reason() {
         None => text_response("ready\n".to_owned()),
         Some(reason) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
@@ -84,7 +78,7 @@ pub(crate) async fn ready(State(state): State<StatusState>) -> Response {
 }
 
 /// `GET /metrics`
-pub(crate) async fn metrics(State(state): State<StatusState>) -> HandlerResult {
+pub(crate) async fn metrics(state: StatusState, _: RequestContext) -> HandlerResult {
     let encoder = TextEncoder::new();
     let mut out = Vec::new();
     encoder.encode(&state.registry.gather(), &mut out).map_err(|e| {
@@ -94,14 +88,14 @@ pub(crate) async fn metrics(State(state): State<StatusState>) -> HandlerResult {
 }
 
 /// `GET /services`
-pub(crate) async fn services(State(state): State<StatusState>) -> Response {
+pub(crate) async fn services(state: StatusState, _: RequestContext) -> Response {
     let services = state.node.services();
     text_response(services.iter().map(|(name, status)| format!("{name} => {status}\n")).collect())
 }
 
 /// `GET /config`
-pub(crate) async fn config(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let (_, params) = Form::from_request(request).await?;
+pub(crate) async fn config(state: StatusState, request: RequestContext) -> HandlerResult {
+    let params = &request.params;
     let view = match params.first("mode") {
         "diff" => ConfigView::Diff,
         "defaults" => ConfigView::Defaults,
@@ -111,20 +105,20 @@ pub(crate) async fn config(State(state): State<StatusState>, request: Request) -
 }
 
 /// `GET /config/tenant/v1/limits`
-pub(crate) async fn tenant_limits(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let tenant = request_tenant(request.headers(), &state.config)?;
+pub(crate) async fn tenant_limits(state: StatusState, request: RequestContext) -> HandlerResult {
+    let tenant = request.tenant()?;
     Ok(yaml_response(state.node.tenant_limits(&tenant)))
 }
 
 /// `GET /runtime_config`: returns the limits of tenants that have overrides. With `mode=diff`, returns only
 /// the overrides.
-pub(crate) async fn runtime_config(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let (_, params) = Form::from_request(request).await?;
+pub(crate) async fn runtime_config(state: StatusState, request: RequestContext) -> HandlerResult {
+    let params = &request.params;
     Ok(yaml_response(state.node.runtime_config(params.first("mode") == "diff")))
 }
 
 /// `GET /loki/api/v1/status/buildinfo`
-pub(crate) async fn build_info(State(state): State<StatusState>) -> Response {
+pub(crate) async fn build_info(state: StatusState, _: RequestContext) -> Response {
     let build = state.node.build_info();
     json_response(&json!({
         "version": LOKI_VERSION,
@@ -138,25 +132,28 @@ pub(crate) async fn build_info(State(state): State<StatusState>) -> Response {
 }
 
 /// `GET` and `POST /loki/api/v1/format_query`: pretty-prints a query as Loki does.
-pub(crate) async fn format_query(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let tenant = request_tenant(request.headers(), &state.config)?;
-    let (_, params) = Form::from_request(request).await?;
-    let options = ParseOptions { loki_strict: state.limits.for_tenant(&tenant).loki_strict };
-    Ok(match skald_logql::parse_with_budget(params.first("query"), options, &mut RegexBudget::for_inline()) {
-        Ok(query) => {
-            json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
-        }
-        Err(e) => {
-            let body = json!({ "status": "invalid-query", "error": e.to_string() });
-            (StatusCode::BAD_REQUEST, json_response(&body)).into_response()
-        }
-    })
+pub(crate) async fn format_query(_: StatusState, request: RequestContext) -> HandlerResult {
+    request.scope()?;
+    let options = request.parse_options();
+    let text = request.params.first("query").to_owned();
+
+    let format =
+        move |_: &_| match skald_logql::parse_with_budget(&text, options, &mut RegexBudget::for_inline()) {
+            Ok(query) => {
+                json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
+            }
+            Err(e) => {
+                let body = json!({ "status": "invalid-query", "error": e.to_string() });
+                (StatusCode::BAD_REQUEST, json_response(&body)).into_response()
+            }
+        };
+    Ok(request.compute(format).await?)
 }
 
 /// `GET` and `POST /log_level`
-pub(crate) async fn log_level(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let (parts, params) = Form::from_request(request).await?;
-    if parts.method != Method::POST {
+pub(crate) async fn log_level(state: StatusState, request: RequestContext) -> HandlerResult {
+    let params = &request.params;
+    if request.parts.method != Method::POST {
         let message = format!("Current log level is {}", state.node.log_level());
         return Ok(json_response(&json!({ "message": message })));
     }
@@ -189,25 +186,24 @@ impl<T: Ingester> Flush for T {
 /// State of the flush handlers.
 #[derive(Clone)]
 pub(crate) struct FlushState {
-    pub(crate) config: Arc<Config>,
     pub(crate) flush: Arc<dyn Flush>,
     pub(crate) tasks: Tasks,
 }
 
 /// `GET` and `POST /flush`: flushes all tenants and returns 204 once the entries are committed. With
 /// `wait=false` it returns immediately, as Loki does.
-pub(crate) async fn flush(state: State<FlushState>, request: Request) -> HandlerResult {
-    run_flush(state.0, None, request).await
+pub(crate) async fn flush(state: FlushState, request: RequestContext) -> HandlerResult {
+    run_flush(state, None, request).await
 }
 
 /// `POST /flush/tenant`: flushes only the request's tenant.
-pub(crate) async fn flush_tenant(state: State<FlushState>, request: Request) -> HandlerResult {
-    let tenant = request_tenant(request.headers(), &state.config)?;
-    run_flush(state.0, Some(tenant), request).await
+pub(crate) async fn flush_tenant(state: FlushState, request: RequestContext) -> HandlerResult {
+    let tenant = request.tenant()?;
+    run_flush(state, Some(tenant), request).await
 }
 
-async fn run_flush(state: FlushState, tenant: Option<TenantId>, request: Request) -> HandlerResult {
-    let (_, params) = Form::from_request(request).await?;
+async fn run_flush(state: FlushState, tenant: Option<TenantId>, request: RequestContext) -> HandlerResult {
+    let params = &request.params;
     let flush = state.flush;
     if matches!(params.first("wait"), "false" | "0") {
         // The client does not wait for the result, so failures are logged. Cancellation on shutdown is safe,

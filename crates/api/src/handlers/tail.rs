@@ -15,25 +15,24 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::FromRequestParts as _;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code};
-use axum::extract::{FromRequestParts as _, Request, State};
 use futures::{SinkExt as _, StreamExt as _};
 use skald_auth::Reauthenticator;
-use skald_http::config::Config;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
-use skald_http::tenant::request_tenant;
 use skald_logql::{ParseOptions, parse_with_budget};
+use skald_model::Error;
 use skald_model::regex::RegexBudget;
-use skald_model::{Error, TenantLimits};
 use skald_rpc::QueryFrontend;
 use skald_rpc::tail::{TailBatch, TailQuery, TailStream};
-use skald_runtime::{CancellationToken, Clock, Tasks};
+use skald_runtime::{CancellationToken, Tasks};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 use self::frame::FrameEncoder;
-use crate::request::form::Form;
+use crate::request::active::ActiveQueryGuard;
+use crate::request::context::RequestContext;
 use crate::request::{parse, time};
 use crate::response::streams::EncodingFlags;
 
@@ -55,43 +54,42 @@ const MAX_REASON_BYTES: usize = 123;
 /// State of the tail handlers.
 #[derive(Clone)]
 pub(crate) struct TailState {
-    pub(crate) config: Arc<Config>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) frontend: Arc<dyn QueryFrontend>,
     pub(crate) tasks: Tasks,
 }
 
 /// `/loki/api/v1/tail`
-pub(crate) async fn tail(State(state): State<TailState>, request: Request) -> HandlerResult {
+pub(crate) async fn tail(state: TailState, request: RequestContext) -> HandlerResult {
     upgrade(state, request, false).await
 }
 
 /// `/api/prom/tail`
-pub(crate) async fn legacy_tail(State(state): State<TailState>, request: Request) -> HandlerResult {
+pub(crate) async fn legacy_tail(state: TailState, request: RequestContext) -> HandlerResult {
     upgrade(state, request, true).await
 }
 
-async fn upgrade(state: TailState, request: Request, legacy: bool) -> HandlerResult {
-    let tenant = request_tenant(request.headers(), &state.config)?;
-    let (mut parts, params) = Form::from_request(request).await?;
-    let loki_strict = state.limits.for_tenant(&tenant).loki_strict;
+async fn upgrade(state: TailState, mut request: RequestContext, legacy: bool) -> HandlerResult {
+    let tenant = request.tenant()?;
+    let text = parse::query_with_regexp(&request.params);
+    let options = request.parse_options();
     let query = TailQuery {
-        query: parse_query(&params, ParseOptions { loki_strict })?,
-        limit: parse::limit(&params)?,
-        start: parse::time_bounds(&params, state.clock.now())?.0,
-        delay: parse_delay(&params)?,
+        query: request.compute(move |_| validate_query(text, options)).await??,
+        limit: parse::limit(&request.params)?,
+        start: parse::time_bounds(&request.params, request.now)?.0,
+        delay: parse_delay(&request.params)?,
         tenant,
-        policy: skald_auth::label_policy(&parts.extensions)?,
+        policy: request.policy.clone(),
     };
-    let encoder = FrameEncoder { flags: EncodingFlags::from_headers(&parts.headers), legacy };
-    let credentials = Reauthenticator::from_extensions(&parts.extensions);
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
+
+    let active_query = request.active_query()?;
+    let encoder = FrameEncoder { flags: EncodingFlags::from_headers(&request.parts.headers), legacy };
+    let credentials = Reauthenticator::from_extensions(&request.parts.extensions);
+    let upgrade = WebSocketUpgrade::from_request_parts(&mut request.parts, &()).await;
     let upgrade = upgrade.map_err(|e| upgrade_error(&e))?;
     Ok(upgrade.max_message_size(MAX_MESSAGE_BYTES).on_upgrade(async move |socket| {
         let TailState { frontend, tasks, .. } = state;
         tasks.spawn("tail", move |token| {
-            serve(Connection { socket, token, credentials }, frontend, query, encoder)
+            serve(Connection { socket, token, credentials, active_query }, frontend, query, encoder)
         });
     }))
 }
@@ -103,16 +101,11 @@ fn upgrade_error(rejection: &WebSocketUpgradeRejection) -> ApiError {
     ))
 }
 
-/// Returns the validated query, with the `regexp` parameter appended as a line filter.
-fn parse_query(params: &Params, options: ParseOptions) -> Result<String, ApiError> {
-    let mut query = params.first("query").to_owned();
-    let regexp = params.first("regexp");
-    if !regexp.is_empty() {
-        query = format!("{query} |~ {}", time::go_quote(regexp));
-    }
+/// Returns `query` unless it has a syntax error.
+fn validate_query(query: String, options: ParseOptions) -> Result<String, ApiError> {
     let mut regex_budget = RegexBudget::for_inline();
     match parse_with_budget(&query, options, &mut regex_budget) {
-        // The regexes are too expensive to compile here. The frontend parses the query on a worker thread.
+        // The frontend has a larger budget for regexes.
         Err(_) if regex_budget.is_exceeded() => Ok(query),
         parsed => parsed.map(|_| query).map_err(|e| ApiError::bad_request(e.to_string())),
     }
@@ -136,6 +129,7 @@ struct Connection {
     token: CancellationToken,
     /// Checked before each ping.
     credentials: Reauthenticator,
+    active_query: Arc<ActiveQueryGuard>,
 }
 
 enum TailEvent {
@@ -181,13 +175,16 @@ impl Connection {
             };
             match self.while_connected(next).await? {
                 TailEvent::Ping => {
-                    if let Err(error) = self.credentials.check().await {
+                    if let Err(error) =
+                        self.credentials.check().await.and(self.active_query.check_cancelled())
+                    {
                         self.close(&error.message).await;
                         return ControlFlow::Break(());
                     }
                     self.send(Message::Ping(Default::default())).await?;
                 }
                 TailEvent::Batch(Some(Ok(batch))) => {
+                    self.active_query.add_entries(batch.entries.len());
                     for text in encoder.encode(batch) {
                         self.send(Message::Text(text)).await?;
                     }

@@ -8,7 +8,6 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use flate2::Compression;
@@ -17,12 +16,12 @@ use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use skald_http::browser_guard::accepts_html;
 use skald_http::error::{ApiError, HandlerResult};
-use skald_http::params::Params;
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, ParseOptions, canonical, parse_with_budget};
 use skald_model::regex::RegexBudget;
 
 use crate::push::documents::elasticsearch;
+use crate::request::context::RequestContext;
 
 /// Restricts the web UI to same-origin requests and scripts, and forbids embedding it in frames.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
@@ -82,24 +81,24 @@ static ASSETS: [Asset; 6] = [
 ];
 
 /// `/`: serves the web UI to browsers.
-pub(crate) async fn root(
-    State(UiState(index)): State<UiState>,
-    method: Method,
-    headers: HeaderMap,
-) -> HandlerResult {
-    if accepts_html(&headers) && matches!(method, Method::GET | Method::HEAD) {
-        index.respond(&headers)
+pub(crate) async fn root(UiState(index): UiState, request: RequestContext) -> HandlerResult {
+    if accepts_html(&request.parts.headers) && matches!(request.parts.method, Method::GET | Method::HEAD) {
+        index.respond(&request.parts.headers)
     } else {
-        Ok(elasticsearch::root(method, headers).await)
+        Ok(elasticsearch::root((), request).await)
     }
 }
 
 /// `/explore`: redirects Grafana Explore URLs, which alerts link to, to the web UI. A metric query with a time
 /// range opens the comparison of its lines in that range with the period before.
-pub(crate) async fn explore(request: Request) -> HandlerResult {
+pub(crate) async fn explore(_: UiState, request: RequestContext) -> HandlerResult {
     // Grafana's `left` parameter holds the state of the left Explore pane, as JSON.
-    let left = Params::from_uri(request.uri())?.first("left").to_owned();
-    let left: serde_json::Value = serde_json::from_str(&left).unwrap_or_default();
+    let left = request.params.first("left").to_owned();
+    request.compute(move |_| redirect_to_view(&left)).await?
+}
+
+fn redirect_to_view(left: &str) -> HandlerResult {
+    let left: serde_json::Value = serde_json::from_str(left).unwrap_or_default();
     let query = left["queries"][0]["expr"].as_str().unwrap_or_default();
     let encode = |text: &str| {
         percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
@@ -131,9 +130,9 @@ fn inner_log_query(query: &str) -> Option<String> {
 }
 
 /// `/ui/{name}`: serves a static asset.
-pub(crate) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> HandlerResult {
-    match ASSETS[1..].iter().find(|asset| asset.name == name) {
-        Some(asset) => asset.respond(&headers),
+pub(crate) async fn asset(_: UiState, request: RequestContext) -> HandlerResult {
+    match ASSETS[1..].iter().find(|asset| asset.name == request.path_param("name")) {
+        Some(asset) => asset.respond(&request.parts.headers),
         None => Ok(ApiError::not_found().into_response()),
     }
 }

@@ -1,6 +1,5 @@
 //! Index endpoints: `index/stats`, `index/volume`, `index/volume_range` and `index/shards`.
 
-use axum::extract::{Request, State};
 use serde_json::json;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
@@ -8,6 +7,7 @@ use skald_model::{TimeRange, Timestamp};
 use skald_rpc::frontend::{IndexStats, MetadataRequest, VolumeQuery};
 
 use crate::handlers::query::QueryState;
+use crate::request::context::RequestContext;
 use crate::request::parse::Scope;
 use crate::request::{parse, time};
 use crate::response;
@@ -16,18 +16,16 @@ use crate::response::streams::EncodingFlags;
 type Result<T> = std::result::Result<T, ApiError>;
 
 /// `/loki/api/v1/index/stats`
-pub(crate) async fn stats(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, _, params) = state.parse_request(request).await?;
-    let request = stats_request(&params, scope, state.clock.now())?;
+pub(crate) async fn stats(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = stats_request(&request.params, request.scope()?, request.now)?;
     let stats = state.frontend.index_stats(request).await?;
     Ok(response::query::json_response(stats_json(&stats).to_string().into_bytes()))
 }
 
 /// `/loki/api/v1/index/shards`: always returns one shard. Skald already parallelizes a query over its Parquet
 /// files, so client-side sharding would not help.
-pub(crate) async fn shards(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, _, params) = state.parse_request(request).await?;
-    let request = stats_request(&params, scope, state.clock.now())?;
+pub(crate) async fn shards(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = stats_request(&request.params, request.scope()?, request.now)?;
     let stats = state.frontend.index_stats(request).await?;
     let shard = json!({ "bounds": { "min": 0, "max": u64::MAX }, "stats": stats_json(&stats) });
     Ok(response::query::json_response(
@@ -36,22 +34,19 @@ pub(crate) async fn shards(State(state): State<QueryState>, request: Request) ->
 }
 
 /// `/loki/api/v1/index/volume`
-pub(crate) async fn volume(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, parts, params) = state.parse_request(request).await?;
-    let query = volume_query(&params, scope, state.clock.now(), 0)?;
-    let flags = EncodingFlags::from_headers(&parts.headers);
-    Ok(response::query::respond(state.frontend.volume(query).await?, &flags, false))
+pub(crate) async fn volume(state: QueryState, request: RequestContext) -> HandlerResult {
+    let query = volume_query(&request.params, request.scope()?, request.now, 0)?;
+    let flags = EncodingFlags::from_headers(&request.parts.headers);
+    response::query::respond(request.responder(), state.frontend.volume(query).await?, flags, false).await
 }
 
 /// `/loki/api/v1/index/volume_range`
-pub(crate) async fn volume_range(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (scope, parts, params) = state.parse_request(request).await?;
-    let now = state.clock.now();
-    let (start, end) = checked_bounds(&params, now)?;
-    let step = parse::step(&params, start, end)?;
-    let query = volume_query(&params, scope, now, step)?;
-    let flags = EncodingFlags::from_headers(&parts.headers);
-    Ok(response::query::respond(state.frontend.volume(query).await?, &flags, false))
+pub(crate) async fn volume_range(state: QueryState, request: RequestContext) -> HandlerResult {
+    let (start, end) = checked_bounds(&request.params, request.now)?;
+    let step = parse::step(&request.params, start, end)?;
+    let query = volume_query(&request.params, request.scope()?, request.now, step)?;
+    let flags = EncodingFlags::from_headers(&request.parts.headers);
+    response::query::respond(request.responder(), state.frontend.volume(query).await?, flags, false).await
 }
 
 fn stats_json(stats: &IndexStats) -> serde_json::Value {

@@ -21,11 +21,8 @@ pub(crate) mod text;
 use std::ops::Range;
 use std::sync::Arc;
 
-use axum::extract::Request;
 use bytes::Bytes;
 use http::{HeaderMap, header};
-use skald_http::params::Params;
-use skald_http::tenant::request_tenant;
 use skald_model::{Error, Limits, TenantId};
 
 use self::mapping::FieldMapping;
@@ -34,6 +31,7 @@ use super::decode_budget::{DecodeBudget, DecodeError};
 use super::encoding::Compression;
 use super::state::{PushState, decode_with_budget};
 use crate::body::budget::BodyReservation;
+use crate::request::context::RequestContext;
 
 /// What a decoder needs besides the body.
 struct DecodeContext {
@@ -52,14 +50,13 @@ struct Upload {
 }
 
 impl Upload {
-    async fn read(state: &PushState, request: Request) -> Result<Self, Error> {
-        let (parts, body) = request.into_parts();
-        let tenant = request_tenant(&parts.headers, &state.config)?;
+    async fn read(state: &PushState, request: RequestContext) -> Result<Self, Error> {
+        let tenant = request.tenant()?;
         let limits = state.limits.for_tenant(&tenant);
-        // Parameters come from the URL only. The body is never a form, regardless of `Content-Type`.
-        let mapping = FieldMapping::from_params(&Params::from_uri(&parts.uri)?, &limits)?;
-        let (body, mut reservation) = state.read_body(&parts.headers, body).await?;
-        let body = state.decompress(&mut reservation, body, parse_content_encoding(&parts.headers)?).await?;
+        let mapping = FieldMapping::from_params(&request.params, &limits)?;
+        let (body, mut reservation) = state.read_body(&request).await?;
+        let body =
+            state.decompress(&mut reservation, body, parse_content_encoding(&request.parts.headers)?).await?;
         let context = Arc::new(DecodeContext { mapping, limits, arrival: state.arrival.clone() });
         Ok(Self { tenant, body, context, reservation })
     }

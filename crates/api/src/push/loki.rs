@@ -1,11 +1,9 @@
 //! Loki's push endpoints.
 
-use axum::extract::{Request, State};
 use http::StatusCode;
 use skald_http::config::IMPORT_HEADER;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::no_content;
-use skald_http::tenant::request_tenant;
 use skald_model::Push;
 
 use super::decode_budget::DecodeBudget;
@@ -14,29 +12,29 @@ use super::malformed::MalformedRecords;
 use super::report::{self, PushLayout};
 use super::state::{PushState, decode_with_budget, memory_bytes, no_streams_error};
 use super::{json, protobuf};
+use crate::request::context::RequestContext;
 
 /// `POST /loki/api/v1/push`
-pub(crate) async fn push_v1(state: State<PushState>, request: Request) -> HandlerResult {
+pub(crate) async fn push_v1(state: PushState, request: RequestContext) -> HandlerResult {
     push(state, request, json::ApiVersion::V1).await
 }
 
 /// `POST /api/prom/push`
-pub(crate) async fn push_legacy(state: State<PushState>, request: Request) -> HandlerResult {
+pub(crate) async fn push_legacy(state: PushState, request: RequestContext) -> HandlerResult {
     push(state, request, json::ApiVersion::Legacy).await
 }
 
-async fn push(State(state): State<PushState>, request: Request, version: json::ApiVersion) -> HandlerResult {
-    let (parts, body) = request.into_parts();
-    let tenant = request_tenant(&parts.headers, &state.config)?;
-    let imported = parts.headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
+async fn push(state: PushState, request: RequestContext, version: json::ApiVersion) -> HandlerResult {
+    let tenant = request.tenant()?;
+    let imported = request.parts.headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
     if imported && !state.config.imports_allowed {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
             "imports are disabled because authentication is not configured; set auth.file or auth.imports_open",
         ));
     }
-    let (body, mut reservation) = state.read_body(&parts.headers, body).await?;
-    let (format, compression) = encoding::parse_headers(&parts.headers)?;
+    let (body, mut reservation) = state.read_body(&request).await?;
+    let (format, compression) = encoding::parse_headers(&request.parts.headers)?;
     let message = state.decompress(&mut reservation, body, compression).await?;
     let limit = state.config.max_decompressed_size;
     let limits = state.limits.for_tenant(&tenant);
@@ -65,7 +63,7 @@ async fn push(State(state): State<PushState>, request: Request, version: json::A
     if is_lenient && !imported {
         state.arrival.fill_missing(&mut push.entries.refs);
     }
-    let layout = report::is_requested(&parts.headers).then(|| PushLayout::new(&push));
+    let layout = report::is_requested(&request.parts.headers).then(|| PushLayout::new(&push));
     let rejections = state.distributor.push(&tenant, Push { imported, ..push }).await?;
     let Some(error) = malformed.to_error(rejections.to_error()) else { return Ok(no_content()) };
     match layout {

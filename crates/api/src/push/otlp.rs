@@ -16,13 +16,11 @@ pub(super) mod rules;
 mod status;
 mod value;
 
-use axum::extract::{Request, State};
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
-use skald_http::tenant::request_tenant;
 use skald_model::{Error, Kind, TenantId};
 
 use self::decode::Decoded;
@@ -32,6 +30,7 @@ use super::decode_budget::DecodeBudget;
 use super::encoding::Compression;
 use super::state::{PushState, decode_with_budget, memory_bytes, no_streams_error};
 use crate::body::budget::BodyReservation;
+use crate::request::context::RequestContext;
 
 pub(crate) use self::format::HTTP_PATH;
 pub(crate) use self::response::encode_errors;
@@ -49,11 +48,11 @@ struct Export {
 }
 
 /// `POST /otlp/v1/logs`
-pub(crate) async fn export_http(State(state): State<PushState>, request: Request) -> HandlerResult {
-    let (parts, body) = request.into_parts();
-    let tenant = request_tenant(&parts.headers, &state.config)?;
-    let (body, reservation) = state.read_body(&parts.headers, body).await?;
-    let (format, compression) = (Format::from_headers(&parts.headers)?, compression(&parts.headers)?);
+pub(crate) async fn export_http(state: PushState, request: RequestContext) -> HandlerResult {
+    let tenant = request.tenant()?;
+    let (body, reservation) = state.read_body(&request).await?;
+    let (format, compression) =
+        (Format::from_headers(&request.parts.headers)?, compression(&request.parts.headers)?);
     let loki_strict = state.limits.for_tenant(&tenant).loki_strict;
     let partial = Export { tenant, body, format, compression, reservation }.store(&state).await?;
     match partial {
@@ -68,11 +67,10 @@ pub(crate) async fn export_http(State(state): State<PushState>, request: Request
 }
 
 /// `LogsService.Export`
-pub(crate) async fn export_grpc(State(state): State<PushState>, request: Request) -> HandlerResult {
-    let (parts, body) = request.into_parts();
-    let tenant = request_tenant(&parts.headers, &state.config)?;
-    let (frame, reservation) = state.read_body(&parts.headers, body).await?;
-    let (body, compression) = grpc::unframe(&parts.headers, &frame)?;
+pub(crate) async fn export_grpc(state: PushState, request: RequestContext) -> HandlerResult {
+    let tenant = request.tenant()?;
+    let (frame, reservation) = state.read_body(&request).await?;
+    let (body, compression) = grpc::unframe(&request.parts.headers, &frame)?;
     drop(frame);
     let format = Format::Protobuf;
     let partial = Export { tenant, body, format, compression, reservation }.store(&state).await?;

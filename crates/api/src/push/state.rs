@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use bytes::Bytes;
-use http::HeaderMap;
 use skald_http::config::Config;
 use skald_model::{Error, Kind, Push, PushStream, TenantLimits};
 use skald_rpc::Distributor;
@@ -16,6 +14,7 @@ use super::encoding::Compression;
 use super::otlp::rules::RuleCache;
 use crate::body::BodyLimit;
 use crate::body::budget::{BodyBudget, BodyReservation};
+use crate::request::context::RequestContext;
 
 /// Shared state of the push handlers.
 #[derive(Clone)]
@@ -32,13 +31,12 @@ impl PushState {
     /// Reads the raw body and returns it with its memory reservation.
     pub(super) async fn read_body(
         &self,
-        headers: &HeaderMap,
-        body: Body,
+        request: &RequestContext,
     ) -> Result<(Bytes, BodyReservation), Error> {
         let mut reservation = self.budget.empty_reservation();
         let limit =
             BodyLimit { bytes: self.config.max_recv_msg_size, setting: "distributor.max_recv_msg_size" };
-        let body = reservation.read_body(headers, body, limit).await?;
+        let body = reservation.read_body(&request.parts.headers, request.take_body(), limit).await?;
         Ok((body, reservation))
     }
 

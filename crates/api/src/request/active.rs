@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use axum::body::{Body, HttpBody as _};
+use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_http::error::ApiError;
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, TenantId, Timestamp, rfc3339};
-use skald_rpc::frontend::{InstantQuery, RangeQuery};
 use skald_runtime::CancellationToken;
 
 use super::owner::Owner;
@@ -49,30 +50,7 @@ pub(crate) struct ActiveQueryGuard {
 }
 
 impl ActiveQueries {
-    /// Registers a range query served by `route`.
-    pub(crate) fn register_range(
-        self: &Arc<Self>,
-        route: &'static str,
-        owner: Owner,
-        query: &RangeQuery,
-        now: Timestamp,
-    ) -> ActiveQueryGuard {
-        let RangeQuery { query: text, start, end, tags, .. } = query;
-        self.register(route, owner, text, tags, *start..*end, now)
-    }
-
-    /// Registers an instant query.
-    pub(crate) fn register_instant(
-        self: &Arc<Self>,
-        owner: Owner,
-        query: &InstantQuery,
-        now: Timestamp,
-    ) -> ActiveQueryGuard {
-        let InstantQuery { query: text, time, tags, .. } = query;
-        self.register("query", owner, text, tags, *time..*time, now)
-    }
-
-    /// Registers any query served by `route`.
+    /// Registers a query served by `route`.
     pub(crate) fn register(
         self: &Arc<Self>,
         route: &'static str,
@@ -145,6 +123,22 @@ impl ActiveQueryGuard {
             () = self.query.cancellation.cancelled() => Err(cancelled_error()),
             result = work => result,
         }
+    }
+
+    /// Keeps the query listed while a streamed `body` is sent. Cancelling the query aborts the body.
+    pub(super) fn attach(self: Arc<Self>, body: Body) -> Body {
+        if body.size_hint().exact().is_some() {
+            return body;
+        }
+
+        Body::from_stream(
+            stream::try_unfold((self, body.into_data_stream()), |(guard, mut chunks)| async move {
+                let next = guard.run(async { Ok(chunks.next().await) }).await;
+                let chunk = next.map_err(|error| axum::Error::new(error.message))?.transpose()?;
+                Ok::<_, axum::Error>(chunk.map(|chunk| (chunk, (guard, chunks))))
+            })
+            .fuse(),
+        )
     }
 
     /// Fails if the query has been cancelled.

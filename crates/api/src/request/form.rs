@@ -1,89 +1,104 @@
-//! Reads form bodies under a memory budget.
+//! Reads the parameters and the body of a request under a memory budget.
 
 use std::sync::Arc;
 
-use axum::extract::Request;
+use axum::body::Body;
 use http::request::Parts;
 use http::{Method, header};
+use skald_auth::Access;
 use skald_http::media_type::media_type;
 use skald_http::params::Params;
-use skald_model::Error;
+use skald_model::Result;
 
 use crate::body::BodyLimit;
 use crate::body::budget::{BodyBudget, BodyReservation};
 
 /// Maximum size of a form body, as in Go.
 const FORM_LIMIT: BodyLimit = BodyLimit { bytes: 10 << 20, setting: "for form size (fixed at 10 MiB)" };
+const RULE_GROUP_LIMIT: BodyLimit =
+    BodyLimit { bytes: 10 << 20, setting: "for rule group size (fixed at 10 MiB)" };
 
-/// The memory budget for form bodies, passed to handlers as a request extension.
-#[derive(Clone, Debug)]
-pub(crate) struct FormBudget(pub(crate) Arc<BodyBudget>);
-
-/// The parameters of a request, and the memory of its form.
-#[derive(Debug)]
-pub(crate) struct Form {
-    params: Params,
-    _reservation: Option<BodyReservation>,
+/// What the client has sent, apart from the entries of a push.
+pub(super) struct Input {
+    pub(super) params: Params,
+    /// A rule group, or empty.
+    pub(super) document: String,
+    /// Covers both.
+    pub(super) reservation: Option<BodyReservation>,
 }
 
-impl std::ops::Deref for Form {
-    type Target = Params;
-
-    fn deref(&self) -> &Params {
-        &self.params
-    }
-}
-
-impl Form {
-    /// Parses the form body, if there is one, and the query string.
+impl Input {
+    /// Takes `body` if it is a form or a rule group. Tools such as `curl` call any body a form, so `access` decides.
     ///
     /// # Errors
-    /// Fails on malformed escapes (with Go's messages), too many parameters, or a form that exceeds the size
-    /// limit or the memory budget.
-    pub(crate) async fn from_request(request: Request) -> Result<(Parts, Self), Error> {
-        let (parts, body) = request.into_parts();
-
-        let has_form = matches!(parts.method, Method::POST | Method::PUT | Method::PATCH)
-            && parts.headers.contains_key(header::CONTENT_TYPE)
-            && media_type(&parts.headers)? == "application/x-www-form-urlencoded";
-        let params = if has_form {
-            let budget = parts
-                .extensions
-                .get::<FormBudget>()
-                .ok_or_else(|| Error::internal("missing form budget request extension"))?;
-            let mut reservation = budget.0.empty_reservation();
-            let form = reservation.read_body(&parts.headers, body, FORM_LIMIT).await?;
-            // Reserve memory for both the raw form and the parsed pairs.
-            reservation.grow_to(2 * form.len()).await?;
-            let uri = parts.uri.clone();
-            let params = reservation.run_cpu_bound(move || Params::parse(&form, &uri)).await??;
-            Self { params, _reservation: Some(reservation) }
-        } else {
-            Self { params: Params::from_uri(&parts.uri)?, _reservation: None }
-        };
-        skald_auth::audit::note_params(&parts.extensions, &params);
-        Ok((parts, params))
+    /// Fails if the parameters are malformed, or if the body exceeds its size limit or the `budget`.
+    pub(super) async fn read(
+        access: Access,
+        parts: &Parts,
+        body: &mut Body,
+        budget: &Arc<BodyBudget>,
+    ) -> Result<Self> {
+        let has_body = matches!(parts.method, Method::POST | Method::PUT | Method::PATCH);
+        match access {
+            Access::Rules if has_body => {
+                Self::read_document(parts, std::mem::take(body), budget.empty_reservation()).await
+            }
+            Access::Read | Access::Delete | Access::Admin | Access::Operate
+                if has_body && is_form(parts)? =>
+            {
+                Self::read_form(parts, std::mem::take(body), budget.empty_reservation()).await
+            }
+            _ => {
+                Ok(Self { params: Params::from_uri(&parts.uri)?, document: String::new(), reservation: None })
+            }
+        }
     }
+
+    async fn read_form(parts: &Parts, body: Body, mut reservation: BodyReservation) -> Result<Self> {
+        let form = reservation.read_body(&parts.headers, body, FORM_LIMIT).await?;
+        // Reserve memory for both the raw form and the parsed pairs.
+        reservation.grow_to(2 * form.len()).await?;
+
+        let uri = parts.uri.clone();
+        let params = reservation.run_cpu_bound(move || Params::parse(&form, &uri)).await??;
+        Ok(Self { params, document: String::new(), reservation: Some(reservation) })
+    }
+
+    async fn read_document(parts: &Parts, body: Body, mut reservation: BodyReservation) -> Result<Self> {
+        let text = reservation.read_body(&parts.headers, body, RULE_GROUP_LIMIT).await?;
+        // Reserve memory for both the YAML source and the parsed group.
+        reservation.grow_to(3 * text.len()).await?;
+
+        let document = String::from_utf8_lossy(&text).into_owned();
+        Ok(Self { params: Params::from_uri(&parts.uri)?, document, reservation: Some(reservation) })
+    }
+}
+
+fn is_form(parts: &Parts) -> Result<bool> {
+    Ok(parts.headers.contains_key(header::CONTENT_TYPE)
+        && media_type(&parts.headers)? == "application/x-www-form-urlencoded")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::body::Body;
 
     async fn read(
         method: &str,
         uri: &str,
         content_type: Option<&str>,
         body: &'static str,
-    ) -> Result<Form, String> {
-        let mut request = Request::builder().method(method).uri(uri);
+    ) -> std::result::Result<Params, String> {
+        let mut request = http::Request::builder().method(method).uri(uri);
         if let Some(content_type) = content_type {
             request = request.header("content-type", content_type);
         }
-        let budget = FormBudget(crate::body::budget::tests::budget(1 << 20));
-        let request = request.extension(budget).body(Body::from(body)).unwrap();
-        Form::from_request(request).await.map(|(_, p)| p).map_err(|e| e.message)
+        let budget = crate::body::budget::tests::budget(1 << 20);
+        let (parts, mut body) = request.body(Body::from(body)).unwrap().into_parts();
+        Input::read(Access::Read, &parts, &mut body, &budget)
+            .await
+            .map(|input| input.params)
+            .map_err(|e| e.message)
     }
 
     const FORM: Option<&str> = Some("application/x-www-form-urlencoded; charset=utf-8");

@@ -1,6 +1,7 @@
 //! Per-request query limits from the `X-Loki-Query-Limits` header. They apply in addition to the tenant's
 //! limits, so they can only tighten them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
@@ -10,7 +11,7 @@ use skald_http::error::ApiError;
 use skald_logql::ParseOptions;
 use skald_logql::units::{format_go_duration, format_prometheus_duration, parse_prometheus_duration};
 use skald_model::regex::RegexBudget;
-use skald_model::{Limits, Result as ServiceResult, TimeRange, Timestamp};
+use skald_model::{Limits, TimeRange, Timestamp};
 use skald_rpc::frontend::RangeQuery;
 
 const HEADER: &str = "x-loki-query-limits";
@@ -29,8 +30,8 @@ struct LimitsHeader {
 }
 
 /// The limits of one request. Empty if the header is absent or disabled.
-#[derive(Debug, Default)]
-pub(crate) struct RequestLimits(Option<Box<Limits>>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestLimits(Option<Arc<Limits>>);
 
 impl RequestLimits {
     /// Parses the header if `per_request_limits_enabled` is set.
@@ -49,7 +50,7 @@ impl RequestLimits {
             "" => Ok(0),
             text => parse_prometheus_duration(text).map_err(parse_error),
         };
-        Ok(Self(Some(Box::new(Limits {
+        Ok(Self(Some(Arc::new(Limits {
             max_query_length: nanos(&header.max_query_length)?,
             max_query_range: nanos(&header.max_query_interval)?,
             max_query_lookback: nanos(&header.max_query_lookback)?,
@@ -64,13 +65,16 @@ impl RequestLimits {
         }))))
     }
 
-    /// Validates a range query, and clamps its start to the maximum lookback.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Validates the entry limit of a range query, and clamps its start to the maximum lookback.
     ///
     /// # Errors
     /// 400 with Loki's message if a limit is exceeded.
     pub(crate) fn apply_to_range(&self, query: &mut RangeQuery, now: Timestamp) -> Result<(), ApiError> {
         let Some(limits) = &self.0 else { return Ok(()) };
-        self.check_query(&query.query)?;
         let max_entries = limits.max_entries_limit_per_query;
         if max_entries > 0 && query.limit > max_entries {
             return Err(ApiError::bad_request(format!(
@@ -105,12 +109,12 @@ impl RequestLimits {
 
     /// Validates the query expression. Syntax errors are ignored here, because the frontend reports them.
     ///
-    /// This runs on an async worker, so it allows only a small budget for compiling regexes. A query that
+    /// This allows only a small budget for compiling regexes. A query that
     /// exceeds the budget cannot be checked against the limits and is rejected.
     ///
     /// # Errors
     /// 400 with Loki's message if a limit is exceeded.
-    pub(crate) fn check_query(&self, query: &str) -> Result<(), ApiError> {
+    pub(super) fn check_query(&self, query: &str) -> Result<(), ApiError> {
         let Some(limits) = &self.0 else { return Ok(()) };
         let mut regex_budget = RegexBudget::for_inline();
         match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut regex_budget) {
@@ -126,16 +130,16 @@ impl RequestLimits {
     /// The query's own error, or 504 on timeout.
     pub(crate) async fn with_timeout<T>(
         &self,
-        query: impl Future<Output = ServiceResult<T>>,
+        query: impl Future<Output = Result<T, impl Into<ApiError>>>,
     ) -> Result<T, ApiError> {
         match &self.0 {
             Some(limits) if limits.query_timeout > 0 => {
                 let limit = Duration::from_nanos(limits.query_timeout.unsigned_abs());
                 let message = format!("query timed out after {limit:?} (X-Loki-Query-Limits)");
                 let timeout_error = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, message);
-                Ok(tokio::time::timeout(limit, query).await.map_err(timeout_error)??)
+                tokio::time::timeout(limit, query).await.map_err(timeout_error)?.map_err(Into::into)
             }
-            _ => Ok(query.await?),
+            _ => query.await.map_err(Into::into),
         }
     }
 }
@@ -167,6 +171,7 @@ mod tests {
             tags: String::new(),
         };
         let limits = RequestLimits::from_headers(&headers, &config).map_err(|e| e.message)?;
+        limits.check_query(&query.query).map_err(|e| e.message)?;
         limits.apply_to_range(&mut query, end).map_err(|e| e.message).map(|()| query)
     }
 

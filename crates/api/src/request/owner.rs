@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use http::Extensions;
-use skald_auth::{Account, Caller, Permission, label_policy};
-use skald_http::error::ApiError;
-use skald_model::{Error, LabelPolicy, TenantId};
+use skald_auth::{Account, Permission};
+use skald_model::{LabelPolicy, TenantId};
 
 /// The sender of a read request.
 #[derive(Clone)]
@@ -18,16 +16,6 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// Returns the sender of the request with `extensions`, which reads `tenant`.
-    pub(crate) fn new(tenant: &TenantId, extensions: &Extensions) -> Result<Self, ApiError> {
-        let caller: &Caller = extensions.get().ok_or_else(|| Error::internal("request has no caller"))?;
-        Ok(Self {
-            tenant: tenant.clone(),
-            account: caller.account.clone(),
-            policy: label_policy(extensions)?,
-        })
-    }
-
     /// Returns `true` if `viewer` reads all tenants of this owner's queries, and is either unrestricted in them
     /// or the owner. Behind a gateway, many users share one account and differ only in their policies.
     pub(crate) fn is_visible_to(&self, viewer: &Self) -> bool {

@@ -1,7 +1,10 @@
 //! Builds query frontend requests from HTTP parameters. The checks run in Loki's order, because clients see
 //! only the first error.
 
-use skald_http::error::ApiError;
+use std::ops::RangeInclusive;
+
+use http::HeaderMap;
+use skald_http::error::{ApiError, invalid};
 use skald_http::params::Params;
 use skald_model::time::{MINUTE, SECOND};
 use skald_model::{Direction, LabelPolicy, TenantId, TimeRange, Timestamp};
@@ -14,6 +17,7 @@ type Result<T> = std::result::Result<T, ApiError>;
 /// Default lookback for queries without `start` or `since`, in nanoseconds.
 const DEFAULT_SINCE: i64 = 3600 * SECOND;
 const DEFAULT_LIMIT: usize = 100;
+const MAX_TAGS_BYTES: usize = 1024;
 /// Maximum number of points per series in a range query.
 const MAX_POINTS: i64 = 11_000;
 
@@ -67,7 +71,7 @@ pub(crate) fn range_query(params: &Params, scope: Scope, now: Timestamp) -> Resu
 pub(crate) fn instant_query(params: &Params, scope: Scope, now: Timestamp) -> Result<InstantQuery> {
     let query = params.first("query").to_owned();
     let limit = limit(params)?;
-    let time = time::parse_timestamp(params.first("time"), now).map_err(ApiError::bad_request)?;
+    let time = instant(params, now)?;
     let direction = direction(params)?;
     let Scope { tenant, policy } = scope;
     Ok(InstantQuery { tenant, policy, query, time, limit, direction, tags: String::new() })
@@ -167,4 +171,45 @@ pub(crate) fn direction(params: &Params) -> Result<Direction> {
     } else {
         Err(ApiError::bad_request(format!("invalid direction '{text}'")))
     }
+}
+
+/// Returns the `time` parameter of an instant query.
+pub(super) fn instant(params: &Params, now: Timestamp) -> Result<Timestamp> {
+    time::parse_timestamp(params.first("time"), now).map_err(ApiError::bad_request)
+}
+
+/// Returns the integer parameter `name`, which must be within `bounds`.
+pub(crate) fn count(
+    params: &Params,
+    name: &str,
+    default: usize,
+    bounds: RangeInclusive<usize>,
+) -> Result<usize> {
+    let text = params.first(name);
+    let value = if text.is_empty() { Some(default) } else { text.parse().ok() };
+    value.filter(|value| bounds.contains(value)).ok_or_else(|| {
+        invalid(
+            name,
+            format!("expected an integer from {} to {}, got {text:?}", bounds.start(), bounds.end()),
+        )
+    })
+}
+
+/// Returns the `query` parameter, with the legacy `regexp` parameter appended as a line filter.
+pub(crate) fn query_with_regexp(params: &Params) -> String {
+    match params.first("regexp") {
+        "" => params.first("query").to_owned(),
+        regexp => format!("{} |~ {}", params.first("query"), time::go_quote(regexp)),
+    }
+}
+
+/// Returns the tag list (`name=value,…`), truncated and with `_` for special characters, as in Loki.
+pub(super) fn tags(params: &Params, headers: &HeaderMap) -> String {
+    // Download links cannot set headers, so tags may also be a parameter.
+    let text = match params.first("tags") {
+        "" => headers.get("x-query-tags").map_or("", |value| value.to_str().unwrap_or("")),
+        text => text,
+    };
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-=.@, ".contains(c);
+    text.chars().take(MAX_TAGS_BYTES).map(|c| if is_allowed(c) { c } else { '_' }).collect()
 }

@@ -1,27 +1,55 @@
 //! Streaming JSON encoding of query responses. Rows are encoded incrementally, so a client starts receiving a
 //! large response before all of it is encoded.
 
-use std::sync::Arc;
-
-use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
-use futures::stream;
+use skald_http::error::HandlerResult;
 use skald_http::response::with_content_type;
-use skald_model::{Labels, ResultCells, ResultRows};
+use skald_model::Timestamp;
 use skald_rpc::frontend::{QueryData, QueryResponse, Series};
-use skald_rpc::memory::QueryReservation;
 
-use super::chunks::RowWriter;
-use super::streams::{EncodingFlags, StreamWriter};
-use super::{json, parquet, stats};
+use super::chunks::{JsonDocument, ListWriter, RowWriter};
+use super::responder::{Cost, JSON_MEDIA_TYPE, Responder};
+use super::streams::{EncodingFlags, StreamWriter, labels_bytes, merged_labels_bytes};
+use super::{json, stats};
 
-/// Approximate chunk size. Smaller responses are sent as a single chunk.
-const CHUNK_BYTES: usize = 64 << 10;
+/// Up to this size, every entry is assumed to have its own labels, which saves counting the distinct ones.
+const MAX_ESTIMATED_LABEL_BYTES: usize = 2 << 20;
 
 /// Encodes a query result as JSON. `flags` only affect log stream results. `explain` adds the executed plan
 /// to the statistics.
-pub(crate) fn respond(response: QueryResponse, flags: &EncodingFlags, explain: bool) -> Response {
+pub(crate) async fn respond(
+    responder: &Responder,
+    response: QueryResponse,
+    flags: EncodingFlags,
+    explain: bool,
+) -> HandlerResult {
+    responder
+        .stream(JSON_MEDIA_TYPE, cost(&response, &flags), move || document(response, &flags, explain))
+        .await
+}
+
+pub(super) fn cost(response: &QueryResponse, flags: &EncodingFlags) -> Cost {
+    match &response.data {
+        QueryData::Streams(entries) => {
+            let label_bytes: usize = entries.iter().map(|entry| labels_bytes(&entry.labels)).sum();
+            let line_bytes: usize = entries.iter().map(|entry| entry.line.len()).sum();
+            let unreserved_bytes = match label_bytes {
+                _ if flags.should_categorize() => 0,
+                ..=MAX_ESTIMATED_LABEL_BYTES => label_bytes,
+                _ => merged_labels_bytes(entries),
+            };
+            Cost { result_bytes: label_bytes + line_bytes, unreserved_bytes }
+        }
+        QueryData::Matrix(series) | QueryData::Vector(series) => {
+            let result_bytes =
+                series.iter().map(|s| s.labels.packed().len() + size_of_val(&s.samples[..])).sum();
+            Cost { result_bytes, unreserved_bytes: if response.memory.is_some() { 0 } else { result_bytes } }
+        }
+        QueryData::Scalar(..) => Cost { result_bytes: 0, unreserved_bytes: 0 },
+    }
+}
+
+fn document(response: QueryResponse, flags: &EncodingFlags, explain: bool) -> JsonDocument {
     let mut prefix = b"{\"status\":\"success\",".to_vec();
     if !response.warnings.is_empty() {
         prefix.extend_from_slice(b"\"warnings\":");
@@ -41,12 +69,12 @@ pub(crate) fn respond(response: QueryResponse, flags: &EncodingFlags, explain: b
         QueryData::Matrix(series) => {
             prefix.extend_from_slice(b"\"matrix\",\"result\":[");
             suffix.extend_from_slice(b"],");
-            Box::new(SeriesWriter::new(series, true))
+            ListWriter::new(series, write_matrix_row)
         }
         QueryData::Vector(series) => {
             prefix.extend_from_slice(b"\"vector\",\"result\":[");
             suffix.extend_from_slice(b"],");
-            Box::new(SeriesWriter::new(series, false))
+            ListWriter::new(series, write_vector_row)
         }
         QueryData::Scalar(time, value) => {
             prefix.extend_from_slice(b"\"scalar\",\"result\":[");
@@ -55,120 +83,56 @@ pub(crate) fn respond(response: QueryResponse, flags: &EncodingFlags, explain: b
             prefix.push(b',');
             json::write_quoted_float(&mut prefix, value);
             prefix.extend_from_slice(b"],");
-            Box::new(SeriesWriter::new(Vec::new(), false))
+            ListWriter::new(Vec::new(), write_vector_row)
         }
     };
     stats::write(&mut suffix, &response.stats, explain);
     suffix.extend_from_slice(b"}}\n");
-    chunked_response(Chunks { buffer: prefix, rows: Some(rows), suffix, reservation: response.memory })
+    JsonDocument { prefix, rows, suffix, _reservation: response.memory }
 }
 
-/// Converts a query result to rows for Parquet encoding.
-pub(crate) fn to_rows(data: &QueryData) -> ResultRows {
-    let series = match data {
-        QueryData::Streams(entries) => return parquet::to_rows(entries),
-        QueryData::Matrix(series) | QueryData::Vector(series) => &series[..],
-        QueryData::Scalar(time, value) => {
-            &[Series { labels: Labels::empty(), samples: vec![(*time, *value)] }]
-        }
-    };
-    let samples = || series.iter().flat_map(|s| s.samples.iter().map(|sample| (&s.labels, sample)));
-    ResultRows {
-        times: samples().map(|(_, sample)| sample.0).collect(),
-        labels: samples().map(|(labels, _)| labels.clone()).collect(),
-        cells: ResultCells::Values(samples().map(|(_, sample)| sample.1).collect()),
-    }
+/// Streams `rows` of `bytes` in all as the last field of an object. `prefix` is the object up to the opening bracket.
+pub(crate) async fn respond_with_list(
+    responder: &Responder,
+    prefix: &'static str,
+    rows: Box<dyn RowWriter>,
+    bytes: usize,
+) -> HandlerResult {
+    let document = JsonDocument { prefix: prefix.into(), rows, suffix: b"]}\n".into(), _reservation: None };
+    responder
+        .stream(JSON_MEDIA_TYPE, Cost { result_bytes: bytes, unreserved_bytes: bytes }, || document)
+        .await
 }
 
-/// Wraps already encoded JSON in a response.
+/// Wraps a small, already encoded JSON document in a response.
 pub(crate) fn json_response(body: Vec<u8>) -> Response {
-    with_json_type(Body::from(body))
+    with_content_type(body, JSON_MEDIA_TYPE)
 }
 
-/// Streams `chunks` as the response body, or sends a fixed-length body if there is only one chunk.
-pub(crate) fn chunked_response(mut chunks: Chunks) -> Response {
-    let first = chunks.next().unwrap_or_default();
-    if chunks.rows.is_none() {
-        return with_json_type(Body::from(first));
-    }
-    let body = std::iter::once(first).chain(chunks).map(Ok::<_, std::convert::Infallible>);
-    with_json_type(Body::from_stream(stream::iter(body)))
-}
-
-fn with_json_type(body: Body) -> Response {
-    with_content_type(body, "application/json; charset=UTF-8")
-}
-
-/// Iterator over the chunks of a JSON response body.
-pub(super) struct Chunks {
-    /// JSON that is encoded but not yet sent.
-    pub(super) buffer: Vec<u8>,
-    /// Rows still to encode. `None` once all are written.
-    pub(super) rows: Option<Box<dyn RowWriter>>,
-    /// JSON that follows the rows.
-    pub(super) suffix: Vec<u8>,
-    /// Query memory held until all rows are written.
-    pub(super) reservation: Option<Arc<QueryReservation>>,
-}
-
-impl Iterator for Chunks {
-    type Item = Bytes;
-
-    fn next(&mut self) -> Option<Bytes> {
-        let rows = self.rows.as_mut()?;
-        while self.buffer.len() < CHUNK_BYTES {
-            if !rows.write_next(&mut self.buffer) {
-                self.buffer.append(&mut self.suffix);
-                (self.rows, self.reservation) = (None, None);
-                break;
-            }
-        }
-        // The next chunk will be about the same size.
-        let next_buffer =
-            if self.rows.is_some() { Vec::with_capacity(self.buffer.len()) } else { Vec::new() };
-        Some(Bytes::from(std::mem::replace(&mut self.buffer, next_buffer)))
-    }
-}
-
-struct SeriesWriter {
-    series: std::vec::IntoIter<Series>,
-    is_matrix: bool,
-    is_first: bool,
-}
-
-impl SeriesWriter {
-    fn new(series: Vec<Series>, is_matrix: bool) -> Self {
-        Self { series: series.into_iter(), is_matrix, is_first: true }
-    }
-}
-
-impl RowWriter for SeriesWriter {
-    fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
-        let Some(series) = self.series.next() else { return false };
-        if !std::mem::take(&mut self.is_first) {
+fn write_matrix_row(out: &mut Vec<u8>, series: &Series) {
+    out.extend_from_slice(b"{\"metric\":");
+    json::write_labels(out, series.labels.as_ref());
+    out.extend_from_slice(b",\"values\":[");
+    for (i, (time, value)) in series.samples.iter().enumerate() {
+        if i > 0 {
             out.push(b',');
         }
-        out.extend_from_slice(b"{\"metric\":");
-        json::write_labels(out, series.labels.as_ref());
-        if self.is_matrix {
-            out.extend_from_slice(b",\"values\":[");
-            for (i, (time, value)) in series.samples.iter().enumerate() {
-                if i > 0 {
-                    out.push(b',');
-                }
-                write_sample(out, *time, *value);
-            }
-            out.push(b']');
-        } else if let Some((time, value)) = series.samples.first() {
-            out.extend_from_slice(b",\"value\":");
-            write_sample(out, *time, *value);
-        }
-        out.push(b'}');
-        true
+        write_sample(out, *time, *value);
     }
+    out.extend_from_slice(b"]}");
 }
 
-fn write_sample(out: &mut Vec<u8>, time: i64, value: f64) {
+fn write_vector_row(out: &mut Vec<u8>, series: &Series) {
+    out.extend_from_slice(b"{\"metric\":");
+    json::write_labels(out, series.labels.as_ref());
+    if let Some((time, value)) = series.samples.first() {
+        out.extend_from_slice(b",\"value\":");
+        write_sample(out, *time, *value);
+    }
+    out.push(b'}');
+}
+
+fn write_sample(out: &mut Vec<u8>, time: Timestamp, value: f64) {
     out.push(b'[');
     json::write_seconds(out, time);
     out.push(b',');

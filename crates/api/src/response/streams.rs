@@ -55,7 +55,7 @@ pub(super) struct StreamGroup {
 
 /// Groups `entries` by their merged labels, or by stream labels only if `categorize` is set. Groups are
 /// sorted by labels, and entries keep their order.
-pub(crate) fn group_by_labels(entries: &[LogEntry], categorize: bool) -> Vec<StreamGroup> {
+pub(super) fn group_by_labels(entries: &[LogEntry], categorize: bool) -> Vec<StreamGroup> {
     let mut groups: Vec<StreamGroup> = Vec::new();
     // Most entries share their label allocation with an earlier entry, so try the pointer before hashing.
     let mut by_allocation: HashMap<*const EntryLabels, usize> = HashMap::new();
@@ -74,6 +74,24 @@ pub(crate) fn group_by_labels(entries: &[LogEntry], categorize: bool) -> Vec<Str
     groups
 }
 
+/// Returns the size of all `labels` of an entry, in bytes.
+pub(crate) fn labels_bytes(labels: &EntryLabels) -> usize {
+    labels.stream.packed().len() + labels.structured_metadata.packed().len() + labels.parsed.packed().len()
+}
+
+/// Returns the memory of the label sets that [`group_by_labels`] merges, each of which copies its stream's labels.
+pub(super) fn merged_labels_bytes(entries: &[LogEntry]) -> usize {
+    let mut seen = foldhash::HashSet::default();
+    let mut bytes = 0;
+    for LogEntry { labels, .. } in entries {
+        // The stream is identified by address, because hashing long labels for every entry would be slow.
+        if seen.insert((labels.stream.packed().as_ptr(), &labels.structured_metadata, &labels.parsed)) {
+            bytes += labels_bytes(labels);
+        }
+    }
+    bytes
+}
+
 /// Merges stream labels, structured metadata and parsed labels into one set. Names are unique, because the
 /// pipeline has already renamed collisions.
 pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
@@ -83,10 +101,7 @@ pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
     let mut pairs: Vec<_> =
         labels.stream.iter().chain(labels.structured_metadata.iter()).chain(labels.parsed.iter()).collect();
     pairs.sort_by(|a, b| a.0.cmp(b.0));
-    let len = labels.stream.packed().len()
-        + labels.structured_metadata.packed().len()
-        + labels.parsed.packed().len();
-    let mut packed = Vec::with_capacity(len);
+    let mut packed = Vec::with_capacity(labels_bytes(labels));
     for (i, (name, value)) in pairs.iter().enumerate() {
         if pairs.get(i + 1).is_none_or(|next| next.0 != *name) {
             pack_pair(&mut packed, name, value);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::routing::MethodFilter;
@@ -28,6 +29,7 @@ const DELETE: &str = "/loki/api/v1/delete?query=%7Bapp%3D%22x%22%7D&start=170000
 struct Fixture {
     api: Api,
     log: AuditLog,
+    services: Arc<MockServices>,
     /// Receives the pushes of the audit log.
     store: Arc<MockServices>,
     registry: Registry,
@@ -37,11 +39,13 @@ struct Fixture {
 impl Fixture {
     fn new(auth: Option<Arc<Auth>>) -> Self {
         let (store, registry) = (Arc::new(MockServices::default()), Registry::new());
-        let log = AuditLog::start(store.clone(), &Tasks::new(), &registry).unwrap();
+        let log = AuditLog::start(store.clone(), 64 << 10, &Tasks::new(), &registry).unwrap();
         let config = Config { multi_tenant_queries_enabled: true, ..Config::default() };
-        let (clock, deps) = (Arc::new(ManualClock::new(NOW)), deps(&Arc::default(), config, auth));
+        let clock = Arc::new(ManualClock::new(NOW));
+        let services = Arc::default();
+        let deps = deps(&services, config, auth);
         let api = build_api(ApiDeps { audit: Some(log.clone()), clock: clock.clone(), ..deps });
-        Self { api: api.unwrap(), log, store, registry, clock }
+        Self { api: api.unwrap(), log, services, store, registry, clock }
     }
 
     fn with_accounts() -> Self {
@@ -85,8 +89,12 @@ impl Fixture {
         events
     }
 
+    /// Returns the event of one request. For a change, that is the one with its outcome.
     async fn only_event(&self) -> Value {
         let mut events = self.events().await;
+        if events.len() == 2 {
+            events.retain(|event| event["pending"] != true);
+        }
         assert_eq!(events.len(), 1, "{events:?}");
         events.remove(0)
     }
@@ -241,7 +249,11 @@ async fn records_the_parameters_that_took_effect() {
     assert_fields(&fixture.only_event().await, &expected);
 
     post("/loki/api/v1/query?time=5", format!("query={}", "€".repeat(9000))).await;
-    let expected = json!({"query": "€".repeat(8192 / 3), "query_time": "5", "truncated": true});
+    let expected = json!({"query": "€".repeat(9000), "query_time": "5", "truncated": null});
+    assert_fields(&fixture.only_event().await, &expected);
+
+    post("/loki/api/v1/query", format!("query={}", "€".repeat(50_000))).await;
+    let expected = json!({"query": "€".repeat(8192 / 3), "status": 400, "truncated": true});
     assert_fields(&fixture.only_event().await, &expected);
 
     post(DELETE, "request_id=forged".into()).await;
@@ -287,34 +299,113 @@ async fn equal_requests_at_the_same_time_have_distinct_lines() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn floods_during_an_outage_do_not_displace_changes() {
+async fn refuses_a_change_that_cannot_be_recorded() {
     let fixture = Fixture::with_accounts();
     *fixture.store.error.lock().unwrap() = Some(Error::unavailable("no ingester"));
-    let query = "x".repeat(8000);
-    for _ in 0..600 {
-        // A read, an invalid change, and a refusal.
-        fixture.send(request("reader", "a", "GET", &format!("/loki/api/v1/labels?query={query}"))).await;
-        fixture.send(request("root", "a", "POST", &format!("/loki/api/v1/delete?query={query}"))).await;
-        fixture.send(request("other", "a", "GET", &format!("/loki/api/v1/labels?query={query}"))).await;
+    for (access, method, path) in fixture.requests() {
+        if matches!(access, Access::Rules | Access::Delete | Access::Admin | Access::Operate)
+            && method != Method::GET
+        {
+            assert_eq!(
+                fixture.send(request("root", "a", method.as_str(), &path)).await,
+                503,
+                "{method} {path}"
+            );
+        }
     }
-    assert_eq!(fixture.send(request("root", "a", "POST", DELETE)).await, 204);
+    assert_eq!(fixture.send(request("root", "a", "POST", DELETE)).await, 503);
+    assert_eq!(fixture.services.take_calls(), [""; 0]);
+}
+
+/// Sends large reads as `reader` until one is refused. Returns the number of the others, and its status.
+async fn flood(fixture: &Fixture) -> (usize, u16) {
+    let uri = format!("/loki/api/v1/labels?query={}", "x".repeat(60_000));
+    for count in 0..200 {
+        match fixture.send(request("reader", "a", "GET", &uri)).await {
+            200 => {}
+            status => return (count, status),
+        }
+    }
+    (200, 200)
+}
+
+#[tokio::test(start_paused = true)]
+async fn flood_during_an_outage_loses_no_event_and_spares_other_accounts() {
+    let fixture = Fixture::with_accounts();
+    *fixture.store.error.lock().unwrap() = Some(Error::unavailable("no ingester"));
+    let (served, status) = flood(&fixture).await;
+    assert_eq!(status, 503);
+    assert_eq!(fixture.send(request("other", "c", "GET", "/loki/api/v1/labels")).await, 200);
     // This times out, and discards the failed attempts.
     fixture.events().await;
 
     *fixture.store.error.lock().unwrap() = None;
-    let events = fixture.events().await;
-    assert_eq!(events.iter().filter(|event| event["delete_request_id"] == "0123").count(), 1);
+    assert_eq!(fixture.events().await.len(), served + 2);
     let metrics = TextEncoder::new().encode_to_string(&fixture.registry.gather()).unwrap();
-    let dropped = ["change", "read", "refusal"].map(|class| {
-        let prefix = format!("skald_audit_events_dropped_total{{class=\"{class}\"}} ");
-        metrics.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse::<usize>().unwrap()
-    });
-    assert!(dropped[0] == 0 && dropped[1] > 0 && dropped[2] > 0, "{dropped:?}");
-    assert_eq!(events.len() + dropped.iter().sum::<usize>(), 1801);
+    assert!(metrics.contains("skald_audit_events_dropped_total{class=\"read\"} 0"), "{metrics}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn limits_the_rate_of_anonymous_refusals_only() {
+async fn limits_the_rate_of_each_account() {
+    let fixture = Fixture::with_accounts();
+    assert_eq!(flood(&fixture).await.1, 429);
+    assert_eq!(fixture.send(request("other", "c", "GET", "/loki/api/v1/labels")).await, 200);
+
+    fixture.clock.set(NOW + 10 * skald_model::time::SECOND);
+    assert_eq!(fixture.send(request("reader", "a", "GET", "/loki/api/v1/labels")).await, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_a_query_whose_events_are_too_large() {
+    let fixture = Fixture::with_accounts();
+    let tenants: Vec<_> = (0..256).map(|index| index.to_string()).collect();
+    let uri = format!("/loki/api/v1/labels?text={}", "%01".repeat(8000));
+    assert_eq!(fixture.send(request("root", &tenants.join("|"), "GET", &uri)).await, 400);
+    assert_eq!(fixture.services.take_calls(), [""; 0]);
+    assert_fields(&fixture.only_event().await, &json!({"status": 400, "tenant": null}));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_query_is_listed_until_it_is_cancelled_or_its_client_leaves() {
+    let fixture = Fixture::with_accounts();
+    let _gate = fixture.services.query_gate.lock().await;
+    let active = async || {
+        let list = request("root", "a", "GET", "/api/v1/active-queries").body(Body::empty()).unwrap();
+        serde_json::from_slice::<Value>(&send(&fixture.api.router, list).await.body).unwrap()["queries"][0]
+            .clone()
+    };
+
+    let mut count = 0;
+    for (_, method, path) in fixture.requests().into_iter().filter(|(access, ..)| *access == Access::Read) {
+        let uri = format!("{path}?query=%7Ba%3D%22b%22%7D&run=r");
+        let mut query = Box::pin(fixture.send(request("reader", "a", method.as_str(), &uri)));
+        // The paused clock advances only once the request waits at the gate.
+        if tokio::time::timeout(Duration::from_secs(1), &mut query).await.is_ok() {
+            continue;
+        }
+
+        let listed = active().await;
+        assert_eq!(listed["query"], r#"{a="b"}"#, "{path}");
+        if method == Method::GET {
+            let cancel = format!("/api/v1/active-queries/{}", listed["id"].as_str().unwrap());
+            assert_eq!(fixture.send(request("root", "a", "DELETE", &cancel)).await, 204);
+            assert_eq!(query.await, 499, "{path}");
+        } else {
+            drop(query);
+        }
+
+        assert!(active().await.is_null(), "{path}");
+        assert!(
+            fixture.events().await.iter().any(|event| event["path"] == path && event["status"] == 499),
+            "{path}"
+        );
+        count += 1;
+    }
+    assert!(count >= 50, "only {count} requests reached the query frontend");
+}
+
+#[tokio::test(start_paused = true)]
+async fn anonymous_refusals_do_not_suppress_those_of_accounts() {
     let fixture = Fixture::with_accounts();
     for _ in 0..507 {
         assert_eq!(fixture.send(request("nobody", "a", "GET", "/config")).await, 401);

@@ -53,7 +53,7 @@ const READ_PATHS: &str = "
     runs runs/diagnosis curves active-queries alerts";
 const OPERATOR_PATHS: &str = "
     /services /config /runtime_config /log_level /flush /ring /memberlist /compactor/ring /compactor/status
-    /ingester/prepare_shutdown /ingester/shutdown active-queries/all /metrics";
+    /ingester/prepare_shutdown /ingester/shutdown active-queries/all /metrics /ruler/rule_groups";
 
 fn kind(method: &Method, path: &str) -> Kind {
     let prefixes = ["/loki/api/v1/", "/api/v1/", "/api/prom/", "/prometheus/api/v1/"];

@@ -314,7 +314,7 @@ async fn metadata_responses_match_loki_format() {
             r#"{"cardinality":7,"jsonPath":["b","x"],"label":"b","parsers":["json"],"type":"int"}],"limit":1000}"#
         )
     );
-    assert_eq!(get_text("detected_field/a/values").await, r#"{"limit":1000,"values":["a","b"]}"#);
+    assert_eq!(get_text("detected_field/a/values").await, r#"{"values":["a","b"],"limit":1000}"#);
     let columns = get(&test_router(&services), "/api/v1/field-columns").await;
     assert_eq!(columns.text(), r#"{"fields":{"level":1.0,"status":0.25}}"#);
 }

@@ -46,6 +46,8 @@ pub struct MockServices {
     pub rejections: Mutex<Rejections>,
     /// If set, recorded calls fail with this error.
     pub error: Mutex<Option<Error>>,
+    /// Every call to the query frontend waits while this is locked.
+    pub query_gate: tokio::sync::Mutex<()>,
     pub calls: Mutex<Vec<String>>,
     /// The result of range, instant and volume queries. `None` yields a result without streams.
     pub data: Mutex<Option<QueryData>>,
@@ -128,6 +130,7 @@ impl Distributor for MockServices {
 #[async_trait]
 impl QueryFrontend for MockServices {
     async fn query_range(&self, q: RangeQuery) -> Result<QueryResponse> {
+        drop(self.query_gate.lock().await);
         let call = format!(
             "range tenant={} query={} start={} end={} step={} interval={} limit={} {:?}",
             q.tenant, q.query, q.start, q.end, q.step, q.interval, q.limit, q.direction
@@ -136,6 +139,7 @@ impl QueryFrontend for MockServices {
     }
 
     async fn query(&self, q: InstantQuery) -> Result<QueryResponse> {
+        drop(self.query_gate.lock().await);
         let call = format!(
             "instant tenant={} query={} time={} limit={} {:?}",
             q.tenant, q.query, q.time, q.limit, q.direction
@@ -144,31 +148,38 @@ impl QueryFrontend for MockServices {
     }
 
     async fn label_names(&self, r: MetadataRequest) -> Result<Vec<String>> {
+        drop(self.query_gate.lock().await);
         self.record_call(describe_metadata_call("names", &r), self.names.lock().unwrap().clone())
     }
 
     async fn label_values(&self, r: MetadataRequest, name: &str) -> Result<Vec<String>> {
+        drop(self.query_gate.lock().await);
         let call = describe_metadata_call(&format!("values of {name}"), &r);
         self.record_call(call, self.names.lock().unwrap().clone())
     }
 
     async fn series(&self, r: MetadataRequest) -> Result<Vec<StreamStats>> {
+        drop(self.query_gate.lock().await);
         self.record_call(describe_metadata_call("series", &r), self.series.lock().unwrap().clone())
     }
 
     async fn summarize(&self, _: SummaryQuery) -> Result<SummaryResponse> {
+        drop(self.query_gate.lock().await);
         Err(unexpected_call())
     }
 
     async fn tail(&self, _: TailQuery) -> Result<TailStream> {
+        drop(self.query_gate.lock().await);
         Err(unexpected_call())
     }
     async fn index_stats(&self, r: MetadataRequest) -> Result<IndexStats> {
+        drop(self.query_gate.lock().await);
         let call = describe_metadata_call("stats", &r);
         self.record_call(call, IndexStats { streams: 1, chunks: 2, bytes: 3, entries: 4 })
     }
 
     async fn volume(&self, q: VolumeQuery) -> Result<QueryResponse> {
+        drop(self.query_gate.lock().await);
         let call = format!(
             "volume tenant={} query={} start={} end={} step={} limit={} labels={:?} by_name={}",
             q.tenant, q.query, q.start, q.end, q.step, q.limit, q.target_labels, q.by_name
@@ -177,16 +188,19 @@ impl QueryFrontend for MockServices {
     }
 
     async fn stored_volumes(&self, r: MetadataRequest, label: &str) -> Result<StoredVolumes> {
+        drop(self.query_gate.lock().await);
         self.record_call(describe_metadata_call(label, &r), StoredVolumes::default())
     }
 
     async fn detected_labels(&self, r: MetadataRequest) -> Result<Vec<DetectedLabel>> {
+        drop(self.query_gate.lock().await);
         let names = self.names.lock().unwrap().clone();
         let label = |name| DetectedLabel { name, cardinality: 2 };
         self.record_call(describe_metadata_call("labels", &r), names.into_iter().map(label).collect())
     }
 
     async fn detected_fields(&self, q: DetectedFieldsQuery) -> Result<Vec<DetectedField>> {
+        drop(self.query_gate.lock().await);
         let names = self.names.lock().unwrap().clone();
         let field = |(i, name): (usize, String)| DetectedField {
             json_path: if i == 0 { vec![] } else { vec![name.clone(), "x".into()] },
@@ -200,11 +214,13 @@ impl QueryFrontend for MockServices {
     }
 
     async fn detected_field_values(&self, q: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
+        drop(self.query_gate.lock().await);
         let call = describe_fields_call(&format!("values of {name}"), &q);
         self.record_call(call, self.names.lock().unwrap().clone())
     }
 
     async fn field_columns(&self, r: MetadataRequest) -> Result<FieldColumnStats> {
+        drop(self.query_gate.lock().await);
         let fields = [("level".to_owned(), 4), ("status".to_owned(), 1)].into();
         self.record_call(describe_metadata_call("columns", &r), FieldColumnStats { entries: 4, fields })
     }
@@ -322,6 +338,7 @@ pub fn deps(services: &Arc<MockServices>, config: Config, auth: Option<Arc<Auth>
         registry: Registry::new(),
         node: services.clone(),
         limits: Arc::new(Arc::new(Limits::loki())),
+        query_memory: Default::default(),
         distributor: Some(services.clone()),
         frontend: Some(services.clone()),
         parquet_encoders: None,
@@ -368,13 +385,16 @@ pub async fn get(router: &Router, uri: &str) -> TestResponse {
 /// Behaves like a tenant that has no rules and rejects new ones.
 #[async_trait]
 impl Rules for MockServices {
+    async fn tenants(&self) -> Result<Vec<TenantId>> {
+        Ok(Vec::new())
+    }
     async fn groups(&self, _: &TenantId, _: &LabelPolicy, _: &GroupFilter) -> Result<String> {
         Err(Error::new(Kind::NotFound, "no rule groups found"))
     }
     async fn group(&self, _: &TenantId, _: &LabelPolicy, _: &str, _: &str) -> Result<String> {
         Err(Error::new(Kind::NotFound, "group does not exist"))
     }
-    async fn set_group(&self, _: &TenantId, _: &LabelPolicy, _: &str, text: &str) -> Result<()> {
+    async fn set_group(&self, _: &TenantId, _: &LabelPolicy, _: &str, text: &str) -> Result<String> {
         Err(Error::invalid(format!("rejected: {text}")))
     }
     async fn delete(&self, _: &TenantId, _: &LabelPolicy, _: &str, _: Option<&str>) -> Result<()> {

@@ -117,6 +117,7 @@ async fn records_request_metrics_per_route() {
 async fn omits_routes_of_disabled_roles() {
     let services = Arc::new(MockServices::default());
     let router = router(ApiDeps {
+        query_memory: Default::default(),
         config: Config { auth_enabled: false, ..Config::default() },
         clock: Arc::new(ManualClock::default()),
         registry: Registry::new(),

@@ -7,21 +7,30 @@ use crate::route::Route;
 
 /// What a request did. This is the stream label `action`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
     /// Read entries, or anything computed from them.
     Query,
+    /// Read all entries of a query.
     Export,
+    /// Start a live tail.
     Tail,
     /// Read rules, delete requests, limits or the state of the cluster.
     Inspect,
+    /// Create a delete request.
     Delete,
+    /// Cancel a delete request.
     CancelDelete,
+    /// Store a rule group.
     SetRules,
+    /// Delete rule groups.
     DeleteRules,
+    /// Cancel a running query.
     CancelQuery,
     /// Flush, shut down, change the log level, or forget an ingester.
     Operate,
+    /// Sign in to the web UI.
     SignIn,
+    /// Sign out of the web UI.
     SignOut,
     /// Any request that was not authenticated or not authorized, and any failed sign-in.
     Refused,
@@ -32,7 +41,7 @@ impl Action {
     ///
     /// The access level decides whether a route is recorded, so that a new route is by default. The path only
     /// selects a more specific action.
-    pub(super) fn for_request(route: &Route, method: &Method) -> Option<Self> {
+    pub fn for_request(route: &Route, method: &Method) -> Option<Self> {
         let path = route.path;
         let is_get = matches!(*method, Method::GET | Method::HEAD) && !route.has_mutating_get;
         let is_delete = method == Method::DELETE;
@@ -54,6 +63,16 @@ impl Action {
             Access::Admin if is_delete => Self::CancelQuery,
             Access::Admin | Access::Operate => Self::Operate,
         })
+    }
+
+    /// Returns `true` if the request reads entries, or anything computed from them.
+    pub fn reads_entries(self) -> bool {
+        matches!(self, Self::Query | Self::Export | Self::Tail)
+    }
+
+    /// Returns `false` for the actions that anyone can attempt, and that touch no data.
+    pub(super) fn needs_admission(self) -> bool {
+        !matches!(self, Self::SignIn | Self::SignOut | Self::Refused)
     }
 
     pub(super) fn is_change(self) -> bool {

@@ -1,9 +1,8 @@
-//! Turns what is known about a request into events: JSON lines of bounded size, one per tenant.
+//! Turns what is known about a request into events: JSON lines, one per tenant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::Request;
 use http::{HeaderMap, HeaderValue, Method, Uri};
@@ -13,21 +12,28 @@ use skald_http::tenant::TENANT_HEADER;
 use skald_model::{LabelPolicy, Labels, TenantId, Timestamp, rfc3339};
 use skald_runtime::http::PeerAddress;
 
-use super::CLIENT_CLOSED_REQUEST;
 use super::action::Action;
+use super::quota::Client;
 use crate::{Account, AccountKind};
 
-/// Maximum size of a field that holds LogQL, in bytes.
-pub(super) const MAX_QUERY_BYTES: usize = 8 << 10;
-/// Maximum size of any other field, in bytes.
+/// Maximum size of a parameter of a request that was not admitted, in bytes.
+const MAX_EXCERPT_BYTES: usize = 8 << 10;
+/// The same if anyone could have sent the request. Also the maximum size of the fields that are not parameters.
 const MAX_VALUE_BYTES: usize = 512;
+/// Memory charged for an event in addition to its line. It covers the fields that the outcome adds.
+pub(super) const EVENT_OVERHEAD_BYTES: usize = 512;
 /// Maximum size of an event that the process log repeats for each tenant of a request, in bytes.
 const MAX_REPEATED_BYTES: usize = 1024;
 
-/// The recorded parameters that hold queries. No parameter is recorded unless it is listed here or below, so
-/// that credentials in a URL never are.
-const QUERY_PARAMS: [&str; 6] = ["query", "match", "match[]", "baseline", "regexp", "text"];
-const OTHER_PARAMS: [&str; 18] = [
+/// No other parameter is recorded, so that credentials in a URL never are.
+const RECORDED_PARAMS: [&str; 25] = [
+    "query",
+    "match",
+    "match[]",
+    "baseline",
+    "regexp",
+    "text",
+    "group",
     "start",
     "end",
     "since",
@@ -51,7 +57,6 @@ const OTHER_PARAMS: [&str; 18] = [
 /// An audit event, ready to be stored.
 #[derive(Debug)]
 pub(super) struct Event {
-    pub(super) class: Class,
     pub(super) labels: Labels,
     pub(super) timestamp: Timestamp,
     pub(super) line: String,
@@ -59,19 +64,25 @@ pub(super) struct Event {
     pub(super) summary: Option<String>,
 }
 
-/// Each class has its own queue capacity, so that a flood of one cannot displace the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
-    /// Requests that changed something, or may have.
-    Change,
-    /// Reads, sign-ins, and changes that were rejected as invalid.
-    Read,
-    /// Everything that a client without credentials can cause.
-    Refusal,
+impl Event {
+    /// Returns what the event counts toward a quota, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.line.len() + EVENT_OVERHEAD_BYTES
+    }
+}
+
+/// How a request ended.
+#[derive(Clone, Copy, Serialize)]
+pub(super) struct Outcome {
+    pub(super) status: u16,
+    pub(super) duration_ms: u64,
 }
 
 /// What is known about a request. Most are pushes, which are not recorded, so a new draft copies no text.
+#[derive(Clone)]
 pub(super) struct Draft {
+    /// Links the events of a request, and keeps those of equal requests from being deduplicated.
+    id: u64,
     method: Method,
     uri: Uri,
     client: Option<PeerAddress>,
@@ -84,17 +95,16 @@ pub(super) struct Draft {
     /// The tenant that the request is for. It has not been authorized if the request is refused.
     pub(super) tenant: Option<TenantId>,
     pub(super) policy: LabelPolicy,
-    /// The parameters that the handler parsed. If `None`, those of the URL are recorded.
+    /// The parameters, once they are parsed. Until then, excerpts of those in the URL are recorded.
     pub(super) params: Option<Details>,
     pub(super) details: Details,
 }
 
 /// The fields of an event that only some requests have.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Details {
     fields: BTreeMap<&'static str, String>,
-    /// The fields that exceeded their limit.
-    truncated: BTreeSet<&'static str>,
+    is_truncated: bool,
 }
 
 #[derive(Serialize)]
@@ -107,12 +117,14 @@ struct Line<'a> {
     account: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     account_kind: Option<AccountKind>,
-    status: u16,
-    duration_ms: u128,
+    #[serde(flatten)]
+    outcome: Option<Outcome>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pending: bool,
     #[serde(flatten)]
     details: &'a BTreeMap<&'static str, String>,
-    #[serde(flatten)]
-    policy: &'a BTreeMap<&'static str, String>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    label_policy: &'a str,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     truncated: bool,
 }
@@ -120,6 +132,7 @@ struct Line<'a> {
 impl Draft {
     pub(super) fn new(request: &Request) -> Self {
         Self {
+            id: skald_runtime::random(),
             method: request.method().clone(),
             uri: request.uri().clone(),
             client: request.extensions().get().copied(),
@@ -135,32 +148,36 @@ impl Draft {
         }
     }
 
-    /// Returns `true` if a client without credentials can cause this event.
-    pub(super) fn is_anonymous_refusal(&self, action: Action) -> bool {
-        self.account.is_none() && matches!(action, Action::Refused | Action::SignIn | Action::SignOut)
+    /// Returns whose quota the request uses.
+    pub(super) fn client(&self) -> Client {
+        match (&self.account, &self.tenant, self.action) {
+            (Some(account), ..) => Client::Account(account.name().to_owned()),
+            (_, _, Some(Action::Refused | Action::SignIn | Action::SignOut)) | (_, None, _) => {
+                Client::Anonymous
+            }
+            (_, Some(tenant), _) => Client::Tenant(tenant.clone()),
+        }
     }
 
-    /// Returns one event for each tenant of the request, or a single one that belongs to no tenant.
-    pub(super) fn into_events(
-        mut self,
+    /// Gives a request that was not admitted a single event.
+    pub(super) fn keep_one_tenant(&mut self) {
+        // A refused client chooses its tenant freely. It must not create streams, nor write to the trail
+        // of a tenant that it does not belong to.
+        let is_refused = self.action == Some(Action::Refused);
+        let is_member =
+            |tenant: &TenantId| self.account.as_ref().is_some_and(|account| account.names_tenant(tenant));
+        self.tenant.take_if(|tenant| tenant.is_multi_tenant() || (is_refused && !is_member(tenant)));
+    }
+
+    /// Returns one event for each tenant of the request, or a single one that belongs to no tenant. Without an
+    /// `outcome`, they announce the request.
+    pub(super) fn events(
+        &self,
         action: Action,
-        status: u16,
+        outcome: Option<Outcome>,
         now: Timestamp,
-        duration: Duration,
     ) -> impl Iterator<Item = Event> {
-        let class = match action {
-            Action::Refused => Class::Refusal,
-            _ if self.is_anonymous_refusal(action) => Class::Refusal,
-            _ if action.is_change() && !(400..CLIENT_CLOSED_REQUEST).contains(&status) => Class::Change,
-            _ => Class::Read,
-        };
-        if class == Class::Refusal {
-            // A refused client chooses its tenant freely. It must not create streams, nor write to the trail
-            // of a tenant that it does not belong to.
-            let account = self.account.as_deref();
-            self.tenant.take_if(|tenant| !account.is_some_and(|account| account.names_tenant(tenant)));
-        }
-        let details = self.take_details(class);
+        let details = self.shared_details();
         let mut tenants: Vec<_> = self.tenant.iter().flat_map(TenantId::tenants).map(Some).collect();
         if tenants.is_empty() {
             tenants.push(None);
@@ -168,10 +185,7 @@ impl Draft {
         let time = rfc3339::format(now);
         let id: BTreeMap<_, _> = details.fields.get("id").map(|id| ("id", id.clone())).into_iter().collect();
         tenants.into_iter().enumerate().map(move |(index, tenant)| {
-            let mut policy = Details::default();
-            if let Some(tenant) = &tenant {
-                policy.append("label_policy", &self.policy.for_tenant(tenant).to_string(), MAX_QUERY_BYTES);
-            }
+            let policy = tenant.as_ref().map(|tenant| self.policy.for_tenant(tenant).to_string());
             let tenant = tenant.as_ref().map(TenantId::as_str);
             let line = Line {
                 time: &time,
@@ -179,36 +193,36 @@ impl Draft {
                 tenant,
                 account: self.account.as_deref().map(Account::name),
                 account_kind: self.account.as_deref().map(Account::kind),
-                status,
-                duration_ms: duration.as_millis(),
+                outcome,
+                pending: outcome.is_none(),
                 details: &details.fields,
-                policy: &policy.fields,
-                truncated: !(details.truncated.is_empty() && policy.truncated.is_empty()),
+                label_policy: policy.as_deref().unwrap_or_default(),
+                truncated: details.is_truncated,
             };
             let labels =
                 tenant.map(|tenant| ("tenant", tenant)).into_iter().chain([("action", action.name())]);
             let encode =
                 |line: &Line<'_>| serde_json::to_string(line).expect("an event has only string keys");
-            let text = encode(&line);
+            let mut text = encode(&line);
+            text.shrink_to_fit();
             let summary = (index > 0 && text.len() > MAX_REPEATED_BYTES)
                 .then(|| encode(&Line { details: &id, ..line }));
-            Event { class, labels: Labels::from_pairs(labels), timestamp: now, line: text, summary }
+            Event { labels: Labels::from_pairs(labels), timestamp: now, line: text, summary }
         })
     }
 
     /// Returns the fields that the events of all tenants share.
-    fn take_details(&mut self, class: Class) -> Details {
-        let is_anonymous = class == Class::Refusal && self.account.is_none();
-        let mut details = self.params.take().unwrap_or_else(|| {
-            let max_bytes = if is_anonymous { MAX_VALUE_BYTES } else { MAX_QUERY_BYTES };
+    fn shared_details(&self) -> Details {
+        let mut details = self.params.clone().unwrap_or_else(|| {
+            let max_bytes =
+                if self.client() == Client::Anonymous { MAX_VALUE_BYTES } else { MAX_EXCERPT_BYTES };
             Details::from_params(&Params::from_uri(&self.uri).unwrap_or_default(), max_bytes)
         });
+
         // What the handler noted takes precedence over what the client sent.
-        let Details { fields, truncated } = std::mem::take(&mut self.details);
-        details.truncated.extend(truncated);
-        details.fields.extend(fields);
-        // Keeps equal events with the same timestamp from being deduplicated.
-        details.add("id", &format!("{:016x}", skald_runtime::random()));
+        details.is_truncated |= self.details.is_truncated;
+        details.fields.extend(self.details.fields.clone());
+        details.add("id", &format!("{:016x}", self.id));
         details.add("method", self.method.as_str());
         details.add("path", self.uri.path());
         details.add("route", self.route.unwrap_or_default());
@@ -227,22 +241,31 @@ impl Draft {
 }
 
 impl Details {
-    /// Copies the parameters that are recorded, up to `max_bytes` for each field.
-    pub(super) fn from_params(params: &Params, max_bytes: usize) -> Self {
+    /// Copies the recorded parameters and the `document` in the body, if any, without truncating them.
+    pub(super) fn whole(params: &Params, document: &str) -> Self {
+        let mut details = Self::from_params(params, usize::MAX);
+        details.append("query", document, usize::MAX);
+        details
+    }
+
+    /// Copies the start of each recorded parameter.
+    pub(super) fn excerpts(params: &Params) -> Self {
+        Self::from_params(params, MAX_EXCERPT_BYTES)
+    }
+
+    fn from_params(params: &Params, max_bytes: usize) -> Self {
         let mut details = Self::default();
-        for (names, limit) in [(&QUERY_PARAMS[..], MAX_QUERY_BYTES), (&OTHER_PARAMS[..], MAX_VALUE_BYTES)] {
-            for &name in names {
-                let field = match name {
-                    "match[]" => "match",
-                    "time" => "query_time",
-                    "request_id" => "delete_request_id",
-                    name => name,
-                };
-                // Handlers read only the first value of the other parameters.
-                let count = if matches!(field, "query" | "match") { usize::MAX } else { 1 };
-                for value in params.all(name).take(count) {
-                    details.append(field, value, limit.min(max_bytes));
-                }
+        for name in RECORDED_PARAMS {
+            let field = match name {
+                "match[]" => "match",
+                "time" => "query_time",
+                "request_id" => "delete_request_id",
+                name => name,
+            };
+            // Handlers read only the first value of the other parameters.
+            let count = if matches!(field, "query" | "match") { usize::MAX } else { 1 };
+            for value in params.all(name).take(count) {
+                details.append(field, value, max_bytes);
             }
         }
         details
@@ -254,32 +277,18 @@ impl Details {
     }
 
     /// Appends `value` to a field as a line of its own, and truncates the field to `max_bytes`.
-    ///
-    /// A field that is too long first loses its repeated whitespace, so that padding does not displace text.
-    pub(super) fn append(&mut self, name: &'static str, value: &str, max_bytes: usize) {
+    fn append(&mut self, name: &'static str, value: &str, max_bytes: usize) {
         if value.trim().is_empty() {
             return;
         }
         let field = self.fields.entry(name).or_default();
-        let is_too_long = field.len() + usize::from(!field.is_empty()) + value.len() > max_bytes;
-        if is_too_long && self.truncated.insert(name) {
-            *field = collapse_whitespace(field, max_bytes);
-        }
-        let collapsed = self.truncated.contains(name).then(|| collapse_whitespace(value, max_bytes));
-        let value = collapsed.as_deref().unwrap_or(value);
         if !field.is_empty() && field.len() < max_bytes {
             field.push('\n');
         }
         let end = value.floor_char_boundary(max_bytes.saturating_sub(field.len()));
         field.push_str(&value[..end]);
+        self.is_truncated |= end < value.len();
     }
-}
-
-/// Keeps the first character of each run of whitespace, and returns at most `max_chars` characters.
-fn collapse_whitespace(text: &str, max_chars: usize) -> String {
-    let mut in_run = false;
-    let is_kept = |c: &char| !(std::mem::replace(&mut in_run, c.is_whitespace()) && c.is_whitespace());
-    text.chars().filter(is_kept).take(max_chars).collect()
 }
 
 /// Returns the last address in `X-Forwarded-For`. The nearest proxy adds it, and the client chooses the others.
@@ -293,23 +302,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn collapses_whitespace_only_in_long_fields() {
-        let field = |values: &[&str]| {
-            let mut details = Details::default();
-            for value in values {
-                details.append("query", value, 8);
-            }
-            details.fields["query"].clone()
-        };
-        assert_eq!(field(&["a      b"]), "a      b");
-        assert_eq!(field(&["a \t\n     b"]), "a b");
-        assert_eq!(field(&["a      b", " ", "c  d", "efg"]), "a b\nc d\n");
-    }
-
-    #[test]
     fn deduplicates_requested_tenants() {
         let request = Request::builder().header(TENANT_HEADER, "a|".repeat(600) + "b");
-        let mut draft = Draft::new(&request.body(axum::body::Body::empty()).unwrap());
-        assert_eq!(draft.take_details(Class::Refusal).fields["requested_tenant"], "a|b");
+        let draft = Draft::new(&request.body(axum::body::Body::empty()).unwrap());
+        assert_eq!(draft.shared_details().fields["requested_tenant"], "a|b");
     }
 }

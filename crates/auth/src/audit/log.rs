@@ -5,20 +5,21 @@ use std::time::Duration;
 
 use prometheus::{IntCounter, Registry};
 use skald_model::batch::Entries;
-use skald_model::{EntryRef, Kind, Push, PushLabels, PushStream, TenantId};
+use skald_model::limits::RateLimit;
+use skald_model::{EntryRef, Error, Kind, Push, PushLabels, PushStream, TenantId};
 use skald_rpc::{Distributor, Rejections};
-use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::{Backoff, LogThrottle, MetricFactory, Tasks};
 use tokio::sync::{mpsc, oneshot};
 
-use super::event::{Class, Event};
+use super::event::{EVENT_OVERHEAD_BYTES, Event};
+use super::quota::{Class, QUEUE_BYTES, Room};
 
-/// Capacity of the queue for each [`Class`], in bytes.
-const CLASS_BYTES: usize = 4 << 20;
-/// Memory charged for an event in addition to its line.
-const EVENT_OVERHEAD_BYTES: usize = 256;
-/// Exceeds the number of events that fit in the budgets, so that no class can fill the channel.
-const CHANNEL_CAPACITY: usize = 4 * CLASS_BYTES / EVENT_OVERHEAD_BYTES;
+/// Exceeds the number of messages that have room, which are two for a change, so that no class can fill the channel.
+const CHANNEL_CAPACITY: usize = 5 * QUEUE_BYTES / EVENT_OVERHEAD_BYTES;
+/// A client may use its rate for this many seconds at once.
+const BURST_SECONDS: f64 = 128.0;
+/// How long a change waits until its event is stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A batch is complete once its lines reach this size.
 const BATCH_BYTES: usize = 1 << 20;
 /// The pause after a partial batch, which bounds the rate of WAL syncs.
@@ -27,20 +28,23 @@ const BACKOFF: Backoff = Backoff { min: Duration::from_millis(50), max: Duration
 /// Maximum duration of [`AuditLog::drain`], which delays shutdown while no ingester is available.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Stores audit events without delaying requests. Clones share the queue.
+/// Stores audit events. Clones share the queue.
 #[derive(Clone)]
 pub struct AuditLog {
     sender: mpsc::Sender<Message>,
-    /// Indexed by [`Class`].
-    budgets: [MemoryBudget; 3],
+    /// The rate of each client's reads, and of its changes.
+    pub(super) rate: RateLimit,
     drops: Arc<Drops>,
 }
 
-enum Message {
-    /// The reservation is held until the event is stored.
-    Event(Event, Reservation),
-    /// Completed once all earlier events are stored.
-    Barrier(oneshot::Sender<()>),
+/// The events of one request. Without any, it only waits for the earlier messages.
+#[derive(Default)]
+struct Message {
+    events: Vec<Event>,
+    /// Held until the events are stored.
+    room: Option<Arc<Room>>,
+    /// Completed if all events are stored, and dropped otherwise.
+    receipt: Option<oneshot::Sender<()>>,
 }
 
 /// Reports the events that are only in the process log.
@@ -58,12 +62,13 @@ struct Writer {
 }
 
 impl AuditLog {
-    /// Spawns a task on `tasks` that pushes events to `distributor`.
+    /// Spawns a task on `tasks` that pushes events to `distributor`. `bytes_per_second` limits each account.
     ///
     /// # Errors
     /// Fails if the metrics are already registered.
     pub fn start(
         distributor: Arc<dyn Distributor>,
+        bytes_per_second: u64,
         tasks: &Tasks,
         registry: &Registry,
     ) -> prometheus::Result<Self> {
@@ -79,29 +84,53 @@ impl AuditLog {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let writer = Writer { distributor, stored, drops: drops.clone(), throttle: LogThrottle::default() };
         tasks.spawn_cancellable("audit-log", writer.run(receiver));
-        Ok(Self { sender, budgets: std::array::from_fn(|_| MemoryBudget::new(CLASS_BYTES)), drops })
+
+        let bytes_per_second = bytes_per_second as f64;
+        let rate =
+            RateLimit { bytes_per_second, burst_bytes: BURST_SECONDS * bytes_per_second, allows_debt: true };
+        Ok(Self { sender, rate, drops })
     }
 
     /// Waits until the events that are queued now are stored, or for two seconds.
     pub async fn drain(&self) {
-        if self.budgets.iter().all(|budget| budget.used() == 0) {
-            return;
-        }
-        let (done, stored) = oneshot::channel();
-        let is_drained = self.sender.try_send(Message::Barrier(done)).is_ok()
-            && matches!(tokio::time::timeout(DRAIN_TIMEOUT, stored).await, Ok(Ok(())));
-        if !is_drained {
+        if !self.send_and_wait(Message::default(), DRAIN_TIMEOUT).await {
             tracing::warn!("failed to store the queued audit events in time; they are in the process log");
         }
     }
 
-    /// Queues `event`, or drops it if the capacity of its class is exhausted.
-    pub(super) fn enqueue(&self, event: Event) {
-        let class = event.class;
-        let memory = self.budgets[class as usize].try_reserve(event.line.capacity() + EVENT_OVERHEAD_BYTES);
-        if memory.is_none_or(|memory| self.sender.try_send(Message::Event(event, memory)).is_err()) {
+    /// Waits until `events` are durable. After an error, they may still be stored later.
+    pub(super) async fn store(&self, events: Vec<Event>, room: Arc<Room>) -> Result<(), Error> {
+        if self.send_and_wait(Message { events, room: Some(room), receipt: None }, STORE_TIMEOUT).await {
+            return Ok(());
+        }
+        Err(Error::unavailable(
+            "nothing was changed, because the request could not be stored in the audit log",
+        ))
+    }
+
+    /// Queues `events`. Only a refusal can lack `room`, and is then dropped.
+    pub(super) fn enqueue(&self, events: Vec<Event>, room: Option<Arc<Room>>) {
+        let message = Message { events, room, receipt: None };
+        let class = message.class();
+        if message.room.is_none() || self.sender.try_send(message).is_err() {
             self.drops.record(class, "the queue is full");
         }
+    }
+
+    async fn send_and_wait(&self, message: Message, timeout: Duration) -> bool {
+        let (receipt, stored) = oneshot::channel();
+        self.sender.try_send(Message { receipt: Some(receipt), ..message }).is_ok()
+            && matches!(tokio::time::timeout(timeout, stored).await, Ok(Ok(())))
+    }
+}
+
+impl Message {
+    fn class(&self) -> Class {
+        self.room.as_ref().map_or(Class::Refusal, |room| room.class)
+    }
+
+    fn bytes(&self) -> usize {
+        self.events.iter().map(Event::bytes).sum()
     }
 }
 
@@ -117,46 +146,68 @@ impl Drops {
 impl Writer {
     async fn run(self, mut receiver: mpsc::Receiver<Message>) {
         while let Some(first) = receiver.recv().await {
-            let (mut events, mut reservations, mut barriers) = (Vec::new(), Vec::new(), Vec::new());
-            let (mut next, mut bytes) = (Some(first), 0);
-            while let Some(message) = next {
-                match message {
-                    Message::Event(event, reservation) => {
-                        bytes += event.line.len();
-                        events.push(event);
-                        reservations.push(reservation);
-                    }
-                    Message::Barrier(barrier) => barriers.push(barrier),
-                }
-                next = if bytes < BATCH_BYTES { receiver.try_recv().ok() } else { None };
+            let mut bytes = first.bytes();
+            let mut batch = vec![first];
+            while bytes < BATCH_BYTES
+                && let Ok(message) = receiver.try_recv()
+            {
+                bytes += message.bytes();
+                batch.push(message);
             }
-            if !events.is_empty() {
-                self.store(events).await;
-            }
-            drop(reservations);
-            for barrier in barriers {
-                // The waiter may have timed out.
-                let _ = barrier.send(());
-            }
+
+            self.store(batch).await;
             if bytes < BATCH_BYTES {
                 tokio::time::sleep(BATCH_INTERVAL).await;
             }
         }
     }
 
-    /// Pushes `events` until each is stored or permanently rejected. Ingesters deduplicate the retries.
-    async fn store(&self, mut events: Vec<Event>) {
-        events.sort_by(|a, b| (a.labels.packed(), a.timestamp).cmp(&(b.labels.packed(), b.timestamp)));
-        let (tenant, push) = (TenantId::audit(), to_push(&events));
+    async fn store(&self, batch: Vec<Message>) {
+        let mut events = Vec::new();
+        for (position, message) in batch.iter().enumerate() {
+            events.extend(message.events.iter().map(|event| (position, event)));
+        }
+        events.sort_by_key(|(_, event)| (event.labels.packed(), event.timestamp));
+        let (positions, events): (Vec<usize>, Vec<&Event>) = events.into_iter().unzip();
+        let result =
+            if events.is_empty() { Ok(Rejections::default()) } else { self.push(to_push(&events)).await };
+
+        self.settle(batch, &positions, &result);
+    }
+
+    /// Counts the events of `batch` and sends its receipts. `positions` has the message of each pushed entry.
+    fn settle(&self, mut batch: Vec<Message>, positions: &[usize], result: &Result<Rejections, Error>) {
+        for (entry, position) in positions.iter().enumerate() {
+            let failure = match result {
+                Ok(rejections) => rejections.reason(entry).map(|reason| reason.description()),
+                Err(error) => Some(error.message.as_str()),
+            };
+            if let Some(reason) = failure {
+                self.drops.record(batch[*position].class(), reason);
+                batch[*position].receipt = None;
+            } else {
+                self.stored.inc();
+            }
+        }
+
+        for receipt in batch.into_iter().filter_map(|message| message.receipt) {
+            // The waiter may have timed out.
+            let _ = receipt.send(());
+        }
+    }
+
+    /// Sends `push` until each entry is stored or permanently rejected. Ingesters deduplicate the retries.
+    async fn push(&self, push: Push) -> Result<Rejections, Error> {
+        let tenant = TenantId::audit();
         let mut failures = 0u32;
         loop {
             let error = match self.distributor.push(&tenant, push.clone()).await {
                 Ok(rejections) => match rejections.to_error() {
                     Some(error) if rejections.iter().any(|(_, reason)| reason.is_retryable()) => error,
-                    _ => return self.count(&events, &rejections),
+                    _ => return Ok(rejections),
                 },
                 Err(error) if matches!(error.kind, Kind::InvalidArgument | Kind::TooLarge) => {
-                    return events.iter().for_each(|event| self.drops.record(event.class, &error.message));
+                    return Err(error);
                 }
                 Err(error) => error,
             };
@@ -167,19 +218,10 @@ impl Writer {
             tokio::time::sleep(BACKOFF.delay(failures)).await;
         }
     }
-
-    fn count(&self, events: &[Event], rejections: &Rejections) {
-        for (index, event) in events.iter().enumerate() {
-            match rejections.reason(index) {
-                Some(reason) => self.drops.record(event.class, reason.description()),
-                None => self.stored.inc(),
-            }
-        }
-    }
 }
 
 /// Builds a push of `events`, which must be grouped by labels.
-fn to_push(events: &[Event]) -> Push {
+fn to_push(events: &[&Event]) -> Push {
     let (mut streams, mut refs, mut body) = (Vec::new(), Vec::new(), Vec::new());
     for group in events.chunk_by(|a, b| a.labels == b.labels) {
         let start = refs.len() as u32;

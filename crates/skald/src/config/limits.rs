@@ -66,7 +66,7 @@ impl LimitsSection {
     pub(super) fn for_audit(&self) -> Result<Self, serde_json::Error> {
         Self::deserialize(serde_json::json!({
             "reject_old_samples": false,
-            "max_line_size": "1MB",
+            "max_line_size": "8MB",
             "discover_service_name": [],
             "discover_log_levels": false,
             // A retry could otherwise reach another shard, where it is not deduplicated.

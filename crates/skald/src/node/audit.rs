@@ -31,6 +31,7 @@ impl Audit {
         tasks: &Tasks,
         registry: &Registry,
     ) -> Result<Self> {
+        let rate_limit = config.audit.account_rate_limit;
         let config = skald_distributor::Config {
             stream_cache_bytes: 1 << 20,
             hedge_after: config.distributor.hedge_after,
@@ -41,7 +42,7 @@ impl Audit {
         let distributor =
             Distributor::new(&config, clock.clone(), limits.clone(), topology.clone(), &Registry::new())?;
         let distributor = Arc::new(distributor);
-        Ok(Self { log: AuditLog::start(distributor.clone(), tasks, registry)?, distributor })
+        Ok(Self { log: AuditLog::start(distributor.clone(), rate_limit, tasks, registry)?, distributor })
     }
 
     /// Stores the queued events. Called after requests have drained, and before the roles stop.

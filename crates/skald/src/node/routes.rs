@@ -71,6 +71,7 @@ pub(super) fn http_router(
         registry: context.registry.clone(),
         node: process,
         limits: context.limits.clone(),
+        query_memory: context.query_memory.clone(),
         distributor: services.distributor,
         frontend: services.frontend,
         parquet_encoders: Some(Arc::new(ParquetEncoderFactory)),

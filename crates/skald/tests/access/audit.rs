@@ -49,15 +49,16 @@ fn stores_events_whatever_the_tenant_limits() {
     assert_eq!(server.send_as("ann", "POST", "/loki/api/v1/rules/ns", &[], Some(RULES)).0, 202);
     assert_eq!(server.send_as("ann", "GET", "/loki/api/v1/labels", &[("X-Scope-OrgID", "b")], None).0, 403);
 
-    let delete = wait_for_event(&server, r#"{tenant="a", action="delete"} | json | account="ann""#);
+    let delete =
+        wait_for_event(&server, r#"{tenant="a", action="delete"} | json | account="ann" | status < 300"#);
     assert_eq!((&delete["query"], &delete["client"]), (&"{app=\"x\"}".into(), &"127.0.0.1".into()));
     assert_contains(
         &server.get_as("ann", "/loki/api/v1/delete").1,
         &[delete["delete_request_id"].as_str().unwrap()],
     );
-    let rules = wait_for_event(&server, r#"{action="set_rules"}"#);
+    let rules = wait_for_event(&server, r#"{action="set_rules"} | json | status < 300"#);
     assert_eq!((&rules["rule_namespace"], &rules["rule_group"]), (&"ns".into(), &"errors".into()));
-    assert_eq!(rules["query"], "rate({app=\"x\"}[1m])");
+    assert_eq!(rules["query"], RULES);
     assert_eq!(wait_for_event(&server, r#"{action="refused"}"#)["requested_tenant"], "b");
 }
 
@@ -111,7 +112,7 @@ fn team_reads_only_its_own_trail() {
         assert_eq!(server.send_as("root", "POST", &delete_url(), &[("X-Scope-OrgID", tenant)], None).0, 204);
     }
     wait_for_event(&server, r#"{tenant="b"}"#);
-    let visible = events(&server, "team-a", r#"{action=~".+"}"#);
+    let visible = events(&server, "team-a", r#"{action=~".+"} |= `pending`"#);
     assert_eq!(visible.iter().map(|event| &event["tenant"]).collect::<Vec<_>>(), ["a"]);
     let read = wait_for_event(&server, r#"{tenant="_audit"} | json | account="team-a""#);
     assert_eq!(read["label_policy"], "_audit\t{tenant=\"a\"}");
@@ -134,7 +135,7 @@ fn stores_the_last_events_before_a_shutdown_and_ignores_the_log_level() {
 
     let events = events(&start(), "auditor", r#"{action=~"query|operate"}"#);
     let paths: Vec<_> = events.iter().map(|event| &event["path"]).collect();
-    assert_eq!(paths, ["/log_level", "/loki/api/v1/labels", "/ingester/shutdown"]);
+    assert_eq!(paths, ["/log_level", "/log_level", "/loki/api/v1/labels", "/ingester/shutdown"]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod running;
 mod secrets;
 #[path = "../support/mod.rs"]
 mod support;
+mod tenants;
 
 use std::path::PathBuf;
 

@@ -2,13 +2,13 @@
 //! `baseline_offset`.
 
 use skald_analysis::Selection;
-use skald_http::error::ApiError;
+use skald_http::error::{ApiError, invalid};
 use skald_model::{TimeRange, Timestamp};
 
-use super::{AnalysisRequest, invalid};
+use super::AnalysisRequest;
 use crate::request::time::{parse_seconds_or_duration, parse_timestamp};
 
-impl AnalysisRequest {
+impl AnalysisRequest<'_> {
     /// Returns the entries that `selection` is compared with: one query in up to two disjoint, non-empty time
     /// ranges, oldest first.
     ///

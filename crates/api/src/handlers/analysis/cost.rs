@@ -1,16 +1,16 @@
 //! The cost endpoint.
 
-use axum::extract::{Request, State};
-use skald_analysis::{Selection, cost};
-use skald_http::error::{ApiError, HandlerResult};
+use skald_analysis::cost;
+use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::syntax::parse_selector_with_budget;
 use skald_model::label_text::is_label_name;
 use skald_model::regex::RegexBudget;
 use skald_model::{QueryBounds, Selector};
 
-use super::{AnalysisRequest, invalid, respond};
+use super::AnalysisRequest;
 use crate::handlers::query::QueryState;
+use crate::request::context::RequestContext;
 
 const DEFAULT_GROUPS: usize = 100;
 const MAX_GROUPS: usize = 5000;
@@ -18,16 +18,16 @@ const DEFAULT_PATTERNS: usize = 10;
 const MAX_PATTERNS: usize = 100;
 
 /// `GET` and `POST /api/v1/cost`
-pub(crate) async fn cost(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let request = AnalysisRequest::parse(state, request).await?;
+pub(crate) async fn cost(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = AnalysisRequest::new(&state, &request)?;
     let by = Some(request.params.first("by")).filter(|by| !by.is_empty()).unwrap_or(cost::SERVICE_NAME);
     if !is_label_name(by) || by.starts_with("__") {
         return Err(invalid("by", format!("expected the name of one stream label, got {by:?}")));
     }
     let selector = selector(&request).await?;
     let range = request.limits.clamp(request.time_range()?, request.now)?;
-    let selection = Selection { query: selector.to_string(), range };
-    request.limits.check_query(&selection.query)?;
+    request.check_query(&selector.to_string()).await?;
+
     let parameters = cost::Request {
         selector,
         range,
@@ -35,14 +35,14 @@ pub(crate) async fn cost(State(state): State<QueryState>, request: Request) -> H
         limit: request.count("limit", DEFAULT_GROUPS, 1..=MAX_GROUPS)?,
         group: request.params.first("group").to_owned(),
         patterns: request.count("patterns", DEFAULT_PATTERNS, 0..=MAX_PATTERNS)?,
-        limits: request.state.limits.for_query(&request.analyzer.tenant),
+        limits: request.shared.limits.for_query(&request.analyzer.tenant),
         now: request.now,
     };
-    respond(&request.run("cost", &selection, cost::report(&request.analyzer, parameters)).await?)
+    request.responder().json(cost::report(&request.analyzer, parameters).await?).await
 }
 
 /// Parses the parameter `query`. Without it, all streams count.
-async fn selector(request: &AnalysisRequest) -> Result<Selector, ApiError> {
+async fn selector(request: &AnalysisRequest<'_>) -> Result<Selector, ApiError> {
     let text = request.params.first("query").trim().to_owned();
     if text.is_empty() {
         return Ok(Selector::default());

@@ -1,15 +1,15 @@
 //! The curves endpoint.
 
-use axum::extract::{Request, State};
 use skald_analysis::curves::{self, Axis, MAX_RUNS};
-use skald_http::error::{ApiError, HandlerResult};
+use skald_http::error::{ApiError, HandlerResult, invalid};
 
-use super::{AnalysisRequest, invalid, respond};
+use super::AnalysisRequest;
 use crate::handlers::query::QueryState;
+use crate::request::context::RequestContext;
 
 /// `GET` and `POST /api/v1/curves`
-pub(crate) async fn curves(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let request = AnalysisRequest::parse(state, request).await?;
+pub(crate) async fn curves(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = AnalysisRequest::new(&state, &request)?;
     let count = request.params.all("query").count();
     if count > MAX_RUNS {
         return Err(invalid("query", format!("expected at most {MAX_RUNS} queries, got {count}")));
@@ -24,11 +24,11 @@ pub(crate) async fn curves(State(state): State<QueryState>, request: Request) ->
         built_in.find(|axis| axis.name() == name).unwrap_or(Axis::Field(name))
     });
     let report = curves::report(&request.analyzer, &runs, field.as_deref(), axis);
-    respond(&request.run("curves", &runs[0], report).await?)
+    request.responder().json(report.await?).await
 }
 
 /// Returns the field that the optional `parameter` names.
-fn field_name(request: &AnalysisRequest, parameter: &str) -> Result<Option<String>, ApiError> {
+fn field_name(request: &AnalysisRequest<'_>, parameter: &str) -> Result<Option<String>, ApiError> {
     let text = request.params.first(parameter);
     let error = || invalid(parameter, "expected the name of a numeric field, such as loss");
     (!text.is_empty()).then(|| curves::field_name(text).ok_or_else(error)).transpose()

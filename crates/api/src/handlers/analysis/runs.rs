@@ -1,41 +1,43 @@
 //! The runs endpoints.
 
-use axum::extract::{Request, State};
 use skald_analysis::runs;
-use skald_http::error::{ApiError, HandlerResult};
+use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::label_text::is_label_name;
 
-use super::{AnalysisRequest, invalid, respond};
+use super::AnalysisRequest;
 use crate::handlers::query::QueryState;
+use crate::request::context::RequestContext;
 
 const DEFAULT_LIMIT: usize = 1000;
 const MAX_LIMIT: usize = 10_000;
 const MAX_KEY_BYTES: usize = 128;
 
 /// `GET` and `POST /api/v1/runs`
-pub(crate) async fn list(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let request = AnalysisRequest::parse(state, request).await?;
+pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
     let (by, limit) = (key(&request)?, request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?);
     let list = runs::list(&request.analyzer, &selection, by, limit, request.now);
-    respond(&request.run("runs", &selection, list).await?)
+    request.responder().json(list.await?).await
 }
 
 /// `GET` and `POST /api/v1/runs/diagnosis`
-pub(crate) async fn diagnosis(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let request = AnalysisRequest::parse(state, request).await?;
+pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
     let (by, id) = (key(&request)?, request.params.first("run"));
     if id.is_empty() {
         return Err(invalid("run", "it is required; expected the ID of a run"));
     }
-    let report = runs::diagnose(&request.analyzer, &selection, by, id, request.now);
-    let report = request.run("runs", &selection, report).await?;
-    respond(&report.ok_or_else(|| invalid("run", format!("there is no run {id:?} in this time range")))?)
+    let report = runs::diagnose(&request.analyzer, &selection, by, id, request.now).await?;
+    request
+        .responder()
+        .json(report.ok_or_else(|| invalid("run", format!("there is no run {id:?} in this time range")))?)
+        .await
 }
 
 /// Returns the parameter `by`.
-fn key(request: &AnalysisRequest) -> Result<Option<&str>, ApiError> {
+fn key(request: &RequestContext) -> Result<Option<&str>, ApiError> {
     let by = request.params.first("by");
     if by.len() > MAX_KEY_BYTES || !(by.is_empty() || is_label_name(by)) {
         return Err(invalid("by", format!("expected the name of a label or field, got {by:?}")));

@@ -4,10 +4,10 @@ use axum::extract::ws::Utf8Bytes;
 use skald_model::{LogEntry, rfc3339};
 use skald_rpc::tail::{DroppedEntries, TailBatch};
 
-use crate::response::chunks::RowWriter;
+use crate::response::chunks::{CHUNK_BYTES, RowWriter};
 use crate::response::json;
 use crate::response::legacy::LegacyStreamWriter;
-use crate::response::streams::{EncodingFlags, StreamWriter};
+use crate::response::streams::{EncodingFlags, StreamWriter, labels_bytes};
 
 /// Maximum number of entries per frame, as in Loki.
 const MAX_FRAME_ENTRIES: usize = 100;
@@ -22,18 +22,23 @@ pub(super) struct FrameEncoder {
 
 impl FrameEncoder {
     /// Splits a batch into frames, in order. Dropped entries are reported in the first frame.
-    pub(super) fn encode(&self, batch: TailBatch) -> Vec<Utf8Bytes> {
-        let TailBatch { mut entries, dropped } = batch;
-        let mut frames = Vec::with_capacity(entries.len() / MAX_FRAME_ENTRIES + 1);
-        let mut dropped = Some(dropped);
-        loop {
-            let rest = entries.split_off(entries.len().min(MAX_FRAME_ENTRIES));
-            frames.push(self.encode_frame(entries, &dropped.take().unwrap_or_default()));
-            if rest.is_empty() {
-                return frames;
+    pub(super) fn encode(&self, batch: TailBatch) -> impl Iterator<Item = Utf8Bytes> {
+        let mut entries = batch.entries.into_iter();
+        let mut dropped = Some(batch.dropped);
+        std::iter::from_fn(move || {
+            let mut frame = Vec::new();
+            let mut bytes = 0;
+            while frame.len() < MAX_FRAME_ENTRIES
+                && bytes < CHUNK_BYTES
+                && let Some(entry) = entries.next()
+            {
+                bytes += entry.line.len() + labels_bytes(&entry.labels);
+                frame.push(entry);
             }
-            entries = rest;
-        }
+
+            let has_content = !frame.is_empty() || dropped.is_some();
+            has_content.then(|| self.encode_frame(frame, &dropped.take().unwrap_or_default()))
+        })
     }
 
     fn encode_frame(&self, entries: Vec<LogEntry>, dropped: &DroppedEntries) -> Utf8Bytes {

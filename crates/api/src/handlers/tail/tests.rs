@@ -39,7 +39,8 @@ fn check(header: Option<&str>, legacy: bool, batch: TailBatch, expected: &str) {
     if let Some(flags) = header {
         headers.insert("x-loki-response-encoding-flags", flags.parse().unwrap());
     }
-    let frames = FrameEncoder { flags: EncodingFlags::from_headers(&headers), legacy }.encode(batch);
+    let frames: Vec<_> =
+        FrameEncoder { flags: EncodingFlags::from_headers(&headers), legacy }.encode(batch).collect();
     assert_eq!(frames.len(), 1);
     assert_eq!(frames[0].as_str(), expected);
 }
@@ -58,7 +59,8 @@ fn frames_match_loki_format() {
 
 #[test]
 fn splits_large_batch_and_reports_dropped_entries_once() {
-    let frames = FrameEncoder { flags: EncodingFlags::default(), legacy: false }.encode(batch(250, &[1]));
+    let frames: Vec<_> =
+        FrameEncoder { flags: EncodingFlags::default(), legacy: false }.encode(batch(250, &[1])).collect();
     // Count the entries in each frame. As in Loki, a frame holds at most 100.
     let counts: Vec<_> = frames.iter().map(|f| f.matches("a \\\"line\\\"").count()).collect();
     assert_eq!(counts, [100, 100, 50]);

@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
@@ -25,6 +24,7 @@ use super::{DecodeContext, Line, Upload, json_records};
 use crate::push::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
 use crate::push::json::reader::{Reader, SyntaxError};
 use crate::push::state::PushState;
+use crate::request::context::RequestContext;
 
 /// The index of items that name none, if the path does not either.
 const DEFAULT_INDEX: &str = "default";
@@ -72,17 +72,16 @@ enum Failure {
 }
 
 /// `POST` or `PUT` to `/_bulk` or `/{index}/_bulk`. Each entry gets an `index` label.
-pub(crate) async fn push(
-    State(state): State<PushState>,
-    index: Option<Path<String>>,
-    request: Request,
-) -> Response {
-    let index = index.map_or_else(|| DEFAULT_INDEX.to_owned(), |Path(index)| index);
+pub(crate) async fn push(state: PushState, request: RequestContext) -> Response {
+    let index = match request.path_param("index") {
+        "" => DEFAULT_INDEX.to_owned(),
+        index => index.to_owned(),
+    };
     store(&state, index, request).await.map_or_else(error_response, json_response)
 }
 
 /// Stores the request and returns the response body. Overload and server errors fail the whole request.
-async fn store(state: &PushState, default_index: String, request: Request) -> Result<String, Error> {
+async fn store(state: &PushState, default_index: String, request: RequestContext) -> Result<String, Error> {
     let mut upload = Upload::read(state, request).await?;
     let (DocumentPush { push, positions }, mut items) = upload
         .decode(upload.body.len(), move |body, context, budget| decode(body, &default_index, context, budget))

@@ -5,19 +5,19 @@
 //! skip their setup, and acknowledges and ignores requests to create one.
 
 use axum::body::Body;
-use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
 use skald_http::error::ApiError;
 use skald_model::{Error, Kind};
 
 use crate::push::state::PushState;
+use crate::request::context::RequestContext;
 
 const CLUSTER_NAME: &str = "skald";
 
 /// `GET /elasticsearch`: the version check.
-pub(crate) async fn info() -> Response {
+pub(crate) async fn info<S>(_: S, _: RequestContext) -> Response {
     let body = json!({
         "name": CLUSTER_NAME,
         "cluster_name": CLUSTER_NAME,
@@ -34,7 +34,8 @@ pub(crate) async fn info() -> Response {
 }
 
 /// `/`: the version check for Elasticsearch clients. Other clients get 404, as they do from Loki.
-pub(crate) async fn root(method: Method, headers: HeaderMap) -> Response {
+pub(crate) async fn root<S>(state: S, request: RequestContext) -> Response {
+    let headers = &request.parts.headers;
     let contains = |name, words: &[&str]| {
         let value =
             headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_lowercase();
@@ -43,22 +44,22 @@ pub(crate) async fn root(method: Method, headers: HeaderMap) -> Response {
     let is_client = contains(header::ACCEPT, &["elasticsearch", "application/json"])
         || contains(header::USER_AGENT, &["elastic", "logstash", "beat", "opensearch"])
         || headers.keys().any(|name| name.as_str().starts_with("x-elastic-"));
-    if is_client && method != Method::POST { info().await } else { ApiError::not_found().into_response() }
+    if is_client && request.parts.method != Method::POST {
+        info(state, request).await
+    } else {
+        ApiError::not_found().into_response()
+    }
 }
 
 /// `/_{api}`: the cluster and setup APIs.
-pub(crate) async fn probe(
-    State(state): State<PushState>,
-    Path(api): Path<String>,
-    request: Request,
-) -> Response {
-    let (parts, body) = request.into_parts();
+pub(crate) async fn probe(state: PushState, request: RequestContext) -> Response {
     // Templates are large, and most clients read the response only after they have sent the whole body.
-    if let Err(error) = state.read_body(&parts.headers, body).await {
+    if let Err(error) = state.read_body(&request).await {
         return error_response(error);
     }
-    let segments: Vec<_> = api.split('/').filter(|segment| !segment.is_empty()).collect();
-    let body = match parts.method {
+    let segments: Vec<_> =
+        request.path_param("api").split('/').filter(|segment| !segment.is_empty()).collect();
+    let body = match request.parts.method {
         Method::GET | Method::HEAD => cluster_state(&segments).or_else(|| resource(&segments)),
         _ => resource(&segments).map(|_| json!({"acknowledged": true})),
     };

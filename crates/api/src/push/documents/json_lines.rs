@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Request, State};
 use bytes::Bytes;
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
@@ -14,6 +13,7 @@ use super::repair::repair_json;
 use super::{DecodeContext, Upload, json_records};
 use crate::push::decode_budget::{DecodeBudget, DecodeError};
 use crate::push::state::{PushState, no_streams_error};
+use crate::request::context::RequestContext;
 
 /// Maximum number of lines that an error names.
 const MAX_LISTED_LINES: usize = 100;
@@ -27,7 +27,7 @@ pub(super) struct FailedLines {
 }
 
 /// `POST /insert/jsonline`
-pub(crate) async fn push(State(state): State<PushState>, request: Request) -> HandlerResult {
+pub(crate) async fn push(state: PushState, request: RequestContext) -> HandlerResult {
     let mut upload = Upload::read(&state, request).await?;
     let (DocumentPush { push, positions }, mut failed) = upload.decode(upload.body.len(), decode).await?;
     let total = positions.len() + failed.count;

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use http::StatusCode;
 use proptest::prelude::*;
 use serde_json::Value;
+use skald_http::params::Params;
 use skald_model::time::SECOND;
 use skald_model::{Push, PushLabels};
 use skald_runtime::clock::ManualClock;

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use axum::extract::{Request, State};
 use bytes::Bytes;
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
@@ -15,9 +14,10 @@ use super::repair::repair_text;
 use super::{DecodeContext, Upload, lines};
 use crate::push::decode_budget::{DecodeBudget, DecodeError};
 use crate::push::state::PushState;
+use crate::request::context::RequestContext;
 
 /// `POST /insert/lines`. The `labels` parameter sets the stream.
-pub(crate) async fn push(State(state): State<PushState>, request: Request) -> HandlerResult {
+pub(crate) async fn push(state: PushState, request: RequestContext) -> HandlerResult {
     let mut upload = Upload::read(&state, request).await?;
     let push = upload.decode(upload.body.len() / 4, decode).await?;
     if !push.entries.refs.is_empty() {

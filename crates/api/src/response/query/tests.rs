@@ -2,11 +2,19 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
-use skald_model::{EntryHash, EntryLabels, Labels, LogEntry, QueryStats, StreamId};
+use skald_model::{EntryHash, EntryLabels, Labels, LogEntry, QueryStats, StreamId, TenantId};
+use skald_rpc::memory::QueryMemory;
+use skald_runtime::pool::WorkPool;
 
 use super::*;
+use crate::response::chunks::CHUNK_BYTES;
+
+fn responder() -> Responder {
+    Responder::new(TenantId::new("t").unwrap(), &QueryMemory::default(), Arc::new(WorkPool::new(1)))
+}
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {
     Labels::from_pairs(pairs.iter().copied())
@@ -37,7 +45,8 @@ async fn encode(data: QueryData, flags: &str, warnings: &[&str]) -> String {
         warnings: warnings.iter().map(|w| (*w).to_owned()).collect(),
         ..QueryResponse::new(data, QueryStats::default())
     };
-    let response = respond(response, &EncodingFlags::from_headers(&headers), false);
+    let response =
+        respond(&responder(), response, EncodingFlags::from_headers(&headers), false).await.unwrap();
     assert_eq!(response.headers()["content-type"], "application/json; charset=UTF-8");
     let body = response.into_body().collect().await.unwrap().to_bytes();
     String::from_utf8(body.to_vec()).unwrap()
@@ -115,10 +124,11 @@ async fn writes_warnings_before_data() {
 #[tokio::test]
 async fn streams_large_response_in_chunks() {
     let labels = stream_labels(labels(&[("a", "b")]));
-    let line: &'static str = "0123456789".repeat(100).leak();
+    let line: &'static str = "0123456789".repeat(400).leak();
     let entries: Vec<_> = (0..500).map(|t| entry(t, line, &labels)).collect();
     let response = QueryResponse::new(QueryData::Streams(entries), QueryStats::default());
-    let mut body = respond(response, &EncodingFlags::default(), false).into_body();
+    let mut body =
+        respond(&responder(), response, EncodingFlags::default(), false).await.unwrap().into_body();
     let (mut chunks, mut bytes) = (0, Vec::new());
     while let Some(frame) = body.frame().await {
         let data = frame.unwrap().into_data().unwrap();

@@ -1,0 +1,119 @@
+//! Limits what one client can put into the audit log: a rate, and a share of the queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use skald_model::limits::{RateLimit, TokenBucket};
+use skald_model::{Error, Result, TenantId, Timestamp};
+use skald_runtime::memory::{MemoryBudget, Reservation};
+
+/// A client's share of the queue of one [`Class`], and therefore the largest size of a request's events, in bytes.
+pub(super) const SHARE_BYTES: usize = 4 << 20;
+/// The capacity of the queue of one [`Class`], in bytes.
+pub(super) const QUEUE_BYTES: usize = 4 * SHARE_BYTES;
+/// How long a request waits for room in the queue.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+const MAX_CLIENTS: u64 = 10_000;
+/// Every bucket is full again after this time.
+const IDLE_TIME: Duration = Duration::from_secs(900);
+
+/// Each class has its own rate and queue, so that a flood of one cannot displace the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Class {
+    /// Requests that may change something.
+    Change,
+    /// Other requests that were admitted.
+    Read,
+    /// Requests that were not admitted, and sign-ins.
+    Refusal,
+}
+
+/// Whose quota a request uses.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum Client {
+    Account(String),
+    /// Authentication is left to a proxy, or disabled.
+    Tenant(TenantId),
+    /// All others share one quota.
+    Anonymous,
+}
+
+/// The quotas of the recent clients.
+pub(super) struct Quotas {
+    quotas: moka::sync::Cache<(Client, Class), Arc<Quota>>,
+    /// Indexed by [`Class`].
+    queues: [MemoryBudget; 3],
+}
+
+/// What one client may use of one class.
+pub(super) struct Quota {
+    class: Class,
+    throttle: Mutex<Throttle>,
+    share: MemoryBudget,
+    queue: MemoryBudget,
+}
+
+#[derive(Default)]
+struct Throttle {
+    bucket: TokenBucket,
+    /// The requests that were over the rate since the last one that was not.
+    suppressed: u64,
+}
+
+/// Room in the queue for the events of one request.
+pub(super) struct Room {
+    pub(super) class: Class,
+    _reservations: [Reservation; 2],
+}
+
+impl Quotas {
+    pub(super) fn new() -> Self {
+        Self {
+            quotas: moka::sync::Cache::builder().max_capacity(MAX_CLIENTS).time_to_idle(IDLE_TIME).build(),
+            queues: std::array::from_fn(|_| MemoryBudget::new(QUEUE_BYTES)),
+        }
+    }
+
+    pub(super) fn get(&self, client: Client, class: Class) -> Arc<Quota> {
+        self.quotas.get_with((client, class), || {
+            Arc::new(Quota {
+                class,
+                throttle: Mutex::default(),
+                share: MemoryBudget::new(SHARE_BYTES),
+                queue: self.queues[class as usize].clone(),
+            })
+        })
+    }
+}
+
+impl Quota {
+    /// Takes `tokens`. Returns how many calls have failed since the last success, or else the time to wait.
+    pub(super) fn throttle(
+        &self,
+        rate: &RateLimit,
+        tokens: usize,
+        now: Timestamp,
+    ) -> std::result::Result<u64, Duration> {
+        let mut throttle = self.throttle.lock();
+        if let Err(delay) = throttle.bucket.try_acquire(rate, tokens as u64, now) {
+            throttle.suppressed += 1;
+            return Err(delay);
+        }
+        Ok(std::mem::take(&mut throttle.suppressed))
+    }
+
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<Arc<Room>> {
+        let reservations = [self.share.try_reserve(bytes)?, self.queue.try_reserve(bytes)?];
+        Some(Arc::new(Room { class: self.class, _reservations: reservations }))
+    }
+
+    /// Waits briefly for room.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<Arc<Room>> {
+        let full =
+            || Error::unavailable("the request was not run because the queue of the audit log is full");
+        let share = self.share.reserve(bytes, MAX_WAIT).await.ok_or_else(full)?;
+        let queue = self.queue.reserve(bytes, MAX_WAIT).await.ok_or_else(full)?;
+        Ok(Arc::new(Room { class: self.class, _reservations: [share, queue] }))
+    }
+}
