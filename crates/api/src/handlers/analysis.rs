@@ -80,7 +80,9 @@ impl<'a> AnalysisRequest<'a> {
 
     /// Parses LogQL. The inner error is the parser's.
     async fn parse_logql(&self, text: &str) -> Result<Result<Expr, Error>, ApiError> {
-        let (text, expression_bytes) = (text.to_owned(), self.shared.config.query_expression_bytes);
+        let text = text.to_owned();
+        let expression_bytes = self.shared.config.query_expression_bytes;
+
         let parse = move |_: &_| {
             let mut budget = RegexBudget::new(expression_bytes);
             Ok(match skald_logql::parse_with_budget(&text, ParseOptions::default(), &mut budget) {

@@ -100,10 +100,7 @@ impl<T> Serialize for Items<'_, T> {
 }
 
 fn parse_query(params: &Params, scope: Scope, now: Timestamp) -> Result<DetectedFieldsQuery, ApiError> {
-    let (start, end) = parse::time_bounds(params, now)?;
-    if end < start {
-        return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
-    }
+    let (start, end) = parse::checked_bounds(params, now)?;
 
     let count = |name: &str, default: usize| {
         // Loki's errors come first.

@@ -42,7 +42,7 @@ pub(crate) async fn volume(state: QueryState, request: RequestContext) -> Handle
 
 /// `/loki/api/v1/index/volume_range`
 pub(crate) async fn volume_range(state: QueryState, request: RequestContext) -> HandlerResult {
-    let (start, end) = checked_bounds(&request.params, request.now)?;
+    let (start, end) = parse::checked_bounds(&request.params, request.now)?;
     let step = parse::step(&request.params, start, end)?;
     let query = volume_query(&request.params, request.scope()?, request.now, step)?;
     let flags = EncodingFlags::from_headers(&request.parts.headers);
@@ -55,24 +55,16 @@ fn stats_json(stats: &IndexStats) -> serde_json::Value {
 }
 
 fn stats_request(params: &Params, scope: Scope, now: Timestamp) -> Result<MetadataRequest> {
-    let (start, end) = checked_bounds(params, now)?;
+    let (start, end) = parse::checked_bounds(params, now)?;
     let selectors = vec![params.first("query").to_owned()];
     let Scope { tenant, policy } = scope;
     Ok(MetadataRequest { tenant, policy, range: TimeRange::new(start, end), selectors })
 }
 
-fn checked_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
-    let (start, end) = parse::time_bounds(params, now)?;
-    if end < start {
-        return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
-    }
-    Ok((start, end))
-}
-
 /// Parses the parameters of a volume query. `step` is in nanoseconds, and 0 requests one total for the whole
 /// range. A missing `limit` becomes 0, which selects the tenant's limit.
 fn volume_query(params: &Params, scope: Scope, now: Timestamp, step: i64) -> Result<VolumeQuery> {
-    let (start, end) = checked_bounds(params, now)?;
+    let (start, end) = parse::checked_bounds(params, now)?;
     let limit = match params.first("limit") {
         "" => 0,
         text => time::parse_int(text, "Atoi").map_err(ApiError::bad_request)?,

@@ -36,10 +36,7 @@ pub(crate) struct Scope {
 /// 400 with Loki's message if a parameter is invalid. The same applies to all functions in this module.
 pub(crate) fn range_query(params: &Params, scope: Scope, now: Timestamp) -> Result<RangeQuery> {
     let query = params.first("query").to_owned();
-    let (start, end) = time_bounds(params, now)?;
-    if end < start {
-        return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
-    }
+    let (start, end) = checked_bounds(params, now)?;
     let limit = limit(params)?;
     let direction = direction(params)?;
     let step = step(params, start, end)?;
@@ -113,6 +110,15 @@ pub(crate) fn time_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp,
     let end = time::parse_timestamp(params.first("end"), now).map_err(|e| parse_error("end", e))?;
     let start = time::parse_timestamp(params.first("start"), end.min(now).saturating_sub(since))
         .map_err(|e| parse_error("start", e))?;
+    Ok((start, end))
+}
+
+/// Like [`time_bounds`], but refuses an end before the start.
+pub(crate) fn checked_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
+    let (start, end) = time_bounds(params, now)?;
+    if end < start {
+        return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
+    }
     Ok((start, end))
 }
 
