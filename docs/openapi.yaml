@@ -63,16 +63,19 @@ paths:
       tags: [Ingestion]
       x-access: write
       description: The tenant's `otlp_config` selects the attributes that become labels. The others become structured metadata.
-      requestBody:
+      requestBody: &otlpRequest
         required: true
         description: An OTLP `ExportLogsServiceRequest`. `Content-Encoding` may be `gzip`, `deflate`, `zstd` or `lz4`.
         content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}
-      responses:
+      responses: &otlpResponses
         "200": {description: "An `ExportLogsServiceResponse` in the encoding of the request. `partial_success` counts rejected records.",
           content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}}
         "204": {description: "Replaces 200 if the tenant has `loki_strict`."}
         default: {description: "A `google.rpc.Status` in the encoding of the request. Internal errors are reported as 503.",
           content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}}
+  /v1/logs:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    post: {summary: Alias of POST /otlp/v1/logs, tags: [Ingestion], x-access: write, requestBody: *otlpRequest, responses: *otlpResponses}
   /opentelemetry.proto.collector.logs.v1.LogsService/Export:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
     post:
@@ -119,6 +122,26 @@ paths:
     post: *bulkAlias
     put: *bulkAlias
   /{index}/_bulk: *indexBulk
+  /elasticsearch/{index}/_doc: &document
+    parameters: [&documentIndex {name: index, in: path, required: true, description: The `index` label., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: &pushDocument {summary: Push one Elasticsearch document, tags: [Ingestion], x-access: write,
+      requestBody: {required: true, description: A JSON object., content: {application/json: {schema: {type: object}}}},
+      responses: {"201": {description: The document is stored., content: {application/json: {schema: {type: object}}}},
+        default: {$ref: "#/components/responses/ElasticsearchError"}}}
+  /elasticsearch/{index}/_doc/: *document
+  /{index}/_doc: *document
+  /{index}/_doc/: *document
+  /elasticsearch/{index}/_doc/{id}: &documentWithId
+    parameters: [*documentIndex, {name: id, in: path, required: true, description: The structured metadata `_id`., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: *pushDocument
+    put: *pushDocument
+  /elasticsearch/{index}/_create/{id}: *documentWithId
+  /{index}/_doc/{id}: *documentWithId
+  /{index}/_create/{id}: *documentWithId
   /elasticsearch/_{api}: &elasticsearchProbes
     parameters: [{name: api, in: path, required: true, description: "The rest of the path, such as `license` or `ilm/policy/logs`.",
       schema: {type: string}}]

@@ -11,19 +11,13 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
 use http::{HeaderMap, header};
 use http_body_util::BodyExt as _;
-use skald_model::{Error, Kind, Result};
+use skald_formats::budget::SizeLimit;
+use skald_model::{Error, Result};
 use skald_runtime::CancellationToken;
 use skald_runtime::slow_clients::{DisconnectReason, Transfer};
 use tokio::time::Duration;
 
 use self::budget::BodyReservation;
-
-/// The maximum size of a body, and the name of the setting that configures it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BodyLimit {
-    pub(crate) bytes: usize,
-    pub(crate) setting: &'static str,
-}
 
 impl BodyReservation {
     /// Reads a body, growing the reservation as frames arrive. Checks `Content-Length` before reading.
@@ -37,17 +31,17 @@ impl BodyReservation {
         &mut self,
         headers: &HeaderMap,
         mut body: Body,
-        limit: BodyLimit,
+        limit: SizeLimit,
     ) -> Result<Bytes> {
         let received = self.receive(headers, &mut body, limit).await;
         received.inspect_err(|_| self.shrink_to(0))
     }
 
-    async fn receive(&mut self, headers: &HeaderMap, body: &mut Body, limit: BodyLimit) -> Result<Bytes> {
+    async fn receive(&mut self, headers: &HeaderMap, body: &mut Body, limit: SizeLimit) -> Result<Bytes> {
         let content_length =
             headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<u64>().ok());
         if let Some(content_length) = content_length.filter(|n| *n > limit.bytes as u64) {
-            return Err(too_large(content_length, limit.bytes, limit.setting));
+            return Err(limit.error(content_length));
         }
         if content_length.is_some_and(|n| n > self.budget.max_request_bytes() as u64) {
             return Err(self.budget.too_large_error());
@@ -59,7 +53,7 @@ impl BodyReservation {
             // The data so far is in `first_frame` or, after a second frame, all in `buffer`.
             let size = first_frame.len().max(buffer.len()) + data.len();
             if size > limit.bytes {
-                return Err(too_large(size as u64, limit.bytes, limit.setting));
+                return Err(limit.error(size as u64));
             }
             if let Some(transfer) = &transfer {
                 transfer.record_bytes(data.len());
@@ -124,17 +118,12 @@ impl BodyReservation {
     }
 }
 
-/// Returns Loki's error for a body of `size` bytes that exceeds `limit`, extended by the name of the setting.
-pub(crate) fn too_large(size: u64, limit: usize, setting: &str) -> Error {
-    let message = format!("received message larger than max ({size} vs {limit}), see the setting {setting}");
-    Error::new(Kind::TooLarge, message)
-}
-
 #[cfg(test)]
 mod tests {
     use super::budget::tests::budget;
     use super::*;
     use futures::{StreamExt as _, stream};
+    use skald_model::Kind;
     use std::result::Result;
     use tokio::time::timeout;
 
@@ -151,7 +140,7 @@ mod tests {
     /// The memory budget is 1 MiB.
     async fn read_frames(frames: &[&'static str], len: Option<&str>, limit: usize) -> Result<Bytes, Kind> {
         let headers = len.map(with_content_length).unwrap_or_default();
-        let limit = BodyLimit { bytes: limit, setting: "x" };
+        let limit = SizeLimit { bytes: limit, setting: Some("x") };
         let mut reservation = budget(1 << 20).empty_reservation();
         let body = Body::from_stream(frame_stream(frames));
         reservation.read_body(&headers, body, limit).await.map_err(|e| e.kind)
@@ -174,7 +163,7 @@ mod tests {
         let budget = budget(1 << 20);
         let stalled = Body::from_stream(frame_stream(&["ab"]).chain(stream::pending()));
         let mut reservation = budget.empty_reservation();
-        let limit = BodyLimit { bytes: 1 << 19, setting: "x" };
+        let limit = SizeLimit { bytes: 1 << 19, setting: Some("x") };
         let headers = with_content_length("500000");
         let mut read = std::pin::pin!(reservation.read_body(&headers, stalled, limit));
         assert!(timeout(Duration::from_secs(10), &mut read).await.is_err());
@@ -191,7 +180,8 @@ mod tests {
         let stalled =
             Body::from_stream(stream::iter([Ok::<_, std::io::Error>(large())]).chain(stream::pending()));
         let (mut slow, mut fast) = (budget.empty_reservation(), budget.empty_reservation());
-        let (headers, limit) = (with_content_length("3000000"), BodyLimit { bytes: 3 << 20, setting: "x" });
+        let (headers, limit) =
+            (with_content_length("3000000"), SizeLimit { bytes: 3 << 20, setting: Some("x") });
         let length = with_content_length(&(2 << 20).to_string());
         let (evicted, read) = tokio::join!(
             slow.read_body(&headers, stalled, limit),

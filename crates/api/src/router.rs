@@ -36,7 +36,6 @@ use crate::handlers::status::{Flush, FlushState, Node, StatusState};
 use crate::handlers::tail::TailState;
 use crate::handlers::ui::UiState;
 use crate::metrics::{Metrics, RouteObserver, observe};
-use crate::push::arrival::ArrivalClock;
 use crate::push::otlp;
 use crate::push::state::PushState;
 use crate::request::context::{self, Handler, Shared};
@@ -164,7 +163,8 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     if let Some(distributor) = distributor {
         let push = PushState {
             config: config.clone(),
-            arrival: Arc::new(ArrivalClock::new(clock.clone())),
+            clock: clock.clone(),
+            arrival: Arc::default(),
             limits: limits.clone(),
             distributor,
             budget,

@@ -24,8 +24,8 @@ use crate::handlers::tail::{self, TailState};
 use crate::handlers::ui::{self, UiState};
 use crate::handlers::{active_queries, analysis, detected, drilldown, entries, query, volume};
 use crate::push;
-use crate::push::documents::{bulk, elasticsearch, json_lines, text};
 use crate::push::state::PushState;
+use crate::push::{documents, elasticsearch};
 use crate::request::context::{Handler, RequestContext};
 
 const GET: MethodFilter = MethodFilter::GET;
@@ -54,13 +54,22 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
         route(Write, POST, "/loki/api/v1/push", push::loki::push_v1),
         route(Write, POST, "/api/prom/push", push::loki::push_legacy),
         route(Write, POST, push::otlp::HTTP_PATH, push::otlp::export_http),
+        route(Write, POST, push::otlp::DEFAULT_HTTP_PATH, push::otlp::export_http),
         route(Write, POST, push::otlp::GRPC_PATH, push::otlp::export_grpc),
-        route(Write, POST, "/insert/jsonline", json_lines::push),
-        route(Write, POST, "/insert/lines", text::push),
-        route(Write, POST.or(PUT), "/elasticsearch/_bulk", bulk::push),
-        route(Write, POST.or(PUT), "/elasticsearch/{index}/_bulk", bulk::push),
-        route(Write, POST.or(PUT), "/_bulk", bulk::push),
-        route(Write, POST.or(PUT), "/{index}/_bulk", bulk::push),
+        route(Write, POST, "/insert/jsonline", documents::push_json_lines),
+        route(Write, POST, "/insert/lines", documents::push_text),
+        route(Write, POST.or(PUT), "/elasticsearch/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/{index}/_bulk", elasticsearch::push_bulk),
+        route(Write, POST, "/elasticsearch/{index}/_doc", elasticsearch::push_document),
+        route(Write, POST, "/elasticsearch/{index}/_doc/", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_doc/{id}", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_create/{id}", elasticsearch::push_document),
+        route(Write, POST, "/{index}/_doc", elasticsearch::push_document),
+        route(Write, POST, "/{index}/_doc/", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/{index}/_doc/{id}", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/{index}/_create/{id}", elasticsearch::push_document),
         route(Write, GET, "/elasticsearch", elasticsearch::info),
         route(Write, GET, "/elasticsearch/", elasticsearch::info),
         route(Write, GET.or(POST).or(PUT), "/elasticsearch/_{*api}", elasticsearch::probe),

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use chrono::{
     DateTime, Days, FixedOffset, Local, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeZone, Utc,
 };
+use skald_formats::line_time::LineTime;
 use skald_model::Timestamp;
-use skald_model::line_time::LineTime;
 use skald_model::time::SECOND;
 use skald_runtime::units::parse_nanos;
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
+use skald_formats::loki::DEDUPLICATE_HEADER;
 use skald_push::settings::parse_headers;
 use skald_push::{
     Authorization, Destination, DropReason, Dropped, Event, Push, PushClient, PushResponse, RetryPolicy,
@@ -172,6 +173,9 @@ impl Client {
                 Err(error) => return PushResponse::unavailable(error.to_string()),
             };
         }
+        // Repeated lines have distinct timestamps by now, so equal entries come from a source that sent them twice.
+        headers.insert(DEDUPLICATE_HEADER, HeaderValue::from_static("true"));
+
         let start = Instant::now();
         let response = self.push_client.push_once(&push.batch, headers).await;
         // As in Promtail, -1 means that there was no response.

@@ -42,18 +42,11 @@ use std::time::Duration;
 use skald_model::Timestamp;
 use skald_model::time::{MINUTE, SECOND};
 
-pub(crate) use dir_cache::DirCache;
-pub(crate) use encoding::LineEncoding;
-pub(crate) use glob::{ExcludePattern, GlobPattern};
-pub(crate) use identity::{FileId, Selection};
-pub(crate) use positions::Positions;
-
 use crate::config::{Config, ScrapeConfig};
 use crate::feed::Feed;
 use crate::job::{PollResult, Source};
 use crate::metrics::FileMetrics;
 use crate::targets::{FileTarget, TargetRegistry};
-use content::Compression;
 use events::FileWatcher;
 use reader::{BUFFER_BYTES, ReadContext};
 use record::Key;
@@ -61,6 +54,12 @@ use scanner::Scanner;
 use table::{StreamKey, Table, Term};
 use tracked::{TrackedFile, Watch};
 use tracker::{Match, Tracker};
+
+pub(crate) use dir_cache::DirCache;
+pub(crate) use encoding::LineEncoding;
+pub(crate) use glob::{ExcludePattern, GlobPattern};
+pub(crate) use identity::{FileId, Selection};
+pub(crate) use positions::Positions;
 
 /// A poll of the source yields after this many lines, so that other work is not starved.
 const MAX_LINES_PER_POLL: u64 = 20_000;
@@ -131,7 +130,7 @@ impl FileSource {
             duration.as_nanos().clamp(min as u128, max as u128) as i64
         };
         let decompression = scrape.decompression.as_ref().filter(|settings| settings.enabled);
-        let format = decompression.map(|settings| Compression::from_name(&settings.format)).transpose()?;
+        let format = decompression.map(|settings| content::parse_format(&settings.format)).transpose()?;
         let initial_delay =
             decompression.map_or(0, |settings| nanos(settings.initial_delay.0, 0, i64::MAX / 2));
         let table = Table::new(registry.clone(), metrics);

@@ -9,11 +9,10 @@ pub(crate) mod gelf;
 pub(crate) mod journal;
 pub(crate) mod kubernetes_events;
 pub(crate) mod push;
-mod push_message;
 pub(crate) mod spool;
+mod spool_record;
 pub(crate) mod stdin;
 pub(crate) mod syslog;
-mod syslog_message;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,14 +20,15 @@ use std::sync::{Arc, Weak};
 
 use skald_model::Timestamp;
 use skald_runtime::{Clock as _, SystemClock};
+use tokio::net::UdpSocket;
 use tokio::sync::{Notify, mpsc};
-
-pub(crate) use push_message::PushRequest;
 
 use crate::feed::{Checkpoint, Feed};
 use crate::job::{PollResult, Source};
 use crate::pipeline::{EntryTime, LabelSet, Origin, TimeSource};
 use spool::{ReceiverSpool, SpoolReader};
+
+pub(crate) use push::{SentEntry, decode_batch};
 
 /// Number of batches queued in memory before senders get backpressure.
 const CHANNEL_CAPACITY: usize = 64;
@@ -46,6 +46,18 @@ const RELEASE_INTERVAL: i64 = 100_000_000;
 
 /// Interval in nanoseconds at which an empty inbox is polled. This is only a fallback: the outbox wakes the job.
 const IDLE_INTERVAL: i64 = 3_600_000_000_000;
+
+/// The receive buffer that a UDP socket asks for. Linux caps it at `net.core.rmem_max`.
+const UDP_BUFFER_BYTES: usize = 8 << 20;
+
+/// Binds a socket with a large buffer, because the kernel drops the part of a burst that does not fit.
+async fn bind_udp(address: &str) -> std::io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(address).await?;
+    if let Err(error) = socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER_BYTES) {
+        tracing::debug!(%error, "failed to enlarge the UDP receive buffer");
+    }
+    Ok(socket)
+}
 
 /// Lines that share the same labels.
 #[derive(Clone, Debug, Default)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited};
+use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited, parse_pushed_labels};
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId};
 use skald_rpc::DiscardReason;
 
@@ -112,12 +112,14 @@ fn entry_size(key: &Key, stream: &Stream) -> usize {
     labels_len(&key.1) + stream.labels.packed().len() + 300
 }
 
-fn parse_labels(labels: &PushLabels, max_names: usize) -> std::result::Result<Labels, LabelTextError> {
+fn parse_labels(labels: &PushLabels, limits: &Limits) -> std::result::Result<Labels, LabelTextError> {
+    let max_names = limits.max_parsed_label_names();
+    let parse = if limits.loki_strict { parse_label_set_limited } else { parse_pushed_labels };
     match labels {
-        PushLabels::Text(text) => parse_label_set_limited(&String::from_utf8_lossy(text), max_names),
+        PushLabels::Text(text) => parse(&String::from_utf8_lossy(text), max_names),
         PushLabels::Set(set) if set.len() <= max_names && is_canonical(set) => Ok(set.clone()),
         // As in Loki, the labels go through the text parser, so that invalid names produce the same errors.
-        PushLabels::Set(set) => parse_label_set_limited(&set.to_string(), max_names),
+        PushLabels::Set(set) => parse(&set.to_string(), max_names),
     }
 }
 
@@ -129,7 +131,7 @@ fn is_canonical(labels: &Labels) -> bool {
 
 fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> Result<Stream> {
     let limits = &*prepared.limits;
-    let parsed = match parse_labels(labels, limits.max_parsed_label_names()) {
+    let parsed = match parse_labels(labels, limits) {
         Ok(parsed) => parsed,
         Err(LabelTextError::TooMany(_)) => return Ok(Stream::with_too_many_labels()),
         Err(e @ LabelTextError::Syntax(_)) => {

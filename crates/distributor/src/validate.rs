@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skald_model::batch::Entries;
-use skald_model::rfc3339;
-use skald_model::{Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp};
+use skald_model::{
+    Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp, rfc3339,
+};
 use skald_rpc::DiscardReason;
 
-use crate::level::{Level, add_detected_levels};
+use crate::level::{DETECTED_LEVEL, Level, add_detected_levels};
 use crate::prepared_limits::PreparedLimits;
 use crate::rejections::RejectionsBuilder;
 use crate::streams::{Stream, StreamCache};
@@ -211,6 +212,11 @@ fn check_entry(
     let too_long = limits.max_line_size > 0 && e.line_len as usize > limits.max_line_size;
     if too_long && !limits.max_line_size_truncate {
         return Err(DiscardReason::LineTooLong);
+    }
+    // The collector adds the level of a syslog message without being configured to, so it must not cost the entry.
+    if !limits.allow_structured_metadata && entries.metadata(e).iter().all(|(name, _)| name == DETECTED_LEVEL)
+    {
+        e.metadata_len = 0;
     }
     if e.metadata_len > 0 {
         check_metadata(entries.metadata(e), limits)?;

@@ -85,3 +85,26 @@ fn leading_token(input: &str) -> &str {
     let len = input.bytes().take_while(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?=".contains(b)).count();
     &input[..len]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_like_go() {
+        for (value, expected) in [
+            ("APPLICATION/JSON; charset=utf-8", Ok("application/json")),
+            ("application/json;", Ok("application/json")),
+            (r#"application/json; charset="a;\"b" ; x=y"#, Ok("application/json")),
+            ("text", Ok("text")),
+            ("; charset=utf-8", Err("no media type")),
+            ("a b", Err("expected slash after first token")),
+            ("garbage/;;", Err("expected token after slash")),
+            ("a/b/c", Err("unexpected content after media subtype")),
+            ("a/b; c", Err("invalid media parameter")),
+            ("a/b; c=1; C=2", Err("duplicate parameter name")),
+        ] {
+            assert_eq!(parse_media_type(value), expected.map(str::to_owned), "{value}");
+        }
+    }
+}

@@ -44,7 +44,32 @@ pub fn parse_label_set(text: &str) -> Result<Labels, LabelTextError> {
 /// # Errors
 /// Fails like [`parse_label_set`], or with [`LabelTextError::TooMany`].
 pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, LabelTextError> {
-    let parsed = Parser { text, pos: 0 }.metric(max_names);
+    let pairs = parse_pairs(text, Parser::token, max_names)?;
+    Ok(to_labels(&pairs))
+}
+
+/// Like [`parse_label_set_limited`], but accepts any name, also in quotes, and [sanitizes](sanitize_name) it. If two names
+/// become equal, one that was valid wins.
+///
+/// # Errors
+/// Fails like [`parse_label_set_limited`].
+pub fn parse_pushed_labels(text: &str, max_names: usize) -> Result<Labels, LabelTextError> {
+    let mut pairs = parse_pairs(text, Parser::pushed_name, max_names)?;
+    pairs.retain(|(name, value)| !name.is_empty() && !value.is_empty());
+    pairs.sort_by_key(|(name, _)| is_label_name(name));
+    for (name, _) in pairs.iter_mut().take_while(|(name, _)| !is_label_name(name)) {
+        *name = sanitized_name(name);
+    }
+    Ok(to_labels(&pairs))
+}
+
+/// Returns the pairs of a label set, sorted by name.
+fn parse_pairs<'a>(
+    text: &'a str,
+    read_name: ReadName<'a>,
+    max_names: usize,
+) -> Result<Vec<(String, String)>, LabelTextError> {
+    let parsed = Parser { text, pos: 0 }.metric(read_name, max_names);
     let mut pairs = parsed.map_err(|e| LabelTextError::Syntax(e.format_with_position(text)))?;
     if pairs.len() > max_names {
         return Err(LabelTextError::TooMany(max_names));
@@ -54,11 +79,15 @@ pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, L
         let name = duplicate[0].0.clone();
         return Err(LabelTextError::Duplicate { pairs, name });
     }
+    Ok(pairs)
+}
+
+fn to_labels(pairs: &[(String, String)]) -> Labels {
     let mut labels = LabelsBuilder::default();
     for (name, value) in pairs.iter().filter(|(name, _)| name != "__name__") {
         labels.set(name, value);
     }
-    Ok(labels.build())
+    labels.build()
 }
 
 /// Parses a selector such as `{a="b", c=~"d.*"}` from the configuration. Queries use the LogQL parser.
@@ -113,6 +142,42 @@ fn parse_selector_with<'a>(
 pub fn is_label_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes.next().is_some_and(is_name_start) && bytes.all(is_name_part)
+}
+
+/// Returns the character that stands for `c` in a label name that is derived from a key.
+///
+/// As in Loki, that is `_` for punctuation and for Latin letters outside ASCII, so that existing queries keep working. The
+/// letters of other scripts are kept, because nothing else would remain of such a key.
+pub fn name_char(c: char) -> char {
+    let is_extended_latin = matches!(c, '\u{80}'..='\u{36f}' | '\u{1e00}'..='\u{1eff}');
+    if c.is_alphanumeric() && !is_extended_latin { c } else { '_' }
+}
+
+/// Appends the name that ingestion gives to a label or to structured metadata: it maps each character with [`name_char`],
+/// and puts `key_` before a leading digit.
+#[inline]
+pub fn sanitize_name(name: &[u8], out: &mut Vec<u8>) {
+    if name.first().is_some_and(u8::is_ascii_digit) {
+        out.extend_from_slice(b"key_");
+    }
+    if name.is_ascii() {
+        out.extend(name.iter().map(|byte| if byte.is_ascii_alphanumeric() { *byte } else { b'_' }));
+        return;
+    }
+
+    for chunk in name.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            out.extend_from_slice(name_char(c).encode_utf8(&mut [0; 4]).as_bytes());
+        }
+        out.extend(chunk.invalid().iter().map(|_| b'_'));
+    }
+}
+
+/// Returns the result of [`sanitize_name`].
+pub fn sanitized_name(name: &str) -> String {
+    let mut out = Vec::with_capacity(name.len());
+    sanitize_name(name.as_bytes(), &mut out);
+    String::from_utf8(out).expect("a sanitized name consists of whole characters")
 }
 
 fn is_name_start(b: u8) -> bool {
@@ -189,7 +254,11 @@ struct Parser<'a> {
 impl<'a> Parser<'a> {
     /// Parses an optional metric name, optional braces, and the end of input. Stops early once there are more
     /// than `max_names` names.
-    fn metric(&mut self, max_names: usize) -> Result<Vec<(String, String)>, SyntaxError> {
+    fn metric(
+        &mut self,
+        read_name: ReadName<'a>,
+        max_names: usize,
+    ) -> Result<Vec<(String, String)>, SyntaxError> {
         self.skip_space();
         let name_len = self.rest().bytes().take_while(|b| is_name_part(*b) || *b == b':').count();
         if name_len > 0 && !self.rest().as_bytes()[0].is_ascii_digit() {
@@ -198,7 +267,7 @@ impl<'a> Parser<'a> {
         }
         let pairs = if self.rest().starts_with('{') {
             self.pos += 1;
-            self.braces(max_names)?
+            self.braces(read_name, max_names)?
         } else {
             Vec::new()
         };
@@ -230,9 +299,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn braces(&mut self, max_names: usize) -> Result<Vec<(String, String)>, SyntaxError> {
+    fn braces(
+        &mut self,
+        read_name: ReadName<'a>,
+        max_names: usize,
+    ) -> Result<Vec<(String, String)>, SyntaxError> {
         let mut pairs = Vec::new();
-        self.items(Self::token, &["="], "\"=\"", |name, _, value| {
+        self.items(read_name, &["="], "\"=\"", |name, _, value| {
             pairs.push((name, value));
             if pairs.len() > max_names { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -305,6 +378,19 @@ impl<'a> Parser<'a> {
                 Ok((start, Token::Identifier(self.text[start..self.pos].trim_end().to_owned())))
             }
             _ => self.token(),
+        }
+    }
+
+    /// Lexes a string, or any unquoted text before an operator, as a name.
+    fn pushed_name(&mut self) -> Result<(usize, Token), SyntaxError> {
+        self.skip_space();
+        let delimiter = self.rest().bytes().find(|byte| b"=!,{}\"'`".contains(byte));
+        if delimiter == Some(b'=') {
+            return self.any_name();
+        }
+        match self.token()? {
+            (start, Token::Str(_, name)) => Ok((start, Token::Identifier(name))),
+            other => Ok(other),
         }
     }
 
@@ -449,7 +535,8 @@ fn unexpected(offset: usize, token: &Token, expected: &str) -> SyntaxError {
     SyntaxError::new(offset, format!("unexpected {} in label set, expected {expected}", token.describe()))
 }
 
-fn quoted(s: &str) -> String {
+/// Returns `s` as a string literal of a label set, like Go's `%q`.
+pub fn quoted(s: &str) -> String {
     let mut out = String::new();
     // Writing to a string cannot fail.
     let _ = write_go_quoted(&mut out, s);
@@ -477,6 +564,23 @@ fn code_point(c: char) -> String {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn converts_pushed_names() {
+        for (text, expected) in [
+            (
+                r#"{span.kind="a", "k8s.io/app"="b", 1st try = "c", ""="d"}"#,
+                r#"{k8s_io_app="b", key_1st_try="c", span_kind="a"}"#,
+            ),
+            (r#"{a_b="valid", a.b="x", a~b="y"}"#, r#"{a_b="valid"}"#),
+            (r#"{größe="a", Москва="b", Казань="c"}"#, r#"{gr__e="a", Казань="c", Москва="b"}"#),
+        ] {
+            assert_eq!(parse_pushed_labels(text, 9).unwrap().to_string(), expected);
+        }
+        for malformed in [r#"{a, b="c"}"#, r#"{a!="b"}"#, r#"{a.b="c", a.b="d"}"#] {
+            assert!(parse_pushed_labels(malformed, 9).is_err(), "{malformed}");
+        }
+    }
 
     #[test]
     fn parses_all_selector_operators() {

@@ -36,8 +36,6 @@ pub mod labels;
 pub mod limits;
 pub mod line_fields;
 pub mod line_filter;
-pub mod line_time;
-pub mod lines;
 pub mod matcher;
 pub mod merge;
 pub mod push_report;

@@ -9,13 +9,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Secret;
+use crate::time::SECOND;
+
 pub use self::otlp::{AttributeRule, OtlpAction, OtlpConfig, ResourceAttributes};
 pub use self::policy::{BlockedQuery, PolicySelector, RateStrategy, ShardStreams};
 pub use self::rate::{RateLimit, TokenBucket};
 pub use self::removal::{DeletionMode, StreamRetention};
 
-use crate::Secret;
-use crate::time::SECOND;
+/// The default of `max_line_size`, and the size at which Skald's own clients split lines.
+pub const MAX_LINE_BYTES: usize = 256 << 10;
 
 /// The limits of one tenant. Field names and semantics follow Loki's `limits_config`, and so do the defaults
 /// that [`Limits::loki`] does not list. Unless noted otherwise, durations are in nanoseconds and sizes in bytes.
@@ -185,7 +188,7 @@ impl Default for Limits {
             reject_old_samples: true,
             reject_old_samples_max_age: 7 * 24 * HOUR,
             creation_grace_period: 10 * MINUTE,
-            max_line_size: crate::lines::MAX_LINE_BYTES,
+            max_line_size: MAX_LINE_BYTES,
             max_line_size_truncate: false,
             max_line_size_truncate_identifier: String::new(),
             increment_duplicate_timestamp: false,

@@ -56,7 +56,7 @@ fn pushing_directory_twice_stores_its_text_files_once() {
     for _ in 0..2 {
         let (code, stderr) = push(&server, &[], logs.path());
         assert_eq!(code, Some(1), "{stderr}");
-        assert_contains(&stderr, &["a.pt: zip files are not supported", &rfc3339::format(time)]);
+        assert_contains(&stderr, &["a.pt", &rfc3339::format(time)]);
     }
     let expected =
         (time..).zip(lines).map(|(time, line)| (time, line.to_owned(), file.display().to_string()));

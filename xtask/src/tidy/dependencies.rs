@@ -8,6 +8,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("harness", &[]),
     ("model", &[]),
     ("gotext", &[]),
+    ("formats", &["model"]),
     ("patterns", &["model"]),
     ("logql", &["model", "gotext", "patterns"]),
     ("runtime", &["model"]),
@@ -18,7 +19,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("analysis", &["model", "logql", "patterns", "rpc", "runtime"]),
     ("http", &["model"]),
     ("auth", &["model", "http", "logql", "rpc", "runtime"]),
-    ("api", &["model", "analysis", "auth", "http", "logql", "rpc", "runtime"]),
+    ("api", &["model", "analysis", "auth", "formats", "http", "logql", "rpc", "runtime"]),
     ("distributor", &["model", "rpc", "cluster", "runtime"]),
     ("ingester", &["model", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
     ("querier", &["model", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
@@ -27,8 +28,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("ruler", &["model", "logql", "gotext", "rpc", "cluster", "storage", "push", "kubernetes", "runtime"]),
     ("push", &["model", "runtime"]),
     ("kubernetes", &["model", "runtime"]),
-    ("collector", &["allocator", "model", "logql", "gotext", "push", "kubernetes", "rpc", "runtime"]),
-    ("client", &["model", "logql", "push", "runtime"]),
+    (
+        "collector",
+        &["allocator", "model", "formats", "logql", "gotext", "push", "kubernetes", "rpc", "runtime"],
+    ),
+    ("client", &["model", "formats", "logql", "push", "runtime"]),
 ];
 
 /// Packages that may depend on any crate, and that no other crate may depend on.

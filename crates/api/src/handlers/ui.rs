@@ -20,7 +20,7 @@ use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, ParseOptions, canonical, parse_with_budget};
 use skald_model::regex::RegexBudget;
 
-use crate::push::documents::elasticsearch;
+use crate::push::elasticsearch;
 use crate::request::context::RequestContext;
 
 /// Restricts the web UI to same-origin requests and scripts, and forbids embedding it in frames.

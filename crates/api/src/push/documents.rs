@@ -1,68 +1,83 @@
-//! Push endpoints for newline-delimited formats: plain [`text`], [`json_lines`] and Elasticsearch [`bulk`].
-//!
-//! Each line or document is stored verbatim as the line of an entry, so `| json` can extract all of its fields.
-//! Request parameters select the fields that supply the timestamp and labels. Entries point into the request
-//! body, which is copied only to repair invalid Unicode.
-//!
-//! # Guarantees
-//!
-//! - A record that cannot be stored is reported, and does not affect the others.
-//! - Equal records of one request are all stored, in order.
-//! - A request whose records have their own timestamps is stored once, even if it is sent again.
+//! Push endpoints for plain text and JSON lines.
 
-mod builder;
-pub(crate) mod bulk;
-pub(crate) mod elasticsearch;
-pub(crate) mod json_lines;
-mod mapping;
-mod repair;
-pub(crate) mod text;
-
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, header};
-use skald_model::{Error, Limits, TenantId};
+use skald_formats::budget::{DecodeBudget, DecodeError};
+use skald_formats::compression::Compression;
+use skald_formats::documents::{DecodeContext, DocumentPush, FieldMapping, json_lines, text};
+use skald_formats::loki::no_streams_error;
+use skald_http::error::HandlerResult;
+use skald_http::response::no_content;
+use skald_model::{Error, TenantId};
+use skald_rpc::Rejections;
 
-use self::mapping::FieldMapping;
-use super::arrival::ArrivalClock;
-use super::decode_budget::{DecodeBudget, DecodeError};
-use super::encoding::Compression;
 use super::state::{PushState, decode_with_budget};
 use crate::body::budget::BodyReservation;
 use crate::request::context::RequestContext;
 
-/// What a decoder needs besides the body.
-struct DecodeContext {
-    mapping: FieldMapping,
-    limits: Arc<Limits>,
-    arrival: Arc<ArrivalClock>,
+/// `POST /insert/lines`. The `labels` parameter sets the stream.
+pub(crate) async fn push_text(state: PushState, request: RequestContext) -> HandlerResult {
+    let mut upload = Upload::read(&state, &request).await?;
+    let push = upload.decode(upload.body.len() / 4, text::decode).await?;
+    if !push.entries.refs.is_empty() {
+        state.distributor.push(&upload.tenant, push).await?.into_result()?;
+    }
+    Ok(no_content())
+}
+
+/// `POST /insert/jsonline`
+pub(crate) async fn push_json_lines(state: PushState, request: RequestContext) -> HandlerResult {
+    let mut upload = Upload::read(&state, &request).await?;
+    let (DocumentPush { push, positions }, mut failed) =
+        upload.decode(upload.body.len(), json_lines::decode).await?;
+    let total = positions.len() + failed.count();
+    if total == 0 {
+        return Err(no_streams_error().into());
+    }
+    let rejections = if positions.is_empty() {
+        Rejections::default()
+    } else {
+        state.distributor.push(&upload.tenant, push).await?
+    };
+    for (index, reason) in rejections.iter() {
+        failed.add(positions.get(index).copied().unwrap_or_default(), || reason.description().to_owned());
+    }
+    match failed.into_error(total, rejections.to_error()) {
+        Some(error) => Err(error.into()),
+        None => Ok(no_content()),
+    }
 }
 
 /// A request whose body has been read and decompressed.
-struct Upload {
-    tenant: TenantId,
-    body: Bytes,
-    context: Arc<DecodeContext>,
+pub(super) struct Upload {
+    pub(super) tenant: TenantId,
+    pub(super) body: Bytes,
+    pub(super) context: Arc<DecodeContext>,
     /// Accounts for the body and everything decoded from it, until the upload is dropped.
-    reservation: BodyReservation,
+    pub(super) reservation: BodyReservation,
 }
 
 impl Upload {
-    async fn read(state: &PushState, request: RequestContext) -> Result<Self, Error> {
+    pub(super) async fn read(state: &PushState, request: &RequestContext) -> Result<Self, Error> {
         let tenant = request.tenant()?;
         let limits = state.limits.for_tenant(&tenant);
-        let mapping = FieldMapping::from_params(&request.params, &limits)?;
-        let (body, mut reservation) = state.read_body(&request).await?;
-        let body =
-            state.decompress(&mut reservation, body, parse_content_encoding(&request.parts.headers)?).await?;
-        let context = Arc::new(DecodeContext { mapping, limits, arrival: state.arrival.clone() });
+        let mapping = FieldMapping::from_params(|name| request.params.first(name), &limits)?;
+        let (body, mut reservation) = state.read_body(request).await?;
+        let compression = Compression::for_request(&request.parts.headers, &body)?;
+        let body = state.decompress(&mut reservation, body, compression).await?;
+
+        let context = Arc::new(DecodeContext {
+            mapping,
+            limits,
+            arrival: state.arrival.clone(),
+            now: state.clock.now(),
+        });
         Ok(Self { tenant, body, context, reservation })
     }
 
     /// Runs `decode`, which typically allocates up to `estimate` bytes, and reserves what it did allocate.
-    async fn decode<T: Send + 'static>(
+    pub(super) async fn decode<T: Send + 'static>(
         &mut self,
         estimate: usize,
         decode: impl Fn(Bytes, &DecodeContext, &mut DecodeBudget) -> Result<T, DecodeError> + Send + 'static,
@@ -81,50 +96,3 @@ impl Upload {
         Ok(decoded)
     }
 }
-
-fn parse_content_encoding(headers: &HeaderMap) -> Result<Compression, Error> {
-    match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |v| v.as_bytes()) {
-        b"" | b"identity" => Ok(Compression::None),
-        b"gzip" => Ok(Compression::Gzip),
-        b"deflate" => Ok(Compression::Zlib),
-        b"zstd" => Ok(Compression::Zstd),
-        other => {
-            let other = String::from_utf8_lossy(other);
-            Err(Error::invalid(format!("Content-Encoding \"{other}\" not supported")))
-        }
-    }
-}
-
-/// A line of the body, without its terminator.
-#[derive(Clone, Debug)]
-struct Line {
-    /// Starts at 1.
-    number: u32,
-    range: Range<usize>,
-}
-
-/// Yields the lines of `body`, which end with LF or CRLF. The last line needs no terminator.
-fn lines(body: &[u8]) -> impl Iterator<Item = Line> + Clone {
-    let (mut start, mut number) = (0, 0);
-    std::iter::from_fn(move || {
-        let rest = body.get(start..).filter(|rest| !rest.is_empty())?;
-        let len = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
-        let range = start..start + len - usize::from(rest[..len].ends_with(b"\r"));
-        (start, number) = (start + len + 1, number + 1);
-        Some(Line { number, range })
-    })
-}
-
-/// Yields the lines of newline-delimited JSON: skips blank lines and byte order marks.
-fn json_records(body: &[u8]) -> impl Iterator<Item = Line> + Clone {
-    const BOM: &[u8] = "\u{feff}".as_bytes();
-    lines(body).filter_map(|mut line| {
-        if body[line.range.clone()].starts_with(BOM) {
-            line.range.start += BOM.len();
-        }
-        (!body[line.range.clone()].trim_ascii().is_empty()).then_some(line)
-    })
-}
-
-#[cfg(test)]
-mod tests;

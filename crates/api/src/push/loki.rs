@@ -1,30 +1,30 @@
 //! Loki's push endpoints.
 
-use http::StatusCode;
+use http::{HeaderMap, StatusCode, header};
+use skald_formats::budget::DecodeBudget;
+use skald_formats::compression::Compression;
+use skald_formats::loki::{ApiVersion, Decoded, Decoder, Format};
 use skald_http::config::IMPORT_HEADER;
 use skald_http::error::{ApiError, HandlerResult};
+use skald_http::media_type::media_type;
 use skald_http::response::no_content;
-use skald_model::Push;
+use skald_model::{Error, Push};
 
-use super::decode_budget::DecodeBudget;
-use super::encoding::{self, Format};
-use super::malformed::MalformedRecords;
 use super::report::{self, PushLayout};
-use super::state::{PushState, decode_with_budget, memory_bytes, no_streams_error};
-use super::{json, protobuf};
+use super::state::{PushState, decode_with_budget, memory_bytes};
 use crate::request::context::RequestContext;
 
 /// `POST /loki/api/v1/push`
 pub(crate) async fn push_v1(state: PushState, request: RequestContext) -> HandlerResult {
-    push(state, request, json::ApiVersion::V1).await
+    push(state, request, ApiVersion::V1).await
 }
 
 /// `POST /api/prom/push`
 pub(crate) async fn push_legacy(state: PushState, request: RequestContext) -> HandlerResult {
-    push(state, request, json::ApiVersion::Legacy).await
+    push(state, request, ApiVersion::Legacy).await
 }
 
-async fn push(state: PushState, request: RequestContext, version: json::ApiVersion) -> HandlerResult {
+async fn push(state: PushState, request: RequestContext, version: ApiVersion) -> HandlerResult {
     let tenant = request.tenant()?;
     let imported = request.parts.headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
     if imported && !state.config.imports_allowed {
@@ -33,41 +33,62 @@ async fn push(state: PushState, request: RequestContext, version: json::ApiVersi
             "imports are disabled because authentication is not configured; set auth.file or auth.imports_open",
         ));
     }
-    let (body, mut reservation) = state.read_body(&request).await?;
-    let (format, compression) = encoding::parse_headers(&request.parts.headers)?;
-    let message = state.decompress(&mut reservation, body, compression).await?;
-    let limit = state.config.max_decompressed_size;
+
+    let headers = &request.parts.headers;
     let limits = state.limits.for_tenant(&tenant);
-    let is_lenient = !limits.loki_strict;
-    let estimate = match format {
-        Format::Json => json::estimate_decode_bytes(message.len()),
-        Format::SnappyProtobuf => {
-            protobuf::estimate_decode_bytes(encoding::snappy_decompressed_len(&message).min(limit))
-        }
+    let (body, mut reservation) = state.read_body(&request).await?;
+    let compression = if limits.loki_strict {
+        strict_compression(headers)?
+    } else {
+        Compression::for_loki_request(headers, &body)?
     };
-    let work = move |budget| {
-        let mut malformed = MalformedRecords::default();
-        let collector = is_lenient.then_some(&mut malformed);
-        let push = match format {
-            Format::Json => json::decode(&message, version, collector, budget)?,
-            Format::SnappyProtobuf => protobuf::decode_snappy(&message, limit, collector, budget)?,
-        };
-        Ok((push, malformed))
-    };
+    let message = state.decompress(&mut reservation, body, compression).await?;
+
+    let mut decoder = Decoder::for_request(headers, &message, version, state.decompressed_limit());
+    if limits.loki_strict {
+        decoder = Decoder { format: strict_format(headers)?, loki_strict: true, ..decoder };
+    }
+    let is_verbatim = limits.loki_strict || imported;
+    decoder.keeps_repetitions &= !is_verbatim;
+
+    let estimate = decoder.estimate_bytes(&message);
     let budget = DecodeBudget::from_limits(&limits);
-    let (mut push, malformed) = decode_with_budget(&mut reservation, estimate, budget, work).await?;
+    let Decoded { mut push, malformed } =
+        decode_with_budget(&mut reservation, estimate, budget, move |budget| {
+            decoder.decode(&message, budget)
+        })
+        .await?;
     reservation.resize(memory_bytes(&push)).await?;
-    if push.streams.is_empty() {
-        return Err(no_streams_error().into());
+    if !is_verbatim {
+        state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
     }
-    if is_lenient && !imported {
-        state.arrival.fill_missing(&mut push.entries.refs);
-    }
+
     let layout = report::is_requested(&request.parts.headers).then(|| PushLayout::new(&push));
     let rejections = state.distributor.push(&tenant, Push { imported, ..push }).await?;
     let Some(error) = malformed.to_error(rejections.to_error()) else { return Ok(no_content()) };
     match layout {
         Some(layout) => Ok(report::response(error, layout.report(&rejections, &malformed))),
         None => Err(error.into()),
+    }
+}
+
+/// Parses `Content-Encoding` as Loki does.
+fn strict_compression(headers: &HeaderMap) -> Result<Option<Compression>, Error> {
+    match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |value| value.as_bytes()) {
+        b"" | b"snappy" => Ok(None),
+        b"gzip" => Ok(Some(Compression::Gzip)),
+        b"deflate" => Ok(Some(Compression::Deflate)),
+        other => {
+            let other = String::from_utf8_lossy(other);
+            Err(Error::invalid(format!("Content-Encoding \"{other}\" not supported")))
+        }
+    }
+}
+
+/// Parses `Content-Type` as Loki does.
+fn strict_format(headers: &HeaderMap) -> Result<Format, Error> {
+    match media_type(headers)?.as_str() {
+        "application/json" => Ok(Format::Json),
+        _ => Ok(Format::SnappyProtobuf),
     }
 }

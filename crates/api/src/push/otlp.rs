@@ -1,60 +1,58 @@
-//! OpenTelemetry log ingestion over OTLP/HTTP and OTLP/gRPC, with Loki's mapping of records to entries.
-//!
-//! By default, selected resource attributes become labels, and all other resource, scope and record
-//! attributes become structured metadata. The tenant's `otlp_config` can override this. The body of a record
-//! becomes the line.
-//!
-//! An invalid record never fails its request. The response counts it in `partial_success`, and exporters do
-//! not retry it. See <https://opentelemetry.io/docs/specs/otlp/>.
+//! OpenTelemetry log ingestion over OTLP/HTTP and OTLP/gRPC.
 
-mod decode;
 mod format;
 mod grpc;
-mod json;
 mod response;
-pub(super) mod rules;
 mod status;
-mod value;
 
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode, header};
+use http::{StatusCode, header};
+use skald_formats::budget::DecodeBudget;
+use skald_formats::compression::Compression;
+use skald_formats::loki::no_streams_error;
+use skald_formats::otlp::{self, Decoded, Format, PartialSuccess};
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
 use skald_model::{Error, Kind, TenantId};
 
-use self::decode::Decoded;
-use self::format::Format;
-use self::response::PartialSuccess;
-use super::decode_budget::DecodeBudget;
-use super::encoding::Compression;
-use super::state::{PushState, decode_with_budget, memory_bytes, no_streams_error};
+use self::format::declared_format;
+use super::state::{PushState, decode_with_budget, memory_bytes};
 use crate::body::budget::BodyReservation;
 use crate::request::context::RequestContext;
 
-pub(crate) use self::format::HTTP_PATH;
+pub(crate) use self::format::{DEFAULT_HTTP_PATH, HTTP_PATH};
 pub(crate) use self::response::encode_errors;
 
 /// The path of OTLP/gRPC. Clients cannot add a prefix to it.
 pub const GRPC_PATH: &str = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
 
-/// An export request whose body has been read.
+/// An export request whose body has been read and decompressed.
 struct Export {
     tenant: TenantId,
-    body: Bytes,
+    message: Bytes,
     format: Format,
-    compression: Compression,
     reservation: BodyReservation,
 }
 
 /// `POST /otlp/v1/logs`
 pub(crate) async fn export_http(state: PushState, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
-    let (body, reservation) = state.read_body(&request).await?;
-    let (format, compression) =
-        (Format::from_headers(&request.parts.headers)?, compression(&request.parts.headers)?);
     let loki_strict = state.limits.for_tenant(&tenant).loki_strict;
-    let partial = Export { tenant, body, format, compression, reservation }.store(&state).await?;
+    let (body, mut reservation) = state.read_body(&request).await?;
+    let compression = Compression::for_request(&request.parts.headers, &body)?;
+    let message = state.decompress(&mut reservation, body, compression).await?;
+
+    let format = match declared_format(&request.parts.headers) {
+        Err(error) if !loki_strict => Format::detect(&message).ok_or(error)?,
+        declared => declared?,
+    };
+    if message.is_empty() && format == Format::Json && compression.is_some() {
+        // Unlike an empty body, this is a sign of truncation.
+        return Err(Error::invalid("EOF").into());
+    }
+
+    let partial = Export { tenant, message, format, reservation }.store(&state).await?;
     match partial {
         None if loki_strict => Err(no_streams_error().into()),
         Some(PartialSuccess { rejected_log_records: 0, .. }) if loki_strict => Ok(no_content()),
@@ -69,35 +67,32 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
 /// `LogsService.Export`
 pub(crate) async fn export_grpc(state: PushState, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
-    let (frame, reservation) = state.read_body(&request).await?;
+    let (frame, mut reservation) = state.read_body(&request).await?;
     let (body, compression) = grpc::unframe(&request.parts.headers, &frame)?;
     drop(frame);
+    let message = state.decompress(&mut reservation, body, compression).await?;
+
     let format = Format::Protobuf;
-    let partial = Export { tenant, body, format, compression, reservation }.store(&state).await?;
+    let partial = Export { tenant, message, format, reservation }.store(&state).await?;
     Ok(grpc::response(&partial.unwrap_or_default().into_export_response(format)))
 }
 
 impl Export {
     /// Stores the valid records and reports the others. Returns `None` if the request is empty.
     async fn store(self, state: &PushState) -> Result<Option<PartialSuccess>, Error> {
-        let Self { tenant, body, format, compression, mut reservation } = self;
-        let message = state.decompress(&mut reservation, body, compression).await?;
-        if message.is_empty() && format == Format::Json && compression != Compression::None {
-            // Unlike an empty body, this is a sign of truncation.
-            return Err(Error::invalid("EOF"));
-        }
+        let Self { tenant, message, format, mut reservation } = self;
         let limits = state.limits.for_tenant(&tenant);
         let (rules, budget) = (state.otlp_rules.get_or_compile(&limits), DecodeBudget::from_limits(&limits));
         // The estimate is generous, so only the decoder can tell that a request does not fit.
-        let estimate = decode::estimate_decode_bytes(message.len()).min(reservation.max_growth_bytes());
-        let work = move |budget| decode::decode(format, &message, &rules, budget);
+        let estimate = otlp::estimate_decode_bytes(message.len()).min(reservation.max_growth_bytes());
+        let work = move |budget| otlp::decode(format, &message, &rules, budget);
         let Decoded { mut push, mut partial, has_records } =
             decode_with_budget(&mut reservation, estimate, budget, work).await?;
         reservation.resize(memory_bytes(&push)).await?;
         if push.streams.is_empty() {
             return Ok((has_records || partial != PartialSuccess::default()).then_some(partial));
         }
-        state.arrival.fill_missing(&mut push.entries.refs);
+        state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
         let records = push.entries.refs.len();
         let (rejected, error) = match state.distributor.push(&tenant, push).await {
             Ok(rejections) => (rejections.iter().count(), rejections.to_error()),
@@ -123,20 +118,3 @@ impl Export {
 fn is_blocked_silently(error: &Error) -> bool {
     matches!(error.kind, Kind::Blocked(200..300))
 }
-
-fn compression(headers: &HeaderMap) -> Result<Compression, Error> {
-    match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |v| v.as_bytes()) {
-        b"" | b"identity" => Ok(Compression::None),
-        b"gzip" => Ok(Compression::Gzip),
-        b"deflate" => Ok(Compression::Zlib),
-        b"zstd" => Ok(Compression::Zstd),
-        b"lz4" => Ok(Compression::Lz4),
-        other => {
-            let other = String::from_utf8_lossy(other);
-            Err(Error::invalid(format!("Content-Encoding \"{other}\" not supported")))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests;

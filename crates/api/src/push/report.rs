@@ -5,12 +5,11 @@ use std::ops::Range;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderValue, header};
+use skald_formats::loki::MalformedRecords;
 use skald_http::error::ApiError;
 use skald_model::push_report::{PUSH_REPORT_MEDIA_TYPE, PushReport};
 use skald_model::{Error, Push};
 use skald_rpc::Rejections;
-
-use super::malformed::MalformedRecords;
 
 /// The parts of a push that a report refers to. The distributor consumes the push itself.
 pub(super) struct PushLayout {

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use skald_formats::arrival::ArrivalClock;
+use skald_formats::budget::{DecodeBudget, DecodeError, SizeLimit};
+use skald_formats::compression::Compression;
+use skald_formats::otlp::RuleCache;
 use skald_http::config::Config;
-use skald_model::{Error, Kind, Push, PushStream, TenantLimits};
+use skald_model::{Error, Push, PushStream, TenantLimits};
 use skald_rpc::Distributor;
+use skald_runtime::Clock;
 
-use super::arrival::ArrivalClock;
-use super::decode_budget::{DecodeBudget, DecodeError};
 use super::decompress::decompress;
-use super::encoding::Compression;
-use super::otlp::rules::RuleCache;
-use crate::body::BodyLimit;
 use crate::body::budget::{BodyBudget, BodyReservation};
 use crate::request::context::RequestContext;
 
@@ -20,6 +20,7 @@ use crate::request::context::RequestContext;
 #[derive(Clone)]
 pub(crate) struct PushState {
     pub(crate) config: Arc<Config>,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) arrival: Arc<ArrivalClock>,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) distributor: Arc<dyn Distributor>,
@@ -34,8 +35,10 @@ impl PushState {
         request: &RequestContext,
     ) -> Result<(Bytes, BodyReservation), Error> {
         let mut reservation = self.budget.empty_reservation();
-        let limit =
-            BodyLimit { bytes: self.config.max_recv_msg_size, setting: "distributor.max_recv_msg_size" };
+        let limit = SizeLimit {
+            bytes: self.config.max_recv_msg_size,
+            setting: Some("distributor.max_recv_msg_size"),
+        };
         let body = reservation.read_body(&request.parts.headers, request.take_body(), limit).await?;
         Ok((body, reservation))
     }
@@ -44,9 +47,19 @@ impl PushState {
         &self,
         reservation: &mut BodyReservation,
         body: Bytes,
-        compression: Compression,
+        compression: Option<Compression>,
     ) -> Result<Bytes, Error> {
-        decompress(reservation, body, compression, self.config.max_decompressed_size).await
+        match compression {
+            Some(compression) => decompress(reservation, body, compression, self.decompressed_limit()).await,
+            None => Ok(body),
+        }
+    }
+
+    pub(super) fn decompressed_limit(&self) -> SizeLimit {
+        SizeLimit {
+            bytes: self.config.max_decompressed_size,
+            setting: Some("distributor.max_decompressed_size"),
+        }
     }
 }
 
@@ -76,9 +89,4 @@ pub(super) async fn decode_with_budget<T: Send + 'static>(
 /// Returns the memory usage of a decoded push, in bytes.
 pub(super) fn memory_bytes(push: &Push) -> usize {
     push.entries.memory_bytes() + push.streams.len() * size_of::<PushStream>()
-}
-
-/// Returns Loki's error for a push without streams.
-pub(crate) fn no_streams_error() -> Error {
-    Error::new(Kind::Unprocessable, "error at least one valid stream is required for ingestion")
 }

@@ -6,17 +6,16 @@ use axum::body::Body;
 use http::request::Parts;
 use http::{Method, header};
 use skald_auth::Access;
+use skald_formats::budget::SizeLimit;
 use skald_http::media_type::media_type;
 use skald_http::params::Params;
 use skald_model::Result;
 
-use crate::body::BodyLimit;
 use crate::body::budget::{BodyBudget, BodyReservation};
 
 /// Maximum size of a form body, as in Go.
-const FORM_LIMIT: BodyLimit = BodyLimit { bytes: 10 << 20, setting: "for form size (fixed at 10 MiB)" };
-const RULE_GROUP_LIMIT: BodyLimit =
-    BodyLimit { bytes: 10 << 20, setting: "for rule group size (fixed at 10 MiB)" };
+const FORM_LIMIT: SizeLimit = SizeLimit::fixed(10 << 20);
+const RULE_GROUP_LIMIT: SizeLimit = SizeLimit::fixed(10 << 20);
 
 /// What the client has sent, apart from the entries of a push.
 pub(super) struct Input {

@@ -28,10 +28,11 @@ enum Kind {
     Operate,
 }
 
-const PUSH_PATHS: [&str; 14] = [
+const PUSH_PATHS: [&str; 23] = [
     "/loki/api/v1/push",
     "/api/prom/push",
     "/otlp/v1/logs",
+    "/v1/logs",
     skald_api::push::otlp::GRPC_PATH,
     "/insert/jsonline",
     "/insert/lines",
@@ -39,6 +40,14 @@ const PUSH_PATHS: [&str; 14] = [
     "/elasticsearch/{index}/_bulk",
     "/_bulk",
     "/{index}/_bulk",
+    "/elasticsearch/{index}/_doc",
+    "/elasticsearch/{index}/_doc/",
+    "/elasticsearch/{index}/_doc/{id}",
+    "/elasticsearch/{index}/_create/{id}",
+    "/{index}/_doc",
+    "/{index}/_doc/",
+    "/{index}/_doc/{id}",
+    "/{index}/_create/{id}",
     "/elasticsearch",
     "/elasticsearch/",
     "/elasticsearch/_{*api}",

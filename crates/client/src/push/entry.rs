@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::Value;
-use skald_model::label_text::is_label_name;
-use skald_model::lines;
+use skald_formats::documents::replace_lone_surrogates;
+use skald_formats::lines;
+use skald_model::label_text::sanitized_name;
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_push::Entry;
 
@@ -73,7 +74,7 @@ pub(super) fn parse_json(
     metadata: &[(String, String)],
 ) -> Result<InputEntry, String> {
     let parsed = serde_json::from_str::<JsonLine>(text)
-        .or_else(|_| serde_json::from_str::<JsonLine>(&replace_lone_surrogates(text)));
+        .or_else(|_| serde_json::from_slice::<JsonLine>(&replace_lone_surrogates(text.as_bytes())));
     let json = parsed.map_err(|error| {
         format!("invalid JSON entry: expected an object with timestamp, line, labels and metadata: {error}")
     })?;
@@ -84,10 +85,10 @@ pub(super) fn parse_json(
     };
     let mut builder = LabelsBuilder::from_labels(labels);
     for (name, value) in &text_pairs(json.labels)? {
-        if !is_label_name(name) {
+        if name.is_empty() {
             return Err(format!("invalid label name {name:?}"));
         }
-        builder.set(name, value);
+        builder.set(&sanitized_name(name), value);
     }
     let labels = builder.build();
     if labels.is_empty() {
@@ -105,25 +106,6 @@ fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>, 
         _ => Err(format!("invalid value of {name:?}: expected a string, number or boolean")),
     });
     pairs.collect()
-}
-
-/// Replaces the escapes of unpaired UTF-16 surrogates in JSON, which Python writes for undecodable bytes.
-fn replace_lone_surrogates(mut json: &str) -> String {
-    let code_unit = |text: &str| u16::from_str_radix(text.strip_prefix(r"\u")?.get(..4)?, 16).ok();
-    let mut out = String::with_capacity(json.len());
-    while let Some(index) = json.find('\\') {
-        out.push_str(&json[..index]);
-        json = &json[index..];
-        let (replacement, length) = match (code_unit(json), json.get(6..).and_then(code_unit)) {
-            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => (&json[..12], 12),
-            (Some(0xd800..=0xdfff), _) => (r"\ufffd", 6),
-            _ if json.starts_with(r"\\") => (r"\\", 2),
-            _ => (r"\", 1),
-        };
-        out.push_str(replacement);
-        json = &json[length..];
-    }
-    out + json
 }
 
 #[cfg(test)]

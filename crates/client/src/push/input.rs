@@ -7,7 +7,6 @@
 //! A problem with one input is reported, and does not affect the others.
 
 mod decode;
-mod lines;
 mod parser;
 mod reader;
 #[cfg(test)]
@@ -36,7 +35,6 @@ use super::signals::ReadMode;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_count, format_quantity};
 use crate::time::InputZone;
-
 use parser::Parser;
 use reader::{Event, Reader};
 use timestamps::TimestampMode;

@@ -6,10 +6,7 @@ use skald_gotext::{Time, layout};
 use skald_push::{Destination, Event, Push, PushResponse};
 
 use crate::config::ClientConfig;
-use crate::sources::PushRequest;
-
-/// Maximum decompressed size of a printed batch.
-const MAX_BATCH_BYTES: usize = 1 << 30;
+use crate::sources::{SentEntry, decode_batch};
 
 /// Prints the configuration of each client.
 #[expect(clippy::print_stdout, reason = "a dry run writes to standard output")]
@@ -25,9 +22,9 @@ pub(super) struct Printer;
 
 impl Destination for Printer {
     fn send<'a>(&'a self, push: &'a Push) -> BoxFuture<'a, PushResponse> {
-        match PushRequest::from_snappy(&push.batch.body, MAX_BATCH_BYTES) {
-            Ok(request) => print_entries(&request),
-            Err(error) => tracing::error!(error, "failed to decode batch for printing"),
+        match decode_batch(&push.batch.body) {
+            Ok(entries) => print_entries(&entries),
+            Err(error) => tracing::error!(%error, "failed to decode batch for printing"),
         }
         Box::pin(async { PushResponse::new(204, &HeaderMap::new(), &[]) })
     }
@@ -36,12 +33,10 @@ impl Destination for Printer {
 }
 
 #[expect(clippy::print_stdout, reason = "a dry run writes to standard output")]
-fn print_entries(request: &PushRequest) {
-    for stream in &request.streams {
-        for entry in &stream.entries {
-            let time = Time::from_nanos(i128::from(entry.timestamp()));
-            let time = layout::format(&time, "2006-01-02T15:04:05.999999999-0700");
-            println!("{time}\t{}\t{}", stream.labels, String::from_utf8_lossy(&entry.line));
-        }
+fn print_entries(entries: &[SentEntry]) {
+    for SentEntry { labels, line } in entries {
+        let time = Time::from_nanos(i128::from(line.timestamp.unwrap_or_default()));
+        let time = layout::format(&time, "2006-01-02T15:04:05.999999999-0700");
+        println!("{time}\t{labels}\t{}", String::from_utf8_lossy(&line.text));
     }
 }

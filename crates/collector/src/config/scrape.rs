@@ -191,12 +191,17 @@ pub(crate) struct PushApi {
 pub(crate) struct Syslog {
     pub(crate) listen_address: String,
     pub(crate) listen_protocol: String,
-    pub(crate) syslog_format: String,
-    pub(crate) idle_timeout: Period,
+    /// Has no effect, because the format of each message is detected.
+    syslog_format: String,
+    /// If unset, idle connections are closed only while there are many.
+    pub(crate) idle_timeout: Option<Period>,
     pub(crate) label_structured_data: bool,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) use_incoming_timestamp: bool,
+    /// Sends the severity as the structured metadata `detected_level`.
+    pub(crate) use_incoming_severity: bool,
     pub(crate) use_rfc5424_message: bool,
+    /// Longer messages are split. 0 means the server's default `max_line_size`.
     pub(crate) max_message_length: Size,
     pub(crate) tls_config: Option<SyslogTls>,
 }
@@ -207,12 +212,13 @@ impl Default for Syslog {
             listen_address: String::new(),
             listen_protocol: "tcp".into(),
             syslog_format: "rfc5424".into(),
-            idle_timeout: Period::seconds(120),
+            idle_timeout: None,
             label_structured_data: false,
             labels: BTreeMap::new(),
             use_incoming_timestamp: false,
+            use_incoming_severity: true,
             use_rfc5424_message: false,
-            max_message_length: Size(8192),
+            max_message_length: Size(0),
             tls_config: None,
         }
     }

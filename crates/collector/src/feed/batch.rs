@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use prometheus::IntCounterVec;
 use rustc_hash::FxHashMap;
+use skald_formats::lines::{self, MAX_LINE_BYTES};
+use skald_formats::utf8;
 use skald_model::Timestamp;
 use skald_model::labels::write_go_quoted;
-use skald_model::lines::{self, MAX_LINE_BYTES};
 use skald_push::{Compressor, EncodedEntries};
 use smallvec::SmallVec;
 
@@ -180,7 +181,9 @@ impl Batch {
             None => add(line, None),
             Some(text) => {
                 ctx.metrics.split.inc();
-                lines::split(&text, max_piece).zip(0..).for_each(|(text, piece)| add(text, Some(piece)));
+                lines::split(text.as_bytes(), max_piece)
+                    .zip(0..)
+                    .for_each(|(text, piece)| add(text, Some(piece)));
             }
         }
         self.has_generated_timestamps |= entry.time.source == TimeSource::Generated;
@@ -295,20 +298,11 @@ impl Batch {
 
 /// Returns the text that the server would store for `line`, if that exceeds `max_bytes`. The server replaces
 /// each invalid byte with the three bytes of U+FFFD.
-fn oversized_text(line: &[u8], max_bytes: usize) -> Option<Cow<'_, [u8]>> {
-    const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
-    if line.len() <= max_bytes / REPLACEMENT.len() {
+fn oversized_text(line: &[u8], max_bytes: usize) -> Option<Cow<'_, str>> {
+    if line.len() <= max_bytes / char::REPLACEMENT_CHARACTER.len_utf8() {
         return None;
     }
-    let mut text = Cow::Borrowed(line);
-    if str::from_utf8(line).is_err() {
-        let mut repaired = vec![];
-        for chunk in line.utf8_chunks() {
-            repaired.extend_from_slice(chunk.valid().as_bytes());
-            chunk.invalid().iter().for_each(|_| repaired.extend_from_slice(REPLACEMENT));
-        }
-        text = Cow::Owned(repaired);
-    }
+    let text = utf8::repair(line);
     (text.len() > max_bytes).then_some(text)
 }
 

@@ -9,7 +9,7 @@ use skald_model::{Timestamp, rfc3339};
 use super::{BatchConfig, Checkpoint, ClientLabels, Delivery, Feed, FeedState};
 use crate::metrics::Metrics;
 use crate::pipeline::{LabelSet, NameInterner, Origin, Pipeline};
-use crate::sources::PushRequest;
+use crate::sources::{SentEntry, decode_batch};
 
 /// The read time of each file's first byte.
 const READ_TIME: Timestamp = 1_700_000_000 * SECOND;
@@ -143,13 +143,13 @@ impl Harness {
     fn store_ready(&mut self) -> Vec<Delivery> {
         let deliveries: Vec<Delivery> = std::iter::from_fn(|| self.feed.pop_delivery()).collect();
         for push in deliveries.iter().flat_map(|delivery| &delivery.pushes[0]) {
-            for stream in PushRequest::from_snappy(&push.batch.body, usize::MAX).unwrap().streams {
-                self.stored.extend(stream.entries.into_iter().map(|entry| {
-                    let timestamp = entry.timestamp();
-                    let entry = crate::sources::IncomingLine::from(entry);
-                    let line = String::from_utf8_lossy(&entry.text).into_owned();
-                    Stored { timestamp, labels: stream.labels.clone(), metadata: entry.metadata, line }
-                }));
+            for SentEntry { labels, line } in decode_batch(&push.batch.body).unwrap() {
+                self.stored.insert(Stored {
+                    timestamp: line.timestamp.unwrap(),
+                    labels,
+                    metadata: line.metadata,
+                    line: String::from_utf8(line.text).unwrap(),
+                });
             }
         }
         deliveries

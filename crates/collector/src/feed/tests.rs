@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use skald_model::lines::MAX_LINE_BYTES;
+use skald_formats::lines::MAX_LINE_BYTES;
 use skald_model::time::SECOND;
 
 use super::testing::{Harness, cri};

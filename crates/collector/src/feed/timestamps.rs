@@ -4,8 +4,8 @@
 //! entry that is sent again after a restart therefore gets the same timestamp, and is still stored once.
 
 use serde::{Deserialize, Serialize};
+use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
-use skald_model::lines::TieBreaker;
 use skald_model::time::SECOND;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -8,55 +8,22 @@ use std::sync::Arc;
 
 use memchr::memchr_iter;
 use rustix::fs::OFlags;
+use skald_formats::compression::{self, Compression, MAX_LAYERS};
 
 use super::identity::{Comparison, FileId, Fingerprint, Prefix, WINDOW_BYTES};
 
 /// Size of the blocks in which content is skipped.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// A supported compression format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Compression {
-    Gzip,
-    Zlib,
-    Bzip2,
-    Zstd,
-    /// The first member of a ZIP archive, whose deflate stream starts at this offset.
-    Zip(u64),
-}
-
-impl Compression {
-    /// Parses the `decompression.format` setting.
-    pub(super) fn from_name(name: &str) -> Result<Self, String> {
-        match name {
-            "gz" => Ok(Self::Gzip),
-            "z" => Ok(Self::Zlib),
-            "bz2" => Ok(Self::Bzip2),
-            "zst" => Ok(Self::Zstd),
-            _ => Err(format!("unsupported compression {name:?}: use one of gz, z, bz2 or zst")),
-        }
+/// Parses the `decompression.format` setting.
+pub(super) fn parse_format(name: &str) -> Result<Compression, String> {
+    match name {
+        "gz" => Ok(Compression::Gzip),
+        "z" => Ok(Compression::Zlib),
+        "bz2" => Ok(Compression::Bzip2),
+        "zst" => Ok(Compression::Zstd),
+        _ => Err(format!("unsupported compression {name:?}: use one of gz, z, bz2 or zst")),
     }
-
-    /// Detects the format from the magic number at the start of a file.
-    fn detect(head: &[u8]) -> Option<Self> {
-        match head {
-            [0x1f, 0x8b, ..] => Some(Self::Gzip),
-            [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => Some(Self::Bzip2),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Zstd),
-            [b'P', b'K', 3, 4, ..] => {
-                // The local header has 30 bytes, and ends with the lengths of the two fields that follow it.
-                let len = |at: usize| head.get(at..at + 2).map_or(0, |n| u16::from_le_bytes([n[0], n[1]]));
-                Some(Self::Zip(30 + u64::from(len(26)) + u64::from(len(28))))
-            }
-            _ => None,
-        }
-    }
-}
-
-/// Returns `true` for the start of an xz, LZ4 or tar file.
-fn is_unsupported_archive(head: &[u8]) -> bool {
-    let is_tar = matches!(head.get(256..262), Some(b"\0ustar"));
-    is_tar || head.starts_with(b"\xfd7zXZ\0") || head.starts_with(b"\x04\x22\x4d\x18")
 }
 
 /// An open file.
@@ -64,7 +31,8 @@ pub(super) struct Content {
     file: Arc<File>,
     /// The format that the job prescribes.
     format: Option<Compression>,
-    compression: Option<Compression>,
+    /// The compressions of the file, from the outermost.
+    layers: Vec<Compression>,
     /// The first [`WINDOW_BYTES`], as of the last call to [`Content::reload`].
     head: Vec<u8>,
     decoder: Option<Box<Decoder>>,
@@ -86,8 +54,7 @@ impl Content {
         if FileId::from_metadata(&file.metadata()?) != id {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let mut content =
-            Self { file: Arc::new(file), format, compression: None, head: vec![], decoder: None };
+        let mut content = Self { file: Arc::new(file), format, layers: vec![], head: vec![], decoder: None };
         content.reload()?;
         Ok(content)
     }
@@ -95,15 +62,19 @@ impl Content {
     /// Reads the format and the head again, after the file has changed.
     pub(super) fn reload(&mut self) -> io::Result<()> {
         let mut head = [0; WINDOW_BYTES];
-        (self.compression, self.decoder) = (None, None);
-        let mut len = self.read(0, &mut head)?;
-        self.compression = self.format.or_else(|| Compression::detect(&head[..len]));
-        if self.compression.is_some() {
-            len = self.read(0, &mut head)?;
-        }
-        if is_unsupported_archive(&head[..len]) {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "unsupported archive format"));
-        }
+        self.layers = self.format.into_iter().collect();
+        let len = loop {
+            self.decoder = None;
+            let len = self.read(0, &mut head)?;
+            match Compression::detect(&head[..len])? {
+                None => break len,
+                Some(layer) if self.layers.len() < MAX_LAYERS => self.layers.push(layer),
+                Some(_) => {
+                    return Err(io::Error::new(io::ErrorKind::Unsupported, "compressed too many times"));
+                }
+            }
+        };
+
         self.head.clear();
         self.head.extend_from_slice(&head[..len]);
         Ok(())
@@ -124,12 +95,12 @@ impl Content {
     }
 
     pub(super) fn is_compressed(&self) -> bool {
-        self.compression.is_some()
+        !self.layers.is_empty()
     }
 
     /// Returns `true` if a read has reached the regular end of a compressed stream, which cannot grow.
     pub(super) fn is_complete(&self) -> bool {
-        self.decoder.as_ref().is_some_and(|decoder| decoder.end == Some(Ok(())))
+        self.decoder.as_ref().is_some_and(|decoder| matches!(decoder.end, Some(Ok(()))))
     }
 
     /// Returns `true` if the content is compressed and ends regularly at `offset`.
@@ -147,8 +118,14 @@ impl Content {
     }
 
     /// Returns the error that has ended a compressed stream, unless the stream is just incomplete.
-    pub(super) fn corruption(&self) -> Option<io::ErrorKind> {
-        self.decoder.as_ref()?.end?.err().filter(|kind| *kind != io::ErrorKind::UnexpectedEof)
+    pub(super) fn corruption(&self) -> Option<&io::Error> {
+        self.decoder
+            .as_ref()?
+            .end
+            .as_ref()?
+            .as_ref()
+            .err()
+            .filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
     }
 
     /// Frees the decompression state. The next read decompresses from the start.
@@ -158,12 +135,12 @@ impl Content {
 
     /// Reads from `offset` until `buffer` is full or the content ends. Returns the number of bytes read.
     pub(super) fn read(&mut self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(compression) = self.compression else {
+        if !self.is_compressed() {
             return FileCursor { file: self.file.clone(), offset }.read(buffer);
-        };
+        }
         let decoder = match self.decoder.take().filter(|decoder| decoder.offset <= offset) {
             Some(decoder) => decoder,
-            None => Box::new(Decoder::new(self.file.clone(), compression)?),
+            None => Box::new(Decoder::new(self.file.clone(), &self.layers)?),
         };
         Ok(self.decoder.insert(decoder).read(offset, buffer))
     }
@@ -272,20 +249,15 @@ struct Decoder {
     offset: u64,
     buffer: Vec<u8>,
     /// How the stream ended. After an error, the bytes before it are still valid.
-    end: Option<Result<(), io::ErrorKind>>,
+    end: Option<io::Result<()>>,
 }
 
 impl Decoder {
-    fn new(file: Arc<File>, compression: Compression) -> io::Result<Self> {
-        let offset = if let Compression::Zip(offset) = compression { offset } else { 0 };
-        let file = BufReader::new(FileCursor { file, offset });
-        let stream: Box<dyn Read + Send> = match compression {
-            Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
-            Compression::Zlib => Box::new(flate2::bufread::ZlibDecoder::new(file)),
-            Compression::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
-            Compression::Zstd => Box::new(zstd::Decoder::with_buffer(file)?),
-            Compression::Zip(_) => Box::new(flate2::bufread::DeflateDecoder::new(file)),
-        };
+    fn new(file: Arc<File>, layers: &[Compression]) -> io::Result<Self> {
+        let mut stream: Box<dyn Read + Send> = Box::new(FileCursor { file, offset: 0 });
+        for layer in layers {
+            stream = Box::new(compression::Decoder::new(BufReader::new(stream), *layer)?);
+        }
         Ok(Self { stream, offset: 0, buffer: vec![], end: None })
     }
 
@@ -303,7 +275,7 @@ impl Decoder {
             }
             self.end = match (&mut self.stream).take(missing as u64).read_to_end(&mut self.buffer) {
                 Ok(len) => (len < missing).then_some(Ok(())),
-                Err(error) => Some(Err(error.kind())),
+                Err(error) => Some(Err(error)),
             };
         }
     }
@@ -311,8 +283,6 @@ impl Decoder {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
 
     fn open(bytes: &[u8]) -> io::Result<Content> {
@@ -333,14 +303,6 @@ mod tests {
         assert_eq!(content.skip_lines(11).unwrap(), 23);
         assert_eq!(content.len().unwrap(), data.len() as u64);
         assert!(content.is_complete());
-    }
-
-    #[test]
-    fn reads_first_member_of_zip_archive() {
-        let header = [&b"PK\x03\x04"[..], &[0; 22], &[5, 0, 0, 0], b"a.log"].concat();
-        let mut encoder = flate2::write::DeflateEncoder::new(header, flate2::Compression::fast());
-        encoder.write_all(b"line\n").unwrap();
-        assert_eq!(open(&encoder.finish().unwrap()).unwrap().head(), b"line\n");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Framing: decides where the next lines of a file end. This module does no I/O.
 
 use memchr::{memchr, memmem, memrchr};
-use skald_model::lines::{MAX_LINE_BYTES, split_point};
+use skald_formats::lines::{MAX_LINE_BYTES, split_point};
 
 use super::encoding::LineEncoding;
 

@@ -20,7 +20,7 @@ use crate::feed::{BatchConfig, ClientLabels};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
 use crate::relabel::Relabeling;
-use crate::sources::PushRequest;
+use crate::sources::{SentEntry, decode_batch};
 
 /// An entry as the server identifies it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -223,14 +223,14 @@ impl Site {
                 && let Some(delivery) = feed.pop_delivery()
             {
                 source.tracker.positions.save_read_times();
-                let requests =
-                    delivery.pushes[0].iter().map(|push| PushRequest::from_snappy(&push.batch.body, 1 << 24));
-                for stream in requests.flat_map(|request| request.unwrap().streams) {
-                    for entry in stream.entries {
-                        let (timestamp, line) = (entry.timestamp(), String::from_utf8(entry.line).unwrap());
-                        let entry = Entry { timestamp, labels: stream.labels.clone(), line };
-                        self.new_entries.extend(self.stored.insert(entry.clone()).then_some(entry));
-                    }
+                let requests = delivery.pushes[0].iter().map(|push| decode_batch(&push.batch.body).unwrap());
+                for SentEntry { labels, line } in requests.flatten() {
+                    let entry = Entry {
+                        timestamp: line.timestamp.unwrap(),
+                        labels,
+                        line: String::from_utf8(line.text).unwrap(),
+                    };
+                    self.new_entries.extend(self.stored.insert(entry.clone()).then_some(entry));
                 }
                 if network == Network::Healthy {
                     delivery.acknowledge();

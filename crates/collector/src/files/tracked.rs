@@ -6,10 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use skald_formats::compression::Compression;
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 
-use super::content::{Compression, Content};
+use super::content::Content;
 use super::descriptors::{DescriptorBudget, Permit};
 use super::identity::{
     Candidate, Comparison, Fingerprint, Original, Presence, Selection, Stat, WINDOW_BYTES,
@@ -295,7 +296,7 @@ impl TrackedFile {
             self.unread_since = None;
             if let Some(content) = &mut self.content {
                 if let Some(error) = content.corruption() {
-                    tracing::warn!(path = &*self.path, %error, "compressed file is corrupt, skipping the rest");
+                    tracing::warn!(path = &*self.path, %error, "failed to decompress a part of the file");
                 }
                 content.release_decoder();
             }

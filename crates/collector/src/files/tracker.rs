@@ -9,10 +9,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use skald_formats::compression::Compression;
 use skald_model::Timestamp;
 use skald_model::time::{MINUTE, SECOND};
 
-use super::content::{Compression, Content};
+use super::content::Content;
 use super::descriptors::DescriptorBudget;
 use super::identity::{Candidate, Comparison, Evidence, FileId, Presence, Selection, Stat};
 use super::positions::Positions;

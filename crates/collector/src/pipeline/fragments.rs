@@ -4,7 +4,7 @@
 //! before a carriage return, so that the bar is visible while it runs and its last state stays whole.
 
 use memchr::memrchr;
-use skald_model::lines::MAX_LINE_BYTES;
+use skald_formats::lines::MAX_LINE_BYTES;
 use skald_model::time::SECOND;
 
 use super::buffer::{Buffer, BufferView, Pending, Release};

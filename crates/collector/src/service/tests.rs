@@ -16,7 +16,7 @@ use skald_kubernetes::test_server::TestServer;
 
 use super::*;
 use crate::config::Overrides;
-use crate::sources::{IncomingLine, LineBatch, PushRequest};
+use crate::sources::{IncomingLine, LineBatch, decode_batch};
 
 /// The stream labels and line of each received entry.
 type Received = Arc<Mutex<Vec<(String, String)>>>;
@@ -53,11 +53,8 @@ async fn start_push_server_with_outage(outage: Arc<Outage>) -> (String, Received
             outage.has_rejected.store(true, Ordering::Relaxed);
             return response;
         }
-        let push = PushRequest::from_snappy(&body, 1 << 24).unwrap();
-        for stream in push.streams {
-            let lines = stream.entries.into_iter().map(|entry| String::from_utf8(entry.line).unwrap());
-            sink.lock().extend(lines.map(|line| (stream.labels.clone(), line)));
-        }
+        let entries = decode_batch(&body).unwrap().into_iter();
+        sink.lock().extend(entries.map(|entry| (entry.labels, String::from_utf8(entry.line.text).unwrap())));
         (StatusCode::NO_CONTENT, "")
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

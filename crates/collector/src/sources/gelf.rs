@@ -1,16 +1,20 @@
 //! GELF (Graylog Extended Log Format) server over UDP. Supports chunking, and gzip or zlib compression.
 
 use std::collections::HashMap;
-use std::io::Read;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::Value;
+use skald_formats::budget::SizeLimit;
+use skald_formats::compression::{Compression, Decompressor};
+use skald_formats::syslog::SEVERITIES;
+use skald_formats::utf8;
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, blocking};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use super::{IncomingLine, LineBatch, Outbox};
+use super::{IncomingLine, LineBatch, Outbox, bind_udp};
 use crate::config::Gelf;
 use crate::metrics::Metrics;
 use crate::relabel::{Relabeling, TargetLabels};
@@ -28,11 +32,7 @@ const MAX_PARTIAL_MESSAGES: usize = 256;
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of a decompressed message.
-const MAX_MESSAGE_BYTES: u64 = 8 << 20;
-
-/// Level names, indexed by syslog severity.
-const LEVELS: [&str; 8] =
-    ["emergency", "alert", "critical", "error", "warning", "notice", "informational", "debug"];
+const MESSAGE_LIMIT: SizeLimit = SizeLimit::fixed(8 << 20);
 
 /// Receives GELF messages and forwards them to a job.
 pub(crate) struct GelfServer {
@@ -55,7 +55,7 @@ impl GelfServer {
     /// Binds the configured address.
     pub(crate) async fn bind(&self) -> Result<UdpSocket, String> {
         let address = &self.config.listen_address;
-        let bound = UdpSocket::bind(address).await;
+        let bound = bind_udp(address).await;
         bound.map_err(|e| format!("error setting up gelf target on {address}: {e}"))
     }
 
@@ -94,7 +94,7 @@ impl GelfServer {
 
     fn build_batch(&self, text: String, message: &Value) -> LineBatch {
         let field = |name: &str| message[name].as_str().unwrap_or_default().to_owned();
-        let level = message["level"].as_u64().and_then(|level| LEVELS.get(level as usize));
+        let level = message["level"].as_u64().and_then(|level| SEVERITIES.get(level as usize));
         let mut labels: TargetLabels = self.config.labels.clone();
         let meta_labels = [
             ("level", level.map(|name| (*name).to_owned()).unwrap_or_default()),
@@ -145,18 +145,20 @@ impl Reassembler {
 
 /// Decompresses a message. Returns its JSON text and the parsed object.
 fn decode(bytes: &[u8]) -> Result<(String, Value), String> {
-    let mut text = String::new();
-    let mut read = |reader: &mut dyn Read| {
-        let read = reader.take(MAX_MESSAGE_BYTES).read_to_string(&mut text);
-        read.map_err(|e| e.to_string())
+    // zlib has no signature, but JSON cannot start with its usual first byte.
+    let compression = if bytes.starts_with(&[0x78]) {
+        Some(Compression::Zlib)
+    } else {
+        Compression::detect(bytes).unwrap_or(None)
     };
-    // Detect gzip and zlib by their first bytes.
-    match bytes {
-        [0x1f, 0x8b, ..] => read(&mut flate2::read::MultiGzDecoder::new(bytes))?,
-        [0x78, ..] => read(&mut flate2::read::ZlibDecoder::new(bytes))?,
-        mut plain => read(&mut plain)?,
-    };
-    let text = text.trim_end_matches('\0').trim().to_owned();
+    let mut bytes = Bytes::copy_from_slice(bytes);
+    if let Some(compression) = compression {
+        bytes = Decompressor::new(bytes, compression, MESSAGE_LIMIT)
+            .and_then(Decompressor::finish)
+            .map_err(|e| e.message)?;
+    }
+
+    let text = utf8::repair(&bytes).trim_end_matches('\0').trim().to_owned();
     let message: Value = serde_json::from_str(&text).map_err(|e| e.to_string())?;
     if message.is_object() { Ok((text, message)) } else { Err("expected a JSON object".into()) }
 }

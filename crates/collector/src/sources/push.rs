@@ -1,6 +1,5 @@
 //! HTTP server for Loki's push API and Promtail's raw lines endpoint (`loki_push_api`).
 
-use std::io::Read as _;
 use std::sync::Arc;
 
 use axum::Router;
@@ -8,16 +7,29 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode};
+use skald_formats::budget::{DecodeBudget, SizeLimit};
+use skald_formats::compression::{Compression, Decompressor};
+use skald_formats::loki::{ApiVersion, Decoded, Decoder, protobuf};
+use skald_formats::{arrival, lines, utf8};
+use skald_model::label_text::parse_pushed_labels;
+use skald_model::{Error, Kind, Labels, Push, PushLabels, PushStream};
+use skald_runtime::blocking;
 
-use super::push_message::{PushRequest, decode_json};
 use super::{IncomingLine, LineBatch, Outbox};
 use crate::config::PushApi;
 use crate::pipeline::TimeSource;
 use crate::relabel::{Relabeling, TargetLabels};
 
 /// Maximum size of a request body, before and after decompression.
-const MAX_BODY_BYTES: usize = 64 << 20;
+const BODY_LIMIT: SizeLimit = SizeLimit::fixed(64 << 20);
+
+/// The limits of the server apply later, to the relabeled streams.
+const DECODE_BUDGET: DecodeBudget =
+    DecodeBudget { remaining_bytes: 8 * BODY_LIMIT.bytes, max_label_names: 1024 };
+
+/// Larger requests are forwarded in several batches, so that short lines do not multiply their memory.
+const MAX_BATCH_LINES: usize = 4096;
 
 /// Receives pushes and forwards them to a job.
 pub(crate) struct PushServer {
@@ -34,80 +46,162 @@ impl PushServer {
     /// Returns the routes of the server.
     pub(crate) fn router(self) -> Router {
         Router::new()
-            .route("/loki/api/v1/push", post(handle_push))
-            .route("/api/prom/push", post(handle_push))
+            .route(
+                "/loki/api/v1/push",
+                post(|server, headers, body| handle_push(server, headers, body, ApiVersion::V1)),
+            )
+            .route(
+                "/api/prom/push",
+                post(|server, headers, body| handle_push(server, headers, body, ApiVersion::Legacy)),
+            )
             .route("/promtail/api/v1/raw", post(handle_raw))
             .route("/ready", get(|| async { "ready" }))
-            .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+            .layer(DefaultBodyLimit::max(BODY_LIMIT.bytes))
             .with_state(Arc::new(self))
     }
 
-    /// Adds the static labels and relabels a batch. Returns `None` if it is dropped.
-    fn relabel(&self, batch: LineBatch) -> Option<LineBatch> {
-        let mut labels: TargetLabels = batch.labels.into_iter().collect();
+    /// Adds the static labels and relabels a stream. Returns `None` if it is dropped.
+    fn relabel(&self, labels: &Labels) -> Option<Vec<(String, String)>> {
+        let mut labels: TargetLabels =
+            labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         labels.extend(self.config.labels.clone());
         if !self.relabeling.apply(&mut labels) {
             return None;
         }
-        let mut lines = batch.lines;
-        if !self.config.use_incoming_timestamp {
-            lines.iter_mut().for_each(|line| line.timestamp = None);
-        }
-        let labels = labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect();
-        let time_source =
-            if self.config.use_incoming_timestamp { TimeSource::Upstream } else { TimeSource::Generated };
-        Some(LineBatch { labels, lines, ack: None, time_source })
+        Some(labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect())
     }
-}
 
-async fn handle_push(State(server): State<Arc<PushServer>>, headers: HeaderMap, body: Bytes) -> Response {
-    let decoded = skald_runtime::blocking(move || decode(&headers, &body)).await;
-    let batches = match decoded {
-        Ok(Ok(batches)) => batches,
-        Ok(Err(error)) => return (StatusCode::BAD_REQUEST, error).into_response(),
-        Err(_) => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-    };
-    for batch in batches.into_iter().filter_map(|batch| server.relabel(batch)) {
-        if !server.outbox.send(batch).await {
-            return StatusCode::SERVICE_UNAVAILABLE.into_response();
-        }
-    }
-    StatusCode::NO_CONTENT.into_response()
-}
-
-fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Vec<LineBatch>, String> {
-    let header_value = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let decompressed;
-    let body = match header_value(header::CONTENT_ENCODING) {
-        "gzip" => {
-            let mut buffer = vec![];
-            let mut reader = flate2::read::MultiGzDecoder::new(body).take(MAX_BODY_BYTES as u64 + 1);
-            reader.read_to_end(&mut buffer).map_err(|e| format!("invalid gzip body: {e}"))?;
-            if buffer.len() > MAX_BODY_BYTES {
-                return Err(format!("decompressed push exceeds the limit of {MAX_BODY_BYTES} bytes"));
+    async fn forward(
+        &self,
+        labels: &[(String, String)],
+        mut lines: impl Iterator<Item = IncomingLine>,
+    ) -> Result<(), Error> {
+        loop {
+            let mut lines: Vec<_> = lines.by_ref().take(MAX_BATCH_LINES).collect();
+            if lines.is_empty() {
+                return Ok(());
             }
-            decompressed = buffer;
-            decompressed.as_slice()
+
+            let mut time_source = TimeSource::Upstream;
+            if !self.config.use_incoming_timestamp {
+                time_source = TimeSource::Generated;
+                lines.iter_mut().for_each(|line| line.timestamp = None);
+            }
+            if !self.outbox.send(LineBatch { labels: labels.to_vec(), lines, ack: None, time_source }).await {
+                return Err(Error::new(Kind::Unavailable, "the collector is stopping"));
+            }
         }
-        _ => body,
-    };
-    if header_value(header::CONTENT_TYPE).starts_with("application/json") {
-        return decode_json(body);
     }
-    PushRequest::from_snappy(body, MAX_BODY_BYTES)?.into_batches()
+
+    /// Forwards the valid entries of a push. The error describes the others.
+    async fn receive_push(&self, headers: HeaderMap, body: Bytes, version: ApiVersion) -> Result<(), Error> {
+        let Decoded { push, malformed } = run_decoder(move || {
+            let body = decompress(Compression::for_loki_request(&headers, &body)?, body)?;
+            Ok(Decoder::for_request(&headers, &body, version, BODY_LIMIT).decode(&body, DECODE_BUDGET)?)
+        })
+        .await?;
+
+        let mut label_error = None;
+        for stream in &push.streams {
+            match parse_labels(stream).map(|labels| self.relabel(&labels)) {
+                Ok(Some(labels)) => self.forward(&labels, stream_lines(&push, stream)).await?,
+                Ok(None) => {}
+                Err(error) => label_error = Some(error),
+            }
+        }
+        malformed.to_error(label_error).map_or(Ok(()), Err)
+    }
+
+    /// Forwards plain text. As in Promtail, empty lines are skipped, and the others get the static labels without relabeling.
+    async fn receive_raw(&self, headers: HeaderMap, body: Bytes) -> Result<(), Error> {
+        let body = run_decoder(move || decompress(Compression::for_request(&headers, &body)?, body)).await?;
+        let labels: Vec<_> = self.config.labels.clone().into_iter().collect();
+        self.forward(&labels, raw_lines(&body)).await
+    }
 }
 
-/// Accepts newline-delimited plain text. The lines get the static labels, without relabeling.
-async fn handle_raw(State(server): State<Arc<PushServer>>, body: Bytes) -> StatusCode {
-    let lines = body.split(|b| *b == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-    let lines: Vec<_> = lines
-        .filter(|line| !line.is_empty())
-        .map(|line| IncomingLine { text: line.to_vec(), ..IncomingLine::default() })
-        .collect();
-    let labels = server.config.labels.clone().into_iter().collect();
-    if lines.is_empty() || server.outbox.send(LineBatch { labels, lines, ..LineBatch::default() }).await {
-        StatusCode::NO_CONTENT
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
+async fn handle_push(
+    State(server): State<Arc<PushServer>>,
+    headers: HeaderMap,
+    body: Bytes,
+    version: ApiVersion,
+) -> Response {
+    to_response(server.receive_push(headers, body, version).await)
+}
+
+async fn handle_raw(State(server): State<Arc<PushServer>>, headers: HeaderMap, body: Bytes) -> Response {
+    to_response(server.receive_raw(headers, body).await)
+}
+
+fn to_response(result: Result<(), Error>) -> Response {
+    let Err(error) = result else { return StatusCode::NO_CONTENT.into_response() };
+    let status = match error.kind {
+        Kind::InvalidArgument => StatusCode::BAD_REQUEST,
+        Kind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Kind::Unprocessable => StatusCode::UNPROCESSABLE_ENTITY,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (status, error.message).into_response()
+}
+
+async fn run_decoder<T: Send + 'static>(
+    decode: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    blocking(decode).await.map_err(|error| Error::internal(error.to_string()))?
+}
+
+fn decompress(compression: Option<Compression>, body: Bytes) -> Result<Bytes, Error> {
+    match compression {
+        Some(compression) => Decompressor::new(body, compression, BODY_LIMIT)?.finish(),
+        None => Ok(body),
     }
+}
+
+fn parse_labels(stream: &PushStream) -> Result<Labels, Error> {
+    match &stream.labels {
+        PushLabels::Set(labels) => Ok(labels.clone()),
+        PushLabels::Text(text) => parse_pushed_labels(&utf8::repair(text), DECODE_BUDGET.max_label_names)
+            .map_err(|error| Error::invalid(format!("couldn't parse labels: {error}"))),
+    }
+}
+
+fn stream_lines(push: &Push, stream: &PushStream) -> impl Iterator<Item = IncomingLine> + Send {
+    let entries = &push.entries;
+    entries.refs[stream.entries.start as usize..stream.entries.end as usize].iter().map(|entry| {
+        IncomingLine {
+            timestamp: (!arrival::is_missing(entry)).then_some(entry.timestamp),
+            text: entries.line(entry).to_vec(),
+            metadata: entries
+                .metadata(entry)
+                .iter()
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+        }
+    })
+}
+
+fn raw_lines(body: &[u8]) -> impl Iterator<Item = IncomingLine> + Send {
+    let ranges = lines::ranges(body).filter(|range| !range.is_empty());
+    ranges.map(|range| IncomingLine { text: body[range].to_vec(), ..IncomingLine::default() })
+}
+
+/// An entry of an outgoing batch, as the server decodes it.
+pub(crate) struct SentEntry {
+    /// In the form `{a="b"}`.
+    pub(crate) labels: String,
+    pub(crate) line: IncomingLine,
+}
+
+/// Decodes a batch that the collector has encoded.
+pub(crate) fn decode_batch(body: &Bytes) -> Result<Vec<SentEntry>, Error> {
+    let push = protobuf::decode_snappy(body, SizeLimit::ENTRY_OFFSETS, None, DecodeBudget::default())?;
+    let mut entries = Vec::new();
+    for stream in &push.streams {
+        let labels = match &stream.labels {
+            PushLabels::Text(text) => utf8::repair(text).into_owned(),
+            PushLabels::Set(labels) => labels.to_string(),
+        };
+        entries.extend(stream_lines(&push, stream).map(|line| SentEntry { labels: labels.clone(), line }));
+    }
+    Ok(entries)
 }

@@ -16,14 +16,14 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
+use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
-use skald_model::lines::TieBreaker;
 use skald_push::{RecordId, Spool};
 use skald_runtime::{LogThrottle, blocking, replace_file};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::push_message::SpooledBatch;
+use super::spool_record::SpooledBatch;
 use super::{AckPosition, LineBatch};
 use crate::config::ScrapeConfig;
 use crate::feed::Checkpoint;

@@ -2,10 +2,12 @@
 
 use std::io::{BufRead as _, BufReader, Read};
 
+use skald_formats::lines::LineAssembler;
+
 use super::{IncomingLine, LineBatch};
 
-/// A batch is sent once it reaches this size. Longer lines are split.
-const MAX_BATCH_BYTES: usize = 1 << 20;
+/// Longer lines are split before the pipeline.
+const MAX_UNCUT_BYTES: usize = 1 << 20;
 
 /// Sends the lines of `input` until EOF or until `send` fails. Strips line endings and skips empty lines.
 pub(crate) fn send_lines(
@@ -14,34 +16,26 @@ pub(crate) fn send_lines(
     mut send: impl FnMut(LineBatch) -> bool,
 ) -> std::io::Result<()> {
     let mut input = BufReader::with_capacity(64 << 10, input);
+    let mut assembler = LineAssembler::new(MAX_UNCUT_BYTES);
     loop {
-        let mut batch = LineBatch { labels: labels.to_vec(), ..LineBatch::default() };
-        let mut bytes = 0;
-        // Batch the lines that are already buffered, without waiting for more input.
-        loop {
-            let mut text = vec![];
-            let read = (&mut input).take(MAX_BATCH_BYTES as u64).read_until(b'\n', &mut text)?;
-            if read == 0 {
-                if !batch.lines.is_empty() {
-                    send(batch);
-                }
-                return Ok(());
-            }
-            bytes += read;
-            if text.last() == Some(&b'\n') {
-                text.pop();
-            }
-            if text.last() == Some(&b'\r') {
-                text.pop();
-            }
-            if !text.is_empty() {
-                batch.lines.push(IncomingLine { text, ..IncomingLine::default() });
-            }
-            if bytes >= MAX_BATCH_BYTES || !input.buffer().contains(&b'\n') {
-                break;
-            }
+        let bytes = input.fill_buf()?;
+        let len = bytes.len();
+        let mut lines = Vec::new();
+        if len == 0 {
+            assembler.finish(&mut lines);
+        } else {
+            // The time matters only for flushing progress bars, which the `progress` stage does.
+            assembler.push(bytes, 0, &mut lines);
         }
-        if !batch.lines.is_empty() && !send(batch) {
+        input.consume(len);
+
+        lines.retain(|line| !line.text.is_empty());
+        let lines = lines
+            .into_iter()
+            .map(|line| IncomingLine { text: line.text.into_bytes(), ..IncomingLine::default() });
+        let batch = LineBatch { labels: labels.to_vec(), lines: lines.collect(), ..LineBatch::default() };
+        let is_open = batch.lines.is_empty() || send(batch);
+        if len == 0 || !is_open {
             return Ok(());
         }
     }

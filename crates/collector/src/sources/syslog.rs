@@ -4,17 +4,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skald_formats::lines::MAX_LINE_BYTES;
+use skald_formats::syslog::{Frame, Framer, Header, Message, Parameter, split_datagram};
+use skald_formats::utf8;
 use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig};
-use skald_runtime::{CancellationToken, Clock as _, SystemClock};
-use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
+use skald_runtime::{CancellationToken, Clock as _, LogThrottle, SystemClock};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::syslog_message::{SyslogMessage, parse_rfc3164, parse_rfc5424};
-use super::{IncomingLine, LineBatch, Outbox};
+use super::{IncomingLine, LineBatch, Outbox, bind_udp};
 use crate::app::load_server_tls;
 use crate::config::Syslog;
+use crate::discovery::sanitize_label_name;
 use crate::metrics::Metrics;
 use crate::relabel::{Relabeling, TargetLabels};
 
@@ -23,12 +26,40 @@ const MAX_CONNECTIONS: usize = 1000;
 
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a connection may be silent if `idle_timeout` is unset.
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The first piece of a message must hold its header. RFC 5424 requires receivers to accept this size.
+const MIN_MESSAGE_BYTES: usize = 480;
+
+/// Datagrams that are already waiting are forwarded together, up to this many bytes.
+const MAX_BURST_BYTES: usize = 256 << 10;
+
 /// Receives syslog messages and forwards them to a job.
 pub(crate) struct SyslogServer {
     config: Syslog,
     relabeling: Relabeling,
     outbox: Outbox,
     metrics: Metrics,
+    /// One permit per TCP connection.
+    permits: Arc<Semaphore>,
+    malformed_log: LogThrottle,
+    connection_log: LogThrottle,
+}
+
+/// The state of one connection or datagram.
+struct Peer {
+    address: IpAddr,
+    /// The last header, which also applies to the frames that have none.
+    header: Header,
+    /// The labels for `header`, once they are needed.
+    labels: Option<Vec<(String, String)>>,
+}
+
+impl Peer {
+    fn new(address: IpAddr) -> Self {
+        Self { address, header: Header::default(), labels: None }
+    }
 }
 
 /// A bound socket.
@@ -67,7 +98,7 @@ impl Socket {
             "udp" if tls.is_some() => {
                 Err("syslog over UDP does not support TLS; use listen_protocol: tcp".into())
             }
-            "udp" => UdpSocket::bind(&address).await.map(Self::Udp).map_err(error),
+            "udp" => bind_udp(&address).await.map(Self::Udp).map_err(error),
             other => Err(format!("invalid listen protocol {other:?} for syslog: use tcp or udp")),
         }
     }
@@ -75,7 +106,15 @@ impl Socket {
 
 impl SyslogServer {
     pub(crate) fn new(config: Syslog, relabeling: Relabeling, outbox: Outbox, metrics: Metrics) -> Arc<Self> {
-        Arc::new(Self { config, relabeling, outbox, metrics })
+        Arc::new(Self {
+            config,
+            relabeling,
+            outbox,
+            metrics,
+            permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            malformed_log: LogThrottle::default(),
+            connection_log: LogThrottle::default(),
+        })
     }
 
     /// Receives messages until `stop` is cancelled.
@@ -94,15 +133,21 @@ impl SyslogServer {
                 () = stop.cancelled() => return,
                 received = socket.recv_from(&mut buffer) => received,
             };
-            match received {
-                Ok((len, from)) => {
-                    for message in buffer[..len].split(|b| *b == b'\n').filter(|message| !message.is_empty())
-                    {
-                        self.handle_message(message, from.ip()).await;
-                    }
+            let mut received =
+                received.inspect_err(|error| tracing::warn!(%error, "failed to receive syslog message"));
+
+            let mut batches = Vec::new();
+            let mut bytes = 0;
+            while let Ok((len, from)) = received {
+                self.add_frames(&split_datagram(&buffer[..len]), &mut Peer::new(from.ip()), &mut batches);
+                // Even an empty datagram costs memory and time.
+                bytes += len + size_of::<LineBatch>();
+                if bytes >= MAX_BURST_BYTES {
+                    break;
                 }
-                Err(error) => tracing::warn!(%error, "failed to receive syslog message"),
+                received = socket.try_recv_from(&mut buffer);
             }
+            self.send(batches).await;
         }
     }
 
@@ -112,7 +157,6 @@ impl SyslogServer {
         tls: Option<Arc<ServerTls>>,
         stop: CancellationToken,
     ) {
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -120,7 +164,7 @@ impl SyslogServer {
                 () = stop.cancelled() => break,
                 _ = connections.join_next(), if !connections.is_empty() => continue,
                 accepted = async {
-                    let permit = permits.clone().acquire_owned().await;
+                    let permit = self.permits.clone().acquire_owned().await;
                     (permit, listener.accept().await)
                 } => accepted,
             };
@@ -129,12 +173,12 @@ impl SyslogServer {
                     let (server, tls, stop) = (self.clone(), tls.clone(), stop.clone());
                     connections.spawn(async move {
                         let _permit = permit;
-                        tokio::select! {
-                            biased;
-                            () = stop.cancelled() => {}
-                            result = server.handle_connection(stream, tls, from.ip()) => if let Err(error) = result {
-                                tracing::debug!(%error, %from, "syslog connection closed");
-                            }
+                        let result =
+                            stop.run_until_cancelled(server.handle_connection(stream, tls, from.ip())).await;
+                        if let Some(Err(error)) = result
+                            && let Some(connections) = server.connection_log.record()
+                        {
+                            tracing::warn!(%error, %from, connections, "syslog connection failed");
                         }
                     });
                 }
@@ -160,76 +204,117 @@ impl SyslogServer {
         self.read_messages(stream, from).await
     }
 
-    /// Reads the messages of a connection. The first byte determines the framing (RFC 6587): octet counting
-    /// if it is a digit, otherwise newline-delimited.
     async fn read_messages(&self, stream: impl AsyncRead + Unpin, from: IpAddr) -> std::io::Result<()> {
+        let idle_timeout =
+            self.config.idle_timeout.map(|period| period.0).filter(|timeout| !timeout.is_zero());
+        let mut framer = Framer::new(match self.config.max_message_length.0 {
+            0 => MAX_LINE_BYTES,
+            bytes => bytes.max(MIN_MESSAGE_BYTES),
+        });
         let mut stream = BufReader::new(stream);
-        let idle_timeout = self.config.idle_timeout.0;
-        let first_byte = tokio::time::timeout(idle_timeout, stream.fill_buf()).await??.first().copied();
-        let Some(first_byte) = first_byte else { return Ok(()) };
-        let max_bytes = self.config.max_message_length.0;
-        let mut message = vec![];
+        let mut peer = Peer::new(from);
+
         loop {
-            message.clear();
-            let next = async {
-                if first_byte.is_ascii_digit() {
-                    read_octet_counted(&mut stream, &mut message, max_bytes).await
-                } else {
-                    read_line(&mut stream, &mut message, max_bytes).await
-                }
+            let read =
+                tokio::time::timeout(idle_timeout.unwrap_or(DEFAULT_IDLE_TIMEOUT), stream.fill_buf()).await;
+            let mut frames = Vec::new();
+            match read {
+                Ok(Ok(bytes)) if !bytes.is_empty() => framer.push(bytes, &mut frames),
+                _ => framer.flush(&mut frames),
+            }
+
+            let mut batches = Vec::new();
+            self.add_frames(&frames, &mut peer, &mut batches);
+            self.send(batches).await;
+
+            // Most senders notice a closed connection only after they have lost a message in it.
+            let keeps_idle = idle_timeout.is_none() && self.permits.available_permits() > MAX_CONNECTIONS / 2;
+            let len = match read {
+                Err(_) if keeps_idle => continue,
+                Err(_) | Ok(Ok([])) => return Ok(()),
+                Ok(bytes) => bytes?.len(),
             };
-            if !tokio::time::timeout(idle_timeout, next).await?? {
-                return Ok(());
+            stream.consume(len);
+        }
+    }
+
+    async fn send(&self, batches: Vec<LineBatch>) {
+        for batch in batches {
+            self.outbox.send(batch).await;
+        }
+    }
+
+    fn add_frames(&self, frames: &[Frame], peer: &mut Peer, batches: &mut Vec<LineBatch>) {
+        for frame in frames {
+            let text = utf8::repair(&frame.bytes);
+            let text = if frame.is_continuation { &text } else { self.parse_header(&text, peer) };
+            if text.is_empty() {
+                self.metrics.syslog_empty.inc();
+                continue;
             }
-            if !message.is_empty() {
-                self.handle_message(&message, from).await;
+            self.metrics.syslog_entries.inc();
+
+            let labels = peer.labels.get_or_insert_with(|| self.labels(&peer.header, peer.address));
+            let mut line = IncomingLine { text: text.into(), ..IncomingLine::default() };
+            if self.config.use_incoming_timestamp {
+                line.timestamp = peer.header.timestamp;
+            }
+            // The server takes the level from either of these labels.
+            let has_level = labels.iter().any(|(name, _)| name == "level" || name == "severity");
+            if self.config.use_incoming_severity
+                && !has_level
+                && let Some(level) = peer.header.priority.level()
+            {
+                line.metadata.push(("detected_level".to_owned(), level.to_owned()));
+            }
+
+            match batches.last_mut() {
+                Some(batch) if batch.labels == *labels => batch.lines.push(line),
+                _ => batches.push(LineBatch {
+                    labels: labels.clone(),
+                    lines: vec![line],
+                    ..LineBatch::default()
+                }),
             }
         }
     }
 
-    async fn handle_message(&self, bytes: &[u8], from: IpAddr) {
-        let text = String::from_utf8_lossy(bytes);
-        let text = text.trim_end_matches(['\r', '\n', '\0']);
-        let message = match self.config.syslog_format.as_str() {
-            "rfc3164" => parse_rfc3164(text, SystemClock.now()),
-            _ => parse_rfc5424(text),
-        };
-        let Some(message) = message else {
+    /// Stores the header of `message` in `peer`, and returns the line.
+    fn parse_header<'a>(&self, message: &'a str, peer: &mut Peer) -> &'a str {
+        let Some(Message { header, text }) = Message::parse(message, &chrono::Local, SystemClock.now())
+        else {
             self.metrics.syslog_errors.inc();
-            tracing::warn!(%from, "failed to parse syslog message");
-            return;
+            if let Some(messages) = self.malformed_log.record() {
+                tracing::warn!(from = %peer.address, messages, "syslog message has no header, forwarding it as it is");
+            }
+            return message;
         };
-        if message.text.is_empty() {
-            self.metrics.syslog_empty.inc();
-            return;
-        }
-        self.metrics.syslog_entries.inc();
-        let labels = self.labels(&message, from);
-        let line = if self.config.use_rfc5424_message { text.to_owned() } else { message.text };
-        let timestamp = message.timestamp.filter(|_| self.config.use_incoming_timestamp);
-        let line = IncomingLine { timestamp, text: line.into_bytes(), metadata: vec![] };
-        self.outbox.send(LineBatch { labels, lines: vec![line], ..LineBatch::default() }).await;
+
+        // Some devices send everything as structured data.
+        let is_only_data = text.is_empty() && !header.structured_data.is_empty();
+        peer.header = header;
+        peer.labels = None;
+        if self.config.use_rfc5424_message || is_only_data { message } else { text }
     }
 
-    fn labels(&self, message: &SyslogMessage, from: IpAddr) -> Vec<(String, String)> {
+    fn labels(&self, header: &Header, from: IpAddr) -> Vec<(String, String)> {
         let mut labels: TargetLabels = self.config.labels.clone();
         let fields = [
             ("__syslog_connection_ip_address", from.to_string()),
-            ("__syslog_message_severity", message.severity.to_owned()),
-            ("__syslog_message_facility", message.facility.to_owned()),
-            ("__syslog_message_hostname", message.hostname.clone()),
-            ("__syslog_message_app_name", message.app_name.clone()),
-            ("__syslog_message_proc_id", message.proc_id.clone()),
-            ("__syslog_message_msg_id", message.msg_id.clone()),
+            ("__syslog_message_severity", header.priority.severity().to_owned()),
+            ("__syslog_message_facility", header.priority.facility().to_owned()),
+            ("__syslog_message_hostname", header.hostname.clone()),
+            ("__syslog_message_app_name", header.app_name.clone()),
+            ("__syslog_message_proc_id", header.proc_id.clone()),
+            ("__syslog_message_msg_id", header.msg_id.clone()),
         ];
         labels.extend(
             fields.into_iter().filter(|(_, v)| !v.is_empty()).map(|(name, value)| (name.to_owned(), value)),
         );
         if self.config.label_structured_data {
-            for (id, name, value) in &message.structured_data {
+            for Parameter { id, name, value } in &header.structured_data {
                 let name = format!("__syslog_message_sd_{id}_{name}");
-                let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "_");
-                labels.insert(name, value.clone());
+                labels.insert(sanitize_label_name(&name), value.clone());
             }
         }
         // As in Promtail, an entry dropped by relabeling is still sent, without labels.
@@ -238,47 +323,4 @@ impl SyslogServer {
         }
         labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect()
     }
-}
-
-/// Reads a length-prefixed message. Returns `false` at EOF.
-async fn read_octet_counted(
-    stream: &mut (impl AsyncRead + Unpin),
-    message: &mut Vec<u8>,
-    max_bytes: usize,
-) -> std::io::Result<bool> {
-    let invalid = |reason: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, reason.to_owned());
-    let mut len = 0usize;
-    loop {
-        match stream.read_u8().await {
-            Ok(digit @ b'0'..=b'9') if len < 1 << 30 => len = len * 10 + usize::from(digit - b'0'),
-            Ok(b' ') => break,
-            Ok(b'\n' | b'\r') if len == 0 => {}
-            Ok(_) => return Err(invalid("invalid message length prefix")),
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(false),
-            Err(error) => return Err(error),
-        }
-    }
-    if len > max_bytes {
-        return Err(invalid("message exceeds max_message_length"));
-    }
-    message.resize(len, 0);
-    stream.read_exact(message).await?;
-    Ok(true)
-}
-
-/// Reads a newline-terminated message. Returns `false` at EOF.
-async fn read_line(
-    stream: &mut BufReader<impl AsyncRead + Unpin>,
-    message: &mut Vec<u8>,
-    max_bytes: usize,
-) -> std::io::Result<bool> {
-    // Allow for the newline, and for one more byte to detect an oversized message.
-    let read = stream.take(max_bytes as u64 + 2).read_until(b'\n', message).await?;
-    if read > max_bytes + 1 {
-        return Err(std::io::Error::new(
-            std::io::ErrorKind::InvalidData,
-            "message exceeds max_message_length",
-        ));
-    }
-    Ok(read > 0)
 }

@@ -32,9 +32,8 @@ fn read_all(inbox: &mut Inbox, feed: &mut Feed) -> (Vec<(Timestamp, String)>, Ve
     feed.finish(0);
     let deliveries: Vec<Delivery> = std::iter::from_fn(|| feed.pop_delivery()).collect();
     let pushes = deliveries.iter().flat_map(|delivery| &delivery.pushes[0]);
-    let requests = pushes.map(|push| PushRequest::from_snappy(&push.batch.body, 1 << 24).unwrap());
-    let entries = requests.flat_map(|request| request.streams).flat_map(|stream| stream.entries);
-    (entries.map(|entry| (entry.timestamp(), String::from_utf8(entry.line).unwrap())).collect(), deliveries)
+    let lines = pushes.flat_map(|push| decode_batch(&push.batch.body).unwrap()).map(|entry| entry.line);
+    (lines.map(|line| (line.timestamp.unwrap(), String::from_utf8(line.text).unwrap())).collect(), deliveries)
 }
 
 fn acknowledge_all(inbox: &mut Inbox, feed: &mut Feed) -> usize {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
+use skald_model::label_text::name_char;
 use skald_model::labels::pack_pair;
 use skald_model::{EntryLabels, Labels, LabelsRef};
 
@@ -604,15 +605,14 @@ pub(crate) fn pack(mut pairs: Vec<(&str, &str)>) -> Labels {
     LabelsRef::from_trusted(&out).to_owned()
 }
 
-/// Converts a key to a label name, as Loki does. Characters outside `[a-zA-Z0-9_]` become `_`. If
-/// `is_name_start`, a leading digit is prefixed with `_`.
+/// Converts a key to a label name with [`name_char`]. If `is_name_start`, a leading digit is prefixed with `_`.
 pub(crate) fn sanitize(key: &str, is_name_start: bool) -> String {
     let key = key.trim();
     let mut out = String::with_capacity(key.len() + 1);
     if is_name_start && key.starts_with(|c: char| c.is_ascii_digit()) {
         out.push('_');
     }
-    out.extend(key.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '_' }));
+    out.extend(key.chars().map(name_char));
     out
 }
 

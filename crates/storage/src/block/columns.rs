@@ -31,17 +31,17 @@ use bytes::Bytes;
 use skald_model::varint::take_varint;
 use skald_model::{ColumnProjection, ColumnSource, FieldRef};
 
-pub(crate) use build::{ColumnsBuilder, MAX_ROW_GROUP_ROWS};
-pub use build::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
-pub(crate) use check::verify_columns;
-pub(crate) use chunk::PackedColumn;
-pub(crate) use exposed::{FIELD_PREFIX, SLOT_NAMES_COLUMN, field_column_name, slot_column_name};
-
 use super::codec::take_string;
 use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
 use super::page::{Decompressor, take_compressed};
 use super::row_group_parts::RowGroupParts;
+
+pub(crate) use build::{ColumnsBuilder, MAX_ROW_GROUP_ROWS};
+pub use build::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
+pub(crate) use check::verify_columns;
+pub(crate) use chunk::PackedColumn;
+pub(crate) use exposed::{FIELD_PREFIX, SLOT_NAMES_COLUMN, field_column_name, slot_column_name};
 
 /// The number of metadata slots. They are columns of every table, so this is part of the SQL schema.
 pub(crate) const METADATA_SLOTS: usize = 24;
@@ -210,6 +210,15 @@ impl RowGroupColumns {
         projection: &'p ColumnProjection,
     ) -> impl Iterator<Item = &'p FieldRef> {
         projection.fields.iter().flatten().filter(|field| {
+            // A block may have been written with `_` for every character outside ASCII.
+            if !field.name.is_ascii()
+                && self
+                    .entry(ColumnSource::Field, &field.name.replace(|c: char| !c.is_ascii(), "_"))
+                    .is_some()
+            {
+                return true;
+            }
+
             self.entry(ColumnSource::Field, &field.name).is_some_and(|entry| {
                 // A query such as `json x="a.b"` requires the values to come from one JSON path, but
                 // different paths can yield the same field name. An empty path means that no JSON line has

@@ -14,11 +14,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message as _;
+use skald_formats::compression::Compression;
 use skald_http::error::ApiError;
 use skald_model::Error;
 
 use super::status::{Any, Status};
-use crate::push::encoding::Compression;
 
 const MEDIA_TYPE: &str = "application/grpc";
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -59,7 +59,7 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 /// # Errors
 /// 415 if the request is not gRPC, 400 unless the body is exactly one message, and 501 if the compression is
 /// not supported.
-pub(super) fn unframe(headers: &HeaderMap, body: &Bytes) -> Result<(Bytes, Compression), ApiError> {
+pub(super) fn unframe(headers: &HeaderMap, body: &Bytes) -> Result<(Bytes, Option<Compression>), ApiError> {
     if !is_grpc(headers) {
         return Err(ApiError::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -73,10 +73,10 @@ pub(super) fn unframe(headers: &HeaderMap, body: &Bytes) -> Result<(Bytes, Compr
         _ => return Err(Error::invalid("request body is not exactly one gRPC message").into()),
     };
     let compression = match headers.get("grpc-encoding").map_or(&b""[..], HeaderValue::as_bytes) {
-        _ if !is_compressed => Compression::None,
-        b"gzip" => Compression::Gzip,
-        b"deflate" => Compression::Zlib,
-        b"zstd" => Compression::Zstd,
+        _ if !is_compressed => None,
+        b"gzip" => Some(Compression::Gzip),
+        b"deflate" => Some(Compression::Zlib),
+        b"zstd" => Some(Compression::Zstd),
         other => {
             let other = String::from_utf8_lossy(other);
             let message = format!("grpc-encoding {other:?} is not supported, expected gzip, deflate or zstd");

@@ -1,36 +1,11 @@
 //! Recognizes compressed and binary input by its first bytes.
 
-use std::io::{self, Cursor, ErrorKind, Read};
+use std::io::{self, BufReader, Cursor, ErrorKind, Read};
+
+use skald_formats::compression::{Compression, Decoder, MAX_LAYERS, is_binary};
 
 /// The number of bytes that are examined, if they are available without waiting for a pipe.
 const SAMPLE_BYTES: usize = 4096;
-/// Log rotation can compress a file twice. The limit stops a file that decompresses to itself.
-const MAX_LAYERS: usize = 3;
-
-#[derive(Clone, Copy, Debug)]
-enum Format {
-    Gzip,
-    Zstd,
-    Bzip2,
-    Unsupported(&'static str),
-}
-
-/// The magic bytes at the start of each format.
-const SIGNATURES: [(&[u8], Format); 12] = [
-    (b"\x1f\x8b", Format::Gzip),
-    (b"\x28\xb5\x2f\xfd", Format::Zstd),
-    // A skippable frame, which `pzstd` writes first.
-    (b"\x50\x2a\x4d\x18", Format::Zstd),
-    (b"BZh", Format::Bzip2),
-    (b"\xfd7zXZ\0", Format::Unsupported("xz")),
-    (b"\x04\x22\x4d\x18", Format::Unsupported("LZ4")),
-    (b"\x1f\x9d", Format::Unsupported("compress (.Z)")),
-    (b"PK\x03\x04", Format::Unsupported("zip")),
-    (b"7z\xbc\xaf\x27\x1c", Format::Unsupported("7z")),
-    (b"Rar!\x1a\x07", Format::Unsupported("RAR")),
-    (b"\xff\xfe", Format::Unsupported("UTF-16")),
-    (b"\xfe\xff", Format::Unsupported("UTF-16")),
-];
 
 /// The text of an input.
 pub(super) struct Decoded<'a> {
@@ -54,19 +29,18 @@ pub(super) fn decode<'a>(mut input: Box<dyn Read + 'a>, is_pipe: bool) -> io::Re
             Ok(false) => Box::new(End(None)),
             Err(error) => Box::new(End(Some(error))),
         };
-        let format = detect(&sample);
+
+        let format = Compression::detect(&sample)?;
+        if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = sample[..] {
+            return unsupported("UTF-16 files are not supported; convert it first".to_owned());
+        }
         if format.is_none() && !is_raw_pipe && is_binary(&sample) {
             return unsupported("not a text file".to_owned());
         }
         let whole = Cursor::new(sample).chain(rest);
         input = match format {
             None => return Ok(Decoded { text: Box::new(whole), is_compressed: layer > 0 }),
-            Some(Format::Gzip) => Box::new(flate2::read::MultiGzDecoder::new(whole)),
-            Some(Format::Zstd) => Box::new(zstd::Decoder::new(whole)?),
-            Some(Format::Bzip2) => Box::new(bzip2::read::MultiBzDecoder::new(whole)),
-            Some(Format::Unsupported(name)) => {
-                return unsupported(format!("{name} files are not supported; extract or convert it first"));
-            }
+            Some(format) => Box::new(Decoder::new(BufReader::new(whole), format)?),
         };
     }
     unsupported(format!("compressed more than {MAX_LAYERS} times"))
@@ -75,33 +49,13 @@ pub(super) fn decode<'a>(mut input: Box<dyn Read + 'a>, is_pipe: bool) -> io::Re
 /// Reads the start of `input`, from a pipe only until the format is certain. Returns `false` at the end.
 fn read_sample(input: &mut impl Read, is_pipe: bool, sample: &mut Vec<u8>) -> io::Result<bool> {
     let mut buffer = [0; SAMPLE_BYTES];
-    let may_be_signature = |sample: &[u8]| SIGNATURES.iter().any(|(magic, _)| magic.starts_with(sample));
-    while sample.len() < SAMPLE_BYTES && (!is_pipe || may_be_signature(sample)) {
+    while sample.len() < SAMPLE_BYTES && (!is_pipe || Compression::may_be_signature(sample)) {
         match input.read(&mut buffer[..SAMPLE_BYTES - sample.len()])? {
             0 => return Ok(false),
             length => sample.extend_from_slice(&buffer[..length]),
         }
     }
     Ok(true)
-}
-
-fn detect(sample: &[u8]) -> Option<Format> {
-    if matches!(sample.get(257..263), Some(b"ustar\0" | b"ustar ")) && sample[..100].ends_with(b"\0") {
-        return Some(Format::Unsupported("tar"));
-    }
-    let (_, format) = SIGNATURES.iter().find(|(magic, _)| sample.starts_with(magic))?;
-    // Text can start with `BZh`, so also check the block size and the first byte of the block header.
-    let is_text = matches!(format, Format::Bzip2)
-        && !matches!(sample, [_, _, _, b'1'..=b'9'] | [_, _, _, b'1'..=b'9', 0x31 | 0x17, ..]);
-    (!is_text).then_some(*format)
-}
-
-/// Random data has 9% control characters that terminals do not use. Text in any 8-bit encoding has hardly any.
-fn is_binary(sample: &[u8]) -> bool {
-    // A run of NUL bytes may be a hole in a log, so it counts once, and not at all between lines.
-    let is_odd = |pair: &&[u8]| matches!(pair, [1..=9 | 11..=255, 0] | [_, 1..=6 | 14..=26 | 28..=31]);
-    let odd_bytes = sample.windows(2).filter(is_odd).count();
-    odd_bytes >= 4 && odd_bytes * 25 > sample.iter().filter(|byte| **byte != 0).count()
 }
 
 /// Stands in for a reader that ended or failed, and that must not be read again.
@@ -166,8 +120,7 @@ mod tests {
     fn refuses_archives_and_binary_files() {
         let tar = [&b"a.log"[..], &[0; 252], b"ustar\0", &[0; 249], b"text\n"].concat();
         let binary: Vec<u8> = (0..=255).collect();
-        for (input, expected) in
-            [(gzip(&tar), "tar"), (b"PK\x03\x04".to_vec(), "zip"), (binary, "not a text")]
+        for (input, expected) in [(gzip(&tar), "tar"), (b"\xfd7zXZ\0".to_vec(), "xz"), (binary, "not a text")]
         {
             assert!(read(&input, false).1.unwrap().starts_with(expected), "{expected}");
         }

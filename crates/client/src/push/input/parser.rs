@@ -1,9 +1,9 @@
 //! Converts the bytes of each source into entries, and tallies the problems.
 
+use skald_formats::lines::{Line, LineAssembler};
 use skald_model::{Labels, Timestamp};
 
 use super::InputFlags;
-use super::lines::{Line, LineAssembler};
 use super::reader::{Event, Source};
 use super::timestamps::{MAX_LIVE_OFFSET, Settings, Stamper, TimestampMode};
 use super::walk::Problem;
@@ -149,7 +149,7 @@ impl Parser {
         if text.trim().is_empty() {
             return;
         }
-        let now = self.stamper.clock.next(now);
+        let now = self.stamper.clock.reserve(1, now);
         match entry::parse_json(text, now, &self.labels, &self.flags.metadata) {
             Ok(mut entry) => {
                 if self.flags.timestamps == TimestampMode::Now {

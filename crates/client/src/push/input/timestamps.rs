@@ -6,12 +6,13 @@
 //! their own timestamps, the lines of a file get the same result every time that it is pushed.
 
 use clap::ValueEnum;
+use skald_formats::arrival::ArrivalClock;
+use skald_formats::line_time::{self, LineTime};
+use skald_formats::lines::Line;
+use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
-use skald_model::line_time::{self, LineTime};
-use skald_model::lines::TieBreaker;
 use skald_model::time::SECOND;
 
-use super::lines::Line;
 use crate::push::limits::ServerLimits;
 use crate::time::InputZone;
 
@@ -46,17 +47,6 @@ pub(super) struct Settings {
     /// Nanoseconds added to the coarse timestamps of a live pipe. It differs between processes, so that the
     /// server does not deduplicate their equal lines.
     pub(super) live_offset: i64,
-}
-
-/// Generates strictly increasing timestamps, which preserve order and prevent deduplication.
-#[derive(Debug, Default)]
-pub(super) struct ArrivalClock(Timestamp);
-
-impl ArrivalClock {
-    pub(super) fn next(&mut self, now: Timestamp) -> Timestamp {
-        self.0 = now.max(self.0.saturating_add(1));
-        self.0
-    }
 }
 
 /// Assigns timestamps to the lines of one source at a time.
@@ -163,7 +153,7 @@ impl Stamper {
         self.state = match first {
             Some(previous) if is_mostly_in_range && is_reliable => State::Own { previous, arrived_at },
             Some(previous) if is_forced => State::Own { previous, arrived_at },
-            None if is_forced => State::Own { previous: self.clock.next(now), arrived_at },
+            None if is_forced => State::Own { previous: self.clock.reserve(1, now), arrived_at },
             _ => State::Arrival,
         };
         out.extend(lines.into_iter().map(|(text, own)| (self.assign(own, now), text)));
@@ -181,7 +171,7 @@ impl Stamper {
 
     fn assign(&mut self, own: Option<OwnTime>, now: Timestamp) -> Timestamp {
         self.out_of_range += u64::from(own.is_some_and(|own| !own.is_in_range));
-        let State::Own { previous, arrived_at } = &mut self.state else { return self.clock.next(now) };
+        let State::Own { previous, arrived_at } = &mut self.state else { return self.clock.reserve(1, now) };
         if let Some(own) = own.filter(|own| own.is_in_range) {
             (*previous, *arrived_at) = (own.timestamp, arrived_at.map(|_| now));
         } else if arrived_at.is_some_and(|arrived_at| now - arrived_at > MAX_FOLLOW_DELAY) {

@@ -1,0 +1,201 @@
+//! Elasticsearch's APIs for documents, and the requests that shippers such as Filebeat and Logstash make before they
+//! send any.
+//!
+//! Skald has no templates, lifecycle policies or ingest pipelines. It reports that each exists, so that shippers
+//! skip their setup, and acknowledges and ignores requests to create one.
+
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
+use http::{HeaderValue, Method, StatusCode, header};
+use serde_json::{Value, json};
+use skald_formats::documents::DocumentPush;
+use skald_formats::documents::bulk::{self, error_type};
+use skald_http::error::{ApiError, http_status};
+use skald_model::{Error, Kind};
+use skald_rpc::{DiscardReason, Rejections};
+
+use super::documents::Upload;
+use crate::push::state::PushState;
+use crate::request::context::RequestContext;
+
+const CLUSTER_NAME: &str = "skald";
+/// The index of items that name none, if the path does not either.
+const DEFAULT_INDEX: &str = "default";
+
+/// `POST` or `PUT` to `/_bulk` or `/{index}/_bulk`. Each entry gets an `index` label.
+pub(crate) async fn push_bulk(state: PushState, request: RequestContext) -> Response {
+    store_bulk(&state, request).await.map_or_else(error_response, json_response)
+}
+
+/// Stores the request and returns the response body. Overload and server errors fail the whole request.
+async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String, Error> {
+    let default_index = match request.path_param("index") {
+        "" => DEFAULT_INDEX.to_owned(),
+        index => index.to_owned(),
+    };
+    let mut upload = Upload::read(state, &request).await?;
+    let (DocumentPush { push, positions }, mut items) = upload
+        .decode(upload.body.len(), move |body, context, budget| {
+            bulk::decode(body, &default_index, context, budget)
+        })
+        .await?;
+
+    let result = if positions.is_empty() {
+        Ok(Rejections::default())
+    } else {
+        state.distributor.push(&upload.tenant, push).await
+    };
+    let blocked_status = http_status(Kind::Blocked(upload.context.limits.block_ingestion_status_code));
+    match result {
+        Ok(rejections) => {
+            for (entry, position) in positions.into_iter().enumerate() {
+                let Some(reason) = rejections.reason(entry) else { continue };
+                let status = match reason {
+                    _ if reason.is_retryable() => StatusCode::TOO_MANY_REQUESTS,
+                    DiscardReason::BlockedIngestionPolicy => blocked_status,
+                    _ => StatusCode::BAD_REQUEST,
+                };
+                items[position as usize].reject(status, reason.description());
+            }
+        }
+        // The configured status may be a 2xx, for which clients expect items.
+        Err(Error { kind: Kind::Blocked(_), .. }) => {
+            for position in positions {
+                items[position as usize]
+                    .reject(blocked_status, "ingestion is blocked (limits_config.block_ingestion_until)");
+            }
+        }
+        Err(error) => return Err(error),
+    }
+    upload.reservation.run_cpu_bound(move || bulk::response_body(&items)).await
+}
+
+/// `/{index}/_doc`, `/{index}/_doc/{id}` and `/{index}/_create/{id}`
+pub(crate) async fn push_document(state: PushState, request: RequestContext) -> Response {
+    match store_document(&state, request).await {
+        Ok(body) => with_json(StatusCode::CREATED.into_response(), body),
+        Err(error) => error_response(error),
+    }
+}
+
+async fn store_document(state: &PushState, request: RequestContext) -> Result<String, Error> {
+    let index = request.path_param("index").to_owned();
+    let id = Some(request.path_param("id").to_owned()).filter(|id| !id.is_empty());
+    let response_id = id.clone().unwrap_or_else(|| format!("{:016x}", skald_runtime::random()));
+    let response = bulk::single_response_body(&index, &response_id);
+
+    let mut upload = Upload::read(state, &request).await?;
+    let decoded = upload
+        .decode(0, move |body, context, budget| {
+            bulk::decode_single(body, &index, id.as_deref(), context, budget)
+        })
+        .await?;
+    state.distributor.push(&upload.tenant, decoded.push).await?.into_result()?;
+    Ok(response)
+}
+
+/// `GET /elasticsearch`: the version check.
+pub(crate) async fn info<S>(_: S, _: RequestContext) -> Response {
+    let body = json!({
+        "name": CLUSTER_NAME,
+        "cluster_name": CLUSTER_NAME,
+        "cluster_uuid": CLUSTER_NAME,
+        "version": {
+            "number": "8.9.0",
+            "build_flavor": "default",
+            "minimum_wire_compatibility_version": "7.17.0",
+            "minimum_index_compatibility_version": "7.0.0",
+        },
+        "tagline": "You Know, for Search",
+    });
+    json_response(body.to_string())
+}
+
+/// `/`: the version check for Elasticsearch clients. Other clients get 404, as they do from Loki.
+pub(crate) async fn root<S>(state: S, request: RequestContext) -> Response {
+    let headers = &request.parts.headers;
+    let contains = |name, words: &[&str]| {
+        let value =
+            headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_lowercase();
+        words.iter().any(|word| value.contains(word))
+    };
+    let is_client = contains(header::ACCEPT, &["elasticsearch", "application/json"])
+        || contains(header::USER_AGENT, &["elastic", "logstash", "beat", "opensearch"])
+        || headers.keys().any(|name| name.as_str().starts_with("x-elastic-"));
+    if is_client && request.parts.method != Method::POST {
+        info(state, request).await
+    } else {
+        ApiError::not_found().into_response()
+    }
+}
+
+/// `/_{api}`: the cluster and setup APIs.
+pub(crate) async fn probe(state: PushState, request: RequestContext) -> Response {
+    // Templates are large, and most clients read the response only after they have sent the whole body.
+    if let Err(error) = state.read_body(&request).await {
+        return error_response(error);
+    }
+    let segments: Vec<_> =
+        request.path_param("api").split('/').filter(|segment| !segment.is_empty()).collect();
+    let body = match request.parts.method {
+        Method::GET | Method::HEAD => cluster_state(&segments).or_else(|| resource(&segments)),
+        _ => resource(&segments).map(|_| json!({"acknowledged": true})),
+    };
+    match body {
+        Some(body) => json_response(body.to_string()),
+        None => error_response(Error::new(
+            Kind::NotFound,
+            "unsupported Elasticsearch API; use _bulk or INDEX/_doc",
+        )),
+    }
+}
+
+/// Returns the response of a read-only API. The first of `segments` lacks its underscore.
+fn cluster_state(segments: &[&str]) -> Option<Value> {
+    let license = || json!({"uid": CLUSTER_NAME, "type": "basic", "mode": "basic", "status": "active"});
+    Some(match segments {
+        ["license"] | ["xpack", "license"] => json!({"license": license()}),
+        ["xpack"] => {
+            json!({"license": license(), "features": {"ilm": {"available": false, "enabled": false}}})
+        }
+        ["nodes", ..] => json!({"cluster_name": CLUSTER_NAME, "nodes": {}}),
+        ["cluster", "health", ..] => {
+            json!({"cluster_name": CLUSTER_NAME, "status": "green", "timed_out": false})
+        }
+        ["cluster", "settings"] => json!({"persistent": {}, "transient": {}}),
+        _ => return None,
+    })
+}
+
+/// Returns an empty description of a resource that shippers create during their setup.
+fn resource(segments: &[&str]) -> Option<Value> {
+    Some(match segments {
+        ["ilm", "policy", ..] | ["ingest", "pipeline", ..] | ["template" | "alias", ..] => json!({}),
+        ["index_template", ..] => json!({"index_templates": []}),
+        ["component_template", ..] => json!({"component_templates": []}),
+        ["data_stream", ..] => json!({"data_streams": []}),
+        _ => return None,
+    })
+}
+
+fn json_response(body: String) -> Response {
+    with_json(StatusCode::OK.into_response(), body)
+}
+
+/// Returns the response for an error of the whole request.
+fn error_response(error: Error) -> Response {
+    let error = ApiError::from(error);
+    let cause = json!({"type": error_type(error.status), "reason": error.message});
+    let details = json!({"type": cause["type"], "reason": cause["reason"], "root_cause": [cause]});
+    let body = json!({"error": details, "status": error.status.as_u16()});
+    with_json(error.into_response(), body.to_string())
+}
+
+fn with_json(mut response: Response, body: String) -> Response {
+    *response.body_mut() = Body::from(body);
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    // Elasticsearch clients reject responses without this header.
+    headers.insert("x-elastic-product", HeaderValue::from_static("Elasticsearch"));
+    response
+}

@@ -1,0 +1,126 @@
+//! A streaming decoder for every [`Compression`].
+
+use std::io::{self, BufRead, Read};
+
+use bzip2::bufread::MultiBzDecoder;
+use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
+use lz4_flex::frame::FrameDecoder;
+
+use super::format::Compression;
+use super::zip::ZipDecoder;
+
+/// The smallest window of libzstd, and its default maximum, in bytes.
+const MIN_ZSTD_WINDOW: usize = 1 << 10;
+const MAX_ZSTD_WINDOW: usize = 1 << 27;
+/// The bytes of an LZ4 frame up to its block size.
+const LZ4_HEADER_BYTES: usize = 6;
+
+/// Decompresses `R`. Of corrupt or truncated input, it yields the intact part and then an error.
+pub struct Decoder<R: BufRead>(Inner<R>);
+
+enum Inner<R: BufRead> {
+    Gzip(MultiGzDecoder<R>),
+    Deflate(DeflateDecoder<R>),
+    Zlib(ZlibDecoder<R>),
+    Zstd(zstd::Decoder<'static, R>),
+    Lz4(Lz4Frames<R>),
+    Bzip2(MultiBzDecoder<R>),
+    Zip(ZipDecoder<R>),
+}
+
+impl<R: BufRead> Decoder<R> {
+    /// Creates a decoder.
+    ///
+    /// # Errors
+    /// Fails if the start of `input` cannot be read.
+    pub fn new(input: R, compression: Compression) -> io::Result<Self> {
+        Self::with_max_window(input, compression, MAX_ZSTD_WINDOW)
+    }
+
+    /// Like [`Self::new`], but rejects Zstandard frames whose window exceeds `window_bytes` rounded up to a power of two.
+    pub(super) fn with_max_window(
+        mut input: R,
+        compression: Compression,
+        window_bytes: usize,
+    ) -> io::Result<Self> {
+        let head = input.fill_buf()?;
+        Ok(Self(match compression {
+            Compression::Gzip => Inner::Gzip(MultiGzDecoder::new(input)),
+            // The low bits of a zlib header name the method 8. In raw DEFLATE, they would be a stored block
+            // with nonzero padding, which encoders do not write.
+            Compression::Zlib if head.first().is_some_and(|byte| byte & 0x0f == 8) => {
+                Inner::Zlib(ZlibDecoder::new(input))
+            }
+            Compression::Deflate | Compression::Zlib => Inner::Deflate(DeflateDecoder::new(input)),
+            Compression::Zstd => {
+                let mut decoder = zstd::Decoder::with_buffer(input)?;
+                decoder.window_log_max(
+                    window_bytes.clamp(MIN_ZSTD_WINDOW, MAX_ZSTD_WINDOW).next_power_of_two().ilog2(),
+                )?;
+                Inner::Zstd(decoder)
+            }
+            Compression::Lz4 => {
+                Inner::Lz4(Lz4Frames { max_bytes: lz4_decoder_bytes(head), frame: FrameDecoder::new(input) })
+            }
+            Compression::Bzip2 => Inner::Bzip2(MultiBzDecoder::new(input)),
+            Compression::Zip => Inner::Zip(ZipDecoder::new(input)),
+        }))
+    }
+}
+
+impl<R: BufRead> Read for Decoder<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if buffer.is_empty() {
+            return Ok(0);
+        }
+        match &mut self.0 {
+            Inner::Gzip(decoder) => decoder.read(buffer),
+            Inner::Deflate(decoder) => decoder.read(buffer),
+            Inner::Zlib(decoder) => decoder.read(buffer),
+            Inner::Zstd(decoder) => decoder.read(buffer),
+            Inner::Lz4(decoder) => decoder.read(buffer),
+            Inner::Bzip2(decoder) => decoder.read(buffer),
+            Inner::Zip(decoder) => decoder.read(buffer),
+        }
+    }
+}
+
+/// Continues where a `FrameDecoder` reports the end of one frame as the end of the input.
+struct Lz4Frames<R: BufRead> {
+    frame: FrameDecoder<R>,
+    /// The memory that the first frame needs, which is what callers reserve.
+    max_bytes: usize,
+}
+
+impl<R: BufRead> Read for Lz4Frames<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let len = self.frame.read(buffer)?;
+            if len > 0 {
+                return Ok(len);
+            }
+
+            let next = self.frame.get_mut().fill_buf()?;
+            if next.is_empty() {
+                return Ok(0);
+            }
+            if next.len() >= LZ4_HEADER_BYTES && lz4_decoder_bytes(next) > self.max_bytes {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "LZ4 frame has larger blocks than the first",
+                ));
+            }
+        }
+    }
+}
+
+/// Returns the memory usage of an LZ4 frame decoder, in bytes. It buffers at most three blocks.
+pub(super) fn lz4_decoder_bytes(body: &[u8]) -> usize {
+    // After the magic number and the flags, bits 4 to 6 encode the maximum block size: 4 is 64 KiB, and 7 is
+    // 4 MiB. For any other header, assume the 8 MiB blocks of the legacy frame format.
+    let block = match body {
+        [0x04, 0x22, 0x4d, 0x18, _, block, ..] => 1_usize << (8 + 2 * u32::from((block >> 4 & 7).max(4))),
+        _ => 8 << 20,
+    };
+    3 * block + (64 << 10)
+}

@@ -1,0 +1,157 @@
+//! Groups JSON documents into the streams of a push, and gives equal documents distinct timestamps.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use skald_model::batch::Entries;
+use skald_model::labels::pack_pair;
+use skald_model::{EntryRef, Labels, Push, PushLabels, PushStream, Timestamp};
+
+use super::DecodeContext;
+use crate::budget::{BudgetExceeded, DecodeBudget};
+use crate::json::SyntaxError;
+use crate::ties::separate_repetitions;
+
+/// Marks a document that is timestamped on arrival.
+const ON_ARRIVAL: Timestamp = Timestamp::MIN;
+/// Structured metadata key for the ID that a client gave to a document.
+const ID: &str = "_id";
+
+/// Builds a push whose entries are documents within `body`.
+pub(super) struct PushBuilder<'a> {
+    body: &'a Bytes,
+    context: &'a DecodeContext,
+    /// The index of each stream, in order of first occurrence.
+    streams: HashMap<Labels, u32>,
+    documents: Vec<Document>,
+    /// The packed structured metadata of all documents.
+    metadata: Vec<u8>,
+}
+
+/// The documents of a request.
+pub struct DocumentPush {
+    /// One entry per valid document.
+    pub push: Push,
+    /// For each entry of the push, the position of its document in the request.
+    pub positions: Vec<u32>,
+}
+
+struct Document {
+    timestamp: Timestamp,
+    stream: u32,
+    position: u32,
+    range: Range<u32>,
+    /// Empty unless the document has an ID.
+    metadata: Range<u32>,
+}
+
+impl<'a> PushBuilder<'a> {
+    /// Creates a builder for up to `capacity` documents.
+    pub(super) fn new(
+        body: &'a Bytes,
+        context: &'a DecodeContext,
+        capacity: usize,
+        budget: &mut DecodeBudget,
+    ) -> Result<Self, BudgetExceeded> {
+        budget.try_reserve(capacity * (size_of::<Document>() + size_of::<EntryRef>() + size_of::<u32>()))?;
+        Ok(Self {
+            body,
+            context,
+            streams: HashMap::new(),
+            documents: Vec::with_capacity(capacity),
+            metadata: Vec::new(),
+        })
+    }
+
+    /// Adds the document at `range` of the body. `position` identifies it in the response, and must ascend.
+    /// `id` becomes structured metadata if the tenant allows that.
+    ///
+    /// The inner error means that only this document is invalid.
+    pub(super) fn add(
+        &mut self,
+        position: u32,
+        range: Range<usize>,
+        base_labels: &Labels,
+        id: Option<&str>,
+        budget: &mut DecodeBudget,
+    ) -> Result<Result<(), SyntaxError>, BudgetExceeded> {
+        let (document, mapping) = (&self.body[range.clone()], &self.context.mapping);
+        let timestamp = match mapping.timestamp(document) {
+            Ok(timestamp) => timestamp.unwrap_or(ON_ARRIVAL),
+            Err(error) => return Ok(Err(error)),
+        };
+        let labels = mapping.labels(document, base_labels);
+        let stream = match self.streams.get(&*labels) {
+            Some(stream) => *stream,
+            None => {
+                // Covers the labels, the stream, and its slot in a map that grows by doubling.
+                budget.try_reserve(labels.packed().len() + 3 * size_of::<PushStream>() + 200)?;
+                let stream = self.streams.len() as u32;
+                self.streams.insert(labels.into_owned(), stream);
+                stream
+            }
+        };
+        let metadata_start = self.metadata.len() as u32;
+        if let Some(id) = id.filter(|_| self.context.limits.allow_structured_metadata) {
+            // Covers the name and the lengths, in a buffer that grows by doubling.
+            budget.try_reserve(2 * (id.len() + 10))?;
+            pack_pair(&mut self.metadata, ID, id);
+        }
+        self.documents.push(Document {
+            timestamp,
+            stream,
+            position,
+            range: range.start as u32..range.end as u32,
+            metadata: metadata_start..self.metadata.len() as u32,
+        });
+        Ok(Ok(()))
+    }
+
+    pub(super) fn finish(self, budget: DecodeBudget) -> Result<DocumentPush, BudgetExceeded> {
+        let Self { body, context, streams, mut documents, metadata } = self;
+        let untimed = documents.iter().filter(|d| d.timestamp == ON_ARRIVAL).count();
+        let untimed_documents = documents.iter_mut().filter(|d| d.timestamp == ON_ARRIVAL);
+        untimed_documents
+            .zip(context.arrival.reserve(untimed, context.now)..)
+            .for_each(|(d, time)| d.timestamp = time);
+        documents.sort_unstable_by_key(|d| (d.stream, d.timestamp, d.position));
+
+        let mut labels: Vec<_> = streams.into_iter().collect();
+        labels.sort_unstable_by_key(|(_, stream)| *stream);
+        let mut end = 0;
+        let streams =
+            documents.chunk_by(|a, b| a.stream == b.stream).zip(labels).map(|(group, (labels, _))| {
+                let start = end;
+                end += group.len() as u32;
+                PushStream { labels: PushLabels::Set(labels), entries: start..end }
+            });
+        let refs = documents.iter().map(|d| EntryRef {
+            metadata_start: d.metadata.start,
+            metadata_len: d.metadata.end - d.metadata.start,
+            ..entry(d.timestamp, d.range.clone())
+        });
+        let entries = Entries {
+            body: body.clone(),
+            metadata: metadata.into(),
+            refs: refs.collect(),
+            ..Entries::default()
+        };
+        let mut push = Push { streams: streams.collect(), entries, imported: false };
+
+        // IDs already tell documents apart, however a client divides them into requests.
+        separate_repetitions(&mut push, |entry| entry.metadata_len > 0, budget)?;
+        Ok(DocumentPush { push, positions: documents.iter().map(|d| d.position).collect() })
+    }
+}
+
+/// Returns an entry without structured metadata.
+pub(super) fn entry(timestamp: Timestamp, line: Range<u32>) -> EntryRef {
+    EntryRef {
+        timestamp,
+        line_start: line.start,
+        line_len: line.end - line.start,
+        metadata_start: 0,
+        metadata_len: 0,
+    }
+}

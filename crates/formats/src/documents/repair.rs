@@ -1,0 +1,66 @@
+//! Replaces invalid Unicode in a body with U+FFFD. Line numbers stay the same, and a valid body is not copied.
+
+use bytes::Bytes;
+
+use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
+use crate::utf8;
+
+/// Replaces each byte of invalid UTF-8.
+pub(super) fn repair_text(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
+    if simdutf8::basic::from_utf8(&body).is_ok() {
+        return Ok(body);
+    }
+    let len = utf8::repaired_len(&body);
+    if len > SizeLimit::ENTRY_OFFSETS.bytes {
+        return Err(SizeLimit::ENTRY_OFFSETS.error(len as u64).into());
+    }
+    budget.try_reserve(len)?;
+    Ok(utf8::repair(&body).into_owned().into())
+}
+
+/// Like [`repair_text`], and also replaces escapes of unpaired surrogates, which many JSON parsers reject.
+pub(super) fn repair_json(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
+    let body = repair_text(body, budget)?;
+    if lone_surrogates(&body).next().is_none() {
+        return Ok(body);
+    }
+    budget.try_reserve(body.len())?;
+    Ok(replace_lone_surrogates(&body).into())
+}
+
+/// Returns `json` with `\ufffd` in place of each escape of an unpaired surrogate. Python writes them for undecodable bytes.
+pub fn replace_lone_surrogates(json: &[u8]) -> Vec<u8> {
+    let mut repaired = json.to_vec();
+    for offset in lone_surrogates(json) {
+        repaired[offset..offset + ESCAPE_BYTES].copy_from_slice(br"\ufffd");
+    }
+    repaired
+}
+
+/// The length of a `\uXXXX` escape.
+const ESCAPE_BYTES: usize = 6;
+
+/// Yields the offset of each escape of a UTF-16 surrogate that is not part of a pair.
+fn lone_surrogates(json: &[u8]) -> impl Iterator<Item = usize> {
+    let code_unit = |offset: usize| {
+        let digits = json.get(offset..offset + ESCAPE_BYTES)?.strip_prefix(br"\u")?;
+        u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+    };
+    let mut offset = 0;
+    std::iter::from_fn(move || {
+        loop {
+            offset += memchr::memchr(b'\\', json.get(offset..)?)?;
+            match code_unit(offset) {
+                Some(0xd800..0xdc00) if matches!(code_unit(offset + ESCAPE_BYTES), Some(0xdc00..0xe000)) => {
+                    offset += 2 * ESCAPE_BYTES;
+                }
+                Some(0xd800..0xe000) => {
+                    offset += ESCAPE_BYTES;
+                    return Some(offset - ESCAPE_BYTES);
+                }
+                // Also skip the escaped character, which may be a backslash.
+                _ => offset += 2,
+            }
+        }
+    })
+}

@@ -1,0 +1,25 @@
+//! Decoders for every input that Skald accepts. The server, the collector and the command line share them, so an input
+//! yields the same entries wherever it arrives.
+//!
+//! - Requests: [`loki`] pushes, [`otlp`] exports, and [`documents`] (Elasticsearch, JSON lines and plain text).
+//! - Byte streams: [`compression`], [`lines`], [`syslog`] and [`utf8`] repair.
+//! - Timestamps: read from lines by [`line_time`], issued on [`arrival`], and made distinct by [`ties`].
+//!
+//! A malformed record affects only itself, and a request is decoded within a memory [`budget`].
+//!
+//! The crate opens no file or socket, and never reads the clock. Tenant limits are enforced by the distributor.
+
+pub mod arrival;
+pub mod budget;
+pub mod compression;
+pub mod documents;
+mod json;
+pub mod line_time;
+pub mod lines;
+pub mod loki;
+mod metadata;
+pub mod otlp;
+mod protobuf;
+pub mod syslog;
+pub mod ties;
+pub mod utf8;

@@ -1,0 +1,324 @@
+//! The timestamp syntaxes. Each parser consumes a prefix of its input, and may do so even if it fails.
+
+use std::ops::RangeInclusive;
+
+use chrono::NaiveTime;
+use skald_model::Timestamp;
+
+use super::{LEVELS, LineTime, PLAUSIBLE_TIMES};
+
+const MONTHS: [&str; 12] =
+    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+/// The zone names of RFC 2822 and two common in Europe, with their hours east of UTC. `CST` is omitted because
+/// China uses it too.
+const ZONES: [(&str, i32); 12] = [
+    ("UTC", 0),
+    ("GMT", 0),
+    ("UT", 0),
+    ("EST", -5),
+    ("EDT", -4),
+    ("CDT", -5),
+    ("MST", -7),
+    ("MDT", -6),
+    ("PST", -8),
+    ("PDT", -7),
+    ("CET", 1),
+    ("CEST", 2),
+];
+
+/// Parses any syntax that is distinctive enough to be recognized without a key.
+pub(super) fn line_start(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    scanner.attempt(date_time).or_else(|| scanner.attempt(glog)).or_else(|| scanner.attempt(numeric)).or_else(
+        || {
+            // A whole number could be an ID or a size, so require a fraction, as in Squid's log.
+            (scanner.rest.get(10) == Some(&b'.')).then(|| plausible_unix(scanner))?
+        },
+    )
+}
+
+/// Parses a date with a time of day.
+pub(super) fn date_time(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    scanner.attempt(year_first).or_else(|| scanner.attempt(compact)).or_else(|| {
+        scanner.attempt(|scanner| {
+            scanner.name(&WEEKDAYS)?;
+            scanner.eat(b',');
+            scanner.spaces()
+        });
+        scanner.attempt(day_first).or_else(|| month_first(scanner))
+    })
+}
+
+/// `2026-01-15`, `2026/1/15` or `2026.01.15`, at midnight.
+pub(super) fn date(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let year = Some(scanner.number(4..=4)? as i32);
+    let separator = scanner.one_of(b"-/.")?;
+    let month = scanner.number(1..=2)?;
+    scanner.one_of(&[separator])?;
+    Some(LineTime { year, month, day: scanner.number(1..=2)?, time: NaiveTime::MIN, offset: None })
+}
+
+/// `2026-01-15T01:00:00.5+01:00` and its variants, including Airflow's `2026-01-15, 01:00:00 UTC`.
+fn year_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let date = date(scanner)?;
+    scanner.eat(b',');
+    scanner.one_of(b"Tt_-").map(drop).or_else(|| scanner.spaces())?;
+    Some(LineTime { time: time_of_day(scanner)?, offset: scanner.attempt(zone), ..date })
+}
+
+/// ISO 8601's basic format: `20260115T010000Z`.
+fn compact(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let date = scanner.number(8..=8)?;
+    scanner.one_of(b"T")?;
+    let time = scanner.number(6..=6)?;
+    let time = NaiveTime::from_hms_nano_opt(time / 10_000, time / 100 % 100, time % 100, fraction(scanner))?;
+    let year = Some(date as i32 / 10_000);
+    Some(LineTime { year, month: date / 100 % 100, day: date % 100, time, offset: scanner.attempt(zone) })
+}
+
+/// RFC 2822's `15 Jan 2026 01:00:00 +0000`, or the common log format's `15/Jan/2026:01:00:00 +0000`.
+fn day_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let day = scanner.number(1..=2)?;
+    let separator = scanner.one_of(b" /-")?;
+    let month = scanner.name(&MONTHS)? as u32 + 1;
+    scanner.one_of(&[separator])?;
+    let year = Some(scanner.number(4..=4)? as i32);
+    scanner.one_of(b" :")?;
+    Some(LineTime { year, month, day, time: time_of_day(scanner)?, offset: scanner.attempt(zone) })
+}
+
+/// Syslog's `Jan 15 01:00:00`, `ctime`'s `Jan 15 01:00:00 2026`, or `date`'s `Jan 15 01:00:00 UTC 2026`.
+fn month_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let month = scanner.name(&MONTHS)? as u32 + 1;
+    scanner.spaces()?;
+    let day = scanner.number(1..=2)?;
+    scanner.spaces()?;
+    let (time, offset) = (time_of_day(scanner)?, scanner.attempt(zone));
+    let year = scanner.attempt(|scanner| {
+        scanner.spaces()?;
+        let year = scanner.number(4..=4).filter(|year| (1970..2100).contains(year))?;
+        scanner.rest.first().is_none_or(|byte| b" ]:\"".contains(byte)).then_some(year as i32)
+    });
+    Some(LineTime { year, month, day, time, offset })
+}
+
+/// glog's and klog's `I0115 01:00:00.500000`, or `I20260115 01:00:00.500000`.
+fn glog(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    scanner.one_of(b"IWEFVD")?;
+    let date = scanner.attempt(|scanner| scanner.number(4..=4)).or_else(|| scanner.number(8..=8))?;
+    scanner.one_of(b" ")?;
+    let year = Some(date as i32 / 10_000).filter(|year| *year > 0);
+    Some(LineTime {
+        year,
+        month: date / 100 % 100,
+        day: date % 100,
+        time: time_of_day(scanner)?,
+        offset: None,
+    })
+}
+
+/// `01/15/2026 01:00:00`, Spark's `26/01/15 01:00:00`, or `01-15 01:00:00`, with slashes or dashes.
+///
+/// The month comes first if it can. A larger first number is the day before a four-digit year, and otherwise
+/// the year.
+fn numeric(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let start = scanner.rest.len();
+    let first = scanner.number(1..=2)?;
+    let separator = scanner.one_of(b"/-")?;
+    let second = scanner.number(1..=2)?;
+    let is_padded = start - scanner.rest.len() == "01/15".len();
+    let (year, month, day) = if !scanner.eat(separator) {
+        (None, first, second)
+    } else if let Some(year) = scanner.attempt(|scanner| scanner.number(4..=4)) {
+        if first > 12 { (Some(year), second, first) } else { (Some(year), first, second) }
+    } else {
+        let third = scanner.number(2..=2).filter(|_| is_padded)?;
+        if first > 12 { (Some(2000 + first), second, third) } else { (Some(2000 + third), first, second) }
+    };
+    scanner.one_of(b" ")?;
+    let has_seconds = matches!(scanner.rest, [_, _, b':', _, _, b':', ..]);
+    let time = time_of_day(scanner)?;
+    // Without a year, this could be a counter and a duration, as in `12/25 00:00:01`.
+    let is_date = match year {
+        Some(year) => (1970..2100).contains(&year),
+        None => is_padded && has_seconds && (separator == b'-' || continues_header(scanner.rest)),
+    };
+    if !is_date || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
+        return None;
+    }
+    Some(LineTime { year: year.map(|year| year as i32), month, day, time, offset: scanner.attempt(zone) })
+}
+
+/// Returns `true` if `rest` starts with a logger's name, as in ` d2.engine]:`, or an uppercase level is near.
+fn continues_header(rest: &[u8]) -> bool {
+    let head = &rest[..rest.len().min(64)];
+    let has_logger = head.split(|byte| *byte == b' ').nth(1).is_some_and(|name| name.ends_with(b"]:"));
+    has_logger
+        || head
+            .split(|byte| !byte.is_ascii_uppercase())
+            .any(|word| LEVELS.iter().any(|level| word.eq_ignore_ascii_case(level.as_bytes())))
+}
+
+/// Like [`unix`], but only for a recent time that is not followed by a unit.
+pub(super) fn plausible_unix(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    let timestamp = unix_nanos(scanner).filter(|timestamp| PLAUSIBLE_TIMES.contains(timestamp))?;
+    let has_unit = scanner.rest.first().is_some_and(|byte| byte.is_ascii_alphabetic() || *byte >= 0x80);
+    (!has_unit).then(|| LineTime::from_timestamp(timestamp))
+}
+
+/// A Unix time in seconds, milliseconds, microseconds or nanoseconds.
+pub(super) fn unix(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    unix_nanos(scanner).map(LineTime::from_timestamp)
+}
+
+/// Shifts decimal digits, because an `f64` cannot represent nanoseconds since 1970.
+fn unix_nanos(scanner: &mut Scanner<'_>) -> Option<Timestamp> {
+    let sign = if scanner.eat(b'-') { -1 } else { 1 };
+    let whole = Some(scanner.digits()).filter(|digits| !digits.is_empty())?;
+    let fraction = if scanner.eat(b'.') { scanner.digits() } else { &[] };
+    let exponent = scanner.attempt(|scanner| {
+        scanner.one_of(b"eE")?;
+        scanner.eat(b'+');
+        scanner.number(1..=2)
+    });
+    let whole_digits = whole.len() + exponent.unwrap_or(0) as usize;
+    let unit_digits = match whole_digits {
+        ..=11 => 9,
+        12..=14 => 6,
+        15..=17 => 3,
+        _ => 0,
+    };
+    let mut digits =
+        whole.iter().chain(fraction).chain(std::iter::repeat(&b'0')).take(whole_digits + unit_digits);
+    digits.try_fold(0i64, |nanos, digit| nanos.checked_mul(10)?.checked_add(sign * i64::from(digit - b'0')))
+}
+
+/// `01:00`, `01:00:00` or `01:00:00.5`. A leap second counts as the second before it.
+fn time_of_day(scanner: &mut Scanner<'_>) -> Option<NaiveTime> {
+    let mut hour = scanner.number(1..=2)?;
+    scanner.one_of(b":")?;
+    let minute = scanner.number(2..=2)?;
+    let second = scanner.attempt(|scanner| scanner.one_of(b":").and_then(|_| scanner.number(2..=2)));
+    let nanos = if second.is_some() { fraction(scanner) } else { 0 };
+    let half = scanner.attempt(|scanner| scanner.one_of(b" ").and_then(|_| scanner.name(&["AM", "PM"])));
+    if let Some(half) = half.filter(|_| hour <= 12) {
+        hour = hour % 12 + 12 * half as u32;
+    }
+    let second = second.map_or(0, |second| if second == 60 { 59 } else { second });
+    NaiveTime::from_hms_nano_opt(hour, minute, second, nanos)
+}
+
+/// Returns the nanoseconds of an optional `.5` or `,5`, truncating further digits.
+fn fraction(scanner: &mut Scanner<'_>) -> u32 {
+    let digits = scanner.attempt(|scanner| {
+        scanner.one_of(b".,")?;
+        Some(scanner.digits()).filter(|digits| !digits.is_empty())
+    });
+    let digits = digits.unwrap_or_default().iter().chain(std::iter::repeat(&b'0')).take(9);
+    digits.fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0'))
+}
+
+/// `Z`, an offset, a zone name, `GMT+01:00`, or Go's `+0100 CET`. Returns seconds east of UTC.
+fn zone(scanner: &mut Scanner<'_>) -> Option<i32> {
+    if scanner.one_of(b"Zz").is_some() {
+        return Some(0);
+    }
+    let is_detached = scanner.eat(b' ');
+    if let Some(offset) = scanner.attempt(|scanner| offset(scanner, is_detached)) {
+        scanner.attempt(|scanner| {
+            scanner.one_of(b" ")?;
+            (!scanner.take_while(|byte| byte.is_ascii_uppercase()).is_empty()).then_some(())
+        });
+        return Some(offset);
+    }
+    let name = scanner.take_while(|byte| byte.is_ascii_alphanumeric());
+    let (_, hours) = ZONES.iter().find(|(zone, _)| zone.as_bytes() == name)?;
+    Some(scanner.attempt(|scanner| offset(scanner, false)).unwrap_or(hours * 3600))
+}
+
+/// `+01:00`, `+0100` or `+01`. After a space, the short form would more likely be a number in the message.
+fn offset(scanner: &mut Scanner<'_>, is_detached: bool) -> Option<i32> {
+    let sign = if scanner.one_of(b"+-")? == b'-' { -1 } else { 1 };
+    let digits = scanner.attempt(|scanner| scanner.number(4..=4)).or_else(|| {
+        let hours = scanner.number(2..=2)?;
+        let minutes = scanner.attempt(|scanner| scanner.one_of(b":").and_then(|_| scanner.number(2..=2)));
+        Some(hours * 100 + minutes.or((!is_detached).then_some(0))?)
+    })?;
+    let (hours, minutes) = (digits as i32 / 100, digits as i32 % 100);
+    (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
+}
+
+/// The input that remains to be parsed.
+#[derive(Clone)]
+pub(super) struct Scanner<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> Scanner<'a> {
+    pub(super) fn new(text: &'a [u8]) -> Self {
+        Self { rest: text }
+    }
+
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
+    pub(super) fn next_byte(&mut self) -> Option<u8> {
+        self.rest.split_off_first().copied()
+    }
+
+    pub(super) fn eat(&mut self, byte: u8) -> bool {
+        self.eat_text(&[byte])
+    }
+
+    pub(super) fn eat_text(&mut self, text: &[u8]) -> bool {
+        self.rest.strip_prefix(text).map(|rest| self.rest = rest).is_some()
+    }
+
+    /// Skips a terminal escape sequence such as `ESC[32m`.
+    pub(super) fn eat_color(&mut self) -> bool {
+        let is_escape = self.eat_text(b"\x1b[");
+        if is_escape {
+            self.take_while(|byte| !byte.is_ascii_alphabetic());
+            self.next_byte();
+        }
+        is_escape
+    }
+
+    pub(super) fn take_while(&mut self, accept: impl Fn(u8) -> bool) -> &'a [u8] {
+        let (taken, rest) = self.rest.split_at(self.rest.iter().take_while(|byte| accept(**byte)).count());
+        self.rest = rest;
+        taken
+    }
+
+    /// Runs `parser`, and consumes nothing if it fails.
+    fn attempt<T>(&mut self, parser: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        let mut scanner = self.clone();
+        parser(&mut scanner).inspect(|_| *self = scanner)
+    }
+
+    fn one_of(&mut self, bytes: &[u8]) -> Option<u8> {
+        self.rest.first().filter(|byte| bytes.contains(byte))?;
+        self.next_byte()
+    }
+
+    fn spaces(&mut self) -> Option<()> {
+        (!self.take_while(|byte| byte == b' ').is_empty()).then_some(())
+    }
+
+    fn digits(&mut self) -> &'a [u8] {
+        self.take_while(|byte| byte.is_ascii_digit())
+    }
+
+    /// Parses a run of digits whose length is in `lengths`, which must not exceed 9.
+    fn number(&mut self, lengths: RangeInclusive<usize>) -> Option<u32> {
+        let digits = self.digits();
+        lengths.contains(&digits.len()).then(|| digits.iter().fold(0, |n, d| n * 10 + u32::from(d - b'0')))
+    }
+
+    /// Returns the index of the next word in `names`, ignoring case.
+    fn name(&mut self, names: &[&str]) -> Option<usize> {
+        let word = self.take_while(|byte| byte.is_ascii_alphabetic());
+        names.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+    }
+}

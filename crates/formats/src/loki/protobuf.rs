@@ -1,0 +1,295 @@
+//! Zero-copy decoder for Loki's protobuf push format.
+//!
+//! The message is `PushRequest { streams = 1: { labels = 1, entries = 2: { timestamp = 1: { seconds = 1,
+//! nanos = 2 }, line = 2, structuredMetadata = 3: { name = 1, value = 2 } } } }`. The decoder makes one pass
+//! over the wire format and records the offsets of the lines; only structured metadata is copied. Property
+//! tests check that it accepts the same input as `prost`. Error messages match Go's decoder.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use skald_model::batch::Entries;
+use skald_model::{EntryRef, Error, Push, PushLabels, PushStream, Timestamp};
+
+use super::malformed::MalformedRecords;
+use crate::arrival::NO_TIMESTAMP;
+use crate::budget::{
+    BudgetExceeded, DecodeBudget, DecodeError, SizeLimit, max_overhead_bytes, overhead_bytes,
+};
+use crate::compression::snappy;
+use crate::metadata::MetadataPacker;
+use crate::protobuf::{FieldReader, ProtobufError};
+use crate::utf8;
+
+/// Estimates the memory to decode a typical message of `message_len` bytes, including the message.
+pub(crate) fn estimate_decode_bytes(message_len: usize) -> usize {
+    // Offsets of lines, and some metadata.
+    message_len + message_len / 4 + message_len / 4 + 4096
+}
+
+/// Decompresses one raw Snappy block to at most `limit` bytes and decodes the `PushRequest` in it.
+///
+/// # Errors
+/// The errors of [`snappy::decompress`] and [`decode`].
+pub fn decode_snappy(
+    block: &Bytes,
+    limit: SizeLimit,
+    malformed: Option<&mut MalformedRecords>,
+    mut budget: DecodeBudget,
+) -> Result<Push, DecodeError> {
+    budget.try_reserve(snappy::decompressed_len(block).min(limit.bytes))?;
+    decode(snappy::decompress(block, limit)?, Some(block.clone()), malformed, budget)
+}
+
+/// Decodes an uncompressed `PushRequest`. Malformed entries and streams are skipped and added to `malformed`;
+/// without it, they fail the request, as in Loki.
+///
+/// `compressed` is the raw Snappy block that `body` came from, if any. The push retains the block so that the
+/// write-ahead log can store it without compressing the body again. If a line contains invalid UTF-8, a
+/// repaired copy is appended to the body. The block then no longer matches the body and is dropped.
+///
+/// # Errors
+/// `InvalidArgument` with the message of Go's decoder if `body` is malformed, `TooLarge` above 4 GiB, and
+/// [`DecodeError::BudgetExceeded`] if `budget` is too small.
+pub fn decode(
+    body: Bytes,
+    compressed: Option<Bytes>,
+    malformed: Option<&mut MalformedRecords>,
+    budget: DecodeBudget,
+) -> Result<Push, DecodeError> {
+    let mut decoder = Decoder::new(&body, malformed, budget)?;
+    decoder.decode_request().map_err(|error| match error {
+        ProtobufError::BudgetExceeded => DecodeError::BudgetExceeded,
+        error => Error::invalid(error.to_string()).into(),
+    })?;
+    let Decoder { refs, streams, metadata, repaired_lines, mut budget, .. } = decoder;
+    if body.len() + repaired_lines.len() > u32::MAX as usize || metadata.len() > u32::MAX as usize {
+        return Err(SizeLimit::ENTRY_OFFSETS.error(body.len() as u64).into());
+    }
+    let streams = streams
+        .into_iter()
+        .map(|(labels, entries)| PushStream { labels: PushLabels::Text(body.slice(labels)), entries })
+        .collect();
+    let (body, compressed) = if repaired_lines.is_empty() {
+        (body, compressed)
+    } else {
+        budget.try_reserve(body.len() + repaired_lines.len())?;
+        (Bytes::from([&body[..], &repaired_lines].concat()), None)
+    };
+    let metadata = Bytes::from(metadata.into_packed());
+    Ok(Push { streams, entries: Entries { body, compressed, metadata, refs }, imported: false })
+}
+
+struct Decoder<'a> {
+    body: &'a [u8],
+    refs: Vec<EntryRef>,
+    /// For each stream, the range of its labels in `body` and of its entries in `refs`.
+    streams: Vec<(Range<usize>, Range<u32>)>,
+    metadata: MetadataPacker,
+    /// Repaired copies of lines with invalid UTF-8. They are appended to the body.
+    repaired_lines: Vec<u8>,
+    malformed: Option<&'a mut MalformedRecords>,
+    budget: DecodeBudget,
+}
+
+impl<'a> Decoder<'a> {
+    fn new(
+        body: &'a [u8],
+        malformed: Option<&'a mut MalformedRecords>,
+        mut budget: DecodeBudget,
+    ) -> Result<Self, BudgetExceeded> {
+        // Typical lines are about 150 bytes long, so most pushes need no reallocation.
+        let entries = body.len() / 160 + 1;
+        budget.try_reserve(entries * size_of::<EntryRef>())?;
+        Ok(Self {
+            body,
+            refs: Vec::with_capacity(entries),
+            streams: Vec::new(),
+            metadata: MetadataPacker::default(),
+            repaired_lines: Vec::new(),
+            malformed,
+            budget,
+        })
+    }
+
+    fn decode_request(&mut self) -> Result<(), ProtobufError> {
+        let mut fields = FieldReader::new(self.body, 0..self.body.len(), "PushRequest");
+        while let Some((field_number, wire_type)) = fields.next_field()? {
+            match field_number {
+                1 => self.add_stream(fields.read_length_delimited(wire_type, "Streams")?)?,
+                _ => fields.skip(field_number, wire_type)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn add_stream(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
+        if self.streams.len() == self.streams.capacity() {
+            self.check_overhead()?;
+        }
+        let first = self.refs.len();
+        let labels = match self.decode_stream(range.clone()) {
+            Ok(labels) => labels,
+            Err(error) => {
+                self.skip_record(error, self.refs.len() - first, range.len())?;
+                self.refs.truncate(first);
+                0..0
+            }
+        };
+        // Covers growth of `self.streams`, and the final `PushStream`.
+        self.budget.try_reserve(3 * size_of::<(Range<usize>, Range<u32>)>() + size_of::<PushStream>())?;
+        self.streams.push((labels, first as u32..self.refs.len() as u32));
+        Ok(())
+    }
+
+    /// Decodes the entries of a stream and returns the range of its labels.
+    fn decode_stream(&mut self, range: Range<usize>) -> Result<Range<usize>, ProtobufError> {
+        let mut labels = 0..0;
+        let mut fields = FieldReader::new(self.body, range, "StreamAdapter");
+        while let Some((field_number, wire_type)) = fields.next_field()? {
+            match field_number {
+                1 => labels = fields.read_length_delimited(wire_type, "Labels")?,
+                2 => {
+                    let entry = fields.read_length_delimited(wire_type, "Entries")?;
+                    if let Err(error) = self.decode_entry(entry.clone()) {
+                        self.skip_record(error, 1, entry.len())?;
+                    }
+                }
+                _ => fields.skip(field_number, wire_type)?,
+            }
+        }
+        // Unless the decoder emulates Loki, it leaves invalid UTF-8 for the distributor to replace.
+        if self.malformed.is_none()
+            && let Err(e) = std::str::from_utf8(&self.body[labels.clone()])
+        {
+            return Err(ProtobufError::InvalidLabels(e.valid_up_to() + 1));
+        }
+        Ok(labels)
+    }
+
+    /// Records that `error` costs the current stream `entries`, or returns it if it fails the whole request.
+    #[cold]
+    fn skip_record(
+        &mut self,
+        error: ProtobufError,
+        entries: usize,
+        bytes: usize,
+    ) -> Result<(), ProtobufError> {
+        let is_fatal = matches!(error, ProtobufError::BudgetExceeded | ProtobufError::ExcessiveOverhead);
+        let Some(malformed) = self.malformed.as_mut().filter(|_| !is_fatal) else { return Err(error) };
+        malformed.add_error(&error);
+        malformed.add_entries(self.streams.len(), entries, bytes);
+        // Keeps the pairs of an incomplete entry out of the next one.
+        self.metadata.finish_entry();
+        Ok(self.metadata.reserve_growth(&mut self.budget)?)
+    }
+
+    /// Rejects a flood of tiny entries or streams, which would expand to many times its size in memory.
+    fn check_overhead(&self) -> Result<(), ProtobufError> {
+        let overhead = overhead_bytes(self.refs.len(), self.streams.len());
+        if overhead > max_overhead_bytes(self.body.len()) {
+            Err(ProtobufError::ExcessiveOverhead)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn decode_entry(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
+        if self.refs.len() == self.refs.capacity() {
+            self.check_overhead()?;
+            self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;
+        }
+        let mut time = None;
+        let mut line = 0..0;
+        let mut fields = FieldReader::new(self.body, range, "EntryAdapter");
+        while let Some((field_number, wire_type)) = fields.next_field()? {
+            match field_number {
+                1 => {
+                    let time = time.get_or_insert((0, 0));
+                    merge_timestamp(self.body, fields.read_length_delimited(wire_type, "Timestamp")?, time)?;
+                }
+                2 => line = fields.read_length_delimited(wire_type, "Line")?,
+                3 => {
+                    let range = fields.read_length_delimited(wire_type, "StructuredMetadata")?;
+                    let (name, value) = decode_pair(self.body, range)?;
+                    self.metadata.add(&self.body[name], &self.body[value]);
+                    self.metadata.reserve_growth(&mut self.budget)?;
+                }
+                _ => fields.skip(field_number, wire_type)?,
+            }
+        }
+        let timestamp = time.map_or(Ok(NO_TIMESTAMP), |(seconds, nanos)| to_nanoseconds(seconds, nanos))?;
+        let line = self.repair_line(line)?;
+        let (metadata_start, metadata_len) = self.metadata.finish_entry();
+        self.metadata.reserve_growth(&mut self.budget)?;
+        self.refs.push(EntryRef {
+            timestamp,
+            line_start: line.start as u32,
+            line_len: line.len() as u32,
+            metadata_start,
+            metadata_len,
+        });
+        Ok(())
+    }
+
+    /// Returns `line` unchanged if it is valid UTF-8, and otherwise the range of a repaired copy.
+    fn repair_line(&mut self, line: Range<usize>) -> Result<Range<usize>, BudgetExceeded> {
+        let bytes = &self.body[line.clone()];
+        if simdutf8::basic::from_utf8(bytes).is_ok() {
+            return Ok(line);
+        }
+        // Each invalid byte expands to three, and the buffer grows by doubling.
+        self.budget.try_reserve(6 * bytes.len())?;
+        let start = self.repaired_lines.len();
+        utf8::replace_invalid(bytes, &mut self.repaired_lines);
+        Ok(self.body.len() + start..self.body.len() + self.repaired_lines.len())
+    }
+}
+
+fn decode_pair(body: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<usize>), ProtobufError> {
+    let (mut name, mut value) = (0..0, 0..0);
+    let mut fields = FieldReader::new(body, range, "LabelPairAdapter");
+    while let Some((field_number, wire_type)) = fields.next_field()? {
+        match field_number {
+            1 => name = fields.read_length_delimited(wire_type, "Name")?,
+            2 => value = fields.read_length_delimited(wire_type, "Value")?,
+            _ => fields.skip(field_number, wire_type)?,
+        }
+    }
+    Ok((name, value))
+}
+
+/// Decodes a timestamp into `time`, as `(seconds, nanos)`. Protobuf merges a message field that is repeated.
+fn merge_timestamp(body: &[u8], range: Range<usize>, time: &mut (i64, i32)) -> Result<(), ProtobufError> {
+    let mut fields = FieldReader::new(body, range, "Timestamp");
+    while let Some((field_number, wire_type)) = fields.next_field()? {
+        match field_number {
+            1 => time.0 = fields.read_integer(wire_type, "Seconds")? as i64,
+            2 => time.1 = fields.read_integer(wire_type, "Nanos")? as i32,
+            _ => fields.skip(field_number, wire_type)?,
+        }
+    }
+    Ok(())
+}
+
+/// Converts a protobuf timestamp to nanoseconds. Values outside the `i64` range saturate; the entry age
+/// limits reject them later.
+fn to_nanoseconds(seconds: i64, nanos: i32) -> Result<Timestamp, ProtobufError> {
+    // 0001-01-01 and 10000-01-01.
+    const MIN_SECONDS: i64 = -62_135_596_800;
+    const MAX_SECONDS: i64 = 253_402_300_800;
+    let error = |reason| Err(ProtobufError::InvalidTimestamp(seconds, nanos, reason));
+    if seconds < MIN_SECONDS {
+        return error("before 0001-01-01");
+    }
+    if seconds >= MAX_SECONDS {
+        return error("after 10000-01-01");
+    }
+    if !(0..1_000_000_000).contains(&nanos) {
+        return error("nanos not in range [0, 1e9)");
+    }
+    Ok(seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(nanos)))
+}
+
+#[cfg(test)]
+mod tests;

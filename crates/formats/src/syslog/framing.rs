@@ -1,0 +1,194 @@
+//! Finds the messages in a connection or a datagram.
+
+use memchr::{memchr2, memmem};
+
+use super::message::Priority;
+use crate::lines::split_point;
+
+/// Maximum digits of an octet count.
+const MAX_DIGITS: usize = 9;
+
+/// A message, or a piece of an oversized one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Frame {
+    /// The bytes, without framing. Never empty.
+    pub bytes: Vec<u8>,
+    /// Whether this continues the previous frame, and so has no header.
+    pub is_continuation: bool,
+}
+
+/// Splits a connection into messages. Each one either follows its octet count, or ends with a line feed or NUL.
+#[derive(Debug)]
+pub struct Framer {
+    max_bytes: usize,
+    pending: Vec<u8>,
+    state: State,
+    is_continued: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Between,
+    Counted {
+        remaining: usize,
+    },
+    /// The first `searched` bytes have no delimiter.
+    Delimited {
+        searched: usize,
+    },
+}
+
+impl Framer {
+    /// Creates a framer that splits messages of more than `max_bytes`, and buffers no more than that between calls.
+    pub fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, pending: Vec::new(), state: State::Between, is_continued: false }
+    }
+
+    /// Consumes `bytes`, and appends the frames that they complete to `out`.
+    pub fn push(&mut self, bytes: &[u8], out: &mut Vec<Frame>) {
+        let mut input = std::mem::take(&mut self.pending);
+        input.extend_from_slice(bytes);
+
+        let mut offset = 0;
+        while let Some(len) = self.advance(&input[offset..], out) {
+            offset += len;
+        }
+        self.pending = if offset == 0 { input } else { input[offset..].to_vec() };
+    }
+
+    /// Appends what has arrived of an incomplete message to `out`.
+    pub fn flush(&mut self, out: &mut Vec<Frame>) {
+        let pending = std::mem::take(&mut self.pending);
+        if !pending.is_empty() {
+            self.emit_piece(&pending, out);
+        }
+    }
+
+    /// Returns the number of bytes that it has consumed, or `None` if it needs more.
+    fn advance(&mut self, input: &[u8], out: &mut Vec<Frame>) -> Option<usize> {
+        let end = match self.state {
+            State::Between => return self.start_message(input),
+            State::Counted { remaining } => (remaining <= input.len()).then_some(remaining),
+            State::Delimited { searched } => {
+                self.state = State::Delimited { searched: input.len() };
+                memchr2(b'\n', 0, &input[searched..]).map(|len| searched + len)
+            }
+        };
+
+        let message = &input[..end.unwrap_or(input.len())];
+        if message.len() > self.max_bytes {
+            let len = split_point(message, self.max_bytes);
+            self.emit_piece(&message[..len], out);
+            return Some(len);
+        }
+
+        let end = end?;
+        self.emit_piece(trim_terminators(message), out);
+        self.state = State::Between;
+        self.is_continued = false;
+        Some(end)
+    }
+
+    fn start_message(&mut self, input: &[u8]) -> Option<usize> {
+        if is_terminator(*input.first()?) {
+            return Some(1);
+        }
+
+        let digits = input.iter().take(MAX_DIGITS).take_while(|byte| byte.is_ascii_digit()).count();
+        match input[digits..] {
+            [] | [b' '] => None,
+            [b' ', b'<', ..] if digits > 0 => {
+                let remaining =
+                    input[..digits].iter().fold(0, |count, digit| 10 * count + usize::from(digit - b'0'));
+                self.state = State::Counted { remaining };
+                Some(digits + 1)
+            }
+            _ => {
+                self.state = State::Delimited { searched: 0 };
+                Some(0)
+            }
+        }
+    }
+
+    fn emit_piece(&mut self, piece: &[u8], out: &mut Vec<Frame>) {
+        if !piece.is_empty() {
+            out.push(Frame { bytes: piece.to_vec(), is_continuation: self.is_continued });
+        }
+        self.is_continued = true;
+        self.state = match self.state {
+            State::Counted { remaining } => State::Counted { remaining: remaining - piece.len() },
+            State::Between | State::Delimited { .. } => State::Delimited { searched: 0 },
+        };
+    }
+}
+
+/// Returns the messages of a datagram. Usually that is one, which may have several lines.
+pub fn split_datagram(datagram: &[u8]) -> Vec<Frame> {
+    let mut frames = Vec::new();
+    if !datagram.starts_with(b"<") {
+        let mut framer = Framer::new(usize::MAX);
+        framer.push(datagram, &mut frames);
+        framer.flush(&mut frames);
+        return frames;
+    }
+
+    let starts = memmem::find_iter(datagram, b"\n<").map(|offset| offset + 1);
+    let mut start = 0;
+    for end in starts.filter(|start| Priority::parse(&datagram[*start..]).is_some()).chain([datagram.len()]) {
+        frames
+            .push(Frame { bytes: trim_terminators(&datagram[start..end]).to_vec(), is_continuation: false });
+        start = end;
+    }
+    frames
+}
+
+fn is_terminator(byte: u8) -> bool {
+    matches!(byte, b'\n' | b'\r' | 0)
+}
+
+fn trim_terminators(message: &[u8]) -> &[u8] {
+    &message[..message.iter().rposition(|byte| !is_terminator(*byte)).map_or(0, |last| last + 1)]
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn datagram_keeps_lines_of_one_message_together() {
+        let frames = split_datagram(b"<11>one\n<b> two\n<12>three\0");
+        let messages: Vec<_> = frames.iter().map(|frame| &frame.bytes[..]).collect();
+        assert_eq!(messages, [&b"<11>one\n<b> two"[..], b"<12>three"]);
+    }
+
+    proptest! {
+        #[test]
+        fn keeps_every_message_whatever_its_size_framing_and_chunks(
+            messages in prop::collection::vec(("<1>[a1 <é]{0,50}", 0..3), 0..9),
+            chunk_bytes in 1..99usize,
+        ) {
+            let framed = messages.iter().map(|(text, framing)| match framing {
+                0 => format!("{} {text}", text.len()),
+                1 => format!("{text}\r\n"),
+                _ => format!("{text}\0"),
+            });
+            let input = framed.collect::<String>() + "12 unterminated";
+
+            let mut framer = Framer::new(20);
+            let mut frames = Vec::new();
+            for chunk in input.as_bytes().chunks(chunk_bytes) {
+                framer.push(chunk, &mut frames);
+                prop_assert!(framer.pending.len() <= 20);
+            }
+            framer.flush(&mut frames);
+
+            let joined = frames.chunk_by(|_, next| next.is_continuation).map(|pieces| {
+                pieces.iter().map(|piece| str::from_utf8(&piece.bytes).unwrap()).collect::<String>()
+            });
+            let expected = messages.iter().map(|(text, _)| text.as_str()).chain(["12 unterminated"]);
+            prop_assert_eq!(joined.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+        }
+    }
+}

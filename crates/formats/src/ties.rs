@@ -1,0 +1,204 @@
+//! Gives equal entries distinct timestamps, because the server deduplicates entries with the same stream, timestamp,
+//! line and structured metadata.
+//!
+//! [`separate_repetitions`] sees a whole request, and is exact. A [`TieBreaker`] sees one line of a file at a time, in
+//! constant memory. Both are deterministic, so input that is sent again is still stored once.
+
+use foldhash::HashSet;
+use serde::{Deserialize, Serialize};
+use skald_model::batch::Entries;
+use skald_model::{EntryRef, LabelsRef, Push, PushLabels, PushStream, Timestamp};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::budget::{BudgetExceeded, DecodeBudget};
+
+/// What distinguishes the entries of a stream that have the same timestamp: the line and the structured metadata.
+type Content<'a> = (&'a [u8], LabelsRef<'a>);
+
+/// Adds nanoseconds to entries, so that none duplicates another of `push`. Skips those that satisfy `is_exempt`.
+///
+/// Timestamps change only from a repetition on, and only as far as needed to keep the order. Entries keep their indexes.
+///
+/// # Errors
+/// Fails if `budget` does not cover the temporary memory.
+pub fn separate_repetitions(
+    push: &mut Push,
+    is_exempt: fn(&EntryRef) -> bool,
+    mut budget: DecodeBudget,
+) -> Result<(), BudgetExceeded> {
+    // Some clients repeat the stream for every entry.
+    let mut streams = Vec::new();
+    budget.reserve_capacity(&mut streams, push.streams.len())?;
+    streams.extend(push.streams.iter().map(|stream| (hash_labels(stream), stream.entries.clone())));
+    streams.sort_unstable_by_key(|(hash, entries)| (*hash, entries.start));
+
+    let mut refs = std::mem::take(&mut push.entries.refs);
+    let mut order = Vec::new();
+    for parts in streams.chunk_by(|a, b| a.0 == b.0) {
+        let indexes = parts.iter().flat_map(|(_, entries)| entries.clone()).map(|index| index as usize);
+        if indexes.clone().map(|index| refs[index].timestamp).is_sorted_by(|a, b| a < b) {
+            continue;
+        }
+
+        order.clear();
+        budget.reserve_capacity(&mut order, indexes.clone().count())?;
+        order.extend(indexes.filter(|index| !is_exempt(&refs[*index])));
+        order.sort_unstable_by_key(|index| (refs[*index].timestamp, *index));
+        separate_in_stream(&order, &mut refs, &push.entries, budget)?;
+    }
+    push.entries.refs = refs;
+    Ok(())
+}
+
+fn hash_labels(stream: &PushStream) -> u64 {
+    match &stream.labels {
+        PushLabels::Text(text) => xxh3_64(text),
+        PushLabels::Set(labels) => xxh3_64(labels.packed()),
+    }
+}
+
+/// `order` has the indexes of a stream's entries in `refs`, sorted by timestamp.
+fn separate_in_stream(
+    order: &[usize],
+    refs: &mut [EntryRef],
+    buffers: &Entries,
+    budget: DecodeBudget,
+) -> Result<(), BudgetExceeded> {
+    /// Clearing a set takes time in proportion to its capacity.
+    const MAX_REUSED_CAPACITY: usize = 64;
+    // A growing hash table has up to four buckets per element.
+    let max_tied = budget.remaining_bytes / (4 * size_of::<Content<'_>>());
+
+    let mut time = Timestamp::MIN;
+    // The entries at `time`. The first is apart, so that an entry without a tie is never hashed.
+    let mut first = None;
+    let mut others = HashSet::default();
+    for &index in order {
+        let entry = &mut refs[index];
+        let content = (buffers.line(entry), buffers.metadata(entry));
+        if others.len() > max_tied {
+            return Err(BudgetExceeded);
+        }
+
+        if entry.timestamp > time || first == Some(content) || !others.insert(content) {
+            time = entry.timestamp.max(time.saturating_add(1));
+            first = Some(content);
+            others.clear();
+            others.shrink_to(MAX_REUSED_CAPACITY);
+        }
+        entry.timestamp = time;
+    }
+    Ok(())
+}
+
+/// Number of recent timestamps whose lines a [`TieBreaker`] tracks.
+const MAX_TRACKED_TIMESTAMPS: usize = 8;
+
+/// Separates equal lines that have the same coarse timestamp, by adding nanoseconds.
+///
+/// Lines with the same timestamp keep their order. The result depends only on the sequence of calls, so
+/// entries that are sent again get the same timestamps and are still deduplicated. The state has a fixed
+/// size, and can be serialized to resume the sequence after a restart.
+///
+/// A timestamp is unchanged unless its line may be a repetition. That is conservative in two cases: a false
+/// positive of a small Bloom filter, and a timestamp within the range of those that are no longer tracked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TieBreaker {
+    /// In order of first occurrence.
+    recent: Vec<Tie>,
+    /// The range of the timestamps that were evicted from `recent`, inclusive.
+    evicted: Option<(Timestamp, Timestamp)>,
+    /// The largest offset that an evicted timestamp had.
+    max_evicted_offset: u32,
+}
+
+/// The lines seen with one timestamp.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Tie {
+    timestamp: Timestamp,
+    /// Nanoseconds added to the timestamp. Incremented by each repetition.
+    offset: u32,
+    /// A Bloom filter of the lines that were given the current offset.
+    lines: [u64; 2],
+}
+
+impl TieBreaker {
+    /// Returns the timestamp to store `line` with, which is `timestamp` or slightly later.
+    pub fn assign(&mut self, timestamp: Timestamp, line: &[u8]) -> Timestamp {
+        let hash = xxh3_64(line);
+        let bit = |shift: u32| 1u64 << ((hash >> shift) & 63);
+        let bits = [bit(0) | bit(6), bit(12) | bit(18)];
+        let tie = self.tie(timestamp);
+        if tie.lines[0] & bits[0] == bits[0] && tie.lines[1] & bits[1] == bits[1] {
+            (tie.offset, tie.lines) = (tie.offset.wrapping_add(1), [0; 2]);
+        }
+        tie.lines = [tie.lines[0] | bits[0], tie.lines[1] | bits[1]];
+        timestamp.saturating_add(i64::from(tie.offset))
+    }
+
+    fn tie(&mut self, timestamp: Timestamp) -> &mut Tie {
+        if let Some(index) = self.recent.iter().rposition(|tie| tie.timestamp == timestamp) {
+            return &mut self.recent[index];
+        }
+        let may_be_evicted = self.evicted.is_some_and(|(min, max)| (min..=max).contains(&timestamp));
+        let offset = if may_be_evicted { self.max_evicted_offset.wrapping_add(1) } else { 0 };
+        if self.recent.len() >= MAX_TRACKED_TIMESTAMPS {
+            let oldest = self.recent.remove(0);
+            let (min, max) = self.evicted.unwrap_or((oldest.timestamp, oldest.timestamp));
+            self.evicted = Some((min.min(oldest.timestamp), max.max(oldest.timestamp)));
+            self.max_evicted_offset = self.max_evicted_offset.max(oldest.offset);
+        }
+        let index = self.recent.len();
+        self.recent.push(Tie { timestamp, offset, lines: [0; 2] });
+        &mut self.recent[index]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{HashMap, HashSet};
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const SECOND: i64 = 1_000_000_000;
+
+    #[test]
+    fn changes_only_timestamps_from_first_repetition_on() {
+        let mut ties = TieBreaker::default();
+        let lines = [(SECOND, "a"), (SECOND, "b"), (SECOND, "a"), (SECOND, "c"), (2 * SECOND, "a")];
+        let assigned = lines.map(|(timestamp, line)| ties.assign(timestamp, line.as_bytes()));
+        assert_eq!(assigned, [SECOND, SECOND, SECOND + 1, SECOND + 1, 2 * SECOND]);
+    }
+
+    proptest! {
+        #[test]
+        fn entries_are_distinct_and_ordered(lines in prop::collection::vec((0..20i64, 0..3u8), 0..300)) {
+            let (mut ties, mut entries, mut last) = (TieBreaker::default(), HashSet::new(), HashMap::new());
+            for (second, line) in lines {
+                let assigned = ties.assign(second * SECOND, &[line]);
+                prop_assert!(entries.insert((assigned, line)));
+                prop_assert_eq!(assigned / SECOND, second);
+                prop_assert!(last.insert(second, assigned).is_none_or(|previous| previous <= assigned));
+            }
+        }
+
+        #[test]
+        fn push_keeps_equal_entries_of_repeated_streams(input in prop::collection::vec((0..2u8, 0..9i64, 0..3u32), 0..30)) {
+            let mut push = Push::default();
+            push.entries.body = "abc".into();
+            for (index, &(stream, timestamp, line_start)) in (0..).zip(&input) {
+                push.streams.push(PushStream { labels: PushLabels::Text(vec![stream].into()), entries: index..index + 1 });
+                push.entries.refs.push(EntryRef { timestamp, line_start, line_len: 1, metadata_start: 0, metadata_len: 0 });
+            }
+            separate_repetitions(&mut push, |_| false, DecodeBudget::default()).unwrap();
+
+            let output: HashSet<_> =
+                input.iter().zip(&push.entries.refs).map(|(sent, entry)| (sent.0, entry.timestamp, entry.line_start)).collect();
+            prop_assert_eq!(output.len(), input.len());
+            let distinct: HashSet<_> = input.iter().copied().collect();
+            prop_assert!(distinct.len() < input.len() || output == distinct);
+        }
+    }
+}
