@@ -271,6 +271,7 @@ fn default_relabel_configs() -> Vec<RelabelConfig> {
         rule(&["pod_container_name"], "(.*)", "container"),
         rule(&["pod_label_app"], "(.*)", "app"),
         rule(&["namespace", "pod_name"], "(.+/.+)", "job"),
+        rule(&["event_kind", "event_name"], "Job/(.+)", "job"),
     ]
 }
 

@@ -35,11 +35,12 @@ impl PodTargets {
     }
 }
 
-/// Returns the labels of each target of a pod. A pod without an IP address has no targets, unless one of its
-/// containers has already started.
+/// Returns the labels of each target of a pod.
+///
+/// Unlike in Prometheus, a pod has targets as soon as it is scheduled. A busy kubelet reports the status so late that the
+/// log of a first attempt, or the whole pod, may be gone by then.
 fn target_labels(pod: &Pod) -> Vec<TargetLabels> {
-    let has_started = |status: &ContainerStatus| !status.container_id.is_empty();
-    if pod.status.pod_ip.is_empty() && !container_statuses(pod).any(has_started) {
+    if pod.spec.node_name.is_empty() && pod.status.pod_ip.is_empty() {
         return vec![];
     }
     let mut common_labels = TargetLabels::new();
@@ -162,9 +163,9 @@ mod tests {
     }
 
     #[test]
-    fn skips_pod_without_ip_until_container_has_started() {
-        assert!(summarize_targets(&json!({"phase": "Pending"})).is_empty());
-        let status = json!({"containerStatuses": [{"name": "c", "containerID": "x"}]});
-        assert_eq!(summarize_targets(&status).len(), 3);
+    fn pod_has_targets_as_soon_as_it_is_scheduled() {
+        assert_eq!(summarize_targets(&json!({"phase": "Pending"})).len(), 3);
+        let unscheduled = json!({"metadata": {}, "spec": {"containers": [{"name": "c"}]}});
+        assert!(target_labels(&serde_json::from_value(unscheduled).unwrap()).is_empty());
     }
 }

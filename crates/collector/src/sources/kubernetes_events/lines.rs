@@ -87,7 +87,7 @@ pub(super) fn event_labels(event: &Event) -> TargetLabels {
     let object = &event.involved_object;
     // The field path has the form `spec.containers{NAME}`.
     let container = object.field_path.split_once('{').and_then(|(_, rest)| rest.strip_suffix('}'));
-    let labels = [
+    let mut labels = vec![
         ("namespace", object.namespace.as_str()),
         ("pod_container_name", container.unwrap_or_default()),
         ("event_kind", &object.kind),
@@ -95,6 +95,11 @@ pub(super) fn event_labels(event: &Event) -> TargetLabels {
         ("event_reason", &event.reason),
         ("event_type", &event.kind),
     ];
+    // Rules that derive `job` from the controller of a pod then give the events of a Job the same label.
+    if object.kind == "Job" {
+        labels.extend([("pod_controller_kind", "Job"), ("pod_controller_name", &object.name)]);
+    }
+
     let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
     labels.map(|(name, value)| (format!("__meta_kubernetes_{name}"), value.to_owned())).collect()
 }
@@ -123,6 +128,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn event_of_job_names_it_as_the_controller() {
+        let event = serde_json::json!({"metadata": {}, "involvedObject": {"kind": "Job", "name": "train"}});
+        let labels = event_labels(&serde_json::from_value(event).unwrap());
+        assert_eq!(labels["__meta_kubernetes_pod_controller_kind"], "Job");
+        assert_eq!(labels["__meta_kubernetes_pod_controller_name"], "train");
+    }
 
     #[test]
     fn formats_container_exits() {
