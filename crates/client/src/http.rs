@@ -217,6 +217,15 @@ impl Client {
     }
 }
 
+/// Requests stream labels, structured metadata and parsed labels as separate objects. Servers that do not
+/// support this header merge them.
+pub(crate) fn categorize_labels_header() -> HeaderMap {
+    HeaderMap::from_iter([(
+        http::HeaderName::from_static("x-loki-response-encoding-flags"),
+        HeaderValue::from_static("categorize-labels"),
+    )])
+}
+
 /// Returns `true` if the server, a proxy or `--timeout` ended the request because it took too long.
 pub(crate) fn is_timeout(error: &Error) -> bool {
     match error {

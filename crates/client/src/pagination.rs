@@ -19,6 +19,9 @@ use skald_model::time::{Direction, TimeRange};
 use self::window::WindowSizer;
 use crate::response::Entry;
 
+/// After a response of fewer bytes, a page size that had to shrink grows again.
+const SMALL_RESPONSE_BYTES: usize = 1 << 20;
+
 /// The time range and entry limit of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageRequest {
@@ -55,6 +58,8 @@ pub(crate) struct Pager {
     end: Timestamp,
     /// Entries to request per page.
     page_size: u64,
+    /// The page size while the entries are not too large for it.
+    preferred_page_size: u64,
     /// The upper bound on entries per page, even to get past a timestamp with many entries.
     max_page_size: u64,
     /// Entries left until the overall limit is reached.
@@ -93,6 +98,7 @@ impl Pager {
             start,
             end,
             page_size: page_size.max(1),
+            preferred_page_size: page_size.max(1),
             max_page_size: u64::MAX,
             remaining,
             boundary: Boundary::default(),
@@ -171,6 +177,19 @@ impl Pager {
         let window = self.next_window();
         if let Some(windows) = &mut self.windows {
             windows.record_timeout(Duration::from_nanos(window.end.abs_diff(window.start)));
+        }
+    }
+
+    /// Requests fewer entries, after those of `page` were too large. Returns `false` if no smaller page makes progress.
+    pub(crate) fn shrink_page(&mut self, page: PageRequest) -> bool {
+        self.page_size = (page.limit / 4).max(1);
+        matches!(self.next_request(), Ok(Some(next)) if next.limit < page.limit)
+    }
+
+    /// Lets the page size recover after a successful response of `bytes`.
+    pub(crate) fn record_response_size(&mut self, bytes: usize) {
+        if bytes < SMALL_RESPONSE_BYTES {
+            self.page_size = self.page_size.saturating_mul(2).min(self.preferred_page_size);
         }
     }
 
@@ -280,6 +299,11 @@ pub(crate) fn parse_entry_limit(message: &str) -> Option<u64> {
     let (_, rest) = rest.split_once('(')?;
     let (numbers, _) = rest.split_once(')')?;
     numbers.split_once('>')?.1.trim().parse().ok()
+}
+
+/// Returns `true` if the server's error says that a query exceeds its memory limit.
+pub(crate) fn is_size_error(message: &str) -> bool {
+    message.contains("querier.max_query_memory")
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use std::collections::HashSet;
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result, ensure};
-use http::{HeaderMap, HeaderValue};
 use skald_logql::units::format_bytes;
 use skald_model::time::TimeRange;
 use skald_push::Error;
@@ -15,19 +14,16 @@ use skald_runtime::CancellationToken;
 
 use self::progress::Progress;
 use self::range::RangeQuery;
-use crate::Outcome;
 use crate::connection::Connection;
 use crate::context::{self, ContextFlags};
 use crate::flags::{OutputFormat, TimeFlags};
-use crate::http::{Client, RetryMode, is_timeout};
-use crate::metric;
+use crate::http::{Client, RetryMode, categorize_labels_header, is_timeout};
 use crate::output::{DisplayFlags, Printer};
-use crate::pagination::{PageRequest, Pager, TimestampOverflow, parse_entry_limit};
+use crate::pagination::{PageRequest, Pager, TimestampOverflow, is_size_error, parse_entry_limit};
 use crate::reporter::format_quantity;
 use crate::response::{self, Entry, QueryResponse, QueryResult, QueryStats};
-use crate::search;
 use crate::session::Session;
-use crate::time;
+use crate::{Outcome, metric, search, time};
 
 /// Arguments of `skald query`.
 #[derive(Clone, Debug, clap::Args)]
@@ -278,7 +274,7 @@ pub(crate) fn print_entries(session: &mut Session, printer: &mut Printer, entrie
 }
 
 /// Requests the pager's next page and returns the raw body, or `None` after the last page. If the request
-/// exceeds the server's entry limit, retries with that limit.
+/// exceeds the server's entry limit, retries with that limit, and if the entries are too large, with fewer.
 pub(crate) async fn fetch_next_page(
     client: &Client,
     pager: &mut Pager,
@@ -292,25 +288,25 @@ pub(crate) async fn fetch_next_page(
         let headers = categorize_labels_header();
         let result = client.get_with_headers("/loki/api/v1/query_range", &parameters, headers, mode).await;
         let error = match result {
-            Ok(body) => return Ok(Some((page, body))),
+            Ok(body) => {
+                pager.record_response_size(body.len());
+                return Ok(Some((page, body)));
+            }
             Err(error) => error,
         };
         let Error::Status { message, .. } = &error else { return Err(error.into()) };
-        let should_retry = parse_entry_limit(message).is_some_and(|limit| pager.lower_server_limit(limit));
+        let should_retry = match parse_entry_limit(message) {
+            Some(limit) => pager.lower_server_limit(limit),
+            None => {
+                let is_metric_query = matches!(skald_logql::parse(query), Ok(skald_logql::Expr::Metric(_)));
+                is_size_error(message) && !is_metric_query && pager.shrink_page(page)
+            }
+        };
         if !should_retry {
             return Err(error.into());
         }
     }
     Ok(None)
-}
-
-/// Requests stream labels, structured metadata and parsed labels as separate objects. Servers that do not
-/// support this header merge them.
-fn categorize_labels_header() -> HeaderMap {
-    HeaderMap::from_iter([(
-        http::HeaderName::from_static("x-loki-response-encoding-flags"),
-        HeaderValue::from_static("categorize-labels"),
-    )])
 }
 
 fn parse_response(session: &Session, diagnostics: &mut Diagnostics, body: &[u8]) -> Result<QueryResponse> {

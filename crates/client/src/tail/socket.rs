@@ -6,8 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
-use http::HeaderValue;
-use http::header;
+use http::{HeaderValue, header};
 use rustls::pki_types::ServerName;
 use skald_push::{CONNECT_TIMEOUT, USER_AGENT, is_retryable_status, parse_error_body, retry_after};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -20,7 +19,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{self, Message};
 use url::Url;
 
-use crate::http::Client;
+use crate::http::{Client, categorize_labels_header};
 
 /// The client sends a ping after this much idle time, and disconnects after twice as much.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,6 +72,8 @@ impl Socket {
         let address = url.as_str().replacen(url.scheme(), scheme, 1);
         let mut request = address.into_client_request().context("invalid WebSocket URL")?;
         request.headers_mut().extend(client.headers().clone());
+        // Backfill queries send this header too. Their entries must look the same to be recognized as duplicates.
+        request.headers_mut().extend(categorize_labels_header());
         let agent = HeaderValue::from_static(USER_AGENT);
         request.headers_mut().insert(header::USER_AGENT, agent);
         let handshake = tokio_tungstenite::client_async(request, transport);
