@@ -13,6 +13,7 @@ mod local;
 mod objects;
 mod open;
 pub mod retry;
+mod service_error;
 mod space;
 
 pub use config::{

@@ -4,6 +4,8 @@ use std::io;
 
 use skald_model::Kind;
 
+use super::service_error::describe;
+
 /// The result of opening a store.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -27,15 +29,16 @@ pub enum Error {
 
     /// The probe request to a bucket failed.
     #[error(
-        "{bucket} is not usable: {source}; check the name, the credentials and the endpoint under {setting}"
+        "{bucket} is not usable: {}; check the name, the credentials and the endpoint under {setting}",
+        describe(.cause)
     )]
     Unusable {
         /// The bucket or container.
         bucket: String,
         /// The configuration section that names the bucket.
         setting: &'static str,
-        /// The store's error.
-        source: object_store::Error,
+        /// The store's error. It is not a source, because the message has all that matters of it.
+        cause: object_store::Error,
     },
 
     /// The bucket does not enforce create-only puts.

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
@@ -14,6 +14,8 @@ use object_store::{
 };
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 use tokio::time::Instant;
+
+use super::service_error::clarify;
 
 /// The values of the `operation` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +111,7 @@ impl StoreMetrics {
     }
 }
 
-/// An `ObjectStore` wrapper that records metrics for every request.
+/// An `ObjectStore` wrapper that records metrics for every request, and makes its errors readable.
 #[derive(Debug)]
 pub struct InstrumentedStore<S> {
     inner: S,
@@ -126,7 +128,7 @@ impl<S: ObjectStore> InstrumentedStore<S> {
         let start = Instant::now();
         let result = request.await;
         self.metrics.record(operation, start, &result);
-        result
+        result.map_err(clarify)
     }
 }
 
@@ -167,7 +169,10 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
         // Each deletion counts as one request. Its latency is unknown and is recorded as zero.
         let metrics = self.metrics.clone();
         let deleted = self.inner.delete_stream(locations);
-        deleted.inspect(move |item| metrics.record(Operation::Delete, Instant::now(), item)).boxed()
+        deleted
+            .inspect(move |item| metrics.record(Operation::Delete, Instant::now(), item))
+            .map_err(clarify)
+            .boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
@@ -213,6 +218,6 @@ impl<S> InstrumentedStore<S> {
             }
             futures::stream::iter(first).chain(listing)
         };
-        futures::stream::once(measured).flatten().boxed()
+        futures::stream::once(measured).flatten().map_err(clarify).boxed()
     }
 }

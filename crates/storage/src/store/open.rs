@@ -160,7 +160,7 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
     let name = format!("bucket {bucket:?}");
     match verify_bucket(name.clone(), "common.storage.s3", builder.clone().build(), store).await {
         // Object Lock requires upload checksums, but some S3-compatible stores reject them.
-        Err(Error::Unusable { source, .. }) if source.to_string().contains("400 Bad Request") => {
+        Err(Error::Unusable { cause, .. }) if cause.to_string().contains("400 Bad Request") => {
             let builder = builder.with_checksum_algorithm(Checksum::SHA256);
             verify_bucket(name, "common.storage.s3", builder.build(), store).await
         }
@@ -250,7 +250,7 @@ async fn verify_bucket<S: ObjectStore>(
     }
     match probe(&store, &config.prefix).await {
         Ok(()) => Ok(Arc::new(store)),
-        Err(ProbeError::Failed(source)) => Err(Error::Unusable { bucket, setting, source }),
+        Err(ProbeError::Failed(cause)) => Err(Error::Unusable { bucket, setting, cause }),
         Err(ProbeError::NoConditionalPut(outcome)) => Err(Error::NoConditionalPut { bucket, outcome }),
     }
 }

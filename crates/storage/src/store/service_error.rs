@@ -1,0 +1,71 @@
+//! Extracts the cause from the XML error documents of S3, GCS and Azure, which `object_store` passes on as text.
+
+use object_store::Error;
+
+/// The remedy for the error codes that a mistake in the configuration causes.
+const REMEDIES: [(&[&str], &str); 7] = [
+    (&["NoSuchBucket", "ContainerNotFound"], "create the bucket, or correct its name"),
+    (&["InvalidAccessKeyId"], "check access_key_id and the endpoint"),
+    (&["SignatureDoesNotMatch"], "check secret_access_key"),
+    (&["ExpiredToken", "InvalidToken"], "renew the session token"),
+    (
+        &["AccessDenied", "AuthorizationPermissionMismatch"],
+        "allow the credentials to list, read, write and delete objects",
+    ),
+    (&["AuthorizationHeaderMalformed", "PermanentRedirect"], "set the region of the bucket"),
+    (&["RequestTimeTooSkewed"], "correct the clock of this machine"),
+];
+
+/// Rewrites an error with an XML document to start with its code, message and remedy. The kind of the error is unchanged.
+pub(super) fn clarify(mut error: Error) -> Error {
+    if let Error::Generic { source, .. }
+    | Error::NotFound { source, .. }
+    | Error::PermissionDenied { source, .. }
+    | Error::Unauthenticated { source, .. } = &mut error
+        && let Some(summary) = summarize(&source.to_string())
+    {
+        *source = summary.into();
+    }
+    error
+}
+
+/// Like [`clarify`], but returns only the cause, for a request whose path means nothing to the user.
+pub(super) fn describe(error: &Error) -> String {
+    let summary = std::error::Error::source(error).and_then(|source| summarize(&source.to_string()));
+    summary.unwrap_or_else(|| error.to_string())
+}
+
+fn summarize(description: &str) -> Option<String> {
+    let (request, document) = description.split_at(description.find('<')?);
+    let code = element(document, "Code")?;
+
+    let mut summary = code.to_owned();
+    if let Some(message) = element(document, "Message").and_then(|message| message.lines().next()) {
+        summary = format!("{summary}: {}", message.trim_end_matches('.'));
+    }
+    if let Some((_, remedy)) = REMEDIES.iter().find(|(codes, _)| codes.contains(&code)) {
+        summary = format!("{summary}; {remedy}");
+    }
+    Some(format!("{summary} ({})", request.trim_end_matches([':', ' ', '\u{feff}'])))
+}
+
+fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = document.split_once(&format!("<{name}>"))?;
+    rest.split('<').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn puts_cause_and_remedy_in_place_of_xml() {
+        let source = "PUT: 403 Forbidden: <?xml version=\"1.0\"?>\n<Error><Code>SignatureDoesNotMatch</Code>\
+                      <Message>Wrong signature.</Message><StringToSign>x</StringToSign></Error>";
+        let error = Error::PermissionDenied { path: "p".into(), source: source.into() };
+        let expected = "SignatureDoesNotMatch: Wrong signature; check secret_access_key (PUT: 403 Forbidden)";
+        assert_eq!(describe(&error), expected);
+        assert!(clarify(error).to_string().ends_with(expected));
+        assert_eq!(summarize("502 Bad Gateway: <html>"), None);
+    }
+}
