@@ -4,5 +4,7 @@
 #
 # server:
 #   http_listen_address: 0.0.0.0
+# compactor:
+#   retention_enabled: true
 # limits_config:
 #   retention_period: 30d

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use serde_yaml_ng::Value;
+use serde_json::Value;
 use skald_harness::workspace;
 
 /// Options of `config-docs`.
@@ -20,7 +20,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let defaults =
         workspace::output(Command::new(binary).args(["config", "show"]).current_dir(workspace::root()))?;
-    let defaults = serde_yaml_ng::from_str(&defaults).context("`skald config show` did not print YAML")?;
+    let defaults =
+        skald_config::yaml::from_str(&defaults).context("`skald config show` did not print YAML")?;
     let mut settings = Vec::new();
     flatten("", &defaults, &mut settings);
     let path = workspace::root().join("docs/configuration.md");
@@ -149,7 +150,7 @@ mod tests {
 
     fn findings(document: &str, yaml: &str) -> Vec<String> {
         let mut settings = Vec::new();
-        flatten("", &serde_yaml_ng::from_str(yaml).unwrap(), &mut settings);
+        flatten("", &skald_config::yaml::from_str(yaml).unwrap(), &mut settings);
         compare(&parse_rows(document), &settings)
     }
 

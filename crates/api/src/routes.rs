@@ -289,7 +289,8 @@ mod tests {
     fn openapi_description_matches_routes() {
         let methods =
             [("get", GET), ("post", POST), ("put", PUT), ("delete", DELETE), ("patch", MethodFilter::PATCH)];
-        let openapi: Value = serde_yaml_ng::from_str(include_str!("../../../docs/openapi.yaml")).unwrap();
+        let openapi: Value =
+            skald_config::yaml::from_str(include_str!("../../../docs/openapi.yaml")).unwrap();
         let mut documented = BTreeSet::new();
         for (path, item) in openapi["paths"].as_object().unwrap() {
             for (method, _) in methods.iter().filter(|(method, _)| item.get(method).is_some()) {

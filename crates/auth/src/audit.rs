@@ -58,10 +58,10 @@ pub struct AuditConfig {
     /// Records requests in the tenant `_audit` and in the process log.
     pub enabled: bool,
     /// Age at which events expire, in nanoseconds. 0 means never.
-    #[serde(with = "skald_runtime::units::nanos")]
+    #[serde(with = "skald_config::units::nanos")]
     pub retention_period: i64,
     /// The bytes per second of events that one account may cause in one process. 0 means no limit.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub account_rate_limit: u64,
 }
 

@@ -64,7 +64,7 @@ pub struct AuthConfig {
     /// Path of the file with users, tokens and groups. May be empty.
     pub file: PathBuf,
     /// Interval at which the file is polled for changes.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub reload_period: Duration,
     /// Whether `/metrics` is served without authentication. The router reads [`Config::metrics_open`].
     pub metrics_open: MetricsOpen,

@@ -174,7 +174,7 @@ impl Users {
     }
 
     pub(super) fn parse(yaml: &str) -> Result<Self, String> {
-        let file: File = serde_yaml_ng::from_str(yaml).map_err(skald_model::secret::omit_input)?;
+        let file: File = skald_config::yaml::from_str(yaml).map_err(|e| e.to_string())?;
         let mut names = HashSet::new();
         if let Some(entry) = file.users.iter().chain(&file.tokens).find(|entry| !names.insert(&entry.name)) {
             return Err(format!("duplicate account name {}", entry.name));

@@ -4,9 +4,9 @@ use std::io::{self, Write};
 
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
+use skald_config::units::parse_nanos;
 use skald_logql::syntax::quote;
 use skald_model::rfc3339;
-use skald_runtime::units::parse_nanos;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
@@ -14,9 +14,8 @@ use crate::http::RetryMode;
 use crate::metric::{Align, write_table};
 use crate::patterns::{ReportFlags, cell, continuation, format_share};
 use crate::reporter::{format_count, format_quantity};
-use crate::search;
 use crate::session::Session;
-use crate::time;
+use crate::{search, time};
 
 /// Arguments of `skald compare`.
 #[derive(Clone, Debug, clap::Args)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use skald_config::units::parse_duration;
 use skald_model::{Secret, SecretUrl};
 use skald_push::Credentials;
-use skald_runtime::units::parse_duration;
 use url::Url;
 
 use crate::tls::TlsFlags;

@@ -3,8 +3,8 @@
 use std::str::FromStr;
 
 use clap::ValueEnum;
+use skald_config::units::parse_nanos;
 use skald_model::time::TimeRange;
-use skald_runtime::units::parse_nanos;
 
 use crate::time;
 

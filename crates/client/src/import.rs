@@ -20,18 +20,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result, ensure};
+use skald_config::units::parse_nanos;
 use skald_model::label_text::parse_selector;
 use skald_model::time::{Direction, SECOND, TimeRange};
 use skald_model::{Secret, SecretUrl, Selector};
-use skald_runtime::units::parse_nanos;
 use tokio::task::JoinSet;
 
-use crate::Outcome;
 use crate::connection::Connection;
 use crate::http::Client;
 use crate::session::{Session, env_var};
-use crate::time;
-
+use crate::{Outcome, time};
 use copy::Copier;
 use progress::Progress;
 use reader::Reader;

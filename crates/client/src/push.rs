@@ -16,15 +16,14 @@ mod signals;
 use std::time::Duration;
 
 use anyhow::Result;
+use skald_config::units::{parse_bytes, parse_duration};
 use skald_push::Batch;
-use skald_runtime::units::{parse_bytes, parse_duration};
 use tokio::time::{Instant, sleep_until};
 
 use crate::Outcome;
 use crate::connection::Connection;
 use crate::reporter::{Reporter, format_count};
 use crate::session::Session;
-
 use delivery::{Delivery, DeliveryFlags, Summary};
 use entry::InputEntry;
 use extent::shell_quote;

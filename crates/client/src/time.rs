@@ -5,10 +5,10 @@ use std::str::FromStr;
 use chrono::{
     DateTime, Days, FixedOffset, Local, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeZone, Utc,
 };
+use skald_config::units::parse_nanos;
 use skald_formats::line_time::LineTime;
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
-use skald_runtime::units::parse_nanos;
 
 /// Parses a time in one of these forms:
 ///

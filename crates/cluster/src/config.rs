@@ -31,17 +31,17 @@ pub struct MemberlistConfig {
     /// authenticates gRPC calls, and those that no key verifies are rejected. If empty, all are accepted.
     pub gossip_key_file: PathBuf,
     /// The interval between gossip rounds. A shorter one propagates changes faster but sends more packets.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub gossip_interval: Duration,
     /// The interval at which `join_members` are resolved and contacted again.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub rejoin_interval: Duration,
     /// The time without a heartbeat after which a member is considered failed. A shorter timeout reroutes
     /// reads and writes sooner, but may drop members that are only slow.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub failure_timeout: Duration,
     /// How long a member that left or failed is still listed and probed.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub left_ingesters_timeout: Duration,
 }
 
@@ -101,17 +101,17 @@ pub struct LifecyclerConfig {
     /// The minimum time that a new ingester waits before accepting writes, so that it discovers all query
     /// frontends. It then waits until they have discovered it. A value below the gossip propagation delay may
     /// briefly hide entries from queries.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub join_after: Duration,
     /// On SIGTERM, flush all entries and unregister from the cluster. If disabled, shutdown is faster:
     /// unflushed entries stay in the WAL and this ingester cannot serve them until it restarts.
     pub unregister_on_shutdown: bool,
     /// The timeout of the flush on shutdown. Entries that are not flushed by then stay in the WAL, and the
     /// ingester stays registered.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub shutdown_timeout: Duration,
     /// How long a leaving ingester waits for an unresponsive object store.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub store_timeout: Duration,
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use skald_config::expand::{Dialect, Expanded, expand};
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
 use skald_runtime::tls::{MinVersion, ServerTls, ServerTlsConfig, TlsPolicy};
@@ -18,7 +19,7 @@ use tokio::sync::mpsc;
 
 use crate::cli::{Arguments, usage};
 use crate::clients::Clients;
-use crate::config::{Config, expand_env};
+use crate::config::{Config, explain_foreign_file, unexpanded_warnings};
 use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
@@ -133,12 +134,20 @@ impl App {
         })?;
         let error = |e: String| format!("Unable to parse config: {file}: {e}");
         let config_text = fs::read_to_string(file).map_err(|e| error(e.to_string()))?;
-        let expanded = if self.arguments.expand_env {
-            expand_env(&config_text, &self.environment).map_err(error)?
+        if let Some(explanation) = explain_foreign_file(&config_text) {
+            return Err(error(explanation));
+        }
+
+        let Expanded { text, warnings } = if self.arguments.expand_env {
+            expand(&config_text, Dialect::Collector, &self.environment).map_err(|e| error(e.to_string()))?
         } else {
-            config_text.clone()
+            Expanded { text: config_text.clone(), warnings: unexpanded_warnings(&config_text) }
         };
-        Ok((Config::parse(&expanded, &self.arguments.overrides).map_err(error)?, config_text))
+        // The log is not set up before the configuration is known, and a warning may explain the error that follows.
+        for warning in warnings {
+            eprintln!("warning: {file}: {warning}");
+        }
+        Ok((Config::parse(&text, &self.arguments.overrides).map_err(error)?, config_text))
     }
 
     /// Runs until a shutdown signal arrives or standard input ends.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use skald_config::flags::{Flag, parse_bool};
+
 use crate::config::{Overrides, Period};
 
 /// Parsed command-line arguments.
@@ -87,21 +89,16 @@ impl Arguments {
         let mut parsed = Self::default();
         let mut arguments = arguments.into_iter();
         while let Some(argument) = arguments.next() {
-            let Some(flag) = argument.strip_prefix('-').map(|flag| flag.strip_prefix('-').unwrap_or(flag))
-            else {
+            let Some(flag) = Flag::parse(&argument) else {
                 return Err(format!(
                     "unexpected argument {:?}",
                     skald_model::SecretUrl::new(argument.as_str())
                 ));
             };
-            if flag.is_empty() {
+            if flag.name.is_empty() {
                 break;
             }
-            let (name, value) = match flag.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (flag, None),
-            };
-            parsed.set_flag(name, value, &mut arguments)?;
+            parsed.set_flag(flag.name, flag.value.map(str::to_owned), &mut arguments)?;
         }
         if parsed.config_files.is_empty() {
             parsed.config_files = vec!["config.yaml".into(), "config/config.yaml".into()];
@@ -161,14 +158,6 @@ impl Arguments {
 
 fn invalid_value(name: &str, value: &str, reason: &str) -> String {
     format!("invalid value {value:?} for flag -{name}: {reason}")
-}
-
-fn parse_bool(input: &str) -> Option<bool> {
-    match input {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
 }
 
 fn validate(flag_type: FlagType, value: &str) -> Result<(), String> {

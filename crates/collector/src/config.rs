@@ -2,30 +2,31 @@
 
 mod client;
 mod discovery;
-mod expand;
+mod foreign;
 mod http;
+mod ignored;
 mod scrape;
 mod server;
-mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use skald_config::expand::find_reference;
+use skald_config::yaml::{self, Options, Schema};
+
+use crate::relabel::Relabeling;
+use ignored::Ignored;
 
 pub(crate) use client::ClientConfig;
 pub(crate) use discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents, KubernetesRole,
 };
-pub(crate) use expand::expand_env;
+pub(crate) use foreign::explain_foreign_file;
 pub(crate) use http::{HttpConfig, TlsConfig};
 pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup};
 pub(crate) use server::ServerConfig;
-use values::Ignored;
-pub(crate) use values::{Period, Size};
-
-use crate::relabel::Relabeling;
-use crate::yaml::Node;
+pub(crate) use skald_config::units::{Period, Size};
 
 /// The root of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -191,7 +192,8 @@ impl Config {
 
     /// Parses a YAML configuration and applies `overrides`.
     pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self, String> {
-        let mut node = Node::parse(text).map_err(|e| e.to_string())?;
+        let mut node = yaml::parse(text, Options { schema: Schema::Legacy, ..Options::default() })
+            .map_err(|e| e.to_string())?;
         for (path, value) in &overrides.values {
             node.set(path, value);
         }
@@ -239,8 +241,18 @@ impl Config {
 
     /// Serializes the configuration as YAML, with secrets redacted.
     pub(crate) fn to_yaml(&self) -> String {
-        serde_yaml_ng::to_string(self).unwrap_or_else(|e| format!("# failed to serialize config: {e}\n"))
+        yaml::to_string(self).unwrap_or_else(|e| format!("# failed to serialize config: {e}\n"))
     }
+}
+
+/// Returns a warning for each value that refers to an environment variable, in a file that is not expanded.
+pub(crate) fn unexpanded_warnings(text: &str) -> Vec<String> {
+    let root = yaml::parse(text, Options::default()).unwrap_or_default();
+    let warnings = root.leaves().into_iter().filter_map(|value| {
+        let name = find_reference(value.as_str()?)?;
+        Some(format!("line {}: ${{{name}}} is only expanded with -config.expand-env=true", value.line()))
+    });
+    warnings.collect()
 }
 
 #[cfg(test)]

@@ -262,7 +262,7 @@ mod tests {
         positions.set_cursor("cursor-a", "makes a save necessary");
         assert!(!positions.save_read_times());
 
-        let configs: Vec<ClientConfig> = serde_yaml_ng::from_str("[{url: 'http://host'}]").unwrap();
+        let configs: Vec<ClientConfig> = skald_config::yaml::from_str("[{url: 'http://host'}]").unwrap();
         let clients = Arc::new(Clients::new(&configs, &Metrics::new().unwrap().clients).unwrap());
         let (sender, worker) = clients.open_sender(None, 0);
         tokio::spawn(worker.run(CancellationToken::new()));

@@ -46,7 +46,6 @@ mod service;
 mod sources;
 mod status;
 mod targets;
-mod yaml;
 
 pub use app::{EnvLookup, run};
 use skald_model::relabel;

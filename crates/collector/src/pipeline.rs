@@ -29,7 +29,13 @@ mod timestamp;
 mod traceback;
 
 use rustc_hash::FxHashSet;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
+
+use crate::metrics::Metrics;
+use buffer::BufferView;
+use entry::BufferedEntry;
+use inspect::InspectedStage;
+use stage::{Flow, Stage};
 
 pub(crate) use buffer::Release;
 pub(crate) use entry::{Buffers, Entry, EntryTime, LabelSet, NameId, NameInterner, TimeSource};
@@ -37,12 +43,6 @@ pub(crate) use extent::{Extent, Offsets, Origin};
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
 pub(crate) use stage::Context;
-
-use crate::metrics::Metrics;
-use buffer::BufferView;
-use entry::BufferedEntry;
-use inspect::InspectedStage;
-use stage::{Flow, Stage};
 
 /// The maximum nesting depth of `match` stages.
 const MAX_DEPTH: usize = 50;
@@ -188,14 +188,13 @@ impl Compiler<'_> {
             return Err(format!("match stages are nested deeper than {MAX_DEPTH} levels"));
         }
         for stage in stages {
-            let Yaml::Mapping(stage) = stage else {
+            let Yaml::Object(stage) = stage else {
                 return Err("pipeline stage must be a map with the stage name as its only key".into());
             };
             let mut keys = stage.iter();
             let (Some((name, value)), None) = (keys.next(), keys.next()) else {
                 return Err("pipeline stage must contain only one key".into());
             };
-            let name = name.as_str().ok_or("pipeline stage key must be a string")?;
             self.add(name, value.clone(), depth).map_err(|e| format!("invalid {name} stage config: {e}"))?;
         }
         Ok(())
@@ -279,7 +278,7 @@ fn docker_stages() -> Vec<Yaml> {
         - labels: {stream: }
         - timestamp: {source: timestamp, format: RFC3339Nano}
         - output: {source: output}";
-    serde_yaml_ng::from_str(STAGES).expect("STAGES is valid YAML")
+    skald_config::yaml::from_str(STAGES).expect("STAGES is valid YAML")
 }
 
 #[derive(Default, serde::Deserialize)]

@@ -14,28 +14,28 @@ use skald_storage::day_index::DEFAULT_ID_FILTER_PERCENT;
 pub struct Config {
     /// How often each tenant's table is checked for work. A shorter interval merges small blocks sooner. Each
     /// check costs one small object store request per tenant.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub compaction_interval: Duration,
     /// The number of large merges that run concurrently, for one tenant or several. Each uses one core and an equal
     /// share of `memory_budget`. 0 means one per core, but at most one per 128 MB of the budget.
     pub max_compaction_parallelism: usize,
     /// Memory for all rewrites of this process. A larger budget merges more blocks at a time and makes fewer,
     /// larger requests.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,
     /// The target size of compacted blocks. Larger blocks mean fewer files to plan over. A query loads the
     /// footer of each block that it opens, so smaller blocks make individual
     /// queries cheaper.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub target_block_bytes: u64,
     /// The length of a slice, the time window that no compacted block crosses. Shorter slices let queries for
     /// recent entries prune more blocks, but create more files. Must divide 24 hours evenly.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub slice_duration: Duration,
     /// The minimum average size of the slices of a past day. Adjacent slices are coalesced until they reach
     /// it, so a small day becomes a single block. A larger value creates fewer files, but a query for a few
     /// hours of such a day reads more. 0 disables coalescing.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub min_block_bytes: u64,
     /// The size budget for the columns of fields and structured metadata, as a percentage of the compressed lines and
     /// structured metadata. A larger budget lets more queries run without reading lines. 0 disables field columns.
@@ -52,19 +52,19 @@ pub struct Config {
     pub min_blocks: usize,
     /// How long after a slice has ended, and after its last entry has arrived, it is merged into final
     /// blocks. A longer delay waits for more late entries, which would otherwise cost another rewrite.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub close_after: Duration,
     /// How long a small amount of late entries may stay in separate blocks before it is merged into the final
     /// blocks of its slice. A shorter delay causes more rewrites.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub late_after: Duration,
     /// How long vacuum keeps files that the table no longer references. This bounds how long a query may run,
     /// and how long `skald table restore` can undo a rewrite.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub retention_delete_delay: Duration,
     /// How often vacuum lists a table's files to find unreferenced ones. Capped at a quarter of
     /// `retention_delete_delay`.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub vacuum_interval: Duration,
 }
 

@@ -84,7 +84,7 @@ pub struct Config {
     /// How long to wait for a replica before sending a hedged request to the next ingester on the ring. A
     /// shorter delay lowers push latency when a replica hangs. A longer delay avoids extra copies when disks
     /// are slow.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub hedge_after: Duration,
     /// Whether to fall back to write-through when no write quorum is available: one ingester flushes the push
     /// to the table before it is acknowledged. This is slower and creates many small blocks. If disabled,

@@ -13,14 +13,14 @@ pub struct Config {
     /// they are never stale.
     pub metadata_cache_bytes: u64,
     /// Maximum duration of a live tail. The client must then reconnect, possibly to another member.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub tail_max_duration: Duration,
     /// Maximum bytes that a live tail with `delay_for` buffers. Beyond this limit, entries are sent early.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub tail_buffer_bytes: u64,
     /// How long a query waits for an ingester that is not needed for the read quorum. A higher value
     /// tolerates latency spikes. A lower value speeds up queries while an ingester hangs.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub ingester_timeout: Duration,
     /// Maximum number of queued tasks per tenant. Further tasks are rejected with HTTP 429.
     pub max_outstanding_per_tenant: usize,

@@ -31,67 +31,67 @@ pub struct Config {
     pub wal: WalConfig,
     /// Epoch length: how long entries are buffered before a flush. Higher values produce fewer commits and
     /// larger blocks, and need more memory and WAL space.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub flush_interval: Duration,
     /// Grace period for late pushes after an epoch ends.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub flush_grace: Duration,
     /// A tenant with fewer buffered bytes is carried over to later epochs, up to `max_flush_delay`, to avoid
     /// tiny blocks.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub min_flush_bytes: u64,
     /// Maximum time that a tenant below `min_flush_bytes` stays unflushed. Higher values retain more WAL.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub max_flush_delay: Duration,
     /// Segment size that triggers a flush before the epoch ends. Capped at a third of `memory_budget`, or a
     /// sixth with replication. Higher values produce larger blocks.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub segment_target_bytes: u64,
     /// Memory for unflushed entries, in-flight pushes, and blocks being built (see `concurrent_flushes`).
     /// When it is exhausted, pushes wait for `memory_wait` and are then rejected with 429.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,
     /// How long a push waits for memory before it is rejected.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub memory_wait: Duration,
     /// Maximum number of concurrent large flushes. Each uses one core and reserves a quarter of
     /// `segment_target_bytes` plus 2 MiB from `memory_budget`. Eight small flushes count as one large flush.
     pub concurrent_flushes: usize,
     /// Timeout of `POST /flush`. The response then lists the unflushed tenants, and their flushes continue in
     /// the background.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub flush_wait: Duration,
     /// Maximum backoff delay between retries of a failed flush.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub flush_op_backoff_max: Duration,
     /// Whether flushed blocks get field columns, as compacted blocks do. Without them, flushes use less CPU, but
     /// queries on the fields of recent data parse every line.
     pub field_columns: bool,
     /// A flush that fails to commit for this long is rewritten under a new block name, because vacuum could
     /// otherwise delete the first file as an orphan. At most a quarter of `compactor.retention_delete_delay`.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub flush_abandon_after: Duration,
     /// How long the second replica of a stream waits, after sealing a segment, for the first replica to flush
     /// the stream. The third replica waits twice as long. Lower values recover from failures sooner, but
     /// write more duplicates when replicas are slow. No effect without replication.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub takeover_after: Duration,
     /// Minimum interval between write-through flushes, which acknowledge pushes that lack a quorum. Each
     /// flush writes one block and one commit for one tenant; tenants are served round-robin. Lower values
     /// reduce push latency, but cause more object store requests and more small blocks.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub write_through_interval: Duration,
     /// How long a write-through push waits for its commit before it is rejected with 503. Should be shorter
     /// than `ingester_client.remote_timeout`.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub write_through_wait: Duration,
     /// Sets the out-of-order window, as in Loki: an entry may be up to half this duration older than the
     /// newest entry of its stream. 0 means no window, or Loki's default for tenants with `loki_strict`.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub max_chunk_age: Duration,
     /// A stream without pushes for this long is no longer counted as active, and its out-of-order window is
     /// reset.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub chunk_idle_period: Duration,
     /// Maximum number of rejected entries per stream that an error lists individually.
     pub max_returned_stream_errors: usize,
@@ -99,7 +99,7 @@ pub struct Config {
     pub concurrent_queries: usize,
     /// Size of each of a live tail's two buffers: one before and one after its query is applied. When a slow
     /// client fills a buffer, entries are dropped and the client is notified.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub tail_buffer_bytes: u64,
 }
 

@@ -17,6 +17,7 @@ use rustc_hash::FxHashMap;
 use skald_cluster::Topology;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId, TenantLimits, Timestamp};
 use skald_rpc::{DiscardReason, Rejections};
+use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::{Clock, LogThrottle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -34,7 +35,6 @@ use crate::tenant::{PushContext, ReleasedSegments, SealReason, Tenant, TenantSta
 use crate::unusable::UnusableTables;
 use crate::wal::{Ack, EncodedRecord, Lsn, WalWatermark};
 use crate::write_through::WriteThroughQueue;
-use skald_runtime::memory::{MemoryBudget, Reservation};
 
 /// Memory for the state of active streams. It covers about 130,000 streams.
 const ACTIVE_STREAMS_BYTES: usize = 8 << 20;
@@ -154,7 +154,7 @@ impl Core {
         self.reclaim_memory(bytes);
         self.memory.reserve(bytes, timeout).await.ok_or_else(|| {
             self.metrics.memory_rejections.inc();
-            let budget = skald_runtime::units::format_bytes(self.memory.total() as u64);
+            let budget = skald_config::units::format_bytes(self.memory.total() as u64);
             Error::limit(
                 format!(
                     "ingester memory budget exhausted: {} of {budget} bytes in use, push needs {bytes} more; nothing \

@@ -36,14 +36,14 @@ use skald_runtime::Deterministic;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use tokio::sync::oneshot;
 
-pub use error::{Error, Result};
-pub use replay::{Record, Replay, count_unflushed};
-pub use watermarks::WalWatermark;
-
 use crate::metrics::WalMetrics;
 use files::SegmentFiles;
 use format::FileHeader;
 use writer::{FileFactory, WriteQueue, WriteRequest, Writer};
+
+pub use error::{Error, Result};
+pub use replay::{Record, Replay, count_unflushed};
+pub use watermarks::WalWatermark;
 
 /// A log sequence number: identifies and orders the records of one WAL.
 pub type Lsn = u64;
@@ -75,20 +75,20 @@ pub struct WalConfig {
     pub fsync: bool,
     /// Target size of a segment file in bytes. Smaller files are deleted sooner, at the cost of more file
     /// creations.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub segment_bytes: u64,
     /// Capacity of the write queue in bytes. A full queue applies backpressure to pushes.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub queue_bytes: u64,
     /// Above this total size in bytes, the tenants that pin the oldest segment files are flushed early.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub size_target_bytes: u64,
     /// How to handle corruption at startup that a crash cannot explain.
     pub corrupt_action: CorruptAction,
     /// Flush all entries at shutdown. Otherwise the next startup replays them from the WAL.
     pub flush_on_shutdown: bool,
     /// Memory usage in bytes that triggers a flush during replay. Capped at 75% of `ingester.memory_budget`.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub replay_memory_ceiling: u64,
 }
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, HeaderMap};
+use skald_config::units::parse_bytes;
 use skald_model::push_report::PushReport;
 use skald_runtime::format_error_chain;
-use skald_runtime::units::parse_bytes;
 
 use crate::http_client::STATUS_INGESTION_BLOCKED;
 use crate::{Error, parse_error_body, retry_after};

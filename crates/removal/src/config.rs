@@ -13,16 +13,16 @@ pub struct Config {
     pub retention_enabled: bool,
     /// The largest forward clock jump that retention accepts immediately. Downtime counts as a jump. 0
     /// disables the check.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub max_clock_jump: Duration,
     /// How long a delete request can be cancelled. Queries hide the matching entries immediately; they are
     /// physically removed after this period.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub delete_request_cancel_period: Duration,
     /// The upper limit for the `max_interval` parameter of a delete request; 0 means no limit. Loki splits
     /// requests with filters into intervals of this length. Skald does not split requests, and only rejects
     /// larger values.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub delete_max_interval: Duration,
 }
 

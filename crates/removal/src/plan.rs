@@ -54,7 +54,7 @@ struct NamedRules {
 
 impl NamedRules {
     fn new(retention: &Retention, now: Timestamp) -> Self {
-        let format_period = |period| skald_runtime::units::format_nanos(period);
+        let format_period = |period| skald_config::units::format_nanos(period);
         let stream_rules = retention.rules().iter().map(|r| {
             let name = format!("retention_stream {} period {}", r.selector, format_period(r.period));
             (name, r.selector.clone(), cutoff(now, r.period))
@@ -124,7 +124,7 @@ pub async fn plan(
         *blocks += 1;
         *bytes += entry.size();
     }
-    let size_name = format!("retention_bytes {}", skald_runtime::units::format_bytes(limits.retention_bytes));
+    let size_name = format!("retention_bytes {}", skald_config::units::format_bytes(limits.retention_bytes));
     plan.by_rule = totals
         .into_iter()
         .map(|(index, RuleTotals { streams, entries, bytes })| {

@@ -14,10 +14,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skald_config::units::format_bytes;
 use skald_model::{Error, QueryBounds, Result, TenantId, TimeRange, VolumeCollector, VolumeSpec};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::slow_clients::SlowClients;
-use skald_runtime::units::format_bytes;
 
 /// Headroom that a scan reserves in advance, so that one step can allocate this much without reserving.
 pub const SCAN_HEADROOM_BYTES: usize = 1 << 20;

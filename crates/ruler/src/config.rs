@@ -18,26 +18,26 @@ pub struct Config {
     /// Prefix of the `rule_group` metric label. Unlike Loki, Skald writes no files to this path.
     pub rule_path: PathBuf,
     /// Default evaluation interval, for rule groups that do not set their own.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub evaluation_interval: Duration,
     /// How often the rule store is polled. Changes made through the API apply immediately.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub poll_interval: Duration,
     /// Maximum number of concurrent rule queries. Higher values evaluate groups faster but compete with other
     /// queries.
     pub max_concurrent: usize,
     /// Memory for the rule groups, alerts, recorded series and outgoing queues of all tenants, in bytes.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,
     /// How far back missed evaluations are backfilled, for example after a restart. Older ones are skipped.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub for_outage_tolerance: Duration,
     /// Minimum `for` duration at which a new alerting rule looks back: the time for which its condition
     /// already held counts toward `for`.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub for_grace_period: Duration,
     /// Minimum time before an unchanged alert is resent to Alertmanager.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub resend_delay: Duration,
     /// Comma-separated tenants whose rules are evaluated; empty means all.
     pub enabled_tenants: String,
@@ -126,14 +126,14 @@ pub struct AlertmanagerConfig {
     /// `_http._tcp.alertmanager` is resolved as a DNS SRV record.
     pub enable_alertmanager_discovery: bool,
     /// How often DNS discovery is refreshed.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub alertmanager_refresh_interval: Duration,
     /// Relabeling rules applied to outgoing alerts.
     pub alert_relabel_configs: Vec<RelabelConfig>,
     /// Maximum number of queued alerts per Alertmanager. On overflow the oldest are dropped.
     pub notification_queue_capacity: usize,
     /// Timeout for one request to Alertmanager.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub notification_timeout: Duration,
     /// TLS and authentication settings.
     pub alertmanager_client: AlertmanagerClient,
@@ -201,10 +201,10 @@ pub struct WalConfig {
     /// WAL directory. Defaults to `ruler-wal` under `common.path_prefix`.
     pub dir: PathBuf,
     /// Maximum age of unsent samples. Older samples are dropped.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub max_age: Duration,
     /// Maximum WAL size per tenant, in bytes. On overflow the oldest samples are dropped.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub max_size: u64,
 }
 
@@ -242,7 +242,7 @@ pub struct WriteClientConfig {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// Request timeout.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub remote_timeout: Duration,
     /// Extra headers sent with every request.
     pub headers: BTreeMap<String, Secret>,
@@ -298,13 +298,13 @@ pub struct QueueConfig {
     /// Maximum number of samples per request.
     pub max_samples_per_send: usize,
     /// Maximum time that samples wait to be batched.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub batch_send_deadline: Duration,
     /// Initial retry backoff.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub min_backoff: Duration,
     /// Maximum retry backoff.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub max_backoff: Duration,
     /// Retries requests rejected with HTTP 429. Otherwise their samples are dropped, as in Loki.
     pub retry_on_http_429: bool,

@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use skald_config::units::format_bytes;
 use skald_model::{Error, Labels, Result, TenantId};
-use skald_runtime::units::format_bytes;
 use tokio::sync::Semaphore;
 
 use crate::rules::Pairs;

@@ -25,7 +25,6 @@ pub type Pairs = BTreeMap<String, String>;
 #[serde(default)]
 pub struct RuleGroup {
     /// The group's name, unique within its namespace.
-    #[serde(deserialize_with = "yaml::nullable_text")]
     pub name: String,
     /// The evaluation interval. Defaults to `ruler.evaluation_interval`.
     #[serde(with = "yaml::duration", skip_serializing_if = "Option::is_none")]
@@ -38,10 +37,9 @@ pub struct RuleGroup {
     #[serde(skip_serializing_if = "is_zero")]
     pub limit: i64,
     /// Default labels for all rules in the group. Rule labels take precedence.
-    #[serde(deserialize_with = "yaml::nullable_pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Pairs,
     /// The rules, in evaluation order.
-    #[serde(deserialize_with = "yaml::nullable")]
     pub rules: Vec<Rule>,
     /// The streams that the rules may read: the policy of the caller that created the group. It is not part of
     /// the YAML, so a client can neither set nor remove it.
@@ -54,13 +52,12 @@ pub struct RuleGroup {
 #[serde(default)]
 pub struct Rule {
     /// The metric name that a recording rule writes.
-    #[serde(deserialize_with = "yaml::nullable_text", skip_serializing_if = "String::is_empty")]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub record: String,
     /// The name of an alerting rule, used as the `alertname` label.
-    #[serde(deserialize_with = "yaml::nullable_text", skip_serializing_if = "String::is_empty")]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub alert: String,
     /// The LogQL query.
-    #[serde(deserialize_with = "yaml::nullable_text")]
     pub expr: String,
     /// How long an alert stays pending before it fires.
     #[serde(rename = "for", with = "yaml::duration", skip_serializing_if = "is_none_or_zero")]
@@ -69,10 +66,10 @@ pub struct Rule {
     #[serde(with = "yaml::duration", skip_serializing_if = "is_none_or_zero")]
     pub keep_firing_for: Option<Duration>,
     /// Labels added to the alerts or series. In alerting rules, the values are templates.
-    #[serde(deserialize_with = "yaml::nullable_pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Pairs,
     /// Annotations added to the alerts. The values are templates.
-    #[serde(deserialize_with = "yaml::nullable_pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: Pairs,
 }
 

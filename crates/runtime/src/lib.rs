@@ -50,7 +50,6 @@ pub mod slow_clients;
 pub mod tasks;
 pub mod telemetry;
 pub mod tls;
-pub mod units;
 
 pub use backoff::Backoff;
 pub use blocking_thread::BlockingThread;

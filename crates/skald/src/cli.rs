@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use skald_config::flags;
 
 use crate::config::{Flag, Sources, is_flag};
 use crate::rules::RulesCommand;
@@ -385,20 +386,19 @@ pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsStr
     }
     while let Some(argument) = arguments.next() {
         // An argument that is not UTF-8 may be a path. Otherwise, clap reports it.
-        let flag = argument.to_str().and_then(|text| text.strip_prefix('-'));
-        let Some(flag) = flag.map(|f| f.trim_start_matches('-')) else {
+        let Some(flags::Flag { name, value }) = argument.to_str().and_then(flags::Flag::parse) else {
             out.push(argument);
             continue;
         };
-        let name = flag.split('=').next().unwrap_or_default();
-        if flag.len() < 2 || !is_flag(name) || NATIVE_FLAGS.contains(&name) {
-            let dashes = if flag.len() < 2 { "-" } else { "--" };
-            out.push(format!("{dashes}{flag}").into());
+        if !is_flag(name) || NATIVE_FLAGS.contains(&name) {
+            let dashes = if name.len() < 2 { "-" } else { "--" };
+            let value = value.map(|value| format!("={value}")).unwrap_or_default();
+            out.push(format!("{dashes}{name}{value}").into());
             continue;
         }
         // In Go, a flag without a value is a boolean set to true.
-        let value = match flag.split_once('=') {
-            Some((_, value)) => value.into(),
+        let value = match value {
+            Some(value) => value.into(),
             None => arguments
                 .next_if(|next| !next.as_encoded_bytes().starts_with(b"-"))
                 .unwrap_or_else(|| "true".into()),

@@ -4,7 +4,7 @@
 //! and flags that Skald ignores are reported once, grouped by reason. Unknown keys are an error. Each crate
 //! defines its own `Config`; this module composes them.
 
-mod expand;
+mod file;
 mod flags;
 mod ignored;
 mod keys;
@@ -20,7 +20,7 @@ mod sections;
 mod storage;
 #[cfg(test)]
 mod tests;
-mod yaml;
+mod warnings;
 
 use std::path::{Path, PathBuf};
 
@@ -32,11 +32,14 @@ use skald_model::TenantId;
 use skald_runtime::telemetry::LogLevel;
 use skald_runtime::tls::TlsError;
 
+use crate::node::target_roles;
+use file::ConfigFile;
+use layer::Layer;
+use memory::MemoryLimit;
+
 pub(crate) use flags::is_known as is_flag;
 pub(crate) use ignored::{IgnoredSetting, IgnoredSummary};
-use layer::Layer;
 pub(crate) use limits::LimitsSection;
-use memory::MemoryLimit;
 pub(crate) use memory::cgroup_limit;
 pub(crate) use overrides::{LimitsView, Overrides};
 pub(crate) use sections::{
@@ -44,8 +47,6 @@ pub(crate) use sections::{
     LbacSection, OtlpPort, PatternSection, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig,
     Server, Storage, StorageSection,
 };
-
-use crate::node::target_roles;
 
 /// Names of the TLS sections, for error messages.
 pub(crate) const HTTP_TLS: &str = "server.http_tls_config";
@@ -167,6 +168,8 @@ pub(crate) struct LoadedConfig {
     pub(crate) config: Config,
     /// Loki keys, variables and flags that were set but have no effect in Skald.
     pub(crate) ignored: Vec<IgnoredSetting>,
+    /// Probable mistakes, each with its remedy.
+    pub(crate) warnings: Vec<String>,
     /// The file that was read.
     pub(crate) file: Option<PathBuf>,
     /// The configured or detected memory limit, in bytes.
@@ -184,7 +187,7 @@ impl Config {
     /// # Errors
     /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another.
     pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig, Error> {
-        Self::merge_layers(sources).map_err(|Error(mut message)| {
+        Self::read_layers(sources).map_err(|Error(mut message)| {
             if message.contains("${") && !sources.expand_env {
                 message += "\nvariables in the file are only expanded with -config.expand-env=true";
             }
@@ -192,15 +195,33 @@ impl Config {
         })
     }
 
-    fn merge_layers(sources: &Sources) -> Result<LoadedConfig, Error> {
+    fn read_layers(sources: &Sources) -> Result<LoadedConfig, Error> {
         let defaults = to_tree(&Config::default());
-        let file = first_existing(&sources.files)?;
+        let path = first_existing(&sources.files)?;
+        let file = path.as_ref().map(|path| ConfigFile::read(path, sources)).transpose()?;
         let mut layers = vec![Layer::from_default_environment(&sources.environment, &defaults)?];
-        if let Some(path) = &file {
-            layers.push(Layer::from_file(path, sources.expand_env, &sources.environment, &defaults)?);
+        if let Some(file) = &file {
+            layers.push(Layer::from_file(file, sources.expand_env, &defaults)?);
         }
         layers.push(Layer::from_environment(&sources.environment, &defaults)?);
         layers.push(Layer::from_flags(&sources.flags, &defaults)?);
+
+        let loaded = Self::merge_layers(&layers, sources, defaults).map_err(|mut error| {
+            let Some(file) = &file else { return error };
+            // The last two layers take precedence over the file.
+            error = file.locate(&error, |key| layers.iter().rev().take(2).any(|(layer, _)| layer.sets(key)));
+            // An unset variable is a likely cause.
+            file.warnings.iter().for_each(|warning| error.0 += &format!("\n{warning}"));
+            error
+        })?;
+        Ok(LoadedConfig { file: path, ..loaded })
+    }
+
+    fn merge_layers(
+        layers: &[(Layer, Vec<IgnoredSetting>)],
+        sources: &Sources,
+        defaults: Value,
+    ) -> Result<LoadedConfig, Error> {
         // A Loki configuration file points at the store that holds Loki's own data. In that case,
         // `separate_tables` below moves Skald's tables to a location of their own, unless the user has chosen
         // a storage prefix. If Loki's store is a local directory, `--data` provides that location.
@@ -209,11 +230,11 @@ impl Config {
             layers.iter().any(|(layer, _)| layer.shares_loki_store) && !is_overridden(layer::PREFIX_POINTER);
         let has_data_flag = sources.flags.iter().any(|flag| flag.name == "--data");
         let mut ignored = Vec::new();
-        let mut base = defaults.clone();
+        let mut base = defaults;
         // `LimitsSection` fills in its own defaults, because they depend on which keys are set.
         base["limits_config"] = Value::Object(serde_json::Map::new());
         let mut figment = Figment::from(Serialized::defaults(base));
-        for (layer, layer_ignored) in &layers {
+        for (layer, layer_ignored) in layers {
             figment = figment.merge(layer);
             ignored.extend_from_slice(layer_ignored);
         }
@@ -248,7 +269,10 @@ impl Config {
         }
         config.derive_defaults();
         config.validate()?;
-        Ok(LoadedConfig { config, ignored, file, memory_limit })
+
+        let mut warnings: Vec<_> = layers.iter().flat_map(|(layer, _)| layer.warnings.clone()).collect();
+        warnings.extend(warnings::ineffective_settings(&config));
+        Ok(LoadedConfig { config, ignored, warnings, file: None, memory_limit })
     }
 
     /// Returns the memory usage of this process, in bytes, when all its budgets are exhausted.
@@ -398,7 +422,7 @@ fn to_tree(config: &Config) -> Value {
 }
 
 fn tree_to_yaml(tree: &Value) -> String {
-    serde_yaml_ng::to_string(tree).expect("JSON serializes to YAML")
+    skald_config::yaml::to_string(tree).expect("JSON serializes to YAML")
 }
 
 fn collect_pairs(tree: &Value, parent: &str, out: &mut Vec<String>) {

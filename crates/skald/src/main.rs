@@ -129,7 +129,9 @@ pub(crate) fn load_config(args: &ServeArgs) -> anyhow::Result<LoadedConfig> {
 
 /// Formats the report for a valid configuration, which lists the keys that have no effect.
 fn validation_report(loaded: &LoadedConfig) -> String {
-    let mut lines = vec!["the configuration is valid".to_owned()];
+    let suffix = if loaded.warnings.is_empty() { "" } else { ", but has warnings" };
+    let mut lines = vec![format!("the configuration is valid{suffix}")];
+    lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(IgnoredSummary::new(&loaded.ignored).lines());
     lines.join("\n")
 }

@@ -51,6 +51,7 @@ use lifecycle::ShutdownHandler;
 use process::{Phase, ProcessStatus};
 use roles::Roles;
 use target::{Role, Targets};
+
 pub(crate) use target::{is_all, names as target_names, roles as target_roles};
 
 /// Timeout for exporting the remaining traces at shutdown.
@@ -161,7 +162,7 @@ pub(crate) async fn run_with<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(Soc
 
 /// Logs the build information, the configuration, and warnings about it.
 fn log_startup(loaded: &LoadedConfig) {
-    let LoadedConfig { config, ignored, file, memory_limit } = loaded;
+    let LoadedConfig { config, ignored, warnings, file, memory_limit } = loaded;
     tracing::info!(
         version = build_info::VERSION,
         revision = build_info::INFO.revision,
@@ -192,17 +193,8 @@ fn log_startup(loaded: &LoadedConfig) {
             "the memory budgets exceed the memory limit; the process may be killed under load"
         );
     }
-    let limits = &config.limits_config.limits;
-    let has_retention =
-        limits.retention_period > 0 || limits.retention_bytes > 0 || !limits.retention_stream.is_empty();
-    if (has_retention || config.audit.retention_period > 0) && !config.compactor.removal.retention_enabled {
-        tracing::warn!("ignoring retention limits because compactor.retention_enabled is false");
-    }
-    if config.common.replication_factor > 1 && !config.is_clustered() {
-        tracing::warn!(
-            replication_factor = config.common.replication_factor,
-            "ignoring common.replication_factor because a standalone process stores a single replica"
-        );
+    for warning in warnings {
+        tracing::warn!("{warning}");
     }
 }
 

@@ -78,7 +78,7 @@ pub(super) fn check(report: &mut Report, write: bool) -> Result<()> {
         report.processes.extend(processes);
     }
     let cases = std::fs::read_to_string(workspace::root().join(CASES))?;
-    for case in serde_yaml_ng::from_str::<Vec<Case>>(&cases).context(CASES)? {
+    for case in skald_config::yaml::from_str::<Vec<Case>>(&cases).context(CASES)? {
         check_case(report, &mut schemas, &case)?;
     }
     report.findings.extend(schemas.check()?);

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use serde::Deserialize as _;
 use serde_json::Value;
+use skald_config::yaml;
 use skald_harness::python;
 
 use super::Report;
@@ -81,9 +82,9 @@ impl SchemaValidator {
 
 /// Parses the objects of a multi-document YAML stream.
 pub(super) fn parse(text: &str) -> Result<Vec<Value>> {
-    let documents = serde_yaml_ng::Deserializer::from_str(text);
+    let documents = yaml::documents(text, yaml::Options::default());
     let objects =
-        documents.map(|document| Value::deserialize(document).context("failed to parse rendered manifest"));
+        documents.map(|document| Value::deserialize(&document?).context("failed to parse rendered manifest"));
     objects.filter(|object| !matches!(object, Ok(Value::Null))).collect()
 }
 

@@ -274,7 +274,7 @@ mod tests {
     proptest! {
         #[test]
         fn yaml_strings_round_trip(text in r#"(?s)(.|['"\\ #:\x00-\x20\x7f-\xa0\u2028\u2029\ufeff\uffff]){0,20}"#) {
-            let parsed: Vec<String> = serde_yaml_ng::from_str(&format!("- {}", yaml_string(&text))).unwrap();
+            let parsed: Vec<String> = skald_config::yaml::from_str(&format!("- {}", yaml_string(&text))).unwrap();
             prop_assert_eq!(parsed, [text]);
         }
     }

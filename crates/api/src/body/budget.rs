@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::{IntCounter, IntGauge, Registry};
+use skald_config::units::format_bytes;
 use skald_model::{Error, Kind, Result};
 use skald_runtime::MetricFactory;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 use skald_runtime::slow_clients::SlowClients;
-use skald_runtime::units::format_bytes;
 
 /// A kind of request body with its own budget: pushes or forms.
 #[derive(Clone, Copy, Debug)]

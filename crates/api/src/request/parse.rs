@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use http::HeaderMap;
 use skald_http::error::{ApiError, invalid};
 use skald_http::params::Params;
+use skald_logql::units::parse_prometheus_duration;
 use skald_model::time::{MINUTE, SECOND};
 use skald_model::{Direction, LabelPolicy, TenantId, TimeRange, Timestamp};
 use skald_rpc::frontend::{InstantQuery, MetadataRequest, RangeQuery};
@@ -105,7 +106,7 @@ pub(crate) fn time_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp,
         |name: &str, e: String| ApiError::bad_request(format!("could not parse '{name}' parameter: {e}"));
     let since = match params.first("since") {
         "" => DEFAULT_SINCE,
-        text => time::parse_prometheus_duration(text).map_err(|e| parse_error("since", e))?,
+        text => parse_prometheus_duration(text).map_err(|e| parse_error("since", e))?,
     };
     let end = time::parse_timestamp(params.first("end"), now).map_err(|e| parse_error("end", e))?;
     let start = time::parse_timestamp(params.first("start"), end.min(now).saturating_sub(since))

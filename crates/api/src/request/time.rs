@@ -1,5 +1,6 @@
 //! Parses timestamp and duration parameters. Error messages match those of Go's `strconv` and of Prometheus.
 
+use skald_logql::units::parse_prometheus_duration;
 use skald_model::time::SECOND;
 use skald_model::{Timestamp, rfc3339};
 
@@ -58,57 +59,6 @@ pub(crate) fn parse_seconds_or_duration(text: &str) -> Result<i64, String> {
         return Ok(nanos as i64);
     }
     parse_prometheus_duration(text).map_err(|_| format!("cannot parse {} to a valid duration", quoted()))
-}
-
-/// Parses a Prometheus duration such as `1h30m` into nanoseconds. Values are integers. Units must be in
-/// descending order and must not repeat.
-///
-/// # Errors
-/// Returns the Prometheus message for invalid syntax or overflow.
-pub(crate) fn parse_prometheus_duration(text: &str) -> Result<i64, String> {
-    const MILLI: u64 = 1_000_000;
-    const UNITS: [(&str, u64); 7] = [
-        ("y", 365 * 86_400_000 * MILLI),
-        ("w", 7 * 86_400_000 * MILLI),
-        ("d", 86_400_000 * MILLI),
-        ("h", 3_600_000 * MILLI),
-        ("m", 60_000 * MILLI),
-        ("s", 1000 * MILLI),
-        ("ms", MILLI),
-    ];
-    match text {
-        "0" => return Ok(0),
-        "" => return Err("empty duration string".to_owned()),
-        _ => {}
-    }
-    let malformed = || format!("not a valid duration string: {}", go_quote(text));
-    let (mut rest, mut total, mut next_unit) = (text, 0u64, 0);
-    while !rest.is_empty() {
-        let (digits, after) = split_where(rest, |b| !b.is_ascii_digit());
-        let (unit, after) = split_where(after, |b| b.is_ascii_digit());
-        let value: u64 = digits.parse().map_err(|_| malformed())?;
-        if unit.is_empty() {
-            return Err(malformed());
-        }
-        let Some(position) = UNITS.iter().position(|(name, _)| *name == unit) else {
-            return Err(format!("unknown unit {} in duration {}", go_quote(unit), go_quote(text)));
-        };
-        if position < next_unit {
-            return Err(malformed());
-        }
-        next_unit = position + 1;
-        total = value
-            .checked_mul(UNITS[position].1)
-            .and_then(|v| v.checked_add(total))
-            .filter(|v| i64::try_from(*v).is_ok())
-            .ok_or("duration out of range")?;
-        rest = after;
-    }
-    Ok(total as i64)
-}
-
-fn split_where(text: &str, stop: impl Fn(u8) -> bool) -> (&str, &str) {
-    text.split_at(text.bytes().position(stop).unwrap_or(text.len()))
 }
 
 /// Parses a finite decimal float like `strconv.ParseFloat`.

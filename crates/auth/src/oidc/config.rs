@@ -33,7 +33,7 @@ pub struct OidcConfig {
     /// Allows a provider without TLS on an address other than loopback.
     pub insecure_allow_http: bool,
     /// Interval at which the provider's signing keys are fetched.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub keys_refresh_period: Duration,
     /// The claim that names the account.
     pub name_claim: String,

@@ -7,9 +7,9 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use skald_config::units::format_nanos;
 use skald_logql::units::format_bytes;
 use skald_model::time::{SECOND, TimeRange};
-use skald_runtime::units::format_nanos;
 use tokio::time::Instant;
 
 use super::copy::CopyReport;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::BoxFuture;
 use http::HeaderMap;
+use skald_config::units::{parse_bytes, parse_duration};
 use skald_push::{
     Batch, Destination, Event, InputKind, Producer, Push, PushClient, PushResponse, SendSettings, Sender,
     Spool, Unsent,
 };
 use skald_runtime::CancellationToken;
-use skald_runtime::units::{parse_bytes, parse_duration};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method, StatusCode};
 use serde_json::Value;
+use skald_config::units::{parse_bytes, parse_nanos};
 use skald_model::time::{MINUTE, TimeRange};
 use skald_model::{Limits, Timestamp};
 use skald_push::PUSH_PATH;
-use skald_runtime::units::{parse_bytes, parse_nanos};
 
 use crate::http::{Client, RetryMode};
 

@@ -13,7 +13,7 @@ use crate::sources::{SentEntry, decode_batch};
 pub(super) fn print_clients(configs: &[ClientConfig]) {
     println!("Clients configured:");
     for config in configs {
-        println!("----------------------\n{}", serde_yaml_ng::to_string(config).unwrap_or_default());
+        println!("----------------------\n{}", skald_config::yaml::to_string(config).unwrap_or_default());
     }
 }
 

@@ -84,7 +84,7 @@ mod tests {
     /// Spools one record for the last client of `before`. Returns the index of the client of `after` that
     /// gets it.
     fn heir(root: &Path, before: &str, after: &str) -> Option<usize> {
-        let dirs = |yaml| assign(root, &serde_yaml_ng::from_str::<Vec<ClientConfig>>(yaml).unwrap());
+        let dirs = |yaml| assign(root, &skald_config::yaml::from_str::<Vec<ClientConfig>>(yaml).unwrap());
         Spool::open(&dirs(before).pop().unwrap(), 100, |_, _| {}).unwrap().append(b"x").unwrap();
         dirs(after).iter().position(|dir| Spool::exists(dir))
     }

@@ -7,8 +7,8 @@ use skald_model::{Secret, SecretUrl};
 use skald_push::settings::{parse_url, tls_versions};
 use url::Url;
 
+use super::Period;
 use super::http::with_http;
-use super::values::Period;
 
 with_http! {
     /// One element of `clients`: a push endpoint and its batching and retry settings.
@@ -79,7 +79,7 @@ mod tests {
             ("{bearer_token: a, basic_auth: {username: b}}", "at most one of basic_auth"),
             ("tls_config: {min_version: SSL3}", "unknown TLS version"),
         ] {
-            let error = serde_yaml_ng::from_str::<ClientConfig>(yaml).unwrap().validate().unwrap_err();
+            let error = skald_config::yaml::from_str::<ClientConfig>(yaml).unwrap().validate().unwrap_err();
             assert!(error.contains(expected), "{yaml}: {error}");
         }
     }

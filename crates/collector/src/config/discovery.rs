@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use skald_model::{Secret, SecretUrl};
 
+use super::Period;
 use super::http::with_http;
-use super::values::Period;
 
 with_http! {
     /// Kubernetes service discovery (`kubernetes_sd_configs`).

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use serde_yaml_ng::Value;
+use serde_json::Value;
 
 use super::discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents,
 };
 use super::server::ServerConfig;
-use super::values::{Ignored, Period, Size};
+use super::{Ignored, Period, Size};
 use crate::relabel::RelabelConfig;
 
 /// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use skald_runtime::tls::{MinVersion, ServerTlsConfig};
 
-use super::values::{Ignored, Period};
+use super::{Ignored, Period};
 
 /// Declares `ServerConfig`. The arguments are the Promtail settings that are accepted but ignored.
 macro_rules! server_config {

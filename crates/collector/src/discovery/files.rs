@@ -5,13 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Deserialize as _;
+use skald_config::yaml;
 use skald_runtime::blocking;
 
 use super::GroupSink;
 use crate::config::{FileDiscovery, TargetGroup};
 use crate::files::{DirCache, GlobPattern};
-use crate::yaml::Node;
 
 /// Upper bound on `refresh_interval`: files are polled at least this often.
 const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -99,8 +98,9 @@ impl FileDiscoverer {
 }
 
 fn parse_groups(content: &str) -> Result<Vec<TargetGroup>, String> {
-    let node = Node::parse(content).map_err(|e| e.to_string())?;
-    Vec::deserialize(&node).map_err(|e| e.to_string())
+    // A file that is being rewritten must not remove its targets.
+    let groups: Option<_> = yaml::from_str(content).map_err(|e| e.to_string())?;
+    groups.ok_or_else(|| "file is empty".to_owned())
 }
 
 fn with_filepath_label(mut group: TargetGroup, file: &str) -> TargetGroup {

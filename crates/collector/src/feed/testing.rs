@@ -157,7 +157,7 @@ impl Harness {
 }
 
 fn new_feed(stages: &str, metrics: &Metrics) -> Feed {
-    let (names, stages) = (NameInterner::default(), serde_yaml_ng::from_str::<Vec<_>>(stages).unwrap());
+    let (names, stages) = (NameInterner::default(), skald_config::yaml::from_str::<Vec<_>>(stages).unwrap());
     let pipeline = Pipeline::compile(&stages, &names, metrics, false).unwrap();
     let clients = vec![ClientLabels::default()];
     let config = BatchConfig { clients, max_bytes: 1 << 20, ..BatchConfig::default() };

@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
+use skald_config::yaml;
 use skald_model::Timestamp;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -30,7 +31,6 @@ use super::record::{Key, Record, SharedRecord};
 use super::sidecar::{Commit, Cursors, Saved, Sidecar, push_line, write_atomically};
 use crate::config::PositionsConfig;
 use crate::dirty::DirtyKeys;
-use crate::yaml::Node;
 
 /// Number of positions above which saves are throttled. The positions file can only be rewritten entirely,
 /// which takes about 1 µs per position.
@@ -441,8 +441,7 @@ fn is_cursor(key: &str) -> bool {
 }
 
 fn parse_positions(text: &str) -> Result<BTreeMap<Arc<str>, String>, String> {
-    let node = Node::parse(text).map_err(|e| e.to_string())?;
-    let file = PositionsFile::deserialize(&node).map_err(|e| e.to_string())?;
+    let file: PositionsFile = yaml::from_str(text).map_err(|e| e.to_string())?;
     let is_position =
         |(path, position): (&Arc<str>, &String)| is_cursor(path) || position.parse::<u64>().is_ok();
     match file.positions.iter().find(|entry| !is_position(*entry)) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 use skald_model::regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value, ValueRef};

@@ -7,7 +7,7 @@
 use memchr::memchr;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 use skald_model::rfc3339;
 
 use super::buffer::{BufferView, Release};

@@ -2,7 +2,7 @@
 
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 use skald_gotext::{strings, units};
 use skald_model::regex::{Mode, Regex};
 use skald_model::{Timestamp, label_text};

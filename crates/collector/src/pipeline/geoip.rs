@@ -6,8 +6,7 @@ use std::net::IpAddr;
 use maxminddb::PathElement::{self, Index, Key};
 use maxminddb::{LookupResult, Mmap, Reader};
 use serde::Deserialize;
-use serde_json::Value as Json;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::{Value as Json, Value as Yaml};
 use skald_model::label_text::is_label_name;
 
 use super::entry::{Entry, NameId, NameInterner, format_number};

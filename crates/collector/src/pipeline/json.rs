@@ -10,8 +10,7 @@ use std::{fmt, io};
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::Value as Json;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::{Value as Json, Value as Yaml};
 
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
 use super::stage::{Context, Flow, Stage, parse_config};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 use skald_logql::pipeline::ANSI_ESCAPE_PATTERN;
 use skald_model::label_text::is_label_name;
 use skald_model::regex::{Mode, Regex};
@@ -120,7 +120,7 @@ impl StaticLabelsStage {
                 Some(Yaml::String(text)) => text,
                 Some(Yaml::Bool(b)) => b.to_string(),
                 Some(Yaml::Number(n)) => n.as_f64().map_or_else(|| n.to_string(), format_number),
-                Some(Yaml::Sequence(_) | Yaml::Mapping(_) | Yaml::Tagged(_)) => {
+                Some(Yaml::Array(_) | Yaml::Object(_)) => {
                     return Err(format!("invalid value for static label {name}: expected a string"));
                 }
             };

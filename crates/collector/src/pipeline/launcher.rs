@@ -8,7 +8,7 @@ use std::ops::Range;
 use memchr::memchr;
 use memchr::memmem::Finder;
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 
 use super::entry::{Entry, NameId, NameInterner, Value};
 use super::stage::{Context, Flow, Stage, parse_config};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 use skald_gotext::units;
 
 use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};

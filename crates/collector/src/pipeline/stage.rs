@@ -6,7 +6,7 @@
 use rustc_hash::FxHashSet;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 use skald_model::Timestamp;
 
 use super::buffer::{BufferView, Release};
@@ -88,7 +88,7 @@ impl<'c> Context<'c> {
 pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, String> {
     match value {
         Yaml::Null => Ok(T::default()),
-        value => serde_yaml_ng::from_value(value).map_err(|e| e.to_string()),
+        value => serde_json::from_value(value).map_err(|e| e.to_string()),
     }
 }
 
@@ -103,7 +103,7 @@ impl<'de> Deserialize<'de> for WeakString {
             Yaml::Bool(b) => if b { "1" } else { "0" }.into(),
             Yaml::Number(n) => n.to_string(),
             Yaml::String(text) => text,
-            Yaml::Sequence(_) | Yaml::Mapping(_) | Yaml::Tagged(_) => {
+            Yaml::Array(_) | Yaml::Object(_) => {
                 return Err(D::Error::custom("expected a string"));
             }
         }))
@@ -121,6 +121,6 @@ impl WeakString {
     }
 
     pub(super) fn is_true(&self) -> bool {
-        matches!(self.0.as_str(), "1" | "t" | "T" | "true" | "True" | "TRUE")
+        skald_config::flags::parse_bool(&self.0) == Some(true)
     }
 }

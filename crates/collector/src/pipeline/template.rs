@@ -9,7 +9,7 @@ use std::fmt;
 
 use aws_lc_rs::digest;
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 use skald_gotext::Parameter::Text;
 use skald_gotext::{
     Arguments, Budget, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template,

@@ -19,7 +19,7 @@ fn run(stages: &str, lines: &[&str]) -> Vec<String> {
 fn run_bytes(stages: &str, lines: &[&[u8]]) -> Vec<String> {
     let names = NameInterner::default();
     let metrics = Metrics::new().unwrap();
-    let stages: Vec<Yaml> = serde_yaml_ng::from_str(stages).unwrap();
+    let stages: Vec<Yaml> = skald_config::yaml::from_str(stages).unwrap();
     let mut pipeline = Pipeline::compile(&stages, &names, &metrics, false).unwrap();
     let target = Arc::new(LabelSet::new(1, &names, [("job", "app")]));
     let mut out = vec![];
@@ -263,7 +263,7 @@ fn rejects_invalid_stage_configs() {
         ("[geoip: {db: /nowhere, source: ip, db_type: city}]", "/nowhere"),
         ("[metrics: {m: {type: Summary, config: {action: inc}}}]", "summary"),
     ] {
-        let stages: Vec<Yaml> = serde_yaml_ng::from_str(stages).unwrap();
+        let stages: Vec<Yaml> = skald_config::yaml::from_str(stages).unwrap();
         let error = Pipeline::compile(&stages, &names, &metrics, false).err().unwrap();
         assert!(error.contains(expected), "{error}");
     }

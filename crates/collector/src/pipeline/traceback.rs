@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use memchr::{memchr, memmem};
 use serde::Deserialize;
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 
 use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, Keyed, Release};

@@ -238,7 +238,7 @@ async fn sends_received_lines_of_removed_job_through_its_pipeline() {
     let dir = tempfile::tempdir().unwrap();
     let job = "{job_name: old, pipeline_stages: [{replace: {expression: '(secret)', replace: '***'}}]}";
     let root = dir.path().join("positions.yaml.spool/receivers");
-    let spool = ReceiverSpool::create(&root, &serde_yaml_ng::from_str(job).unwrap(), 1 << 20);
+    let spool = ReceiverSpool::create(&root, &skald_config::yaml::from_str(job).unwrap(), 1 << 20);
     let lines = vec![IncomingLine { text: b"a secret".into(), ..IncomingLine::default() }];
     let batch = LineBatch { labels: vec![("a".into(), "b".into())], lines, ..LineBatch::default() };
     channel(&Arc::default(), spool).0.send(batch).await;

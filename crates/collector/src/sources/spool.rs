@@ -51,7 +51,7 @@ struct State {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SpooledJob {
     pub(crate) job_name: String,
-    pub(crate) pipeline_stages: Vec<serde_yaml_ng::Value>,
+    pub(crate) pipeline_stages: Vec<serde_json::Value>,
 }
 
 /// Reads a spool in order. Its positions count the batches that it has returned.
@@ -73,7 +73,7 @@ impl ReceiverSpool {
                 job_name: scrape.job_name.clone(),
                 pipeline_stages: scrape.pipeline_stages.clone(),
             };
-            let text = serde_yaml_ng::to_string(&job).map_err(io::Error::other)?;
+            let text = skald_config::yaml::to_string(&job).map_err(io::Error::other)?;
             // A full disk must not prevent reading the spool that may have filled it.
             if fs::read_to_string(dir.join(JOB_FILE)).ok().as_ref() != Some(&text) {
                 fs::create_dir_all(&dir)?;
@@ -90,7 +90,7 @@ impl ReceiverSpool {
     /// Opens a directory that [`orphans`] returned.
     pub(crate) fn open_orphan(dir: &Path) -> Result<(Arc<Self>, SpooledJob), String> {
         let text = fs::read_to_string(dir.join(JOB_FILE)).map_err(|e| format!("{JOB_FILE}: {e}"))?;
-        let job = serde_yaml_ng::from_str(&text).map_err(|e| format!("{JOB_FILE}: {e}"))?;
+        let job = skald_config::yaml::from_str(&text).map_err(|e| format!("{JOB_FILE}: {e}"))?;
         Ok((Self::open(dir, 0).map_err(|e| e.to_string())?, job))
     }
 

@@ -1,11 +1,10 @@
 //! Rules in Kubernetes manifests: the Prometheus Operator's `PrometheusRule`, and the Loki Operator's
 //! `AlertingRule` and `RecordingRule`.
 
-use serde::Deserialize as _;
-use serde_yaml_ng::Value;
+use skald_config::yaml::{self, Node, Options};
 
-use super::yaml::{groups_from_value, reject_unknown_fields};
-use super::{RuleGroup, validate_groups};
+use super::RuleGroup;
+use super::yaml::{parse_groups, reject_unknown_fields};
 
 /// The Kubernetes kinds that contain rules.
 const KINDS: [&str; 3] = ["PrometheusRule", "AlertingRule", "RecordingRule"];
@@ -27,9 +26,9 @@ pub struct RuleDocument {
 /// Fails on malformed YAML or invalid rules.
 pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, String> {
     let mut documents = vec![];
-    for document in serde_yaml_ng::Deserializer::from_str(text) {
-        let value = Value::deserialize(document).map_err(|e| e.to_string())?;
-        let kind = value.get("kind").and_then(Value::as_str);
+    for document in yaml::documents(text, Options::default()) {
+        let value = document.map_err(|e| e.to_string())?;
+        let kind = value.get("kind").and_then(Node::as_str);
         match kind {
             Some(kind) if KINDS.contains(&kind) => documents.push(parse_object(&value)?),
             Some(_) => {}
@@ -40,11 +39,10 @@ pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, String> {
     Ok(documents)
 }
 
-fn parse_file_document(value: &Value) -> Result<RuleDocument, String> {
-    reject_unknown_fields(value)?;
-    let groups = groups_from_value(value)?;
-    validate_groups(&groups)?;
-    let namespace = value.get("namespace").and_then(Value::as_str).map(str::to_owned);
+fn parse_file_document(value: &Node) -> Result<RuleDocument, String> {
+    reject_unknown_fields(value).map_err(|e| e.to_string())?;
+    let groups = parse_groups(value)?;
+    let namespace = value.get("namespace").and_then(Node::as_str).map(str::to_owned);
     Ok(RuleDocument { namespace, tenant: None, groups })
 }
 
@@ -52,15 +50,14 @@ fn parse_file_document(value: &Value) -> Result<RuleDocument, String> {
 ///
 /// # Errors
 /// Returns the parse or validation error, prefixed with the object's name.
-pub fn parse_object(object: &Value) -> Result<RuleDocument, String> {
+pub fn parse_object(object: &Node) -> Result<RuleDocument, String> {
     let string_field = |parent: &str, key: &str| {
-        object.get(parent).and_then(|p| p.get(key)).and_then(Value::as_str).map(str::to_owned)
+        object.get(parent).and_then(|p| p.get(key)).and_then(Node::as_str).map(str::to_owned)
     };
     let name = string_field("metadata", "name").unwrap_or_default();
     let with_name = |error: String| format!("{name}: {error}");
-    let spec = object.get("spec").unwrap_or(&Value::Null);
-    let groups = groups_from_value(spec).map_err(with_name)?;
-    validate_groups(&groups).map_err(with_name)?;
+    let spec = object.get("spec").cloned().unwrap_or_default();
+    let groups = parse_groups(&spec).map_err(with_name)?;
     Ok(RuleDocument { namespace: Some(name), tenant: string_field("spec", "tenantID"), groups })
 }
 

@@ -1,42 +1,21 @@
 //! YAML format of rules: a single group in an API request, or a `groups` list in a rule file.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_yaml_ng::Value;
+use skald_config::yaml::{self, ErrorKind, Node, Options};
 use skald_model::Error;
 
-use super::{Pairs, RuleGroup, validate_groups};
+use super::{RuleGroup, validate_groups};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RuleFile {
-    #[serde(deserialize_with = "nullable")]
     groups: Vec<RuleGroup>,
 }
 
 /// How much text the aliases of a group in an API request may add to it.
 const MAX_ALIAS_BYTES: usize = 4 << 20;
-
-thread_local! {
-    /// The bytes of [`Text`] that the current parse may still produce. Derived deserializers cannot pass state.
-    static TEXT_ALLOWANCE: Cell<usize> = const { Cell::new(usize::MAX) };
-}
-
-/// A string that is charged to [`TEXT_ALLOWANCE`], because each alias of a string allocates it again.
-#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Text(String);
-
-impl<'de> Deserialize<'de> for Text {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let remaining = TEXT_ALLOWANCE.get().saturating_sub(text.len() + 64);
-        TEXT_ALLOWANCE.set(remaining);
-        if remaining == 0 { Err(D::Error::custom("too much text")) } else { Ok(Self(text)) }
-    }
-}
 
 /// The allowed keys of a file, a group and a rule. Rule tools add the file-level `namespace`.
 const FILE_KEYS: &[&str] = &["groups", "namespace"];
@@ -56,19 +35,17 @@ pub fn parse_group(text: &str) -> skald_model::Result<RuleGroup> {
 
 /// Like [`parse_group`], but does not compile the group's queries and templates to validate them.
 pub(crate) fn parse_unvalidated_group(text: &str) -> skald_model::Result<RuleGroup> {
-    TEXT_ALLOWANCE.set(parse_memory_bytes(text) / 2 + MAX_ALIAS_BYTES);
-    let group = first_document(text);
-    if TEXT_ALLOWANCE.replace(usize::MAX) == 0 {
-        let message = format!("the YAML aliases of a rule group expand to more than {MAX_ALIAS_BYTES} bytes");
-        return Err(Error::invalid(message));
-    }
-    group.map_err(|error| {
+    let options = Options { max_alias_bytes: MAX_ALIAS_BYTES, ..Options::default() };
+    yaml::parse(text, options).and_then(|node| RuleGroup::deserialize(&node)).map_err(|error| {
+        if let ErrorKind::ExcessiveAliasing(_) = error.kind {
+            return Error::invalid(error.to_string());
+        }
         tracing::debug!(%error, "failed to parse rule group");
         Error::invalid("unable to decoded rule group")
     })
 }
 
-/// Estimates the memory for parsing `text`. The parser buffers an event per node, and nodes need separators.
+/// Estimates the memory for parsing `text`. Each node of the tree needs a separator.
 pub(crate) fn parse_memory_bytes(text: &str) -> usize {
     4 * text.len() + 512 * text.bytes().filter(|byte| b",:-?[{".contains(byte)).count()
 }
@@ -78,45 +55,38 @@ pub(crate) fn parse_memory_bytes(text: &str) -> usize {
 /// # Errors
 /// Fails on malformed YAML, unknown keys or invalid rules.
 pub fn parse_file(text: &str) -> Result<Vec<RuleGroup>, String> {
-    let RuleFile { groups } = first_document(text).map_err(|e| e.to_string())?;
-    reject_unknown_fields(&first_document(text).map_err(|e| e.to_string())?)?;
+    let file = yaml::parse(text, Options::default()).map_err(|e| e.to_string())?;
+    reject_unknown_fields(&file).map_err(|e| e.to_string())?;
+    parse_groups(&file)
+}
+
+/// Deserializes and validates the groups of a rule file or of a Kubernetes object's `spec`.
+pub(super) fn parse_groups(node: &Node) -> Result<Vec<RuleGroup>, String> {
+    let RuleFile { groups } = RuleFile::deserialize(node).map_err(|e| e.to_string())?;
     validate_groups(&groups)?;
     Ok(groups)
 }
 
-/// Deserializes the groups of a rule file or of a Kubernetes object's `spec`.
-pub(super) fn groups_from_value(value: &Value) -> Result<Vec<RuleGroup>, String> {
-    // Round-trip through YAML text: a `Value` cannot deserialize a numeric label value as a string.
-    let text = serde_yaml_ng::to_string(value).map_err(|e| e.to_string())?;
-    first_document(&text).map(|file: RuleFile| file.groups).map_err(|e| e.to_string())
-}
-
 /// Fails if the file, a group or a rule has an unknown key.
-pub(super) fn reject_unknown_fields(file: &Value) -> Result<(), String> {
-    let list =
-        |parent: &Value, key: &str| parent.get(key).and_then(Value::as_sequence).cloned().unwrap_or_default();
+pub(super) fn reject_unknown_fields(file: &Node) -> Result<(), yaml::Error> {
     check_fields(file, FILE_KEYS, "rule file")?;
-    for group in list(file, "groups") {
-        check_fields(&group, GROUP_KEYS, "rule group")?;
-        list(&group, "rules").iter().try_for_each(|rule| check_fields(rule, RULE_KEYS, "rule"))?;
+    for group in file.get("groups").into_iter().flat_map(Node::items) {
+        check_fields(group, GROUP_KEYS, "rule group")?;
+        for rule in group.get("rules").into_iter().flat_map(Node::items) {
+            check_fields(rule, RULE_KEYS, "rule")?;
+        }
     }
     Ok(())
 }
 
-fn check_fields(value: &Value, keys: &[&str], context: &str) -> Result<(), String> {
-    let mut actual = value.as_mapping().into_iter().flat_map(|map| map.keys());
-    match actual.find(|key| key.as_str().is_none_or(|key| !keys.contains(&key))) {
-        Some(Value::String(key)) => Err(format!("unknown field {key} in {context}")),
-        Some(_) => Err(format!("invalid field name in {context}: expected a string")),
-        None => Ok(()),
+fn check_fields(node: &Node, keys: &[&str], context: &str) -> Result<(), yaml::Error> {
+    for (key, _) in node.pairs() {
+        let name = key.as_str().unwrap_or_default();
+        if !keys.contains(&name) {
+            return Err(yaml::Error::invalid(key.line(), format!("unknown field {name} in {context}")));
+        }
     }
-}
-
-fn first_document<T: DeserializeOwned + Default>(text: &str) -> serde_yaml_ng::Result<T> {
-    match serde_yaml_ng::Deserializer::from_str(text).next() {
-        Some(doc) if !text.trim().is_empty() => Ok(Option::<T>::deserialize(doc)?.unwrap_or_default()),
-        _ => Ok(T::default()),
-    }
+    Ok(())
 }
 
 /// Serializes one rule group as YAML.
@@ -130,25 +100,7 @@ pub fn groups_to_yaml(groups: &BTreeMap<String, Vec<RuleGroup>>) -> String {
 }
 
 fn to_yaml(value: &impl Serialize) -> String {
-    serde_yaml_ng::to_string(value).expect("rule groups serialize to YAML")
-}
-
-/// Deserializes null as the default value.
-pub(super) fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    de: D,
-) -> Result<T, D::Error> {
-    Ok(Option::<T>::deserialize(de)?.unwrap_or_default())
-}
-
-/// Deserializes any scalar as a string, including numbers and booleans. Null becomes the empty string.
-pub(super) fn nullable_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    nullable(deserializer).map(|Text(text)| text)
-}
-
-/// Deserializes a string map. A null map or value becomes empty.
-pub(super) fn nullable_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Pairs, D::Error> {
-    let pairs = Option::<BTreeMap<Text, Option<Text>>>::deserialize(deserializer)?.unwrap_or_default();
-    Ok(pairs.into_iter().map(|(name, value)| (name.0, value.unwrap_or_default().0)).collect())
+    yaml::to_string(value).expect("rule groups serialize to YAML")
 }
 
 /// Serde adapter for Prometheus durations such as `1h30m`. Zero deserializes to `None`.

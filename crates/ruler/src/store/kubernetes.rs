@@ -15,6 +15,7 @@ use kube::Client;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skald_config::yaml::Node;
 use skald_kubernetes::{Change, Metadata, Object, Selection, Watch, with_timeout};
 use skald_model::{Result, TenantId};
 use skald_runtime::Clock;
@@ -201,8 +202,9 @@ impl KubernetesRuleWatcher {
     }
 
     fn parse(&self, object: &RuleObject) -> CachedObject {
-        let document =
-            serde_yaml_ng::to_value(object).map_err(|e| e.to_string()).and_then(|o| parse_object(&o));
+        let document = serde_json::to_value(object)
+            .map_err(|e| e.to_string())
+            .and_then(|o| parse_object(&Node::from_json(&o)));
         // Not taken from `document`, because an invalid object must stay with its tenant.
         let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).map(String::as_str);
         let declared_tenant = object.spec["tenantID"].as_str().or(annotated);

@@ -108,7 +108,7 @@ pub(super) fn check(
         checker.walk(map, defaults, "");
     }
     let KeyChecker { ignored, errors, .. } = checker;
-    if errors.is_empty() { Ok(ignored) } else { Err(errors.join("; ")) }
+    if errors.is_empty() { Ok(ignored) } else { Err(errors.join("\n")) }
 }
 
 /// The effect of a key.
@@ -150,6 +150,53 @@ fn has_list_brackets(value: &str) -> bool {
 /// Returns `true` if the dotted `key` is a Skald or Loki key.
 pub(super) fn is_known(key: &str, defaults: &Value) -> bool {
     effect(key, "", defaults).is_ok()
+}
+
+/// What an environment variable means.
+pub(super) enum Variable {
+    /// It sets this dotted key, which may be unknown.
+    Key(String),
+    /// It was probably meant to set this key.
+    Resembles(String),
+    /// It is for the command line or for another program.
+    Unrelated,
+}
+
+/// Resolves the `name` of a variable without its prefix. Single underscores may separate sections if only one key fits.
+pub(super) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
+    let name = name.to_ascii_lowercase();
+    let dotted = name.replace("__", ".");
+    if is_injected_by_kubernetes(&name) {
+        return Variable::Unrelated;
+    }
+
+    let mut keys = Vec::new();
+    collect_paths(defaults, "", &mut keys);
+    keys.retain(|key| is_known(key, defaults));
+    let flat = dotted.replace('.', "_");
+    let matching: Vec<_> = keys.iter().filter(|key| key.replace('.', "_") == flat).collect();
+    match matching[..] {
+        [key] => return Variable::Key(key.clone()),
+        _ if dotted.contains('.') => return Variable::Key(dotted),
+        _ => {}
+    }
+
+    // The name either has a typo, or lacks its section.
+    let scores = keys.into_iter().map(|key| {
+        let flat_key = key.replace('.', "_");
+        let is_suffix =
+            name.contains('_') && flat_key.ends_with(&format!("_{name}")) && !key.starts_with("audit.");
+        (strsim::normalized_damerau_levenshtein(&flat_key, &name) + f64::from(is_suffix), key)
+    });
+    match scores.max_by(|a, b| a.0.total_cmp(&b.0)) {
+        Some((score, key)) if score > 0.72 => Variable::Resembles(key),
+        _ => Variable::Unrelated,
+    }
+}
+
+/// Kubernetes describes a service named `skald` or `skald-querier` in variables such as `SKALD_SERVICE_HOST`.
+fn is_injected_by_kubernetes(name: &str) -> bool {
+    name.ends_with("service_host") || ["service_port", "_tcp", "_udp"].iter().any(|part| name.contains(part))
 }
 
 /// Walks the tree of a file beside the defaults, and collects ignored keys and errors.

@@ -1,15 +1,14 @@
 //! Configuration layers: the file, environment variables and flags, each validated against the known keys.
 
-use std::path::Path;
-
 use figment::error::Kind;
 use figment::value::{Dict, Map as Profiles};
 use figment::{Metadata, Profile, Provider};
 use serde_json::{Map, Value};
 
+use super::file::ConfigFile;
 use super::ignored::{IgnoreReason, IgnoredSetting};
-use super::keys::Effect;
-use super::{Error, Flag, expand, flags, keys, loki_file, read_file, renamed, storage, yaml};
+use super::keys::{Effect, Variable};
+use super::{Error, Flag, flags, keys, loki_file, renamed, storage};
 
 /// A tree of keys from a single source. `Config::load` merges the layers in order of precedence.
 pub(super) struct Layer {
@@ -18,6 +17,8 @@ pub(super) struct Layer {
     tree: Value,
     /// Whether this is a Loki configuration file that sets no prefix for Skald's tables.
     pub(super) shares_loki_store: bool,
+    /// Probable mistakes in the source.
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -51,33 +52,27 @@ impl Layer {
         !key.split('.').fold(&self.tree, |tree, name| &tree[name]).is_null()
     }
 
-    /// Reads a YAML file and converts Loki's layout to Skald's. Here and below, `defaults` is the default
+    /// Converts a file from Loki's layout to Skald's. Here and below, `defaults` is the default
     /// configuration as a JSON tree, which defines the known keys and their types.
-    pub(super) fn from_file(
-        path: &Path,
-        expand_env: bool,
-        environment: &[(String, String)],
-        defaults: &Value,
-    ) -> LayerResult {
-        let name = path.display().to_string();
-        let fail = |message: String| Error(format!("{name}: {message}"));
-        let mut text = read_file(path)?;
-        if expand_env {
-            text = expand::expand(&text, environment).map_err(|e| fail(e.0))?;
-        }
-        let mut tree = yaml::parse(&text).map_err(fail)?;
+    pub(super) fn from_file(file: &ConfigFile, is_expanded: bool, defaults: &Value) -> LayerResult {
+        let name = file.name.clone();
+        let fail = |message: String| file.locate(&Error(format!("{name}: {message}")), |_| false);
+        let mut tree = file.to_tree()?;
         let shares_loki_store = loki_file::is_loki_config(&tree) && tree.pointer(PREFIX_POINTER).is_none();
         renamed::resolve_file(&mut tree).map_err(fail)?;
         let moved = loki_file::normalize(&mut tree).map_err(fail)?;
         let ignored = keys::check(&mut tree, defaults, moved.as_ref()).map_err(fail)?;
+        if !is_expanded {
+            file.reject_references(&tree)?;
+        }
         coerce(&mut tree, defaults, false);
-        Ok((Self { origin: Origin::File(name), tree, shares_loki_store }, ignored))
+        Ok((
+            Self { origin: Origin::File(name), tree, shares_loki_store, warnings: file.warnings.clone() },
+            ignored,
+        ))
     }
 
     /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`.
-    ///
-    /// A variable without a double underscore is skipped unless it names a top-level key, because Kubernetes
-    /// injects variables such as `SKALD_SERVICE_HOST` for a service named `skald`.
     pub(super) fn from_environment(variables: &[(String, String)], defaults: &Value) -> LayerResult {
         let overrides = variables.iter().filter(|(name, _)| !name.starts_with(DEFAULT_PREFIX));
         Self::from_variables(overrides, VARIABLE_PREFIX, defaults)
@@ -94,17 +89,27 @@ impl Layer {
         defaults: &Value,
     ) -> LayerResult {
         let mut builder = LayerBuilder::default();
+        let mut warnings = Vec::new();
+        // Kubernetes sets variables such as `SKALD_MEMBERLIST_PORT=udp://10.0.0.1:7946`.
+        let variables = variables.filter(|(name, value)| !(name.ends_with("_PORT") && value.contains("://")));
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix(prefix) else { continue };
-            let key = rest.to_ascii_lowercase().replace("__", ".");
-            if !rest.contains("__") && defaults.get(&key).is_none_or(Value::is_object) {
-                continue;
-            }
+            let key = match keys::resolve_variable(rest, defaults) {
+                Variable::Key(key) => key,
+                Variable::Resembles(key) => {
+                    let suggestion = key.replace('.', "__").to_ascii_uppercase();
+                    warnings.push(format!(
+                        "environment variable {name} has no effect; did you mean {prefix}{suggestion}?"
+                    ));
+                    continue;
+                }
+                Variable::Unrelated => continue,
+            };
             let fail = |e| Error(format!("environment variable {name}: {e}"));
             builder.set(name, &key, value, defaults).map_err(fail)?;
         }
         let (tree, ignored) = builder.finish(defaults).map_err(|e| Error(format!("environment: {e}")))?;
-        Ok((Self { origin: Origin::Environment(prefix), tree, shares_loki_store: false }, ignored))
+        Ok((Self { origin: Origin::Environment(prefix), tree, shares_loki_store: false, warnings }, ignored))
     }
 
     /// Reads command-line flags.
@@ -124,7 +129,10 @@ impl Layer {
             }
         }
         let (tree, ignored) = builder.finish(defaults).map_err(|e| Error(format!("flags: {e}")))?;
-        Ok((Self { origin: Origin::Flags(flag_keys), tree, shares_loki_store: false }, ignored))
+        Ok((
+            Self { origin: Origin::Flags(flag_keys), tree, shares_loki_store: false, warnings: Vec::new() },
+            ignored,
+        ))
     }
 }
 

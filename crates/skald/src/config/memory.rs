@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use skald_cluster::Role;
-use skald_runtime::units::{format_bytes, parse_bytes};
+use skald_config::units::{format_bytes, parse_bytes};
 
 const MIB: u64 = 1 << 20;
 /// Memory that no budget covers: the binary, connections, the buffer pool and fragmentation (docs/security.md).

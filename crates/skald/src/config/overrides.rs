@@ -11,8 +11,9 @@ use skald_model::{Limits, TenantId};
 use skald_runtime::reload::{FileSource, FileWatcher};
 use skald_runtime::{MetricFactory, Tasks};
 
+use super::file::ConfigFile;
 use super::limits::{RULER_SETTINGS, to_config_map};
-use super::{Config, Error, LimitsSection, RuntimeConfig, keys, read_file, to_tree, tree_to_yaml, yaml};
+use super::{Config, Error, LimitsSection, RuntimeConfig, keys, read_file, to_tree, tree_to_yaml};
 
 /// Provides the limits of each tenant. If a reload fails, the last valid overrides stay in effect.
 pub(crate) struct Overrides(Arc<FileWatcher<OverrideFiles>>);
@@ -53,8 +54,7 @@ impl Overrides {
         config: &RuntimeConfig,
         registry: &Registry,
     ) -> Result<Arc<Self>, Error> {
-        let paths =
-            config.file.split(',').map(str::trim).filter(|f| !f.is_empty()).map(PathBuf::from).collect();
+        let paths = config.paths();
         let gauge = |name, help| MetricFactory(registry).gauge(name, help).map_err(|e| Error(e.to_string()));
         let last_reload_successful = gauge(
             "loki_runtime_config_last_reload_successful",
@@ -215,9 +215,10 @@ type ParsedOverrides = (String, Result<(TenantId, LimitOverrides), Error>);
 
 /// Parses the overrides of each tenant in a file.
 fn parse(file: &Path, text: &str) -> Result<Vec<ParsedOverrides>, Error> {
-    let name = file.display();
-    let fail = |message: String| Error(format!("{name}: {message}"));
-    let Value::Object(tree) = yaml::parse(text).map_err(fail)? else { return Ok(Vec::new()) };
+    let file = ConfigFile::parse(file, text)?;
+    let name = &file.name;
+    let fail = |message: String| file.locate(&Error(format!("{name}: {message}")), |_| false);
+    let Value::Object(tree) = file.to_tree()? else { return Ok(Vec::new()) };
     // Loki's other runtime settings, such as per-tenant logging in `configs`, do not apply to Skald.
     let ignored_sections = ["configs", "multi_kv_config"];
     if let Some(other) = tree.keys().find(|k| *k != "overrides" && !ignored_sections.contains(&k.as_str())) {

@@ -31,19 +31,19 @@ pub(crate) struct Server {
     pub(crate) http_listen_conn_limit: usize,
     /// Timeout for the first request on a connection. Also limits how far a slow client may lag in sending a
     /// body or reading a response.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) http_server_read_timeout: Duration,
     /// How long a connection may be idle between requests.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) http_server_idle_timeout: Duration,
     /// Memory budget for the form bodies of in-flight requests other than pushes.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_inflight_form_bytes: usize,
     /// Memory budget for the headers of in-flight requests.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_inflight_header_bytes: usize,
     /// Memory budget for responses that clients have not read yet.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_response_bytes: usize,
     /// A second port on `http_listen_address` that serves only OTLP/gRPC.
     pub(crate) otlp_grpc_listen_port: OtlpPort,
@@ -51,9 +51,9 @@ pub(crate) struct Server {
     pub(crate) grpc_listen_address: String,
     pub(crate) grpc_listen_port: u16,
     pub(crate) grpc_listen_conn_limit: usize,
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) grpc_server_max_recv_msg_size: usize,
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) grpc_server_max_send_msg_size: usize,
     /// Maximum number of concurrent calls per connection. 0 means unlimited.
     pub(crate) grpc_server_max_concurrent_streams: u32,
@@ -66,10 +66,10 @@ pub(crate) struct Server {
     /// Comma-separated TLS 1.2 cipher suites, using Go's names. Empty allows all.
     pub(crate) tls_cipher_suites: String,
     /// How often server and client certificate files are checked for changes.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) tls_reload_period: Duration,
     /// How long a graceful shutdown may take, including the draining of in-flight requests.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) graceful_shutdown_timeout: Duration,
     /// `debug`, `info`, `warn` or `error`.
     pub(crate) log_level: String,
@@ -182,7 +182,7 @@ pub(crate) struct Common {
     pub(crate) bootstrap_member: String,
     /// The memory limit, in bytes, from which the default budgets are derived. 0 uses the cgroup limit, which
     /// can only lower them.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) memory_limit: u64,
     /// The location of Loki's own data, if the file is a Loki configuration and the tables were moved to a
     /// separate location.
@@ -331,8 +331,14 @@ pub(crate) struct RuntimeConfig {
     /// precedence.
     pub(crate) file: String,
     /// How often the files are polled for changes.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) period: Duration,
+}
+
+impl RuntimeConfig {
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        self.file.split(',').map(str::trim).filter(|path| !path.is_empty()).map(PathBuf::from).collect()
+    }
 }
 
 impl Default for RuntimeConfig {
@@ -346,27 +352,27 @@ impl Default for RuntimeConfig {
 #[serde(default)]
 pub(crate) struct DistributorSection {
     /// Maximum size of a push body on the wire.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_recv_msg_size: usize,
     /// Maximum size of a push body after decompression.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_decompressed_size: usize,
     /// Memory budget for all in-flight pushes, including their decoded bodies.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_inflight_bytes: usize,
     /// How long a push waits for that budget (backpressure) before it is rejected.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) inflight_wait: Duration,
     /// Capacity, in bytes, of the cache of parsed label strings.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) stream_cache_bytes: usize,
     /// How long to wait for a replica before sending a hedged request to the next ingester on the ring.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) hedge_after: Duration,
     /// Lets an ingester write a push directly to the table if no quorum is available.
     pub(crate) write_through: bool,
     /// Memory budget for acknowledged pushes that are still being sent to their remaining replicas.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_background_bytes: usize,
 }
 
@@ -403,33 +409,33 @@ pub(crate) struct QuerierSection {
     /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub(crate) per_request_limits_enabled: bool,
     /// Capacity, in bytes, of the cache of block footers, indexes and precomputed counts (rollups).
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) block_cache_bytes: u64,
     /// Memory budget for compressed block data that scans have fetched.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_fetch_bytes: u64,
     /// Memory budget for all other query data in this process: partial aggregates, entries and responses.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) query_memory_budget: u64,
     /// How much of that budget one query may use in each service that executes it.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_query_memory: u64,
     /// How long a query waits for that budget before it is rejected.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) query_memory_wait: Duration,
     /// Maximum memory for all regular expressions of a query.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) query_expression_bytes: u64,
     /// Maximum bytes that a pipeline may produce per entry: labels, lines and intermediate template values.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) query_entry_bytes: u64,
     /// Maximum number of template evaluation steps per entry.
     pub(crate) query_entry_steps: u64,
     /// Maximum duration of a live tail.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) tail_max_duration: Duration,
     /// Maximum bytes of entries that a live tail buffers for `delay_for`.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) tail_buffer_bytes: u64,
 }
 
@@ -613,7 +619,7 @@ pub(crate) struct PageCache {
     /// Capacity in MiB.
     pub(crate) max_size_mb: u64,
     /// Idle time after which a page is evicted.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) ttl: Duration,
 }
 
@@ -632,7 +638,7 @@ pub(crate) struct DiskCache {
     /// Defaults to `cache` under `common.path_prefix`.
     pub(crate) directory: PathBuf,
     /// Capacity in bytes.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_size: u64,
 }
 
@@ -727,10 +733,10 @@ pub(crate) struct FrontendSection {
     /// Compresses responses with gzip if the client accepts it.
     pub(crate) compress_responses: bool,
     /// Capacity, in bytes, of the cache of label and series responses.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub(crate) metadata_cache_bytes: u64,
     /// How long to wait for an ingester if the query can complete without it.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub(crate) ingester_timeout: Duration,
     /// Maximum number of tasks (subqueries) per tenant in the fair queue.
     pub(crate) max_outstanding_per_tenant: usize,

@@ -32,7 +32,7 @@ pub(super) struct Request {
 }
 
 pub(super) fn operations() -> Vec<Operation> {
-    let openapi: Value = serde_yaml_ng::from_str(include_str!("../../../../docs/openapi.yaml")).unwrap();
+    let openapi: Value = skald_config::yaml::from_str(include_str!("../../../../docs/openapi.yaml")).unwrap();
     let resolve = |value: &Value| {
         value["$ref"].as_str().map_or(value, |path| openapi.pointer(&path[1..]).unwrap()).clone()
     };

@@ -66,7 +66,8 @@ async fn fetch_groups(client: &Client) -> Result<Groups> {
         Err(error) => return Err(error).context("failed to fetch rules from the server"),
     };
     let groups: BTreeMap<String, Vec<RuleGroup>> =
-        serde_yaml_ng::from_slice(&body).context("invalid response from server: expected rule groups")?;
+        skald_config::yaml::from_str(&String::from_utf8_lossy(&body))
+            .context("invalid response from server: expected rule groups")?;
     let with_keys = |(namespace, groups): (String, Vec<RuleGroup>)| {
         groups.into_iter().map(move |group| ((namespace.clone(), group.name.clone()), group))
     };

@@ -50,7 +50,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
 
 async fn run_file(path: &Path, address: SocketAddr, report: &mut Report) -> Result<()> {
     let text = std::fs::read_to_string(path).context("failed to read the file")?;
-    let file: TestFile = serde_yaml_ng::from_str(&text).context("invalid test file")?;
+    let file: TestFile = skald_config::yaml::from_str(&text).context("invalid test file")?;
     let directory = path.parent().unwrap_or(Path::new("."));
     let rules: Vec<_> = file.rule_files.iter().map(|rules| directory.join(rules)).collect();
     let groups: Vec<RuleGroup> = read_groups(&rules)?.into_iter().map(|(_, group)| group).collect();

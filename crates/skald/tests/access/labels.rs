@@ -62,7 +62,7 @@ fn flush(server: &Server) {
 
 /// Returns the paths that need the `read` permission. A test of `skald-api` compares the file with the routes.
 fn read_paths() -> Vec<String> {
-    let openapi: Value = serde_yaml_ng::from_str(include_str!("../../../../docs/openapi.yaml")).unwrap();
+    let openapi: Value = skald_config::yaml::from_str(include_str!("../../../../docs/openapi.yaml")).unwrap();
     let paths = openapi["paths"].as_object().unwrap().iter();
     paths.filter(|(_, item)| item["get"]["x-access"] == "read").map(|(path, _)| path.clone()).collect()
 }

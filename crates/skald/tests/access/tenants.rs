@@ -62,7 +62,8 @@ fn operator_lists_all_rules_and_the_process_log_quotes_none() {
     for account in ["a", "b"] {
         assert_eq!(server.send_as(account, "POST", "/loki/api/v1/rules/ns", &[], Some(RULES)).0, 202);
     }
-    let all: Value = serde_yaml_ng::from_str(&server.get_as("operator", "/ruler/rule_groups").1).unwrap();
+    let all: Value =
+        skald_config::yaml::from_str(&server.get_as("operator", "/ruler/rule_groups").1).unwrap();
     assert_eq!([&all["a"]["ns"][0]["name"], &all["b"]["ns"][0]["name"]], ["g", "g"]);
 
     poll_until(

@@ -105,7 +105,7 @@ fn check_torchrun_jobs(stages: &Value) -> (tempfile::TempDir, Server) {
 #[test]
 fn diagnoses_torchrun_jobs_collected_with_the_shipped_stages() {
     let config: Value =
-        serde_yaml_ng::from_str(include_str!("../../../../deploy/helm/files/promtail.yaml")).unwrap();
+        skald_config::yaml::from_str(include_str!("../../../../deploy/helm/files/promtail.yaml")).unwrap();
     let (_dir, server) = check_torchrun_jobs(&config["scrape_configs"][0]["pipeline_stages"]);
 
     let address = format!("http://{}", server.address());

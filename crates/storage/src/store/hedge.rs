@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 #[serde(default)]
 pub struct HedgingConfig {
     /// Delay after which a hedged request is sent if no response has started. 0 disables hedging.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub at: Duration,
     /// Maximum number of requests per read, including the original.
     pub up_to: usize,

@@ -13,16 +13,16 @@ const MIN_LOG_RETENTION: Duration = Duration::from_secs(3600);
 pub struct CatalogConfig {
     /// Maximum time to retry a commit. A longer timeout rides out longer object store outages; a shorter one
     /// reports the failure to the flush sooner.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub commit_timeout: Duration,
     /// Number of commits between checkpoints. Lower values speed up table loads but write more checkpoints.
     pub checkpoint_interval: u64,
     /// How long old table versions stay readable; at least one hour. A process that has not refreshed a table
     /// for half of this time reloads it from the latest checkpoint.
-    #[serde(with = "skald_runtime::units::duration")]
+    #[serde(with = "skald_config::units::duration")]
     pub log_retention: Duration,
     /// Memory budget for the cached snapshots of all tenants. Evicted snapshots are reloaded on demand.
-    #[serde(with = "skald_runtime::units::bytes")]
+    #[serde(with = "skald_config::units::bytes")]
     pub snapshot_cache_bytes: u64,
 }
 

@@ -1,6 +1,6 @@
 //! Tests of the stages for training jobs, and of the shipped configurations that use them.
 
-use serde_yaml_ng::Value as Yaml;
+use serde_json::Value as Yaml;
 
 use super::run;
 use crate::feed::testing::{Harness, cri};
@@ -208,8 +208,8 @@ fn traceback_separates_tagged_processes() {
 
 /// Returns the stages of the first job of a configuration in `deploy`.
 fn shipped_stages(config: &str) -> String {
-    let config: Yaml = serde_yaml_ng::from_str(config).unwrap();
-    serde_yaml_ng::to_string(&config["scrape_configs"][0]["pipeline_stages"]).unwrap()
+    let config: Yaml = skald_config::yaml::from_str(config).unwrap();
+    skald_config::yaml::to_string(&config["scrape_configs"][0]["pipeline_stages"]).unwrap()
 }
 
 #[test]

@@ -172,7 +172,7 @@ mod tests {
     fn expands_values_into_lines() {
         let text =
             "series: '{a=\"b\"}'\nvalues: [one, _, {line: 'n{n}', count: 2, steps: 2}, {steps: 3}, last]";
-        let series: InputSeries = serde_yaml_ng::from_str(text).unwrap();
+        let series: InputSeries = skald_config::yaml::from_str(text).unwrap();
         let lines = series.lines(10);
         let rendered: Vec<_> = lines.iter().map(|(time, line)| format!("{time}:{line}")).collect();
         assert_eq!(rendered, ["0:one", "20:n1", "25:n2", "30:n3", "35:n4", "70:last"]);

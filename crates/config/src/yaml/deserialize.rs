@@ -4,25 +4,9 @@ use serde::de::value::SeqDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, IntoDeserializer, MapAccess, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::{Error, Node, NodeKind, Scalar};
-
-impl de::Error for Error {
-    fn custom<T: std::fmt::Display>(message: T) -> Self {
-        Self { line: None, message: message.to_string() }
-    }
-
-    fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
-        let known = expected.join(", ");
-        Self { line: None, message: format!("field {field} not found; known fields are {known}") }
-    }
-}
-
-impl Error {
-    /// Attaches the node's line number, unless a nested value already attached one.
-    fn with_line(self, node: &Node) -> Self {
-        Self { line: self.line.or(Some(node.line)), ..self }
-    }
-}
+use super::error::Error;
+use super::node::{Node, NodeKind};
+use super::scalar::Scalar;
 
 impl Node {
     fn type_error(&self, expected: &str) -> Error {
@@ -31,14 +15,14 @@ impl Node {
             NodeKind::Sequence(_) => "a sequence".to_owned(),
             NodeKind::Mapping(_) => "a map".to_owned(),
         };
-        Error::new(self.line, format!("invalid value: expected {expected}, got {found}"))
+        Error::invalid(self.line, format!("invalid value: expected {expected}, got {found}"))
     }
 
     /// Like [`Node::type_error`], but omits a scalar: it was meant for a nested setting, which may be a secret.
     fn collection_error(&self, expected: &str) -> Error {
         match self.kind {
             NodeKind::Scalar { .. } => {
-                Error::new(self.line, format!("invalid value: expected {expected}, got a scalar"))
+                Error::invalid(self.line, format!("invalid value: expected {expected}, got a scalar"))
             }
             _ => self.type_error(expected),
         }
@@ -46,7 +30,7 @@ impl Node {
 
     fn resolve_scalar(&self) -> Option<Scalar> {
         match &self.kind {
-            NodeKind::Scalar { text, plain: true } => Some(Scalar::resolve(text)),
+            NodeKind::Scalar { text, schema: Some(_) } => Some(Scalar::resolve(text)),
             _ => None,
         }
     }
@@ -72,7 +56,7 @@ impl<'de> Deserializer<'de> for &'de Node {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match &self.kind {
-            NodeKind::Scalar { text, plain } => match plain.then(|| Scalar::resolve(text)) {
+            NodeKind::Scalar { text, schema } => match schema.map(|schema| schema.resolve(text)) {
                 Some(Scalar::Null) => visitor.visit_unit(),
                 Some(Scalar::Bool(b)) => visitor.visit_bool(b),
                 Some(Scalar::Int(i)) => visitor.visit_i64(i),
@@ -82,7 +66,7 @@ impl<'de> Deserializer<'de> for &'de Node {
             NodeKind::Sequence(_) => self.deserialize_seq(visitor),
             NodeKind::Mapping(_) => self.deserialize_map(visitor),
         }
-        .map_err(|e: Error| e.with_line(self))
+        .map_err(|e: Error| e.or_line(self.line))
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -90,7 +74,7 @@ impl<'de> Deserializer<'de> for &'de Node {
             return visitor.visit_borrowed_str("");
         }
         let text = self.as_str().ok_or_else(|| self.type_error("a string"))?;
-        visitor.visit_borrowed_str(text).map_err(|e: Error| e.with_line(self))
+        visitor.visit_borrowed_str(text).map_err(|e: Error| e.or_line(self.line))
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -135,7 +119,7 @@ impl<'de> Deserializer<'de> for &'de Node {
             _ if self.is_null() => &[],
             _ => return Err(self.collection_error("a sequence")),
         };
-        visitor.visit_seq(SeqDeserializer::new(items.iter())).map_err(|e: Error| e.with_line(self))
+        visitor.visit_seq(SeqDeserializer::new(items.iter())).map_err(|e: Error| e.or_line(self.line))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -144,7 +128,7 @@ impl<'de> Deserializer<'de> for &'de Node {
             _ if self.is_null() => &[],
             _ => return Err(self.collection_error("a map")),
         };
-        visitor.visit_map(MappingAccess { rest: pairs, value: None }).map_err(|e: Error| e.with_line(self))
+        visitor.visit_map(MappingAccess { rest: pairs, value: None }).map_err(|e: Error| e.or_line(self.line))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -171,7 +155,7 @@ impl<'de> Deserializer<'de> for &'de Node {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let text = self.as_str().ok_or_else(|| self.type_error("a string"))?;
-        visitor.visit_enum(text.into_deserializer()).map_err(|e: Error| e.with_line(self))
+        visitor.visit_enum(text.into_deserializer()).map_err(|e: Error| e.or_line(self.line))
     }
 
     forward_to_deserialize_any! {
@@ -201,18 +185,18 @@ impl<'de> MapAccess<'de> for MappingAccess<'de> {
         seed.deserialize(key).map(Some).map_err(|error| {
             // In `{password: a,b}` and `{password:a}`, a part of the secret is a key without a value.
             if value.is_null() {
-                return Error::new(
+                return Error::invalid(
                     key.line,
                     "field not found: unknown key without a value; quote values that contain commas",
                 );
             }
-            error.with_line(key)
+            error.or_line(key.line)
         })
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
         let value =
             self.value.take().ok_or_else(|| de::Error::custom("next_value called before next_key"))?;
-        seed.deserialize(value).map_err(|e| e.with_line(value))
+        seed.deserialize(value).map_err(|e| e.or_line(value.line))
     }
 }

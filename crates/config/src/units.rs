@@ -3,8 +3,12 @@
 //! The submodules are adapters for `#[serde(with = "…")]`. They round-trip, so a printed configuration can be
 //! loaded again.
 
+mod types;
+
 use std::fmt::Write as _;
 use std::time::Duration;
+
+pub use self::types::{Period, Size};
 
 /// Duration units and their length in nanoseconds. [`format_nanos`] refers to them by index.
 const UNIT_NANOS: [(&str, u64); 9] = [
@@ -129,7 +133,7 @@ pub fn format_bytes(bytes: u64) -> String {
     bytes.to_string()
 }
 
-/// `#[serde(with = "skald_runtime::units::duration")]` for a [`Duration`].
+/// `#[serde(with = "skald_config::units::duration")]` for a [`Duration`].
 pub mod duration {
     use super::{Duration, parse_duration};
     use serde::{Deserialize, Deserializer, Serializer};
@@ -151,7 +155,7 @@ pub mod duration {
     }
 }
 
-/// `#[serde(with = "skald_runtime::units::nanos")]` for a duration stored as `i64` nanoseconds.
+/// `#[serde(with = "skald_config::units::nanos")]` for a duration stored as `i64` nanoseconds.
 pub mod nanos {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -172,7 +176,7 @@ pub mod nanos {
     }
 }
 
-/// `#[serde(with = "skald_runtime::units::bytes")]` for a size stored as `u64`, `usize` or `u32` bytes.
+/// `#[serde(with = "skald_config::units::bytes")]` for a size stored as `u64`, `usize` or `u32` bytes.
 pub mod bytes {
     use serde::{Deserialize, Deserializer, Serializer};
 

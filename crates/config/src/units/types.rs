@@ -6,23 +6,24 @@ use std::time::Duration;
 use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skald_gotext::units;
-use skald_model::secret::REDACTED;
 
 /// A duration, such as `200ms`, `1h30m` or `5d`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Period(pub(crate) Duration);
+pub struct Period(pub Duration);
 
 impl Period {
-    pub(crate) const fn seconds(seconds: u64) -> Self {
+    /// Creates a period of whole seconds.
+    pub const fn seconds(seconds: u64) -> Self {
         Self(Duration::from_secs(seconds))
     }
 
-    pub(crate) const fn millis(millis: u64) -> Self {
+    /// Creates a period of whole milliseconds.
+    pub const fn millis(millis: u64) -> Self {
         Self(Duration::from_millis(millis))
     }
 
     /// Parses a non-negative duration in Go or Prometheus syntax.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let nanos = units::parse_go_duration(text)
             .or_else(|error| units::parse_prometheus_duration(text).map_err(|_| error))?;
         let nanos =
@@ -52,12 +53,12 @@ impl Serialize for Period {
 /// A size in bytes, such as `20` or `256kb`. Units are powers of 1024.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub(crate) struct Size(pub(crate) usize);
+pub struct Size(pub usize);
 
 impl Size {
     /// Parses a size with an optional unit.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        skald_runtime::units::parse_bytes(text).map(|bytes| Self(bytes as usize))
+    pub fn parse(text: &str) -> Result<Self, String> {
+        super::parse_bytes(text).map(|bytes| Self(bytes as usize))
     }
 }
 
@@ -83,28 +84,6 @@ impl<'de> Deserialize<'de> for Size {
             }
         }
         deserializer.deserialize_any(SizeVisitor)
-    }
-}
-
-/// The value of a setting that is accepted but not used. Its schema is unknown, so it may hold credentials. Only a
-/// number or a boolean is printed.
-#[derive(Clone, PartialEq, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Ignored(Box<serde_yaml_ng::Value>);
-
-impl std::fmt::Debug for Ignored {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(REDACTED)
-    }
-}
-
-impl Serialize for Ignored {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.0.is_number() || self.0.is_bool() {
-            self.0.serialize(serializer)
-        } else {
-            serializer.serialize_str(REDACTED)
-        }
     }
 }
 

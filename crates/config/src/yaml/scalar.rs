@@ -1,8 +1,31 @@
-//! YAML 1.1 type resolution for plain (unquoted) scalars.
+//! Type resolution for plain (unquoted) scalars.
+
+/// The rules for a plain scalar whose target accepts any type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Schema {
+    /// `yes`, `off`, `010` and `1_000` are strings, so that a name or a password keeps its text.
+    Core,
+    /// They are booleans and numbers, as in YAML 1.1 and in Promtail's pipeline stages.
+    Legacy,
+}
+
+impl Schema {
+    pub(super) fn resolve(self, text: &str) -> Scalar {
+        let is_legacy_number = text.contains('_') || matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
+        match Scalar::resolve(text) {
+            scalar if self == Self::Legacy => scalar,
+            Scalar::Bool(value) if !text.eq_ignore_ascii_case(&value.to_string()) => Scalar::String,
+            Scalar::Int(_) | Scalar::Float(_) if is_legacy_number => Scalar::String,
+            // JSON trees have no infinity, and would round a long string of digits.
+            Scalar::Float(value) if !value.is_finite() || !text.contains(['.', 'e', 'E']) => Scalar::String,
+            scalar => scalar,
+        }
+    }
+}
 
 /// The resolved type and value of a plain scalar.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Scalar {
+pub(super) enum Scalar {
     Null,
     Bool(bool),
     Int(i64),
@@ -12,7 +35,7 @@ pub(crate) enum Scalar {
 
 impl Scalar {
     /// Resolves a plain scalar by the rules of YAML 1.1.
-    pub(crate) fn resolve(text: &str) -> Self {
+    pub(super) fn resolve(text: &str) -> Self {
         match text {
             "" | "~" | "null" | "Null" | "NULL" => return Scalar::Null,
             "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {

@@ -1,0 +1,231 @@
+//! Expands environment variables in a configuration file, for `-config.expand-env`.
+
+use std::collections::BTreeSet;
+
+/// Maximum nesting depth of references in defaults.
+const MAX_DEPTH: usize = 32;
+
+/// Both dialects expand `${NAME}` and its shell-style variants, such as `${NAME:-default}`, and turn `$$` into `$`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Also expands `$NAME`, and has no substrings.
+    Server,
+    /// Turns two backslashes into one, as Promtail does.
+    Collector,
+}
+
+/// A malformed reference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: missing closing brace; expected ${{NAME}} or ${{NAME:-default}}")]
+pub struct Error {
+    line: usize,
+}
+
+/// The result of [`expand`].
+#[derive(Debug)]
+pub struct Expanded {
+    /// The text without references.
+    pub text: String,
+    /// One message for each variable that is unset and has no default, and so became the empty string.
+    pub warnings: Vec<String>,
+}
+
+/// Expands the references in `text`. `lookup` returns the value of a variable.
+///
+/// # Errors
+/// Fails if a reference is malformed.
+pub fn expand(
+    text: &str,
+    dialect: Dialect,
+    lookup: &dyn Fn(&str) -> Option<String>,
+) -> Result<Expanded, Error> {
+    let mut expander = Expander { dialect, lookup, unset: BTreeSet::new() };
+    let text = expander.expand(text)?;
+    let warnings = expander.unset.iter().map(|name| {
+        format!("variable {name} is not set and expands to nothing; set it, or write ${{{name}:-default}}")
+    });
+    Ok(Expanded { text, warnings: warnings.collect() })
+}
+
+/// Returns the first `NAME` in upper case that `value` refers to as `${NAME}`. Capture groups, as in `${1}` or `${pod}`,
+/// do not count.
+pub fn find_reference(value: &str) -> Option<&str> {
+    value.split("${").skip(1).find_map(|after| {
+        let (name, rest) = split_name(after);
+        let is_variable =
+            name.starts_with(|c: char| c.is_ascii_uppercase()) && !name.contains(char::is_lowercase);
+        (is_variable && rest.contains('}')).then_some(name)
+    })
+}
+
+struct Expander<'a> {
+    dialect: Dialect,
+    lookup: &'a dyn Fn(&str) -> Option<String>,
+    unset: BTreeSet<String>,
+}
+
+impl Expander<'_> {
+    fn expand(&mut self, text: &str) -> Result<String, Error> {
+        let mut out = String::with_capacity(text.len());
+        let mut rest = text;
+        while let Some(offset) = rest.find(['$', '\\']) {
+            out.push_str(&rest[..offset]);
+            let tail = &rest[offset..];
+            let before = &text[..text.len() - tail.len()];
+            rest =
+                self.expand_one(tail, &mut out).ok_or_else(|| Error { line: before.split('\n').count() })?;
+        }
+        Ok(out + rest)
+    }
+
+    /// Expands the reference or escape at the start of `text`, and returns the rest.
+    fn expand_one<'t>(&mut self, text: &'t str, out: &mut String) -> Option<&'t str> {
+        match (text.as_bytes(), self.dialect) {
+            ([b'$', b'$', ..], _) | ([b'\\', b'\\', ..], Dialect::Collector) => {
+                out.push_str(&text[..1]);
+                Some(&text[2..])
+            }
+            ([b'$', b'{', ..], _) => {
+                let end = 2 + find_closing_brace(&text[2..])?;
+                out.push_str(&self.evaluate(&text[2..end])?);
+                Some(&text[end + 1..])
+            }
+            ([b'$', b'a'..=b'z' | b'A'..=b'Z' | b'_', ..], Dialect::Server) => {
+                // An unset name is not reported, because it may be a part of a password.
+                let (name, rest) = split_name(&text[1..]);
+                out.push_str(&(self.lookup)(name).unwrap_or_default());
+                Some(rest)
+            }
+            _ => {
+                out.push_str(&text[..1]);
+                Some(&text[1..])
+            }
+        }
+    }
+
+    /// Evaluates the expression between `${` and `}`.
+    fn evaluate(&mut self, expression: &str) -> Option<String> {
+        if let Some(name) = expression.strip_prefix('#') {
+            return Some((self.lookup)(name).unwrap_or_default().chars().count().to_string());
+        }
+        let (name, modifier) = split_name(expression);
+        if name.is_empty() {
+            return None;
+        }
+
+        let value = (self.lookup)(name);
+        // As in Promtail, `:?` supplies a default instead of failing.
+        if let Some(default) =
+            [":-", ":=", ":?", "="].into_iter().find_map(|operator| modifier.strip_prefix(operator))
+        {
+            return value.filter(|value| !value.is_empty()).or_else(|| self.expand(default).ok());
+        }
+        if value.is_none() {
+            self.unset.insert(name.to_owned());
+        }
+
+        let value = value.unwrap_or_default();
+        // In a Loki configuration, `${PORT:3100}` is a misspelled default.
+        if self.dialect == Dialect::Server && modifier.starts_with(':') {
+            return Some(value);
+        }
+        modify(value, modifier)
+    }
+}
+
+fn split_name(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count())
+}
+
+fn find_closing_brace(text: &str) -> Option<usize> {
+    let mut depth = 0usize;
+    for (offset, byte) in text.bytes().enumerate() {
+        match byte {
+            b'{' if depth == MAX_DEPTH => return None,
+            b'{' => depth += 1,
+            b'}' if depth == 0 => return Some(offset),
+            b'}' => depth -= 1,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Applies one of Bash's operators. As in Promtail, `:+` has no effect, and operands are literals rather than patterns.
+fn modify(value: String, modifier: &str) -> Option<String> {
+    Some(match modifier.as_bytes() {
+        [] => value,
+        [b':', b'+', ..] => value,
+        [b'^', b'^', ..] => value.to_uppercase(),
+        [b'^', ..] => map_first_char(&value, |c| c.to_uppercase().collect()),
+        [b',', b',', ..] => value.to_lowercase(),
+        [b',', ..] => map_first_char(&value, |c| c.to_lowercase().collect()),
+        [b':', ..] => substring(&value, &modifier[1..]),
+        [b'#', b'#', ..] => value.strip_prefix(&modifier[2..]).unwrap_or(&value).to_owned(),
+        [b'#', ..] => value.strip_prefix(&modifier[1..]).unwrap_or(&value).to_owned(),
+        [b'%', b'%', ..] => value.strip_suffix(&modifier[2..]).unwrap_or(&value).to_owned(),
+        [b'%', ..] => value.strip_suffix(&modifier[1..]).unwrap_or(&value).to_owned(),
+        [b'/', b'/', ..] => {
+            let (from, to) = modifier[2..].split_once('/').unwrap_or((&modifier[2..], ""));
+            if from.is_empty() { value } else { value.replace(from, to) }
+        }
+        [b'/', ..] => {
+            let (from, to) = modifier[1..].split_once('/').unwrap_or((&modifier[1..], ""));
+            value.replacen(from, to, 1)
+        }
+        _ => return None,
+    })
+}
+
+fn map_first_char(text: &str, map: impl Fn(char) -> String) -> String {
+    let mut chars = text.chars();
+    chars.next().map(|c| map(c) + chars.as_str()).unwrap_or_default()
+}
+
+/// Returns the characters selected by `OFFSET` or `OFFSET:LENGTH`, or all if `OFFSET` is not a number.
+fn substring(text: &str, range: &str) -> String {
+    let (from, length) = range.split_once(':').unwrap_or((range, ""));
+    let Ok(from) = from.trim().parse::<i64>() else { return text.to_owned() };
+    let chars: Vec<char> = text.chars().collect();
+    let count = chars.len() as i64;
+    let from = if from < 0 { (count + from).max(0) } else { from.min(count) };
+    let to = match length.trim().parse::<i64>() {
+        Ok(length) if length < 0 => (count + length).max(from),
+        Ok(length) => (from.saturating_add(length)).min(count),
+        Err(_) => count,
+    };
+    chars[from as usize..to as usize].iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lookup(name: &str) -> Option<String> {
+        (name == "A").then(|| "staging".to_owned())
+    }
+
+    #[test]
+    fn expands_both_dialects() {
+        for (dialect, text, expected) in [
+            (Dialect::Collector, "${A} ${B:-x} ${B=y} ${A:-x}", "staging x y staging"),
+            (Dialect::Collector, "$A $${A} ${A^^} ${B:x}|${A:x}", "$A ${A} STAGING |staging"),
+            (Dialect::Collector, "${A:1:2} ${A#sta} ${A/g/G}", "ta ging staGing"),
+            (Dialect::Collector, r"a\\b \d ${B:?z} ${A:+x}", r"a\b \d z staging"),
+            (Dialect::Server, r"$A ${A:31} ${B:-${A}} 5$ $1 $$A \\", r"staging staging staging 5$ $1 $A \\"),
+        ] {
+            assert_eq!(expand(text, dialect, &lookup).unwrap().text, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn reports_mistakes() {
+        assert_eq!(expand("a\n${A-x}", Dialect::Server, &lookup).unwrap_err(), Error { line: 2 });
+        let warnings = expand("${A} ${B:15d} ${C:-}", Dialect::Server, &lookup).unwrap().warnings;
+        assert_eq!(
+            warnings,
+            ["variable B is not set and expands to nothing; set it, or write ${B:-default}"]
+        );
+        assert_eq!(find_reference("${1}/${pod}/${S3_KEY:-secret}"), Some("S3_KEY"));
+    }
+}

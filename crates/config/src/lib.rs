@@ -1,0 +1,9 @@
+//! The syntax of configuration, shared by the server, the collector and the ruler: [`yaml`], [`expand`] for environment
+//! variables, Go-style [`flags`], and [`units`] for durations and sizes.
+//!
+//! The crate knows no setting, and reads neither files nor the environment. Each crate defines its own `Config`.
+
+pub mod expand;
+pub mod flags;
+pub mod units;
+pub mod yaml;

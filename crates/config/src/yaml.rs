@@ -1,0 +1,152 @@
+//! Reads and writes YAML, with the parser and the emitter of `serde-saphyr`.
+//!
+//! A document is parsed into a tree of [`Node`]s that keep scalars verbatim, with their line numbers. As in Go, a scalar
+//! is a number or a boolean only if the target type requires one, so the label values `010` and `yes` remain strings.
+//! Anchors, aliases and merge keys are resolved within a budget. Duplicate keys are rejected.
+//!
+//! An [`Error`] names the line, but never quotes it, nor a value that stands in place of a section.
+
+mod deserialize;
+mod error;
+mod node;
+mod parse;
+mod scalar;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::error::{Error, ErrorKind};
+pub use self::node::Node;
+pub use self::parse::{Options, documents, parse};
+pub use self::scalar::Schema;
+
+/// Deserializes the first document of `text`, with the default [`Options`].
+///
+/// # Errors
+/// Fails if the document is malformed, or is not a `T`.
+pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+    T::deserialize(&parse(text, Options::default())?)
+}
+
+/// Serializes `value` as a document in block style. Long lines are not folded.
+///
+/// # Errors
+/// Fails if the `Serialize` implementation does.
+pub fn to_string(value: &impl Serialize) -> Result<String, Error> {
+    let options = serde_saphyr::ser_options! { compact_list_indent: true, folded_wrap_chars: usize::MAX };
+    serde_saphyr::to_string_with_options(value, options).map_err(serde::de::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[derive(Debug, Default, PartialEq, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    struct Sample {
+        texts: BTreeMap<String, String>,
+        number: u16,
+        on: bool,
+        list: Vec<f64>,
+        maybe: Option<String>,
+    }
+
+    fn parse_sample(text: &str) -> Result<Sample, String> {
+        from_str(text).map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn resolves_scalars_by_target_type() {
+        let sample = parse_sample(
+            "texts: {a: yes, b: 010, c: 1e3, d: 12:30:45, e: }\nnumber: 010\non: yes\nlist: [1, .5]",
+        )
+        .unwrap();
+        let texts = [("a", "yes"), ("b", "010"), ("c", "1e3"), ("d", "12:30:45"), ("e", "")];
+        assert_eq!(sample.texts, BTreeMap::from(texts.map(|(k, v)| (k.to_owned(), v.to_owned()))));
+        assert_eq!((sample.number, sample.on, sample.list, sample.maybe), (8, true, vec![1.0, 0.5], None));
+    }
+
+    #[test]
+    fn expands_aliases_and_merge_keys() {
+        let sample = parse_sample("texts: &t {a: x}\nmaybe: y").unwrap();
+        assert_eq!(sample.maybe.as_deref(), Some("y"));
+        let maps: BTreeMap<String, BTreeMap<String, String>> = Deserialize::deserialize(
+            &parse("a: &t {x: '1'}\nb: {<<: *t, y: '2'}", Options::default()).unwrap(),
+        )
+        .unwrap();
+        assert_eq!(maps["b"].len(), 2);
+    }
+
+    #[test]
+    fn errors_include_line_and_field() {
+        for (text, expected) in [
+            ("number: 1\nnope: 2", "line 2: field nope not found"),
+            ("number: many", "line 1: invalid value: expected an int, got \"many\""),
+            ("on: {}", "line 1"),
+            ("texts: {a: 1, a: 2}", "duplicate key a, first defined on line 1"),
+            ("texts: &a {x: 1}\nmaybe: *b", "line 2"),
+            ("a: [", "line"),
+        ] {
+            let error = parse_sample(text).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn rejects_excessive_aliasing() {
+        let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
+        for i in 1..9 {
+            let last = format!("*a{}, ", i - 1).repeat(10);
+            text.push_str(&format!("a{i}: &a{i} [{last}]\n"));
+        }
+        assert!(parse(&text, Options::default()).unwrap_err().to_string().contains("excessive aliasing"));
+    }
+
+    #[test]
+    fn own_keys_override_merged_ones() {
+        let value: serde_json::Value =
+            from_str("[&a {x: 1, z: 1}, &b {z: 2}, {x: 3, <<: [*a, *b]}]").unwrap();
+        assert_eq!(value[2], serde_json::json!({"x": 3, "z": 1}));
+    }
+
+    #[test]
+    fn aliases_cannot_deepen_a_document_without_limit() {
+        let text: String = (0..200).map(|n| format!("- &a{} [*a{n}]\n", n + 1)).collect();
+        let error = parse(&format!("- &a0 x\n{text}"), Options::default()).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::TooDeep);
+    }
+
+    #[test]
+    fn errors_omit_misplaced_secrets() {
+        for text in
+            ["texts: hunter2", "list: hunter2", "{maybe: a,hunter2}", "maybe: 'hunter2", "maybe: *hunter2"]
+        {
+            let error = parse_sample(text).unwrap_err();
+            assert!(error.starts_with("line ") && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn strings_round_trip(text in "[ a0.:#'\"\t\r\n|é{~-]{0,9}|yes|n|010|1_0|1e3|null|<<") {
+            let value = serde_json::json!({"list": [{&text: &text}]});
+            for schema in [Schema::Core, Schema::Legacy] {
+                let node = parse(&to_string(&value).unwrap(), Options { schema, ..Options::default() }).unwrap();
+                proptest::prop_assert_eq!(&serde_json::Value::deserialize(&node).unwrap(), &value);
+            }
+        }
+    }
+
+    #[test]
+    fn set_overrides_and_creates_values() {
+        let mut node = parse("number: 1", Options::default()).unwrap();
+        node.set(&["number"], "2");
+        node.set(&["texts", "a"], "b");
+        let sample = Sample::deserialize(&node).unwrap();
+        assert_eq!((sample.number, sample.texts["a"].as_str()), (2, "b"));
+    }
+}

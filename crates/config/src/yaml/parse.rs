@@ -1,0 +1,176 @@
+//! Builds trees from the events of the parser.
+
+use std::collections::HashMap;
+
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
+use super::error::{Error, ErrorKind};
+use super::node::{Node, NodeKind};
+use super::scalar::Schema;
+
+/// Maximum nesting depth, with aliases expanded. Deserializers recurse.
+const MAX_DEPTH: usize = 100;
+/// The approximate memory of a deserialized node, without its text.
+const NODE_BYTES: usize = 64;
+
+/// Settings of the parser.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Resolves the plain scalars whose target accepts any type.
+    pub schema: Schema,
+    /// How much memory aliases may add to the deserialized values. Guards against "billion laughs" documents.
+    pub max_alias_bytes: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { schema: Schema::Core, max_alias_bytes: 64 << 20 }
+    }
+}
+
+/// Parses the first document of `text`. Without one, the result is null.
+///
+/// # Errors
+/// Fails if the document is malformed, has a duplicate key, or exceeds a limit.
+pub fn parse(text: &str, options: Options) -> Result<Node, Error> {
+    documents(text, options).next().transpose().map(Option::unwrap_or_default)
+}
+
+/// Yields the documents of `text`, up to the first error. See [`parse`].
+pub fn documents(text: &str, options: Options) -> impl Iterator<Item = Result<Node, Error>> {
+    let mut builder = TreeBuilder { options, stack: Vec::new(), anchors: HashMap::new(), alias_bytes: 0 };
+    let documents = Parser::new_from_str(text).filter_map(move |event| match event {
+        Ok((event, span)) => builder.handle_event(event, span.start.line()).transpose(),
+        Err(error) => Some(Err(Error { line: error.marker().line(), kind: ErrorKind::Syntax(error.info()) })),
+    });
+
+    let mut has_failed = false;
+    documents.take_while(move |document| !std::mem::replace(&mut has_failed, document.is_err()))
+}
+
+struct TreeBuilder {
+    options: Options,
+    stack: Vec<OpenCollection>,
+    anchors: HashMap<usize, Subtree>,
+    alias_bytes: usize,
+}
+
+/// A complete node, and its size with aliases expanded.
+#[derive(Clone)]
+struct Subtree {
+    node: Node,
+    bytes: usize,
+    depth: usize,
+}
+
+/// A sequence or mapping that is still being parsed.
+struct OpenCollection {
+    line: usize,
+    /// The parser's ID of the collection's anchor, or 0 if it has none.
+    anchor: usize,
+    items: Vec<Node>,
+    bytes: usize,
+    depth: usize,
+}
+
+impl TreeBuilder {
+    /// Returns the root of a document once it is complete.
+    fn handle_event(&mut self, event: Event<'_>, line: usize) -> Result<Option<Node>, Error> {
+        match event {
+            Event::Scalar(text, style, anchor, tag) => {
+                let is_plain = style == ScalarStyle::Plain && tag.is_none();
+                let node = Node::scalar(line, &text, is_plain.then_some(self.options.schema));
+                self.add(Subtree { node, bytes: NODE_BYTES + text.len(), depth: 0 }, anchor)
+            }
+            Event::SequenceStart(_, anchor, _) | Event::MappingStart(_, anchor, _) => {
+                self.stack.push(OpenCollection {
+                    line,
+                    anchor,
+                    items: Vec::new(),
+                    bytes: NODE_BYTES,
+                    depth: 1,
+                });
+                Ok(None)
+            }
+            Event::SequenceEnd | Event::MappingEnd => {
+                let Some(OpenCollection { line, anchor, items, bytes, depth }) = self.stack.pop() else {
+                    return Ok(None);
+                };
+                let node = match event {
+                    Event::MappingEnd => Node::mapping(line, collect_pairs(&items)?),
+                    _ => Node::sequence(line, items),
+                };
+                self.add(Subtree { node, bytes, depth }, anchor)
+            }
+            Event::Alias(anchor) => {
+                let Some(subtree) = self.anchors.get(&anchor).cloned() else {
+                    return Err(Error { line, kind: ErrorKind::Syntax("an anchor contains itself".into()) });
+                };
+                self.alias_bytes += subtree.bytes;
+                if self.alias_bytes > self.options.max_alias_bytes {
+                    return Err(Error {
+                        line,
+                        kind: ErrorKind::ExcessiveAliasing(self.options.max_alias_bytes),
+                    });
+                }
+                self.add(subtree, 0)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn add(&mut self, subtree: Subtree, anchor: usize) -> Result<Option<Node>, Error> {
+        if self.stack.len() + subtree.depth > MAX_DEPTH {
+            return Err(Error { line: subtree.node.line, kind: ErrorKind::TooDeep });
+        }
+        if anchor > 0 {
+            self.anchors.insert(anchor, subtree.clone());
+        }
+
+        let Some(parent) = self.stack.last_mut() else { return Ok(Some(subtree.node)) };
+        parent.bytes += subtree.bytes;
+        parent.depth = parent.depth.max(subtree.depth + 1);
+        parent.items.push(subtree.node);
+        Ok(None)
+    }
+}
+
+/// Pairs up alternating keys and values. A merge key (`<<`) adds the pairs whose keys are not yet set.
+fn collect_pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, Error> {
+    let mut pairs = Vec::with_capacity(items.len() / 2);
+    let mut lines = HashMap::new();
+    let mut merged = Vec::new();
+    for [key, value] in items.as_chunks().0 {
+        let NodeKind::Scalar { text, schema } = &key.kind else {
+            return Err(Error::invalid(
+                key.line,
+                "invalid key: expected a string; quote a value that starts with a brace",
+            ));
+        };
+        if &**text == "<<" && schema.is_some() {
+            match &value.kind {
+                NodeKind::Sequence(maps) => merged.extend(maps.iter()),
+                _ => merged.push(value),
+            }
+        } else if let Some(first) = lines.insert(&**text, key.line) {
+            return Err(Error::invalid(
+                key.line,
+                format!("duplicate key {text}, first defined on line {first}"),
+            ));
+        } else {
+            pairs.push((key.clone(), value.clone()));
+        }
+    }
+
+    for map in merged {
+        if !matches!(map.kind, NodeKind::Mapping(_)) {
+            return Err(Error::invalid(map.line, "the value of << must be a map or a list of maps"));
+        }
+        for (key, value) in map.pairs() {
+            if lines.insert(key.as_str().unwrap_or_default(), key.line).is_none() {
+                pairs.push((key.clone(), value.clone()));
+            }
+        }
+    }
+    Ok(pairs)
+}

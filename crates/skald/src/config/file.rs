@@ -1,0 +1,124 @@
+//! A parsed configuration file, which knows the line of each key.
+
+use std::path::Path;
+
+use serde::Deserialize as _;
+use serde_json::{Map, Value};
+use skald_config::expand::{Dialect, Expanded, expand};
+use skald_config::yaml::{self, Node, Options};
+
+use super::{Error, Sources, read_file};
+
+pub(super) struct ConfigFile {
+    pub(super) name: String,
+    root: Node,
+    /// About the variables that were expanded.
+    pub(super) warnings: Vec<String>,
+}
+
+impl ConfigFile {
+    /// Reads and parses a file. Expands variables if `sources` asks for that.
+    pub(super) fn read(path: &Path, sources: &Sources) -> Result<Self, Error> {
+        let text = read_file(path)?;
+        if !sources.expand_env {
+            return Self::parse(path, &text);
+        }
+
+        let lookup = |name: &str| {
+            sources.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
+        };
+        let Expanded { text, warnings } =
+            expand(&text, Dialect::Server, &lookup).map_err(|e| Error(format!("{}: {e}", path.display())))?;
+        Ok(Self { warnings, ..Self::parse(path, &text)? })
+    }
+
+    pub(super) fn parse(path: &Path, text: &str) -> Result<Self, Error> {
+        let name = path.display().to_string();
+        let root = yaml::parse(text, Options::default()).map_err(|e| Error(format!("{name}: {e}")))?;
+        Ok(Self { name, root, warnings: Vec::new() })
+    }
+
+    /// Returns the top-level mapping, without the keys whose value is null.
+    pub(super) fn to_tree(&self) -> Result<Value, Error> {
+        let mut tree =
+            Value::Object(Map::deserialize(&self.root).map_err(|e| Error(format!("{}: {e}", self.name)))?);
+        remove_nulls(&mut tree);
+        Ok(tree)
+    }
+
+    /// Adds the file name and line number to each line of `error` that names a key of this file. Skips the dotted keys
+    /// that satisfy `is_overridden`.
+    ///
+    /// Settings are validated after the layers are merged, by crates that know nothing of files. All that their messages
+    /// have in common is the key.
+    pub(super) fn locate(&self, error: &Error, is_overridden: impl Fn(&str) -> bool) -> Error {
+        let prefix = format!("{}: ", self.name);
+        let lines = error.0.lines().map(|line| {
+            let message = line.strip_prefix(&prefix).unwrap_or(line);
+            match self.find_key(message) {
+                Some(key) if line.starts_with(&prefix) || !is_overridden(&key.path.join(".")) => {
+                    format!("{prefix}line {}: {message}", key.line)
+                }
+                _ => line.to_owned(),
+            }
+        });
+        Error(lines.collect::<Vec<_>>().join("\n"))
+    }
+
+    /// Returns the first of the most deeply nested keys in `message`.
+    fn find_key<'a>(&self, message: &'a str) -> Option<Key<'a>> {
+        // What follows a semicolon is advice, which names other keys.
+        let statement = message.split(';').next()?;
+        let words: Vec<_> =
+            statement.split(|c| " .:,()".contains(c)).filter(|word| !word.is_empty()).collect();
+        let keys = (0..words.len()).rev().map(|start| self.descend(&words[start..]));
+        keys.max_by_key(|key| key.path.len()).filter(|key| !key.path.is_empty())
+    }
+
+    fn descend<'a>(&self, words: &[&'a str]) -> Key<'a> {
+        let mut found = Key { path: Vec::new(), line: 0 };
+        let mut node = &self.root;
+        for word in words {
+            let Some((key, value)) = node.pairs().iter().find(|(key, _)| key.as_str() == Some(word)) else {
+                break;
+            };
+            found.path.push(word);
+            found.line = key.line();
+            node = value;
+        }
+        found
+    }
+
+    /// Fails if a value in `applied`, the part of the file that has an effect, refers to an environment variable.
+    pub(super) fn reject_references(&self, applied: &Value) -> Result<(), Error> {
+        let applied = applied.to_string();
+        for value in self.root.leaves() {
+            if let Some(name) = value.as_str().and_then(skald_config::expand::find_reference)
+                && applied.contains(&format!("${{{name}"))
+            {
+                return Err(Error(format!(
+                    "{}: line {}: unexpanded variable ${{{name}}}",
+                    self.name,
+                    value.line()
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Key<'a> {
+    path: Vec<&'a str>,
+    line: usize,
+}
+
+fn remove_nulls(tree: &mut Value) {
+    match tree {
+        Value::Object(map) => {
+            map.retain(|_, value| !value.is_null());
+            map.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}

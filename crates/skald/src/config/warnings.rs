@@ -1,0 +1,57 @@
+//! Settings that are valid, but have no effect because of another one.
+
+use serde_json::Value;
+
+use super::file::ConfigFile;
+use super::keys::is_off;
+use super::{Config, read_file, to_tree};
+
+const RETENTION_LIMITS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
+
+/// Returns one message, with the remedy, for each such setting.
+pub(super) fn ineffective_settings(config: &Config) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !config.compactor.removal.retention_enabled {
+        for name in retention_settings(config) {
+            warnings.push(format!(
+                "{name} has no effect, and logs are kept forever; set compactor.retention_enabled to true"
+            ));
+        }
+    }
+    if config.common.replication_factor > 1 && !config.is_clustered() {
+        warnings.push(
+            "common.replication_factor has no effect, because a standalone process stores a single replica; set \
+             memberlist.join_members"
+                .to_owned(),
+        );
+    }
+    warnings
+}
+
+/// Returns the names of the settings that ask for retention.
+fn retention_settings(config: &Config) -> Vec<String> {
+    let tree = to_tree(config);
+    let mut names = Vec::new();
+    for section in ["limits_config", "audit"] {
+        names.extend(retention_limits(&tree[section]).map(|key| format!("{section}.{key}")));
+    }
+    if config.compactor.archive().is_some() {
+        names.push("compactor.archive".to_owned());
+    }
+
+    // Loading the overrides reports a file that is missing or invalid.
+    for path in config.runtime_config.paths() {
+        let Ok(tree) = read_file(&path).and_then(|text| ConfigFile::parse(&path, &text)?.to_tree()) else {
+            continue;
+        };
+        let tenants = tree["overrides"].as_object().into_iter().flat_map(|tenants| tenants.values());
+        names.extend(
+            tenants.flat_map(retention_limits).next().map(|key| format!("{key} in {}", path.display())),
+        );
+    }
+    names
+}
+
+fn retention_limits(section: &Value) -> impl Iterator<Item = &'static str> {
+    RETENTION_LIMITS.into_iter().filter(|key| !is_off(&section[key]))
+}
