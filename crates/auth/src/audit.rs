@@ -55,12 +55,15 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuditConfig {
-    /// Records requests in the tenant `_audit` and in the process log.
+    /// Record reads, changes and refusals in the tenant `_audit` and in the process log.
     pub enabled: bool,
-    /// Age at which events expire, in nanoseconds. 0 means never.
+    /// Age at which events expire. `0s` means never. Requires `compactor.retention_enabled`.
+    ///
+    /// In nanoseconds.
     #[serde(with = "skald_config::units::nanos")]
     pub retention_period: i64,
-    /// The bytes per second of events that one account may cause in one process. 0 means no limit.
+    /// Bytes of events per second that one account may cause in one process, with a burst of 128 times that. Further
+    /// requests get 429. 0 means no limit.
     #[serde(with = "skald_config::units::bytes")]
     pub account_rate_limit: u64,
 }

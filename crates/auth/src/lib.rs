@@ -61,17 +61,20 @@ pub use users::UsersFileError;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuthConfig {
-    /// Path of the file with users, tokens and groups. May be empty.
+    /// File that defines users, tokens and groups. If neither this nor `auth.oidc.issuer` is set, requests need no
+    /// credentials.
     pub file: PathBuf,
-    /// Interval at which the file is polled for changes.
+    /// How often the file is checked for changes.
     #[serde(with = "skald_config::units::duration")]
     pub reload_period: Duration,
-    /// Whether `/metrics` is served without authentication. The router reads [`Config::metrics_open`].
+    /// Serve `/metrics` without credentials: `true`, `false`, or `auto`, which [closes it](access.md#authentication)
+    /// while a grant has selectors or `lbac.enabled` is set.
     pub metrics_open: MetricsOpen,
-    /// Allows any client to import entries from another store when multi-tenancy is enabled and `file` is not
-    /// set.
+    /// Allow every client that can push to [import](from-loki.md#import-existing-logs) old entries, bypassing age and
+    /// rate limits. Applies only when `auth_enabled` is `true` and `auth.file` is unset.
     pub imports_open: bool,
-    /// Allows authentication to be enabled although gossip or gRPC accepts processes without credentials.
+    /// Start with authentication enabled although processes without credentials can use gossip or gRPC; see [Securing a
+    /// cluster](cluster.md#securing-a-cluster).
     pub cluster_open: bool,
     /// The OpenID Connect provider whose tokens are accepted.
     pub oidc: OidcConfig,

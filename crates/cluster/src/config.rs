@@ -9,38 +9,43 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberlistConfig {
-    /// The member name of this process. If empty, the ingester's instance ID is used, or else the host name
-    /// with a random suffix.
+    /// Name of this member, which must be unique in the cluster. Also the ingester's name if `ingester.instance_id` is
+    /// unset.
+    ///
+    /// Default: the ingester's instance ID, otherwise the host name with a random suffix.
     pub node_name: String,
-    /// The UDP address that gossip listens on. Only the first entry is used. If empty,
-    /// `server.grpc_listen_address` is used.
+    /// Gossip listen address (UDP). If it is a list, the first item is used.
+    ///
+    /// Default: same as `server.grpc_listen_address`.
     pub bind_addr: Vec<String>,
-    /// The port that gossip listens on.
+    /// Gossip listen port.
     pub bind_port: u16,
-    /// The address advertised to other members. If empty, `common.instance_addr` is used, then the bind
-    /// address, then the source address of the route to `join_members`.
+    /// Address advertised to other members.
+    ///
+    /// Default: `common.instance_addr`, then the gossip listen address, then the outbound address.
     pub advertise_addr: String,
-    /// The gossip port advertised to other members; 0 means `bind_port`.
+    /// Gossip port advertised to other members.
+    ///
+    /// Default: same as `bind_port`.
     pub advertise_port: u16,
-    /// Seed members: `host`, `host:port` or `dns+host:port`. A host may resolve to many addresses, including
-    /// that of this process. Seeds are contacted periodically, so that a partitioned cluster merges again.
+    /// Seed members: `host`, `host:port` or `dns+host:port`. A name can resolve to several addresses, which may include
+    /// this process.
     pub join_members: Vec<String>,
-    /// The name of the cluster. This process ignores members of other clusters.
+    /// Cluster name. Members with a different label are ignored.
     pub cluster_label: String,
-    /// A file with the cluster's shared keys, one per line. The first key signs gossip packets and
-    /// authenticates gRPC calls, and those that no key verifies are rejected. If empty, all are accepted.
+    /// File with a key shared by all members. Gossip packets and gRPC calls without it are rejected; see [Securing a
+    /// cluster](cluster.md#securing-a-cluster).
     pub gossip_key_file: PathBuf,
-    /// The interval between gossip rounds. A shorter one propagates changes faster but sends more packets.
+    /// Interval between gossip rounds. A shorter interval propagates changes faster and sends more packets.
     #[serde(with = "skald_config::units::duration")]
     pub gossip_interval: Duration,
-    /// The interval at which `join_members` are resolved and contacted again.
+    /// How often `join_members` are resolved and contacted again.
     #[serde(with = "skald_config::units::duration")]
     pub rejoin_interval: Duration,
-    /// The time without a heartbeat after which a member is considered failed. A shorter timeout reroutes
-    /// reads and writes sooner, but may drop members that are only slow.
+    /// How long a member can be silent before it is considered failed.
     #[serde(with = "skald_config::units::duration")]
     pub failure_timeout: Duration,
-    /// How long a member that left or failed is still listed and probed.
+    /// How long a member that left or failed is still listed and contacted.
     #[serde(with = "skald_config::units::duration")]
     pub left_ingesters_timeout: Duration,
 }
@@ -95,22 +100,20 @@ impl MemberlistConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LifecyclerConfig {
-    /// The availability zone of this ingester. Replicas of a stream are placed in different zones if there
-    /// are enough zones.
+    /// Zone of this ingester. The replicas of a stream are placed in different zones.
     pub availability_zone: String,
-    /// The minimum time that a new ingester waits before accepting writes, so that it discovers all query
-    /// frontends. It then waits until they have discovered it. A value below the gossip propagation delay may
-    /// briefly hide entries from queries.
+    /// Minimum time that a new ingester spends discovering query frontends before it accepts pushes. It then waits
+    /// until all of them have seen it.
     #[serde(with = "skald_config::units::duration")]
     pub join_after: Duration,
-    /// On SIGTERM, flush all entries and unregister from the cluster. If disabled, shutdown is faster:
-    /// unflushed entries stay in the WAL and this ingester cannot serve them until it restarts.
+    /// Flush and leave the cluster on SIGTERM. If `false`, unflushed entries remain in the WAL and are replayed at the
+    /// next start.
     pub unregister_on_shutdown: bool,
-    /// The timeout of the flush on shutdown. Entries that are not flushed by then stay in the WAL, and the
-    /// ingester stays registered.
+    /// Timeout for flushing and leaving the cluster.
     #[serde(with = "skald_config::units::duration")]
     pub shutdown_timeout: Duration,
-    /// How long a leaving ingester waits for an unresponsive object store.
+    /// How long a leaving ingester waits for an unresponsive object store, for example one that was shut down first.
+    /// Unflushed entries remain in its WAL.
     #[serde(with = "skald_config::units::duration")]
     pub store_timeout: Duration,
 }

@@ -12,58 +12,59 @@ use skald_storage::day_index::DEFAULT_ID_FILTER_PERCENT;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// How often each tenant's table is checked for work. A shorter interval merges small blocks sooner. Each
-    /// check costs one small object store request per tenant.
+    /// How often each table is checked, which costs one small request. A shorter interval merges small blocks sooner.
     #[serde(with = "skald_config::units::duration")]
     pub compaction_interval: Duration,
-    /// The number of large merges that run concurrently, for one tenant or several. Each uses one core and an equal
-    /// share of `memory_budget`. 0 means one per core, but at most one per 128 MB of the budget.
+    /// Maximum concurrent large merges, for one table or several. Small jobs can [run beside
+    /// them](internals/compaction.md#scheduling). Each uses one core and an equal share of `memory_budget`. 0 means one
+    /// per core, but at most one per 128MB of the budget.
     pub max_compaction_parallelism: usize,
-    /// Memory for all rewrites of this process. A larger budget merges more blocks at a time and makes fewer,
-    /// larger requests.
+    /// Memory budget for all rewrites in the process; at least 32 MB per concurrent table. A larger budget merges more
+    /// blocks per pass, with fewer and larger requests.
     #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,
-    /// The target size of compacted blocks. Larger blocks mean fewer files to plan over. A query loads the
-    /// footer of each block that it opens, so smaller blocks make individual
-    /// queries cheaper.
+    /// Target size of compacted blocks. A query loads the footer of each block that it reads, about a tenth of the
+    /// block. Smaller blocks are cheaper to open; larger blocks mean fewer blocks to consider.
     #[serde(with = "skald_config::units::bytes")]
     pub target_block_bytes: u64,
-    /// The length of a slice, the time window that no compacted block crosses. Shorter slices let queries for
-    /// recent entries prune more blocks, but create more files. Must divide 24 hours evenly.
+    /// Length of a compaction time window (slice). Each compacted block holds entries of one slice. Shorter slices let
+    /// short queries prune more, but produce more blocks. Must divide 24 hours evenly. A day whose slices exceed 10 GB
+    /// uncompressed gets shorter ones.
     #[serde(with = "skald_config::units::duration")]
     pub slice_duration: Duration,
-    /// The minimum average size of the slices of a past day. Adjacent slices are coalesced until they reach
-    /// it, so a small day becomes a single block. A larger value creates fewer files, but a query for a few
-    /// hours of such a day reads more. 0 disables coalescing.
+    /// Minimum target size of the blocks of a completed day. Adjacent slices are merged until their blocks reach it, so
+    /// a low-volume day becomes one block. A larger value means fewer blocks, but a query over part of such a day reads
+    /// more. 0 never merges slices.
     #[serde(with = "skald_config::units::bytes")]
     pub min_block_bytes: u64,
-    /// The size budget for the columns of fields and structured metadata, as a percentage of the compressed lines and
-    /// structured metadata. A larger budget lets more queries run without reading lines. 0 disables field columns.
+    /// Storage budget for the columns of JSON and logfmt fields, as a percentage of the compressed data. Columns of
+    /// queried fields can use 1.5 times as much in addition. A larger budget lets more field queries avoid reading
+    /// lines. 0 disables field columns.
     pub field_columns_percent: u8,
-    /// Fields with priority for a field column, by the names that the `json` and `logfmt` stages extract.
+    /// Fields that get a column first, named as the `json` and `logfmt` stages extract them. They are followed by the
+    /// most queried fields and then the cheapest; see [field columns](internals/block.md#fields).
     pub preferred_field_columns: Vec<String>,
-    /// Fields that never get a column, for example because they are large and rarely queried.
+    /// Fields that never get a column.
     pub excluded_field_columns: Vec<String>,
-    /// The size budget for the ID filters of day indexes, as a percentage of the blocks. Logs with several IDs or a hash
-    /// in most lines need more, or a search for an ID opens many blocks that lack it. A filter takes only what it needs.
+    /// Storage budget for the ID filters of [day indexes](sizing.md#ids), as a percentage of the blocks. Raise it if
+    /// most lines have several IDs or a hash.
     pub id_filter_percent: f64,
-    /// The number of flushed blocks that triggers a merge. A smaller value keeps recent data in fewer blocks.
-    /// Each entry is rewritten just as often, but in more and smaller commits.
+    /// Number of flushed blocks that triggers a merge.
     pub min_blocks: usize,
-    /// How long after a slice has ended, and after its last entry has arrived, it is merged into final
-    /// blocks. A longer delay waits for more late entries, which would otherwise cost another rewrite.
+    /// Delay before the final compaction of a slice, measured from its end and from the arrival of its last entries. A
+    /// longer delay includes more late entries without another rewrite.
     #[serde(with = "skald_config::units::duration")]
     pub close_after: Duration,
-    /// How long a small amount of late entries may stay in separate blocks before it is merged into the final
-    /// blocks of its slice. A shorter delay causes more rewrites.
+    /// How long a small number of late entries can remain unmerged with the final blocks of their slice.
     #[serde(with = "skald_config::units::duration")]
     pub late_after: Duration,
-    /// How long vacuum keeps files that the table no longer references. This bounds how long a query may run,
-    /// and how long `skald table restore` can undo a rewrite.
+    /// Delay before files that were removed from a table are deleted. It bounds how far back `skald table restore` can
+    /// go and how long a query can run. A longer delay uses more storage, because compacted entries are stored twice in
+    /// the meantime.
     #[serde(with = "skald_config::units::duration")]
     pub retention_delete_delay: Duration,
-    /// How often vacuum lists a table's files to find unreferenced ones. Capped at a quarter of
-    /// `retention_delete_delay`.
+    /// How often a table's files are listed to find unreferenced ones. Capped at a quarter of `retention_delete_delay`,
+    /// which is 30 minutes by default.
     #[serde(with = "skald_config::units::duration")]
     pub vacuum_interval: Duration,
 }

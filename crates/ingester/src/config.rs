@@ -22,83 +22,81 @@ const LOKI_MAX_CHUNK_AGE: Duration = Duration::from_secs(2 * 3600);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// Instance ID used in commits and block names (characters `0-9A-Za-z._-`). If empty, a random ID is
-    /// generated and stored in the WAL directory.
+    /// Name of this ingester in commits and file names.
+    ///
+    /// Default: random, stored next to the WAL.
     pub instance_id: String,
     /// How the ingester joins and leaves a cluster.
     pub lifecycler: LifecyclerConfig,
     /// Write-ahead log settings.
     pub wal: WalConfig,
-    /// Epoch length: how long entries are buffered before a flush. Higher values produce fewer commits and
-    /// larger blocks, and need more memory and WAL space.
+    /// Length of an epoch: how long entries are buffered before they are flushed to the table. A longer interval
+    /// produces fewer, larger blocks, at the cost of more memory and a larger WAL.
     #[serde(with = "skald_config::units::duration")]
     pub flush_interval: Duration,
-    /// Grace period for late pushes after an epoch ends.
+    /// How long to wait for late pushes after an epoch ends.
     #[serde(with = "skald_config::units::duration")]
     pub flush_grace: Duration,
-    /// A tenant with fewer buffered bytes is carried over to later epochs, up to `max_flush_delay`, to avoid
-    /// tiny blocks.
+    /// A tenant with less buffered data is not flushed until a later epoch, for at most `max_flush_delay`.
     #[serde(with = "skald_config::units::bytes")]
     pub min_flush_bytes: u64,
-    /// Maximum time that a tenant below `min_flush_bytes` stays unflushed. Higher values retain more WAL.
+    /// Maximum delay of a flush for a tenant below `min_flush_bytes`. A longer delay retains more of the WAL on disk.
     #[serde(with = "skald_config::units::duration")]
     pub max_flush_delay: Duration,
-    /// Segment size that triggers a flush before the epoch ends. Capped at a third of `memory_budget`, or a
-    /// sixth with replication. Higher values produce larger blocks.
+    /// Buffered size at which a tenant is flushed before the epoch ends. At most a third of `memory_budget`.
     #[serde(with = "skald_config::units::bytes")]
     pub segment_target_bytes: u64,
-    /// Memory for unflushed entries, in-flight pushes, and blocks being built (see `concurrent_flushes`).
-    /// When it is exhausted, pushes wait for `memory_wait` and are then rejected with 429.
+    /// Memory budget for unflushed entries and for blocks being written. Each of `concurrent_flushes` takes a quarter
+    /// of `segment_target_bytes` plus 2 MB, limited to a quarter of the budget. When it is exhausted, pushes wait and
+    /// then fail with 429.
     #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,
-    /// How long a push waits for memory before it is rejected.
+    /// How long a push waits for this budget.
     #[serde(with = "skald_config::units::duration")]
     pub memory_wait: Duration,
-    /// Maximum number of concurrent large flushes. Each uses one core and reserves a quarter of
-    /// `segment_target_bytes` plus 2 MiB from `memory_budget`. Eight small flushes count as one large flush.
+    /// Maximum concurrent large flushes; eight small flushes count as one. A large flush uses one core and the memory
+    /// for the blocks that it writes.
     pub concurrent_flushes: usize,
-    /// Timeout of `POST /flush`. The response then lists the unflushed tenants, and their flushes continue in
+    /// How long `POST /flush` waits before it responds with the data that is still unflushed. The flushes continue in
     /// the background.
     #[serde(with = "skald_config::units::duration")]
     pub flush_wait: Duration,
-    /// Maximum backoff delay between retries of a failed flush.
+    /// Maximum backoff between retries of a failed flush.
     #[serde(with = "skald_config::units::duration")]
     pub flush_op_backoff_max: Duration,
-    /// Whether flushed blocks get field columns, as compacted blocks do. Without them, flushes use less CPU, but
-    /// queries on the fields of recent data parse every line.
+    /// Write [field columns](internals/block.md#fields) when flushing, not only during compaction. Without them,
+    /// flushes use less CPU, but queries on JSON and logfmt fields of recent data parse every line.
     pub field_columns: bool,
-    /// A flush that fails to commit for this long is rewritten under a new block name, because vacuum could
-    /// otherwise delete the first file as an orphan. At most a quarter of `compactor.retention_delete_delay`.
+    /// A flush that cannot be committed within this time is abandoned and written again under a new name. At most a
+    /// quarter of `compactor.retention_delete_delay`.
     #[serde(with = "skald_config::units::duration")]
     pub flush_abandon_after: Duration,
-    /// How long the second replica of a stream waits, after sealing a segment, for the first replica to flush
-    /// the stream. The third replica waits twice as long. Lower values recover from failures sooner, but
-    /// write more duplicates when replicas are slow. No effect without replication.
+    /// How long a stream's second replica waits for the first to flush before taking over. The third waits twice as
+    /// long. A shorter time recovers from failures sooner, but writes more duplicates when ingesters are slow. No
+    /// effect with replication factor 1.
     #[serde(with = "skald_config::units::duration")]
     pub takeover_after: Duration,
-    /// Minimum interval between write-through flushes, which acknowledge pushes that lack a quorum. Each
-    /// flush writes one block and one commit for one tenant; tenants are served round-robin. Lower values
-    /// reduce push latency, but cause more object store requests and more small blocks.
+    /// Minimum interval between `distributor.write_through` flushes. Each writes a block and a commit for one tenant,
+    /// in round-robin order. A shorter interval lowers push latency, but causes more object store requests and more
+    /// small blocks.
     #[serde(with = "skald_config::units::duration")]
     pub write_through_interval: Duration,
-    /// How long a write-through push waits for its commit before it is rejected with 503. Should be shorter
-    /// than `ingester_client.remote_timeout`.
+    /// How long a write-through push waits for its commit before it fails with 503. Keep it below
+    /// `ingester_client.remote_timeout` and your clients' timeout.
     #[serde(with = "skald_config::units::duration")]
     pub write_through_wait: Duration,
-    /// Sets the out-of-order window, as in Loki: an entry may be up to half this duration older than the
-    /// newest entry of its stream. 0 means no window, or Loki's default for tenants with `loki_strict`.
+    /// Twice the out-of-order window: an entry may be older than the newest entry of its stream by half of this value.
+    /// 0 disables the window, except with `loki_strict`, where it means `2h`.
     #[serde(with = "skald_config::units::duration")]
     pub max_chunk_age: Duration,
-    /// A stream without pushes for this long is no longer counted as active, and its out-of-order window is
-    /// reset.
+    /// Time without a push after which a stream is no longer active.
     #[serde(with = "skald_config::units::duration")]
     pub chunk_idle_period: Duration,
-    /// Maximum number of rejected entries per stream that an error lists individually.
+    /// Maximum rejected entries per stream that are listed in an error response.
     pub max_returned_stream_errors: usize,
-    /// Maximum number of concurrent in-memory queries; further queries wait. Each may use one core.
+    /// Maximum concurrent queries over in-memory entries. Each can use one core.
     pub concurrent_queries: usize,
-    /// Size of each of a live tail's two buffers: one before and one after its query is applied. When a slow
-    /// client fills a buffer, entries are dropped and the client is notified.
+    /// Buffer size per live tail. If the client is too slow, entries that do not fit are dropped and reported to it.
     #[serde(with = "skald_config::units::bytes")]
     pub tail_buffer_bytes: u64,
 }

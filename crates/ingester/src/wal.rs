@@ -66,28 +66,30 @@ pub enum CorruptAction {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WalConfig {
-    /// Enables the WAL. Without it, a crash loses all unflushed entries.
+    /// Enable the write-ahead log. Without it, a crash loses all unflushed entries.
     pub enabled: bool,
-    /// The WAL directory. Must not be shared with another ingester.
+    /// WAL directory. Ingesters cannot share one.
+    ///
+    /// Default: `wal` under `path_prefix`.
     pub dir: PathBuf,
-    /// Sync records to disk before acknowledging them. Disabling this is faster on slow disks. A process
-    /// crash then still loses nothing, but a power failure or kernel crash loses acknowledged entries.
+    /// Sync the WAL to disk before acknowledging a push. If `false`, acknowledged entries survive a process crash but
+    /// not a power failure.
     pub fsync: bool,
-    /// Target size of a segment file in bytes. Smaller files are deleted sooner, at the cost of more file
-    /// creations.
+    /// Size of a WAL segment file. Smaller files can be deleted sooner.
     #[serde(with = "skald_config::units::bytes")]
     pub segment_bytes: u64,
-    /// Capacity of the write queue in bytes. A full queue applies backpressure to pushes.
+    /// Memory budget for pushes queued for the WAL writer.
     #[serde(with = "skald_config::units::bytes")]
     pub queue_bytes: u64,
-    /// Above this total size in bytes, the tenants that pin the oldest segment files are flushed early.
+    /// WAL size above which the tenants that pin the oldest segment files are flushed early. When the WAL exceeds it by
+    /// `ingester.memory_budget`, pushes of tenants that cannot flush fail with 429.
     #[serde(with = "skald_config::units::bytes")]
     pub size_target_bytes: u64,
-    /// How to handle corruption at startup that a crash cannot explain.
+    /// Action on corruption that a crash cannot explain: `refuse` fails startup, `skip` discards the corrupt records.
     pub corrupt_action: CorruptAction,
-    /// Flush all entries at shutdown. Otherwise the next startup replays them from the WAL.
+    /// Flush all entries before exiting. If `false`, the WAL is replayed at the next start.
     pub flush_on_shutdown: bool,
-    /// Memory usage in bytes that triggers a flush during replay. Capped at 75% of `ingester.memory_budget`.
+    /// Memory usage at which the ingester flushes during WAL replay. At most three quarters of `memory_budget`.
     #[serde(with = "skald_config::units::bytes")]
     pub replay_memory_ceiling: u64,
 }

@@ -25,149 +25,188 @@ pub const MAX_LINE_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Sustained ingestion rate in MiB per second. Negative means unlimited. With 0, as in Loki, all
-    /// pushes are rejected once the burst is used up.
+    /// Ingestion rate limit for lines and structured metadata, in MB (2^20 bytes) per second. Pushes above it fail with
+    /// 429. A negative value disables the limit.
     pub ingestion_rate_mb: f64,
-    /// Ingestion burst size in MiB.
+    /// Burst size of the ingestion rate limit, in MB. If you set only the rate or the burst size, the other is
+    /// [derived](limits.md#rate-limits).
     pub ingestion_burst_size_mb: f64,
-    /// Whether the rate limit applies per distributor or across the cluster.
+    /// `global` divides the rate among the distributors. `local` applies the full rate on each. The full burst always
+    /// applies on each distributor.
     pub ingestion_rate_strategy: RateStrategy,
-    /// Shuffle shard size: the tenant's number of ingesters, at least the replication factor. 0 means all.
+    /// Number of ingesters that receive the tenant's entries, spread evenly across zones (shuffle sharding). 0 uses all
+    /// ingesters. The shard is always large enough for the replication factor.
     pub ingestion_tenant_shard_size: usize,
-    /// Maximum label name length in bytes.
+    /// Maximum length of a label name, in bytes.
     pub max_label_name_length: usize,
-    /// Maximum label value length in bytes.
+    /// Maximum length of a label value, in bytes.
     pub max_label_value_length: usize,
-    /// Maximum number of labels per stream, excluding a `service_name` added by Skald.
+    /// Maximum labels per stream, excluding a `service_name` added by Skald.
     pub max_label_names_per_series: usize,
-    /// Rejects entries older than `reject_old_samples_max_age`.
+    /// Reject entries older than `reject_old_samples_max_age`.
     pub reject_old_samples: bool,
-    /// Maximum entry age for `reject_old_samples`, in nanoseconds.
+    /// Maximum age of an entry when it is pushed.
+    ///
+    /// In nanoseconds.
     pub reject_old_samples_max_age: i64,
-    /// How far in the future an entry's timestamp may be, in nanoseconds.
+    /// How far in the future a timestamp may be.
+    ///
+    /// In nanoseconds.
     pub creation_grace_period: i64,
-    /// Maximum line length in bytes. 0 means unlimited.
+    /// Maximum size of a line. 0 disables the limit.
     pub max_line_size: usize,
-    /// Truncates oversized lines instead of rejecting them.
+    /// Truncate longer lines instead of rejecting them.
     pub max_line_size_truncate: bool,
-    /// Suffix appended to truncated lines. Counts toward `max_line_size`.
+    /// Suffix appended to truncated lines. It counts toward `max_line_size`.
     pub max_line_size_truncate_identifier: String,
-    /// Adds 1 ns to an entry's timestamp if its stream's previous entry has the same one but another line.
+    /// Add one nanosecond to an entry that has the same timestamp as the previous entry but a different line.
     pub increment_duplicate_timestamp: bool,
-    /// Accepts structured metadata.
+    /// Accept entries with structured metadata.
     pub allow_structured_metadata: bool,
-    /// Maximum bytes of structured metadata per entry.
+    /// Maximum size of structured metadata per entry.
     pub max_structured_metadata_size: usize,
-    /// Maximum number of structured metadata pairs per entry.
+    /// Maximum structured metadata pairs per entry.
     pub max_structured_metadata_entries_count: usize,
-    /// Maximum number of active streams per ingester. 0 means unlimited.
+    /// Maximum active streams per ingester. 0 disables the limit.
     pub max_streams_per_user: usize,
-    /// Maximum number of active streams across all ingesters. 0 means unlimited.
+    /// Maximum active streams across the cluster. Each ingester enforces its share: the limit times the replication
+    /// factor, divided by the number of ingesters. 0 disables the limit.
     pub max_global_streams_per_user: usize,
-    /// Rate limit per stream and ingester, in bytes per second. 0 means unlimited.
+    /// Rate limit per stream, per second. 0 disables the limit.
     pub per_stream_rate_limit: usize,
-    /// Burst size per stream in bytes.
+    /// Burst size per stream. If you set only the rate or the burst size, the other is
+    /// [derived](limits.md#rate-limits).
     pub per_stream_rate_limit_burst: usize,
-    /// Labels from which to derive a missing `service_name`, in priority order. An empty list disables this.
+    /// Labels from which `service_name` is derived for streams that lack it. The first label present is used. An empty
+    /// list disables this.
     pub discover_service_name: Vec<String>,
-    /// Adds `detected_level` as structured metadata.
+    /// Add the structured metadata `detected_level` to every entry; see [Level detection](limits.md#level-detection).
     pub discover_log_levels: bool,
-    /// Names of labels, metadata and line fields that hold the log level, in priority order.
+    /// Names of the labels, structured metadata, and JSON or logfmt fields that hold the level, in addition to the
+    /// [built-in ones](limits.md#level-detection).
     pub log_level_fields: Vec<String>,
-    /// Maximum JSON nesting depth to search for a level field. 0 means unlimited.
+    /// Maximum nesting depth at which JSON lines are searched for these fields. 0 disables the limit.
     pub log_level_from_json_max_depth: usize,
     /// Sharding of streams whose rate is too high for one ingester.
     pub shard_streams: ShardStreams,
-    /// Rejects pushes until this timestamp, in Unix nanoseconds. 0 disables blocking.
+    /// Reject pushes until this time (RFC 3339).
+    ///
+    /// Default: not blocked.
+    ///
+    /// In Unix nanoseconds, or 0.
     pub block_ingestion_until: i64,
-    /// HTTP status for pushes blocked by `block_ingestion_until`. With 200 they are dropped silently.
+    /// HTTP status for blocked pushes. With 200, they are dropped silently.
     pub block_ingestion_status_code: u16,
-    /// Per policy, rejects streams until this time, in Unix nanoseconds. `*` matches those without a policy.
+    /// `policy: time`. Reject a policy's streams until the given time. `"*"` matches streams without a policy.
+    ///
+    /// In Unix nanoseconds.
     pub block_ingestion_policy_until: BTreeMap<String, i64>,
-    /// The selectors that assign streams to each policy.
+    /// `policy: [{selector, priority}]`. Assigns streams to policies.
     pub policy_stream_mapping: BTreeMap<String, Vec<PolicySelector>>,
-    /// Labels that every stream must have.
+    /// Labels required on every stream.
     pub enforced_labels: Vec<String>,
-    /// Additional required labels per policy. `*` matches streams without a policy.
+    /// `policy: [labels]`. Additional labels required on a policy's streams.
     pub policy_enforced_labels: BTreeMap<String, Vec<String>>,
     /// Which OpenTelemetry attributes become labels, become structured metadata, or are dropped.
     pub otlp_config: OtlpConfig,
-    /// Accepts out-of-order entries, within the out-of-order window if there is one.
+    /// Accept [out-of-order entries](limits.md#late-entries).
     pub unordered_writes: bool,
 
-    /// Maximum number of entries that a log query may request.
+    /// Maximum `limit` of a log query.
     pub max_entries_limit_per_query: usize,
-    /// Maximum query time range in nanoseconds. 0 means unlimited.
+    /// Maximum time range of a query, and of each range selector in it. 0 disables the limit.
+    ///
+    /// In nanoseconds.
     pub max_query_length: i64,
-    /// How far back a query may read, in nanoseconds. 0 means unlimited.
+    /// Maximum age of the entries that a query can read. 0 disables the limit.
+    ///
+    /// In nanoseconds.
     pub max_query_lookback: i64,
-    /// Maximum `[range]` interval in nanoseconds. 0 means unlimited.
+    /// Maximum `[range]` of a range aggregation. 0 disables the limit.
+    ///
+    /// In nanoseconds.
     pub max_query_range: i64,
-    /// Maximum number of series in a metric query result. 0 means unlimited.
+    /// Maximum series returned by a metric query. 0 disables the limit.
     pub max_query_series: usize,
-    /// Maximum number of concurrent tasks of a log query that no line index serves.
+    /// Maximum concurrent tasks of a log query that no line index serves. Other queries send one task to each querier.
     pub max_query_parallelism: usize,
-    /// Maximum uncompressed bytes that a query may read. 0 means unlimited.
+    /// Maximum uncompressed bytes read by a query. 0 disables the limit.
     pub max_query_bytes_read: u64,
-    /// Maximum uncompressed bytes that a query may read per querier. 0 means unlimited.
+    /// Maximum uncompressed bytes read by a query, per querier in the cluster. 0 disables the limit.
     pub max_querier_bytes_read: u64,
-    /// Maximum number of streams that a selector may match. 0 means unlimited.
+    /// Maximum streams matched by a selector. 0 disables the limit.
     pub cardinality_limit: usize,
-    /// Labels that every selector of a query must have a matcher for.
+    /// Labels for which every selector must have a matcher.
     pub required_labels: Vec<String>,
-    /// Minimum number of matchers in every selector of a query.
+    /// Minimum matchers per selector.
     pub minimum_labels_number: usize,
-    /// Queries to reject.
+    /// Queries to reject, as `[{pattern, regex, hash, types}]`.
     pub blocked_queries: Vec<BlockedQuery>,
-    /// Query timeout in nanoseconds.
+    /// Query timeout.
+    ///
+    /// In nanoseconds.
     pub query_timeout: i64,
-    /// Returns partial results with a warning, instead of an error, when too few ingesters respond.
+    /// Return partial results with a warning, instead of an error, if too few ingesters respond or a block is corrupt.
+    /// Skald only.
     pub query_partial_data: bool,
-    /// Split interval for metric range queries, in nanoseconds. If positive, the start is aligned to the minute
-    /// at most, or with `loki_strict` to the step.
+    /// If positive, the [points of metric queries are aligned](limits.md#alignment-of-steps). It has no other effect.
+    ///
+    /// In nanoseconds.
     pub split_queries_by_interval: i64,
-    /// Maximum number of concurrent tail requests.
+    /// Maximum concurrent live tails.
     pub max_concurrent_tail_requests: usize,
-    /// Maximum number of stream matchers per query.
+    /// Maximum matchers per selector.
     pub max_streams_matchers_per_query: usize,
-    /// Enables the `index/volume` endpoints.
+    /// Enable `index/volume` and `index/volume_range`.
     pub volume_enabled: bool,
-    /// Maximum number of series in a volume result. 0 means unlimited.
+    /// Maximum series returned by a volume request. 0 disables the limit.
     pub volume_max_series: usize,
 
-    /// Age at which entries expire, in nanoseconds. 0 means never.
+    /// [Retention](retention.md) period. 0 keeps entries forever. Requires `compactor.retention_enabled`.
+    ///
+    /// In nanoseconds.
     pub retention_period: i64,
-    /// Per-stream overrides of `retention_period`.
+    /// Per-stream retention rules, each with `selector`, `priority` (default 0) and `period` (at least 24h). The
+    /// highest priority wins, then the shortest period.
     pub retention_stream: Vec<StreamRetention>,
-    /// Maximum stored bytes. Above it, the oldest blocks expire. 0 means unlimited.
+    /// Stored size per tenant above which the oldest blocks expire. 0 disables the limit. Skald only.
     pub retention_bytes: u64,
-    /// How the tenant's delete requests are applied.
+    /// `filter-and-delete`, `filter-only` (deleted entries are hidden from queries but remain stored) or `disabled`
+    /// (delete requests fail with 403).
     pub deletion_mode: DeletionMode,
 
-    /// Maximum number of rules per rule group. 0 means unlimited.
+    /// Maximum rules per rule group. 0 disables the limit.
     pub ruler_max_rules_per_rule_group: usize,
-    /// Maximum number of rule groups. 0 means unlimited.
+    /// Maximum rule groups. 0 disables the limit.
     pub ruler_max_rule_groups_per_tenant: usize,
-    /// Evaluation delay in nanoseconds, so that rules see late entries. A rule group can override it.
+    /// Offset that shifts rule queries into the past so that they include late entries. A group's `query_offset`
+    /// overrides it.
+    ///
+    /// In nanoseconds.
     pub ruler_evaluation_delay_duration: i64,
-    /// Per-tenant Alertmanager settings of `ruler`, as JSON. Empty if not overridden.
+    /// Per-tenant Alertmanager settings. Takes `alertmanager_url` and the notification keys that follow it in
+    /// [`ruler`](#ruler).
+    ///
+    /// As JSON, or empty.
     pub ruler_alertmanager_config: Secret,
-    /// Per-tenant `ruler.remote_write.clients` settings, as JSON. Empty if not overridden.
+    /// Per-tenant remote write endpoints, as `name: {url: …}` with the keys of
+    /// [`ruler.remote_write.clients`](#rulerremote_write).
+    ///
+    /// As JSON, or empty.
     pub ruler_remote_write_config: Secret,
-    /// Disables remote write for the tenant's rules.
+    /// Disable remote write for the tenant's rules.
     pub ruler_remote_write_disabled: bool,
 
-    /// Names of the limits that the `drilldown-limits` endpoint exposes.
+    /// Limits that `/loki/api/v1/drilldown-limits` exposes.
     pub tenant_limits_allow_publish: Vec<String>,
 
-    /// The approximate aggregations that are enabled with `loki_strict`. Otherwise all are.
+    /// With `loki_strict`, the approximate aggregations to enable: `approx_topk`, `approx_count_distinct`. Otherwise
+    /// both are always enabled.
     pub shard_aggregations: Vec<String>,
 
-    /// Strict Loki compatibility. Rejects the queries that Loki rejects (match-all selectors, log queries
-    /// with a trailing range) with Loki's messages, and reproduces Loki's bugs in query results. Also rounds
-    /// volumes to KiB per stream and block or segment, so small streams report zero bytes. Pushes get Loki's
-    /// out-of-order window, and are rejected if they exceed a burst size. In a configuration, it also selects
-    /// the defaults of [`Limits::loki`].
+    /// Use [Loki's default limits](limits.md#defaults). Reject queries that Skald supports but Loki does not: selectors
+    /// that match all streams, and log queries that end in a range. Also reproduce [Loki's bugs in query
+    /// results](logql.md). Skald only.
     pub loki_strict: bool,
 }
 

@@ -69,17 +69,16 @@ type Reply<T> = GrpcResult<Response<T>>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientConfig {
-    /// The timeout for establishing a connection.
+    /// Connection timeout.
     #[serde(with = "skald_config::units::duration")]
     pub connect_timeout: Duration,
-    /// The timeout of a push. A lower value fails over from a slow peer sooner; a higher one avoids retries
-    /// when disks are slow.
+    /// Timeout for a push to an ingester. A shorter timeout makes distributors abandon slow ingesters sooner.
     #[serde(with = "skald_config::units::duration")]
     pub remote_timeout: Duration,
-    /// The timeout of one query task. A tenant's `query_timeout` may end the query earlier.
+    /// Timeout for one query task. The tenant's `query_timeout` can end the query earlier.
     #[serde(with = "skald_config::units::duration")]
     pub query_timeout: Duration,
-    /// The timeout of an explicit flush request.
+    /// Timeout for a flush request.
     #[serde(with = "skald_config::units::duration")]
     pub flush_timeout: Duration,
 }

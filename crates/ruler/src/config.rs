@@ -13,43 +13,47 @@ use skald_push::settings::{Authorization, BasicAuth, OAuth2, TlsConfig, parse_ur
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// Enables the rules and alerts HTTP API.
+    /// Enable the rule and alert endpoints.
     pub enable_api: bool,
-    /// Prefix of the `rule_group` metric label. Unlike Loki, Skald writes no files to this path.
+    /// Prefix of rule group names in metrics, as in Loki. Skald stores no files there.
     pub rule_path: PathBuf,
-    /// Default evaluation interval, for rule groups that do not set their own.
+    /// Evaluation interval of rule groups that do not set one.
     #[serde(with = "skald_config::units::duration")]
     pub evaluation_interval: Duration,
-    /// How often the rule store is polled. Changes made through the API apply immediately.
+    /// How often rule storage is polled for changes. Changes made through the API apply immediately.
     #[serde(with = "skald_config::units::duration")]
     pub poll_interval: Duration,
-    /// Maximum number of concurrent rule queries. Higher values evaluate groups faster but compete with other
-    /// queries.
+    /// Maximum concurrent rule queries. A higher value evaluates many groups faster, but leaves less capacity for other
+    /// queries. A tenant with no running query may exceed it by one, up to twice the limit in total. Skald only.
     pub max_concurrent: usize,
-    /// Memory for the rule groups, alerts, recorded series and outgoing queues of all tenants, in bytes.
+    /// Memory for the rule groups, alerts, recorded series and outgoing queues of all tenants; see [rule
+    /// limits](limits.md#rules). Skald only.
     #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,
-    /// How far back missed evaluations are backfilled, for example after a restart. Older ones are skipped.
+    /// Maximum age of missed evaluations that are backfilled, for example after a restart.
     #[serde(with = "skald_config::units::duration")]
     pub for_outage_tolerance: Duration,
-    /// Minimum `for` duration at which a new alerting rule looks back: the time for which its condition
-    /// already held counts toward `for`.
+    /// A new alerting rule whose `for` is at least this long is evaluated retroactively, so time during which its
+    /// condition already held counts toward `for`.
     #[serde(with = "skald_config::units::duration")]
     pub for_grace_period: Duration,
-    /// Minimum time before an unchanged alert is resent to Alertmanager.
+    /// Minimum interval before an alert is sent again.
     #[serde(with = "skald_config::units::duration")]
     pub resend_delay: Duration,
-    /// Comma-separated tenants whose rules are evaluated; empty means all.
+    /// Comma-separated tenants whose rules are evaluated.
+    ///
+    /// Default: all.
     pub enabled_tenants: String,
-    /// Comma-separated tenants whose rules are not evaluated.
+    /// Tenants whose rules are not evaluated.
     pub disabled_tenants: String,
-    /// Base URL of Grafana or Skald's web UI, for links in alerts.
+    /// URL of Grafana or Skald, used for links in alerts and in templates, without its user information, query and
+    /// fragment. A URL with `@` after the host is ignored; write `%40`.
     pub external_url: SecretUrl,
-    /// UID of the Grafana data source that those links open.
+    /// UID of the Grafana data source that these links open.
     pub datasource_uid: String,
-    /// Labels added to outgoing alerts. They do not override an alert's own labels.
+    /// Labels added to outgoing alerts, as `name: value`.
     pub external_labels: BTreeMap<String, String>,
-    /// Number of recent matching log lines to attach to each alert as the `lines` annotation; 0 disables it.
+    /// Number of the most recent matching lines attached to an alert as the annotation `lines`. Skald only.
     pub alert_lines: usize,
     /// Notifier settings.
     #[serde(flatten)]
@@ -120,19 +124,19 @@ impl Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertmanagerConfig {
-    /// Comma-separated Alertmanager URLs. Every alert is posted to `<url>/api/v2/alerts` on each.
+    /// Comma-separated Alertmanager URLs. Every alert is sent to all of them.
     pub alertmanager_url: SecretUrl,
-    /// Sends alerts to every address that a URL's host name resolves to. A name like
-    /// `_http._tcp.alertmanager` is resolved as a DNS SRV record.
+    /// Resolve the URL's host name or SRV record (`http://_web._tcp.alertmanager`) and send alerts to every resulting
+    /// host.
     pub enable_alertmanager_discovery: bool,
-    /// How often DNS discovery is refreshed.
+    /// Interval between these DNS lookups.
     #[serde(with = "skald_config::units::duration")]
     pub alertmanager_refresh_interval: Duration,
-    /// Relabeling rules applied to outgoing alerts.
+    /// Relabeling rules that modify or drop outgoing alerts.
     pub alert_relabel_configs: Vec<RelabelConfig>,
-    /// Maximum number of queued alerts per Alertmanager. On overflow the oldest are dropped.
+    /// Maximum queued alerts per Alertmanager.
     pub notification_queue_capacity: usize,
-    /// Timeout for one request to Alertmanager.
+    /// Timeout for a request to Alertmanager.
     #[serde(with = "skald_config::units::duration")]
     pub notification_timeout: Duration,
     /// TLS and authentication settings.
@@ -161,11 +165,15 @@ pub struct AlertmanagerClient {
     pub tls_cert_path: PathBuf,
     /// Path to the client certificate's private key.
     pub tls_key_path: PathBuf,
-    /// Path to the CA certificates. Defaults to the system's root certificates.
+    /// CA certificates for verifying Alertmanager.
+    ///
+    /// Default: system roots.
     pub tls_ca_path: PathBuf,
-    /// Expected name in the server certificate. Defaults to the URL's host.
+    /// Name expected in Alertmanager's certificate.
+    ///
+    /// Default: the host in the URL.
     pub tls_server_name: String,
-    /// Disables server certificate verification.
+    /// Skip certificate verification.
     pub tls_insecure_skip_verify: bool,
     /// Basic auth username. Credentials in the URL take precedence.
     pub basic_auth_username: String,
@@ -184,13 +192,16 @@ pub struct AlertmanagerClient {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KubernetesConfig {
-    /// Loads rules from the cluster's `PrometheusRule`, `AlertingRule` and `RecordingRule` objects.
+    /// Also load rules from Kubernetes resources; see [rule sources](alerting.md#where-rules-come-from). Skald only.
     pub enabled: bool,
-    /// Label selector for the objects; empty selects all.
+    /// Label selector that filters these resources.
     pub rule_selector: String,
-    /// Tenant for objects that do not specify one. Defaults to the tenant used in single-tenant mode.
+    /// Tenant of resources that do not specify one.
+    ///
+    /// Default: same as `no_auth_tenant`.
     pub tenant: String,
-    /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
+    /// Kubeconfig file for connecting to the API server. Not needed in a pod. Supports `exec` credential plugins, as
+    /// used by EKS and GKE.
     pub kubeconfig: PathBuf,
 }
 
@@ -198,12 +209,14 @@ pub struct KubernetesConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WalConfig {
-    /// WAL directory. Defaults to `ruler-wal` under `common.path_prefix`.
+    /// Directory that buffers samples for remote write.
+    ///
+    /// Default: `ruler-wal` under `common.path_prefix`.
     pub dir: PathBuf,
-    /// Maximum age of unsent samples. Older samples are dropped.
+    /// Maximum age of buffered samples. Older samples are dropped.
     #[serde(with = "skald_config::units::duration")]
     pub max_age: Duration,
-    /// Maximum WAL size per tenant, in bytes. On overflow the oldest samples are dropped.
+    /// Maximum size of buffered samples per tenant. Skald only.
     #[serde(with = "skald_config::units::bytes")]
     pub max_size: u64,
 }
@@ -218,11 +231,11 @@ impl Default for WalConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RemoteWriteConfig {
-    /// Enables remote write.
+    /// Send the series that rules produce to remote write endpoints.
     pub enabled: bool,
-    /// Remote write clients, keyed by an arbitrary name. Each receives every series.
+    /// Endpoints, as `name: {url: …}` with the keys of Prometheus's `remote_write`.
     pub clients: BTreeMap<String, WriteClientConfig>,
-    /// Sends the tenant ID in the `X-Scope-OrgID` header.
+    /// Send the tenant in the `X-Scope-OrgID` header.
     pub add_org_id_header: bool,
 }
 

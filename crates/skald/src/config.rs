@@ -70,12 +70,12 @@ pub(crate) fn env_var(name: &str) -> Option<String> {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Config {
-    /// The roles of this process: `all`, or a comma-separated list.
+    /// Roles that this process runs.
     pub(crate) target: String,
-    /// Requires a tenant ID in the `X-Scope-OrgID` header. Defaults to `false` (`true` in Loki), so that
-    /// Skald works without a configuration file.
+    /// Require the tenant header `X-Scope-OrgID` on every request. Loki defaults to `true`; Skald's default lets it run
+    /// without a configuration file.
     pub(crate) auth_enabled: bool,
-    /// The tenant of all requests when `auth_enabled` is off.
+    /// Tenant of all requests when `auth_enabled` is `false`.
     pub(crate) no_auth_tenant: String,
     /// Users and their permissions.
     pub(crate) auth: skald_auth::AuthConfig,

@@ -14,34 +14,36 @@ use crate::signin::parse_redirect_url;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct OidcConfig {
-    /// The provider's URL, exactly as in the `iss` claim. An empty string disables OpenID Connect.
+    /// URL of the OpenID Connect provider, exactly as in the `iss` claim of its tokens. Setting it enables
+    /// authentication.
     pub issuer: String,
-    /// The accepted values of the `aud` claim, in addition to `client_id`.
+    /// Accepted values of the `aud` claim, in addition to `client_id`. One of the two is required.
     pub audiences: Vec<String>,
-    /// The client that signs users in to the web UI. An empty string disables sign-in.
+    /// Client that signs users in to the web UI.
     pub client_id: String,
     /// The secret of that client. A public client has none.
     pub client_secret: Secret,
     /// A file that contains `client_secret`.
     pub client_secret_file: PathBuf,
-    /// The scopes that sign-in requests.
+    /// Scopes that sign-in requests.
     pub scopes: Vec<String>,
-    /// The public URL of `/auth/callback`. If it is empty, it is derived from each request.
+    /// Public URL of `/auth/callback`. By default it is [derived from the request](sso.md#behind-a-proxy).
     pub redirect_url: String,
-    /// A PEM file with the CA certificates to trust for the provider. Defaults to the system roots.
+    /// PEM file with the CA certificates to trust for the provider, in place of the system's.
     pub ca_file: PathBuf,
-    /// Allows a provider without TLS on an address other than loopback.
+    /// Allow a provider without TLS on an address other than loopback. Anyone on the network path can then forge
+    /// tokens.
     pub insecure_allow_http: bool,
-    /// Interval at which the provider's signing keys are fetched.
+    /// How often the provider's signing keys are fetched. A revoked key is accepted for up to this long.
     #[serde(with = "skald_config::units::duration")]
     pub keys_refresh_period: Duration,
-    /// The claim that names the account.
+    /// Claim that names the account.
     pub name_claim: String,
-    /// The claim that lists the account's groups, which the users file maps to grants.
+    /// Claim that lists the account's groups, which `groups` in `auth.file` maps to grants.
     pub groups_claim: String,
-    /// A claim that lists tenants in which the account has `tenant_permissions`. May be empty.
+    /// Claim that lists tenants in which the account has `tenant_permissions`.
     pub tenants_claim: String,
-    /// The permissions in the tenants of `tenants_claim`.
+    /// Permissions in the tenants of `tenants_claim`.
     pub tenant_permissions: Vec<Permission>,
 }
 

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 pub struct OtlpConfig {
     /// Rules for resource attributes.
     pub resource_attributes: ResourceAttributes,
-    /// Rules for scope attributes, which cannot become labels.
+    /// Rules for scope attributes, in the same format.
     pub scope_attributes: Vec<AttributeRule>,
-    /// Rules for log record attributes.
+    /// Rules for log record attributes, in the same format.
     pub log_attributes: Vec<AttributeRule>,
-    /// Stores a record's severity text as the label `severity_text`.
+    /// Store the severity text as a label.
     pub severity_text_as_label: bool,
 }
 
@@ -20,9 +20,10 @@ pub struct OtlpConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResourceAttributes {
-    /// Disables the default list of attributes that become labels.
+    /// Do not convert Loki's default set of resource attributes to labels.
     pub ignore_defaults: bool,
-    /// The first matching rule applies. These rules take precedence over the defaults.
+    /// Rules for resource attributes, as `[{action, attributes, regex}]`. The action is `index_label`,
+    /// `structured_metadata` or `drop`. The first matching rule applies.
     pub attributes_config: Vec<AttributeRule>,
 }
 

@@ -17,15 +17,14 @@ pub enum RateStrategy {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ShardStreams {
-    /// Enables sharding. Off by default, unlike in Loki: Skald writes and searches one high-rate stream as
-    /// efficiently as several, and the extra label is visible to users. Needed only to spread a stream across
-    /// ingesters.
+    /// Shard streams that exceed `shard_streams.desired_rate` by adding the label `__stream_shard__`.
     pub enabled: bool,
-    /// Logs each sharding decision.
+    /// Log each time a stream is sharded.
     pub logging_enabled: bool,
     /// Target rate per shard, in bytes per second.
     pub desired_rate: u64,
-    /// Lifts the out-of-order window. Loki splits streams by time to this end, which Skald does not need.
+    /// Lift the out-of-order window that `ingester.max_chunk_age` or `loki_strict` sets. Unlike in Loki, this adds no
+    /// label.
     pub time_sharding_enabled: bool,
 }
 

@@ -18,24 +18,24 @@ use super::Error;
 /// The `tracing` configuration section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Config {
+pub struct TracingConfig {
     /// Whether to export traces when an endpoint is configured.
     pub enabled: bool,
-    /// The OTLP/gRPC endpoint, for example `http://localhost:4317`. If empty, falls back to the environment
-    /// variables `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` and `OTEL_EXPORTER_OTLP_ENDPOINT`. Without an endpoint,
-    /// tracing is off and has no overhead.
+    /// The OTLP/gRPC endpoint, for example `http://localhost:4317`.
+    ///
+    /// Default: `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT`, then `OTEL_EXPORTER_OTLP_ENDPOINT`, otherwise no tracing.
     pub endpoint: SecretUrl,
     /// The fraction of root traces to sample, from 0 to 1. Other traces follow the caller's decision.
     pub sample_ratio: f64,
 }
 
-impl Default for Config {
+impl Default for TracingConfig {
     fn default() -> Self {
         Self { enabled: true, endpoint: SecretUrl::default(), sample_ratio: 1.0 }
     }
 }
 
-impl Config {
+impl TracingConfig {
     #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variables")]
     fn endpoint(&self) -> Option<SecretUrl> {
         if !self.enabled {
@@ -54,7 +54,7 @@ impl Config {
     }
 }
 
-pub(super) fn provider(config: &Config) -> Result<Option<SdkTracerProvider>, Error> {
+pub(super) fn provider(config: &TracingConfig) -> Result<Option<SdkTracerProvider>, Error> {
     let Some(endpoint) = config.endpoint() else { return Ok(None) };
     let exporter =
         SpanExporter::builder().with_tonic().with_endpoint(endpoint.expose()).build().map_err(|e| {
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn disabled_config_has_no_provider() {
         let disabled =
-            Config { enabled: false, endpoint: "http://localhost:4317".into(), ..Config::default() };
+            TracingConfig { enabled: false, endpoint: "http://localhost:4317".into(), ..TracingConfig::default() };
         assert!(provider(&disabled).unwrap().is_none());
     }
 }

@@ -23,17 +23,21 @@ use crate::reload::{FileSource, FileWatcher};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientTlsConfig {
-    /// Enables TLS for all connections.
+    /// Use TLS.
     pub tls_enabled: bool,
-    /// A PEM file with the client certificate and any intermediates.
+    /// Client certificate.
     pub tls_cert_path: PathBuf,
-    /// A PEM file with the client's private key.
+    /// Private key of the client certificate.
     pub tls_key_path: PathBuf,
-    /// A PEM file with the trusted CA certificates. Defaults to the system roots.
+    /// CA certificates for verifying servers.
+    ///
+    /// Default: system roots.
     pub tls_ca_path: PathBuf,
-    /// The name to verify the server certificate against. Defaults to the host being connected to.
+    /// Name expected in the server's certificate.
+    ///
+    /// Default: the target host.
     pub tls_server_name: String,
-    /// Disables verification of the server certificate.
+    /// Skip certificate verification. This allows man-in-the-middle attacks.
     pub tls_insecure_skip_verify: bool,
 }
 

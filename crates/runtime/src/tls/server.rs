@@ -34,13 +34,15 @@ const PLAINTEXT_HTTP2_RESPONSE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerTlsConfig {
-    /// A PEM file with the server certificate and any intermediates.
+    /// Server certificate in PEM format, followed by any intermediate certificates.
     pub cert_file: PathBuf,
-    /// A PEM file with the server's private key.
+    /// Unencrypted private key in PEM format.
     pub key_file: PathBuf,
-    /// The policy for client certificates (mutual TLS).
+    /// `RequireAndVerifyClientCert` requires a client certificate signed by the client CA. `VerifyClientCertIfGiven`
+    /// makes it optional. `RequestClientCert` and `RequireAnyClientCert` are rejected because they do not verify the
+    /// certificate.
     pub client_auth_type: ClientAuth,
-    /// A PEM file with the CA certificates for verifying clients.
+    /// CA certificates for verifying client certificates.
     pub client_ca_file: PathBuf,
 }
 

@@ -15,64 +15,81 @@ use skald_storage::store::{AzureConfig, FilesystemConfig, GcsConfig, HedgingConf
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Server {
-    /// The HTTP listen address. Defaults to loopback; `0.0.0.0` listens on all interfaces.
+    /// HTTP listen address. The default accepts only local connections; `0.0.0.0` listens on all interfaces.
     pub(crate) http_listen_address: String,
+    /// HTTP listen port.
     pub(crate) http_listen_port: u16,
-    /// A prefix for all routes, for use behind a reverse proxy that does not strip it.
+    /// Prefix of all HTTP paths, for a proxy that does not strip it.
     pub(crate) http_path_prefix: String,
-    /// Allowed `Host` names, in addition to IP addresses and names without a dot. Only enforced if the server
-    /// listens on loopback and does not require credentials.
+    /// Additional host names to accept, for a local reverse proxy that preserves the `Host` header; see [Browser
+    /// requests](security.md#browser-requests).
     pub(crate) http_allowed_hosts: Vec<String>,
-    /// Origins that may send cross-origin (CORS) requests. `*` allows all.
+    /// Origins allowed to send cross-origin requests (CORS), as `https://host:port`. `*` allows all.
     pub(crate) http_allowed_origins: Vec<String>,
-    /// Serves the web UI at `/` if this process serves queries.
+    /// Serve the [web UI](ui.md) at `/` if this process serves queries.
     pub(crate) ui_enabled: bool,
-    /// Maximum number of concurrent HTTP connections. With 0, only the file descriptor limit applies.
+    /// Maximum concurrent connections, capped at half of the open file limit. At the limit, a new connection evicts an
+    /// idle one; see [Slow clients](operations.md#slow-clients). With 0, only the cap applies.
     pub(crate) http_listen_conn_limit: usize,
-    /// Timeout for the first request on a connection. Also limits how far a slow client may lag in sending a
-    /// body or reading a response.
+    /// Timeout for the first request on a connection. Also how far a client may fall behind while sending a body or
+    /// reading a response.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) http_server_read_timeout: Duration,
     /// How long a connection may be idle between requests.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) http_server_idle_timeout: Duration,
-    /// Memory budget for the form bodies of in-flight requests other than pushes.
+    /// Memory budget for the form bodies of requests other than pushes, such as `POST` queries. When it is exhausted,
+    /// requests wait and then fail with 429.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_inflight_form_bytes: usize,
-    /// Memory budget for the headers of in-flight requests.
+    /// Memory budget for the headers of in-flight requests, each of which counts as at least 4 KB. When it is
+    /// exhausted, slow clients are disconnected and requests fail with 503.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_inflight_header_bytes: usize,
-    /// Memory budget for responses that clients have not read yet.
+    /// Memory budget for all responses that clients have not read yet. When it is exhausted, the slowest client is
+    /// disconnected.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_response_bytes: usize,
-    /// A second port on `http_listen_address` that serves only OTLP/gRPC.
+    /// A second port on `http_listen_address` that serves only [OTLP over gRPC](pushing.md#send-from-opentelemetry), if
+    /// this process is a distributor. It shares the HTTP server's TLS settings and limits. `auto` uses 4317 if it is
+    /// free and `http_listen_port` is 3100. With a number, startup fails if the port is in use. `off` disables it, and
+    /// is the default in a Loki configuration.
     pub(crate) otlp_grpc_listen_port: OtlpPort,
-    /// The gRPC listen address, if this process is part of a cluster.
+    /// gRPC listen address. The gRPC server runs if the process is in a cluster or `target` is not `all`.
     pub(crate) grpc_listen_address: String,
+    /// gRPC listen port.
     pub(crate) grpc_listen_port: u16,
+    /// Maximum concurrent gRPC connections, capped at a quarter of the open file limit.
     pub(crate) grpc_listen_conn_limit: usize,
+    /// Maximum size of a received gRPC message.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) grpc_server_max_recv_msg_size: usize,
+    /// Maximum size of a sent gRPC message.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) grpc_server_max_send_msg_size: usize,
-    /// Maximum number of concurrent calls per connection. 0 means unlimited.
+    /// Maximum concurrent calls per connection. 0 disables the limit.
     pub(crate) grpc_server_max_concurrent_streams: u32,
     /// TLS for the HTTP server. Without a certificate, it serves plain HTTP.
     pub(crate) http_tls_config: ServerTlsConfig,
     /// TLS for the gRPC server.
     pub(crate) grpc_tls_config: ServerTlsConfig,
-    /// `VersionTLS12` or `VersionTLS13`.
+    /// Minimum TLS version: `VersionTLS12` or `VersionTLS13`. Loki's values for older versions are treated as
+    /// `VersionTLS12`.
     pub(crate) tls_min_version: MinVersion,
-    /// Comma-separated TLS 1.2 cipher suites, using Go's names. Empty allows all.
+    /// Comma-separated cipher suites for TLS 1.2, by their Go names. Does not affect TLS 1.3.
+    ///
+    /// Default: all.
     pub(crate) tls_cipher_suites: String,
-    /// How often server and client certificate files are checked for changes.
+    /// How often certificate files, including those of `ingester_client`, are checked for changes.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) tls_reload_period: Duration,
-    /// How long a graceful shutdown may take, including the draining of in-flight requests.
+    /// Deadline for shutdown, after which the process exits unconditionally. In-flight requests are aborted after five
+    /// sixths of it. Leaving a cluster and [flushing on shutdown](#ingester) have separate timeouts.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) graceful_shutdown_timeout: Duration,
-    /// `debug`, `info`, `warn` or `error`.
+    /// `debug`, `info`, `warn` or `error`. `POST /log_level` changes it at runtime.
     pub(crate) log_level: String,
+    /// `logfmt` or `json`.
     pub(crate) log_format: Format,
 }
 
@@ -168,20 +185,25 @@ pub(crate) struct IngesterClientSection {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Common {
-    /// The data directory for local files such as the WAL. It also holds the tables unless `storage` is set.
+    /// Data directory. It holds the write-ahead log (WAL), and the tables unless `storage` is set.
     pub(crate) path_prefix: PathBuf,
-    /// The number of ingesters that store each entry. 0 means 3 in a cluster and 1 in standalone mode.
+    /// Number of ingesters that store each entry.
+    ///
+    /// Default: 3 in a [cluster](cluster.md), otherwise 1.
     pub(crate) replication_factor: usize,
-    /// The address advertised to other members. Detected automatically if empty; see `memberlist`.
+    /// Address at which other processes reach this one; see `memberlist.advertise_addr`.
+    ///
+    /// Default: detected at startup.
     pub(crate) instance_addr: String,
     pub(crate) storage: Storage,
-    /// Starts even if `storage` has changed and data from the previous location is missing in the new one.
+    /// Start even if the store was emptied, or if `storage` has changed and the previous location holds data that is
+    /// missing from the new one; see [Moving to another store](recovery.md#moving-to-another-store).
     pub(crate) abandon_previous_storage: bool,
-    /// The `memberlist.node_name` of the member that initializes an empty store from its previous table
-    /// directory. The other members wait for it.
+    /// `memberlist.node_name` of the member that initializes an empty store. If that member previously stored its
+    /// tables in a local directory, it copies them to the store. The other members wait for it.
     pub(crate) bootstrap_member: String,
-    /// The memory limit, in bytes, from which the default budgets are derived. 0 uses the cgroup limit, which
-    /// can only lower them.
+    /// Memory limit from which the default [budgets](operations.md#memory) are derived. With 0, Skald uses the cgroup
+    /// limit, which can only lower them.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) memory_limit: u64,
     /// The location of Loki's own data, if the file is a Loki configuration and the tables were moved to a
@@ -210,15 +232,17 @@ impl Default for Common {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Storage {
-    /// The expected backend: `s3`, `gcs`, `azure` or `filesystem`. If set, configuring a different one is an
-    /// error.
+    /// `s3`, `gcs`, `azure` or `filesystem`. Any other value is a startup error.
+    ///
+    /// Default: from `schema_config`.
     #[serde(rename = "type")]
     pub(crate) kind: String,
     pub(crate) filesystem: Filesystem,
     pub(crate) s3: S3Config,
     pub(crate) gcs: GcsConfig,
     pub(crate) azure: AzureConfig,
-    /// A prefix for all object paths.
+    /// Prefix of all object names, for a shared bucket. With a Loki configuration it is `skald`, under Loki's
+    /// `storage_prefix` or `object_prefix`.
     pub(crate) prefix: String,
 }
 
@@ -226,8 +250,9 @@ pub(crate) struct Storage {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Filesystem {
-    /// The root directory of the tables, with one subdirectory per tenant. Defaults to `tables` under
-    /// `common.path_prefix`.
+    /// Directory of the tables, with one subdirectory per tenant. Only processes on the same machine can share it.
+    ///
+    /// Default: `tables` under `path_prefix`.
     pub(crate) chunks_directory: PathBuf,
 }
 
@@ -327,10 +352,10 @@ impl Storage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RuntimeConfig {
-    /// Comma-separated paths of files with `overrides: {tenant: {limit: value}}`. Later files take
-    /// precedence.
+    /// Comma-separated files of [per-tenant overrides](limits.md#per-tenant-limits), as `overrides: {tenant: {limit:
+    /// value}}`. Later files take precedence.
     pub(crate) file: String,
-    /// How often the files are polled for changes.
+    /// Reload interval. If a file is invalid, Skald logs an error and keeps the last valid overrides.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) period: Duration,
 }
@@ -351,27 +376,32 @@ impl Default for RuntimeConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DistributorSection {
-    /// Maximum size of a push body on the wire.
+    /// Maximum size of a push body as sent. Larger pushes fail with 413.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_recv_msg_size: usize,
     /// Maximum size of a push body after decompression.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_decompressed_size: usize,
-    /// Memory budget for all in-flight pushes, including their decoded bodies.
+    /// Memory budget for in-flight pushes, including their decompressed and decoded bodies. When it is exhausted,
+    /// pushes wait and then fail with 429. A quarter is reserved for small pushes, so a push that needs more than three
+    /// quarters fails with 413.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_inflight_bytes: usize,
-    /// How long a push waits for that budget (backpressure) before it is rejected.
+    /// How long a push waits for this budget.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) inflight_wait: Duration,
-    /// Capacity, in bytes, of the cache of parsed label strings.
+    /// Size of the cache of parsed label sets. A larger cache saves CPU when there are many streams.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) stream_cache_bytes: usize,
-    /// How long to wait for a replica before sending a hedged request to the next ingester on the ring.
+    /// Delay before a hedged push. If a stream's quorum still depends on a slow replica after this time, its entries
+    /// are also sent to the next ingester on the ring.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) hedge_after: Duration,
-    /// Lets an ingester write a push directly to the table if no quorum is available.
+    /// Enable [write-through](cluster.md#write-through): without a write quorum, an ingester commits the push to the
+    /// table before it is acknowledged. If `false`, such pushes fail with 503.
     pub(crate) write_through: bool,
-    /// Memory budget for acknowledged pushes that are still being sent to their remaining replicas.
+    /// Memory budget for acknowledged pushes that are still being sent to their remaining replicas. When it is
+    /// exhausted, pushes wait for all replicas before they are acknowledged.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_background_bytes: usize,
 }
@@ -402,39 +432,43 @@ impl Default for DistributorSection {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct QuerierSection {
-    /// Maximum number of concurrent scans. 0 means one per core.
+    /// Maximum concurrent scans. 0 uses the number of cores.
     pub(crate) max_concurrent: usize,
-    /// Allows queries across several tenants, written as `a|b`.
+    /// Allow queries across several tenants: `X-Scope-OrgID: a\|b`.
     pub(crate) multi_tenant_queries_enabled: bool,
-    /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
+    /// Allow a request to lower its own limits with the header `X-Loki-Query-Limits`.
     pub(crate) per_request_limits_enabled: bool,
-    /// Capacity, in bytes, of the cache of block footers, indexes and precomputed counts (rollups).
+    /// Size of the cache for block footers, line indexes and rollups.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) block_cache_bytes: u64,
-    /// Memory budget for compressed block data that scans have fetched.
+    /// Memory budget for compressed block data fetched by running scans.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_fetch_bytes: u64,
-    /// Memory budget for all other query data in this process: partial aggregates, entries and responses.
+    /// Memory budget for all other query data: partial aggregates, matching entries and responses. When it is
+    /// exhausted, queries wait and then fail with 429.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) query_memory_budget: u64,
-    /// How much of that budget one query may use in each service that executes it.
+    /// Maximum part of this budget that one query can use in each role (query frontend, querier, ingester). A query
+    /// that needs more fails with 400.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_query_memory: u64,
-    /// How long a query waits for that budget before it is rejected.
+    /// How long a query waits for this budget.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) query_memory_wait: Duration,
-    /// Maximum memory for all regular expressions of a query.
+    /// Maximum memory for all regular expressions of a query. It also limits the time to parse their character classes:
+    /// by default, to about 60 case-insensitive classes that span all of Unicode.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) query_expression_bytes: u64,
-    /// Maximum bytes that a pipeline may produce per entry: labels, lines and intermediate template values.
+    /// Maximum bytes that a query's pipeline can produce per entry, including labels, lines and intermediate template
+    /// values. Long lines get a higher limit.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) query_entry_bytes: u64,
-    /// Maximum number of template evaluation steps per entry.
+    /// Maximum template evaluation steps per entry.
     pub(crate) query_entry_steps: u64,
     /// Maximum duration of a live tail.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) tail_max_duration: Duration,
-    /// Maximum bytes of entries that a live tail buffers for `delay_for`.
+    /// Buffer size for entries that a live tail delays because of `delay_for`. When it is full, entries are sent early.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) tail_buffer_bytes: u64,
 }
@@ -509,7 +543,8 @@ impl QuerierSection {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LbacSection {
-    /// Enforces the `X-Prom-Label-Policy` header. The selectors of accounts apply regardless.
+    /// Enforce the header [`X-Prom-Label-Policy`](access.md#policies-from-a-gateway). If `false`, reads with the header
+    /// are refused. The selectors of accounts apply regardless.
     pub(crate) enabled: bool,
 }
 
@@ -517,7 +552,7 @@ pub(crate) struct LbacSection {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PatternSection {
-    /// Advertises pattern queries to Grafana's Logs Drilldown.
+    /// Show the patterns tab in Grafana Logs Drilldown. Loki defaults to `false`.
     pub(crate) enabled: bool,
 }
 
@@ -531,7 +566,7 @@ impl Default for PatternSection {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct QueryRangeSection {
-    /// Caches the results of metric queries.
+    /// Enable the results cache. Loki defaults to `false`.
     pub(crate) cache_results: bool,
     pub(crate) results_cache: ResultsCacheSection,
 }
@@ -554,8 +589,10 @@ pub(crate) struct CacheSection {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct EmbeddedCache {
+    /// Setting this to `false` also disables the results cache.
     pub(crate) enabled: bool,
-    /// Capacity in MiB.
+    /// Cache size in MB, in each process that reads blocks. Results expire after 15 idle minutes. When the cache is
+    /// full, the least frequently used results are evicted first.
     pub(crate) max_size_mb: u64,
 }
 
@@ -584,7 +621,7 @@ impl QueryRangeSection {
 pub(crate) struct StorageSection {
     /// Hedged requests for slow object store reads.
     pub(crate) hedging: HedgingConfig,
-    /// Maximum number of concurrent range requests for blocks.
+    /// Maximum concurrent block range requests per querier.
     pub(crate) max_parallel_get_chunk: usize,
 }
 
@@ -614,11 +651,11 @@ pub(crate) struct ChunkCacheSection {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PageCache {
-    /// Caches pages in memory.
+    /// Enable the in-memory cache.
     pub(crate) enabled: bool,
-    /// Capacity in MiB.
+    /// Size of the in-memory cache, in MB.
     pub(crate) max_size_mb: u64,
-    /// Idle time after which a page is evicted.
+    /// Idle time after which cached data is evicted from memory.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) ttl: Duration,
 }
@@ -633,11 +670,14 @@ impl Default for PageCache {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DiskCache {
-    /// Caches pages and block footers on the local disk.
+    /// Enable the disk cache, which persists across restarts. Only one process can use a directory at a time; others
+    /// run without a disk cache.
     pub(crate) enabled: bool,
-    /// Defaults to `cache` under `common.path_prefix`.
+    /// Directory of the disk cache. It is safe to delete while Skald is stopped.
+    ///
+    /// Default: `cache` under `path_prefix`.
     pub(crate) directory: PathBuf,
-    /// Capacity in bytes.
+    /// Maximum size of the disk cache. The cache stays smaller if free disk space would fall below 10% or 4 GB.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) max_size: u64,
 }
@@ -670,8 +710,10 @@ pub(crate) struct CompactorSection {
     /// Retention and delete request settings.
     #[serde(flatten)]
     pub(crate) removal: skald_removal::Config,
-    /// A separate store to which entries are copied before they expire. Retention does not apply to it. Takes
-    /// the same keys as `common.storage`.
+    /// Second store that receives expired entries, with the keys of `common.storage`; see
+    /// [Archiving](retention.md#archiving).
+    ///
+    /// Default: no archive.
     pub(crate) archive: Storage,
 }
 
@@ -687,7 +729,10 @@ impl CompactorSection {
 #[serde(default)]
 pub(crate) struct RulerStorage {
     pub(crate) local: RuleFiles,
-    /// A dedicated store for rules. Takes the same keys as `common.storage`.
+    /// Separate store for rules, with the keys of `common.storage`. `type` may also be `local`, and Loki's key
+    /// `backend` is an alias for it.
+    ///
+    /// Default: no separate store.
     #[serde(flatten)]
     pub(super) bucket: Storage,
 }
@@ -696,7 +741,7 @@ pub(crate) struct RulerStorage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RuleFiles {
-    /// The root directory, with one subdirectory per tenant.
+    /// Directory with one subdirectory per tenant and one file per namespace. These rules are read-only in the API.
     pub(crate) directory: PathBuf,
 }
 
@@ -730,17 +775,19 @@ impl RulerStorage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct FrontendSection {
-    /// Compresses responses with gzip if the client accepts it.
+    /// Compress responses with gzip if the client accepts it.
     pub(crate) compress_responses: bool,
-    /// Capacity, in bytes, of the cache of label and series responses.
+    /// Size of the cache for label, series and volume results. A cached result is valid for one table version.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) metadata_cache_bytes: u64,
-    /// How long to wait for an ingester if the query can complete without it.
+    /// Maximum wait for an ingester whose response a query does not require. Once enough ingesters have responded, the
+    /// query waits for the rest as long again as those took, and at least 500 ms.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) ingester_timeout: Duration,
-    /// Maximum number of tasks (subqueries) per tenant in the fair queue.
+    /// Maximum queued tasks per tenant. Beyond it, queries fail with 429.
     pub(crate) max_outstanding_per_tenant: usize,
-    /// Maximum number of concurrent tasks that one frontend sends to a querier.
+    /// Maximum concurrent tasks that this query frontend sends to one querier. Further tasks go to the next querier.
+    /// When all queriers are at the limit, tasks wait in a per-tenant fair queue.
     pub(crate) max_tasks_per_querier: usize,
 }
 

@@ -63,6 +63,63 @@ fn accepts_old_names_of_renamed_settings() {
 }
 
 #[test]
+fn errors_name_the_file_and_the_line() {
+    for setting in [
+        "server:\n  log_levle: info",
+        "server:\n  http_listen_port: many",
+        "server:\n  log_level: [",
+        "server: {}\nserver: {}",
+        "ingester:\n  flush_interval: 0s",
+        "limits_config:\n  max_line_size: huge",
+        "common:\n  path_prefix: ${DATA:-hunter2}",
+        "common:\n  storage: hunter2",
+    ] {
+        let error = load_yaml(&format!("target: all\n{setting}")).unwrap_err().to_string();
+        assert!(error.contains("skald.yaml: line 3: ") && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn warns_about_retention_that_is_not_enabled() {
+    let overrides = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&overrides, "overrides: {a: {retention_period: 7d}}").unwrap();
+    for setting in [
+        "limits_config: {retention_period: 30d}",
+        "limits_config: {retention_bytes: 1GB}",
+        "limits_config: {retention_stream: [{selector: '{a=\"b\"}', period: 2d}]}",
+        "audit: {retention_period: 30d}",
+        &format!("runtime_config: {{file: {}}}", overrides.path().display()),
+    ] {
+        let [warning] = &load_yaml(setting).unwrap().warnings[..] else { panic!("{setting}") };
+        assert!(warning.contains("set compactor.retention_enabled"), "{warning}");
+        assert!(
+            load_yaml(&format!("{setting}\ncompactor: {{retention_enabled: true}}"))
+                .unwrap()
+                .warnings
+                .is_empty()
+        );
+    }
+}
+
+#[test]
+fn variable_with_single_underscores_applies_or_gets_a_warning() {
+    let environment = [
+        ("SKALD_SERVER_HTTP_LISTEN_PORT", "3200"),
+        ("SKALD_LOG_LEVEL", "debug"),
+        ("SKALD_MEMBERLIST_PORT", "udp://10.0.0.1:7946"),
+        ("SKALD_MEMBERLIST_SERVICE_PORT", "7946"),
+        ("SKALD_ADDR", "http://localhost"),
+    ];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+    let loaded = Config::load(&Sources { environment, ..Sources::default() }).unwrap();
+    assert_eq!(loaded.config.server.http_listen_port, 3200);
+    assert_eq!(
+        loaded.warnings,
+        ["environment variable SKALD_LOG_LEVEL has no effect; did you mean SKALD_SERVER__LOG_LEVEL?"]
+    );
+}
+
+#[test]
 fn metrics_open_is_a_boolean_or_auto() {
     use skald_auth::MetricsOpen::{Always, Auto, Never};
     for (text, expected) in [("auto", Auto), ("true", Always), ("false", Never), ("no", Never)] {

@@ -65,22 +65,29 @@ impl Default for FilesystemConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct S3Config {
-    /// Host, `host:port` or URL of the service. Defaults to the region's AWS endpoint.
+    /// Host, `host:port` or URL.
+    ///
+    /// Default: the region's AWS endpoint.
     pub endpoint: SecretUrl,
-    /// The bucket name. The key is plural as in Loki, but exactly one bucket is supported.
+    /// Bucket name. Only one bucket is supported.
     pub bucketnames: String,
-    /// The region. Defaults to `AWS_REGION`, then to `us-east-1`. Most S3-compatible stores ignore it.
+    /// AWS region. Most S3-compatible stores ignore it.
+    ///
+    /// Default: `AWS_REGION`, otherwise `us-east-1`.
     pub region: String,
     /// Access key ID.
+    ///
+    /// Default: from the environment (`AWS_…`) or the instance role.
     pub access_key_id: String,
     /// Secret access key.
+    ///
+    /// Default: from the environment (`AWS_…`) or the instance role.
     pub secret_access_key: Secret,
     /// Session token for temporary credentials.
     pub session_token: Secret,
-    /// Uses path-style addressing (`endpoint/bucket`) instead of `bucket.endpoint`. Most S3-compatible stores
-    /// require it.
+    /// Use path-style URLs (`endpoint/bucket`). Most S3-compatible stores require this.
     pub s3forcepathstyle: bool,
-    /// Uses HTTP instead of HTTPS if `endpoint` has no scheme.
+    /// Use plain HTTP if `endpoint` has no scheme.
     pub insecure: bool,
     /// Server-side encryption to request, overriding the bucket's default.
     pub sse: EncryptionConfig,
@@ -92,7 +99,9 @@ pub struct S3Config {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EncryptionConfig {
-    /// `SSE-S3` or `SSE-KMS`. If empty, the bucket's default applies.
+    /// Server-side encryption to request on every write: `SSE-S3` or `SSE-KMS`.
+    ///
+    /// Default: the bucket's default.
     #[serde(rename = "type")]
     pub kind: String,
     /// KMS key ID for `SSE-KMS`.
@@ -103,9 +112,9 @@ pub struct EncryptionConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct S3TlsConfig {
-    /// PEM file with CA certificates to trust in addition to the system roots.
+    /// CA certificates to trust in addition to the system roots.
     pub ca_file: PathBuf,
-    /// Disables certificate verification, which allows man-in-the-middle attacks.
+    /// Skip certificate verification. This allows man-in-the-middle attacks.
     pub insecure_skip_verify: bool,
 }
 
@@ -113,9 +122,11 @@ pub struct S3TlsConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GcsConfig {
-    /// The bucket name.
+    /// Bucket name.
     pub bucket_name: String,
-    /// Service account key as JSON. Defaults to Application Default Credentials.
+    /// Service account key in JSON format.
+    ///
+    /// Default: the environment's default credentials.
     pub service_account: Secret,
 }
 
@@ -123,13 +134,17 @@ pub struct GcsConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AzureConfig {
-    /// The storage account name.
+    /// Storage account name.
     pub account_name: String,
-    /// The account key. If empty, a service principal, a managed identity or the environment is used.
+    /// Storage account key.
+    ///
+    /// Default: a managed identity or the environment.
     pub account_key: Secret,
-    /// The container name.
+    /// Blob container name.
     pub container_name: String,
-    /// The host name after the account name. Defaults to `blob.core.windows.net`.
+    /// Host name suffix that follows the account name.
+    ///
+    /// Default: Azure's `blob.core.windows.net`.
     pub endpoint_suffix: String,
     /// Client ID of a service principal or managed identity, used if `account_key` is empty.
     pub client_id: String,

@@ -13,12 +13,12 @@ use tokio::time::{Instant, timeout};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HedgingConfig {
-    /// Delay after which a hedged request is sent if no response has started. 0 disables hedging.
+    /// Time without a response after which a hedged request is sent. The first response wins. 0 disables hedging.
     #[serde(with = "skald_config::units::duration")]
     pub at: Duration,
-    /// Maximum number of requests per read, including the original.
+    /// Maximum requests per read, including the original.
     pub up_to: usize,
-    /// Rate limit for hedged requests.
+    /// Maximum hedged requests per second.
     pub max_per_second: usize,
 }
 

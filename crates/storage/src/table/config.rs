@@ -11,17 +11,15 @@ const MIN_LOG_RETENTION: Duration = Duration::from_secs(3600);
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CatalogConfig {
-    /// Maximum time to retry a commit. A longer timeout rides out longer object store outages; a shorter one
-    /// reports the failure to the flush sooner.
+    /// How long a commit is retried. A longer timeout tolerates longer object store outages.
     #[serde(with = "skald_config::units::duration")]
     pub commit_timeout: Duration,
-    /// Number of commits between checkpoints. Lower values speed up table loads but write more checkpoints.
+    /// Number of commits between checkpoints. A smaller value makes tables open faster.
     pub checkpoint_interval: u64,
-    /// How long old table versions stay readable; at least one hour. A process that has not refreshed a table
-    /// for half of this time reloads it from the latest checkpoint.
+    /// How long old Delta log versions are retained after a checkpoint. At least one hour.
     #[serde(with = "skald_config::units::duration")]
     pub log_retention: Duration,
-    /// Memory budget for the cached snapshots of all tenants. Evicted snapshots are reloaded on demand.
+    /// Memory for the [metadata of all tables](internals/table.md#snapshots), which is loaded and evicted by day.
     #[serde(with = "skald_config::units::bytes")]
     pub snapshot_cache_bytes: u64,
 }
