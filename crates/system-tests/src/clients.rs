@@ -7,6 +7,7 @@
 //! target directory. Clients whose language runtime is missing are skipped with a message.
 
 mod otlp;
+mod storm;
 mod training;
 
 use std::collections::HashMap;
@@ -147,12 +148,17 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let selected: Vec<&ClientCase> = CLIENTS.iter().filter(|case| case.name.contains(only)).collect();
     let has_otlp = otlp::NAME.contains(only);
     let has_training = training::NAME.contains(only);
-    ensure!(has_otlp || has_training || !selected.is_empty(), "no client name contains {only:?}");
+    let has_storm = storm::NAME.contains(only);
+    ensure!(
+        has_otlp || has_storm || has_training || !selected.is_empty(),
+        "no client name contains {only:?}"
+    );
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut runtimes = HashMap::new();
     for language in [Language::Python, Language::Node] {
         if selected.iter().any(|client| client.language == language)
             || (has_otlp || has_training) && language == Language::Python
+            || has_storm && language == Language::Node
         {
             match Runtime::install(language) {
                 Ok(runtime) => drop(runtimes.insert(language.name(), runtime)),
@@ -187,6 +193,11 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     if let Some(python) = runtimes.get(Language::Python.name()).filter(|_| has_training) {
         let outcome = training::run(python, &setup);
         failed.extend(outcome.err().map(|error| format!("{}: {error:#}", training::NAME)));
+    }
+    if has_storm && let Some(node) = runtimes.get(Language::Node.name()) {
+        failed.extend(
+            storm::run(node, &binary, &setup).err().map(|error| format!("{}: {error:#}", storm::NAME)),
+        );
     }
     server.stop()?;
     if let Some(python) = runtimes.get(Language::Python.name()).filter(|_| has_otlp) {

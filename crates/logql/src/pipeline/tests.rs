@@ -32,6 +32,17 @@ fn logfmt_keeps_backslashes_in_unquoted_values() {
 }
 
 #[test]
+fn keys_in_other_scripts_keep_their_letters() {
+    for (parser, line) in [
+        ("json", r#"{"Москва":"a","Казань":"b","用户":{"名":"c"}}"#),
+        ("logfmt", "Москва=a Казань=b 用户.名=c"),
+    ] {
+        assert_passes(&format!(r#"| {parser} | Москва="a" | Казань="b" | 用户_名="c""#), line, true);
+        assert_passes(&format!(r#"| {parser} | Казань="a""#), line, false);
+    }
+}
+
+#[test]
 fn json_flattens_and_renames() {
     check(
         r#"{a="b"} | json | drop app, pod"#,
