@@ -68,23 +68,27 @@ class Comparison:
         return title + "\n\n" + "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
-def run_query(system, query, workload):
-    costs = []
-    while len(costs) < 5 and sum(costs) < 1500:
-        before = system.cpu()
-        values = system.query(query, workload)
-        costs.append((system.cpu() - before) * 1000)
+def run_in_turns(everyone, query, workload):
+    """Returns a QueryRun by title. The systems take turns, because the speed of a shared machine drifts within seconds."""
+    costs = {title: [] for title in everyone}
+    results = {}
+    for _ in range(5):
+        for title, system in everyone.items():
+            if sum(costs[title]) >= 1500:
+                continue
+            before = system.cpu()
+            values = system.query(query, workload)
+            costs[title].append((system.cpu() - before) * 1000)
+            results[title] = sorted(round(value, 4) for value in ([sum(values)] if query.compares_total else values))
+    return {title: QueryRun(min(costs[title]), results[title]) for title in everyone}
 
-    if query.compares_total:
-        values = [sum(values)]
-    return QueryRun(min(costs), sorted(round(value, 4) for value in values))
 
-
-def measure(system, workload):
-    """Runs the queries on a system that has finished writing."""
-    write_cpu_seconds = system.cpu()
-    queries = {query.name: run_query(system, query, workload) for query in workload.queries}
-    return Measurement(write_cpu_seconds, system.stored_bytes() / 1e6, queries, system.peak_megabytes())
+def measure(everyone, workload):
+    """Runs the queries on systems that have finished writing. Returns a Measurement by title."""
+    write_cpu_seconds = {title: system.cpu() for title, system in everyone.items()}
+    runs = {query.name: run_in_turns(everyone, query, workload) for query in workload.queries}
+    return {title: Measurement(write_cpu_seconds[title], system.stored_bytes() / 1e6, {name: run[title] for name, run in runs.items()},
+                               system.peak_megabytes()) for title, system in everyone.items()}
 
 
 def compare(name, o):
@@ -108,14 +112,12 @@ def compare(name, o):
                     system.ingest(push)
             for system in everyone.values():
                 system.finish()
-            flushed = measure(everyone["Skald"], workload)
+            measurements = measure({FLUSHED: everyone["Skald"]}, workload)
 
         with rig.Skald(o, tables, systems.UNCACHED | rig.COMPACT_NOW) as process:
             process.settle()
-            compacted = measure(systems.Skald([process], tables), workload)
-            compacted.write_cpu_seconds += flushed.write_cpu_seconds
-
-        measurements = {FLUSHED: flushed, COMPACTED: compacted} | {title: measure(peer, workload) for title, peer in peers.items()}
+            measurements |= measure({COMPACTED: systems.Skald([process], tables), **peers}, workload)
+            measurements[COMPACTED].write_cpu_seconds += measurements[FLUSHED].write_cpu_seconds
 
     comparison = Comparison(name, raw_bytes / 1e6, workload.queries, versions, measurements)
     print(comparison.table(), flush=True)

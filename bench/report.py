@@ -37,7 +37,8 @@ only within a row. To reproduce the run, see [bench/README.md](https://github.co
 - **ClickHouse {versions[ClickHouse]}** runs embedded on one thread, without HTTP or the decoding of pushes. It keeps the line and
   its parsed fields with ZSTD(1), and has a text index, which is a large part of its stored bytes.
 
-The rows for queries are server CPU milliseconds, the minimum of up to five runs. **Bold** marks a peer that is faster than compacted Skald.
+The rows for queries are server CPU milliseconds, the minimum of up to five runs, in which compacted Skald and the peers take turns.
+**Bold** marks a peer that is faster than compacted Skald.
 The timestamps of all lines and the sum of each series are compared. A result that *differs* from Skald's gets no figure: both peers
 search for whole tokens, where LogQL matches substrings. Queries marked † do unlike work in the systems, and count toward no ratio.
 
