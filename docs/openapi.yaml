@@ -133,6 +133,12 @@ paths:
   /elasticsearch/{index}/_doc/: *document
   /{index}/_doc: *document
   /{index}/_doc/: *document
+  /{index}/events: *document
+  /elasticsearch/{index}/{type}:
+    parameters: [*documentIndex, {name: type, in: path, required: true, description: Ignored., schema: {type: string}},
+      {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: *pushDocument
   /elasticsearch/{index}/_doc/{id}: &documentWithId
     parameters: [*documentIndex, {name: id, in: path, required: true, description: The structured metadata `_id`., schema: {type: string}},
       {$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},

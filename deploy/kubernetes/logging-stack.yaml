@@ -1460,7 +1460,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval]))",
+              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval]))",
               "legendFormat": "{{status_code}}"
             }
           ],
@@ -1504,12 +1504,12 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
               "legendFormat": "p50"
             },
             {
               "refId": "B",
-              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
               "legendFormat": "p99"
             }
           ],

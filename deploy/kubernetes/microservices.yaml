@@ -557,10 +557,11 @@ data:
             location /loki/api/v1/push { proxy_pass http://distributor; }
             location /api/prom/push { proxy_pass http://distributor; }
             location /otlp { proxy_pass http://distributor; }
+            location /v1/logs { proxy_pass http://distributor; }
             location /insert { proxy_pass http://distributor; }
             location /elasticsearch { proxy_pass http://distributor; }
             location /_ { proxy_pass http://distributor; }
-            location ~ ^/[^/]+/_bulk$ { proxy_pass http://distributor; }
+            location ~ ^/[^/]+/(_bulk|_doc|_create|events)(/|$) { proxy_pass http://distributor; }
     
             location /loki/api/v1/rules { proxy_pass http://ruler; }
             location /api/prom/rules { proxy_pass http://ruler; }
@@ -1698,7 +1699,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval]))",
+              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval]))",
               "legendFormat": "{{status_code}}"
             }
           ],
@@ -1742,12 +1743,12 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
               "legendFormat": "p50"
             },
             {
               "refId": "B",
-              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
               "legendFormat": "p99"
             }
           ],
@@ -2760,7 +2761,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: 1849ee23de06777d3cf445643e7d9b1c3125e1a7803f766e46cb5df753fbf3a4
+        checksum/config: b3544d47b1189add0a8c1d92a93083dd66591123b57d1b259b7d555506295beb
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false

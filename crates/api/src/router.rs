@@ -21,7 +21,7 @@ use skald_model::TenantLimits;
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::{Compaction, Distributor, QueryFrontend, Rules};
 use skald_runtime::pool::WorkPool;
-use skald_runtime::{Clock, Tasks};
+use skald_runtime::{Clock, LogThrottle, Tasks};
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
@@ -239,6 +239,10 @@ impl Builder {
     /// unauthenticated clients get 401 for any path and cannot enumerate routes.
     fn finish(self, auditor: Arc<Auditor>) -> Api {
         let guard = from_fn_with_state(self.guard(Access::Authenticated), skald_auth::require_auth);
+        let throttle = Arc::new(LogThrottle::default());
+        let not_found = move |method: http::Method, uri: http::Uri| {
+            std::future::ready(not_found(&method, uri.path(), &throttle))
+        };
         let mut router = self
             .router
             .fallback(not_found.layer(guard.clone()))
@@ -262,8 +266,21 @@ impl Builder {
     }
 }
 
-async fn not_found() -> impl IntoResponse {
-    ApiError::not_found()
+/// Names the push endpoints if the request seems meant for one. It is also logged, because some shippers ignore a 404.
+fn not_found(method: &http::Method, path: &str, throttle: &LogThrottle) -> ApiError {
+    const REMEDY: &str =
+        "distributors accept logs at /loki/api/v1/push, /v1/logs (OTLP), /_bulk and /INDEX/_doc";
+
+    let mut error = ApiError::not_found();
+    let is_loki_path = path.starts_with("/loki/api/") || path.starts_with("/api/prom/");
+    if method == http::Method::POST && !is_loki_path {
+        error.message = format!("{}; {REMEDY}", error.message);
+        // A path may contain a credential.
+        if let Some(requests) = throttle.record() {
+            tracing::warn!(requests, "refused a POST to an unknown path; {REMEDY}");
+        }
+    }
+    error
 }
 
 async fn method_not_allowed() -> impl IntoResponse {

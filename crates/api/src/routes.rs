@@ -70,6 +70,9 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
         route(Write, POST, "/{index}/_doc/", elasticsearch::push_document),
         route(Write, POST.or(PUT), "/{index}/_doc/{id}", elasticsearch::push_document),
         route(Write, POST.or(PUT), "/{index}/_create/{id}", elasticsearch::push_document),
+        route(Write, POST, "/elasticsearch/{index}/{type}", elasticsearch::push_document),
+        // rsyslog's default type. Accepting any type here would store every request to a mistyped URL.
+        route(Write, POST, "/{index}/events", elasticsearch::push_document),
         route(Write, GET, "/elasticsearch", elasticsearch::info),
         route(Write, GET, "/elasticsearch/", elasticsearch::info),
         route(Write, GET.or(POST).or(PUT), "/elasticsearch/_{*api}", elasticsearch::probe),

@@ -286,7 +286,7 @@ fn file_is_optional_and_named_in_errors() {
     let error = || load().err().unwrap().to_string();
     assert!(error().contains("users.yaml: failed to read file"), "{}", error());
     std::fs::write(&path, "nonsense").unwrap();
-    assert!(error().contains("users.yaml: invalid type"), "{}", error());
+    assert!(error().contains("users.yaml: line 1: invalid value"), "{}", error());
     std::fs::write(&path, users_yaml()).unwrap();
     assert_eq!(load().unwrap().unwrap().users.current().len(), 2);
 }

@@ -25,7 +25,6 @@ use crate::reporter::{Reporter, format_count};
 use crate::response::{self, Entry, QueryResponse, QueryResult};
 use crate::search;
 use crate::session::Session;
-
 use frame::Frame;
 use recent::RecentEntries;
 use socket::{Disconnect, Socket};
@@ -149,6 +148,7 @@ impl Tailer {
             Ok(socket) => socket,
             Err(disconnect) => return Ok(disconnect),
         };
+        self.recent.start_replay();
         let opened_at = Instant::now();
         let disconnect = loop {
             let message = match socket.next_message().await {
@@ -180,6 +180,7 @@ impl Tailer {
         // Allow for clock skew: the server may already have entries that are newer than the local time.
         let until = SystemClock.now().saturating_add(60 * SECOND);
         let mut pager = Pager::new(Direction::Forward, from, until, BACKFILL_PAGE_SIZE, 0);
+        self.recent.start_replay();
         let mut fetched = 0;
         loop {
             let next =

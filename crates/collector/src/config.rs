@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use skald_config::expand::find_reference;
+use skald_config::expand::{Reference, find_references};
 use skald_config::yaml::{self, Options, Schema};
 
 use crate::relabel::Relabeling;
@@ -192,7 +192,7 @@ impl Config {
 
     /// Parses a YAML configuration and applies `overrides`.
     pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self, String> {
-        let mut node = yaml::parse(text, Options { schema: Schema::Legacy, ..Options::default() })
+        let mut node = yaml::parse_first(text, Options { schema: Schema::Legacy, ..Options::default() })
             .map_err(|e| e.to_string())?;
         for (path, value) in &overrides.values {
             node.set(path, value);
@@ -247,10 +247,9 @@ impl Config {
 
 /// Returns a warning for each value that refers to an environment variable, in a file that is not expanded.
 pub(crate) fn unexpanded_warnings(text: &str) -> Vec<String> {
-    let root = yaml::parse(text, Options::default()).unwrap_or_default();
-    let warnings = root.leaves().into_iter().filter_map(|value| {
-        let name = find_reference(value.as_str()?)?;
-        Some(format!("line {}: ${{{name}}} is only expanded with -config.expand-env=true", value.line()))
+    let root = yaml::parse_first(text, Options::default()).unwrap_or_default();
+    let warnings = find_references(&root).into_iter().map(|Reference { name, line }| {
+        format!("line {line}: ${{{name}}} is only expanded with -config.expand-env=true")
     });
     warnings.collect()
 }

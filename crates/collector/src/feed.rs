@@ -18,9 +18,6 @@ use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
 use skald_push::Push;
 
-pub(crate) use batch::{BatchConfig, ClientLabels};
-pub(crate) use checkpoint::{Checkpoint, CheckpointUpdate, FeedState};
-
 use crate::metrics::Metrics;
 use crate::pipeline::{
     Buffers, Context, Entry, EntryTime, Extent, LabelSet, NameInterner, Origin, Pipeline, RateLimiter,
@@ -29,6 +26,10 @@ use crate::pipeline::{
 use batch::Batch;
 use progress::{BufferedRange, FileProgress};
 use timestamps::Timestamps;
+
+pub(crate) use batch::FALLBACK_LEVEL;
+pub(crate) use batch::{BatchConfig, ClientLabels};
+pub(crate) use checkpoint::{Checkpoint, CheckpointUpdate, FeedState};
 
 /// Number of queued deliveries at which the feed applies backpressure to the source.
 const MAX_READY_DELIVERIES: usize = 2;

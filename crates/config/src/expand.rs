@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use crate::yaml::Node;
+
 /// Maximum nesting depth of references in defaults.
 const MAX_DEPTH: usize = 32;
 
 /// Both dialects expand `${NAME}` and its shell-style variants, such as `${NAME:-default}`, and turn `$$` into `$`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Also expands `$NAME`, and has no substrings.
+    /// Also expands `$NAME`, has no substrings, and keeps what is not a reference, such as `${...}` in a comment.
     Server,
     /// Turns two backslashes into one, as Promtail does.
     Collector,
@@ -47,15 +49,33 @@ pub fn expand(
     Ok(Expanded { text, warnings: warnings.collect() })
 }
 
-/// Returns the first `NAME` in upper case that `value` refers to as `${NAME}`. Capture groups, as in `${1}` or `${pod}`,
-/// do not count.
-pub fn find_reference(value: &str) -> Option<&str> {
-    value.split("${").skip(1).find_map(|after| {
+/// A `${NAME}` in a document that was not expanded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reference<'a> {
+    /// The name of the variable.
+    pub name: &'a str,
+    /// The line of the value.
+    pub line: usize,
+}
+
+/// Returns the references in the values at or below `node`. In relabeling rules, `${pod}` is a capture group instead.
+pub fn find_references(node: &Node) -> Vec<Reference<'_>> {
+    let mut references: Vec<_> = node.items().iter().flat_map(find_references).collect();
+    for after in node.as_str().unwrap_or_default().split("${").skip(1) {
         let (name, rest) = split_name(after);
-        let is_variable =
-            name.starts_with(|c: char| c.is_ascii_uppercase()) && !name.contains(char::is_lowercase);
-        (is_variable && rest.contains('}')).then_some(name)
-    })
+        if name.starts_with(|c: char| c.is_ascii_alphabetic()) && rest.contains('}') {
+            references.push(Reference { name, line: node.line() });
+        }
+    }
+
+    for (key, value) in node.pairs() {
+        let mut nested = find_references(value);
+        if matches!(key.as_str(), Some("replacement" | "target_label" | "template")) {
+            nested.retain(|reference| !reference.name.contains(char::is_lowercase));
+        }
+        references.extend(nested);
+    }
+    references
 }
 
 struct Expander<'a> {
@@ -87,7 +107,11 @@ impl Expander<'_> {
             }
             ([b'$', b'{', ..], _) => {
                 let end = 2 + find_closing_brace(&text[2..])?;
-                out.push_str(&self.evaluate(&text[2..end])?);
+                match self.evaluate(&text[2..end]) {
+                    Some(value) => out.push_str(&value),
+                    None if self.dialect == Dialect::Server => out.push_str(&text[..=end]),
+                    None => return None,
+                }
                 Some(&text[end + 1..])
             }
             ([b'$', b'a'..=b'z' | b'A'..=b'Z' | b'_', ..], Dialect::Server) => {
@@ -114,10 +138,12 @@ impl Expander<'_> {
         }
 
         let value = (self.lookup)(name);
-        // As in Promtail, `:?` supplies a default instead of failing.
-        if let Some(default) =
-            [":-", ":=", ":?", "="].into_iter().find_map(|operator| modifier.strip_prefix(operator))
-        {
+        // In Promtail, `:?` supplies a default instead of failing.
+        let operators: &[&str] = match self.dialect {
+            Dialect::Server => &[":-", ":=", "=", "-"],
+            Dialect::Collector => &[":-", ":=", "=", ":?"],
+        };
+        if let Some(default) = operators.iter().find_map(|operator| modifier.strip_prefix(operator)) {
             return value.filter(|value| !value.is_empty()).or_else(|| self.expand(default).ok());
         }
         if value.is_none() {
@@ -220,12 +246,16 @@ mod tests {
 
     #[test]
     fn reports_mistakes() {
-        assert_eq!(expand("a\n${A-x}", Dialect::Server, &lookup).unwrap_err(), Error { line: 2 });
+        assert_eq!(expand("a\n${A-x}", Dialect::Collector, &lookup).unwrap_err(), Error { line: 2 });
         let warnings = expand("${A} ${B:15d} ${C:-}", Dialect::Server, &lookup).unwrap().warnings;
         assert_eq!(
             warnings,
             ["variable B is not set and expands to nothing; set it, or write ${B:-default}"]
         );
-        assert_eq!(find_reference("${1}/${pod}/${S3_KEY:-secret}"), Some("S3_KEY"));
+
+        let root =
+            crate::yaml::parse("- replacement: ${1}/${pod}\n- key: ${s3_key:-secret}", Default::default())
+                .unwrap();
+        assert_eq!(find_references(&root), [Reference { name: "s3_key", line: 2 }]);
     }
 }

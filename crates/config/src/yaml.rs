@@ -17,10 +17,10 @@ use serde::de::DeserializeOwned;
 
 pub use self::error::{Error, ErrorKind};
 pub use self::node::Node;
-pub use self::parse::{Options, documents, parse};
+pub use self::parse::{Options, documents, parse, parse_first};
 pub use self::scalar::Schema;
 
-/// Deserializes the first document of `text`, with the default [`Options`].
+/// Deserializes the only document of `text`, with the default [`Options`].
 ///
 /// # Errors
 /// Fails if the document is malformed, or is not a `T`.
@@ -86,6 +86,7 @@ mod tests {
         for (text, expected) in [
             ("number: 1\nnope: 2", "line 2: field nope not found"),
             ("number: many", "line 1: invalid value: expected an int, got \"many\""),
+            ("number: 1\n---\non: yes", "line 3: expected one YAML document"),
             ("on: {}", "line 1"),
             ("texts: {a: 1, a: 2}", "duplicate key a, first defined on line 1"),
             ("texts: &a {x: 1}\nmaybe: *b", "line 2"),
@@ -104,6 +105,12 @@ mod tests {
             text.push_str(&format!("a{i}: &a{i} [{last}]\n"));
         }
         assert!(parse(&text, Options::default()).unwrap_err().to_string().contains("excessive aliasing"));
+    }
+
+    #[test]
+    fn accepts_tags_and_long_comments() {
+        let text = format!("---\nnumber: !!int 5\nlist:\n{}- 1\n---\n", "# off\n".repeat(999));
+        assert_eq!(parse_sample(&text).unwrap(), Sample { number: 5, list: vec![1.0], ..Sample::default() });
     }
 
     #[test]

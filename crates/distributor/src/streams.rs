@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use skald_formats::utf8;
 use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited, parse_pushed_labels};
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId};
 use skald_rpc::DiscardReason;
@@ -116,7 +117,7 @@ fn parse_labels(labels: &PushLabels, limits: &Limits) -> std::result::Result<Lab
     let max_names = limits.max_parsed_label_names();
     let parse = if limits.loki_strict { parse_label_set_limited } else { parse_pushed_labels };
     match labels {
-        PushLabels::Text(text) => parse(&String::from_utf8_lossy(text), max_names),
+        PushLabels::Text(text) => parse(&utf8::repair(text), max_names),
         PushLabels::Set(set) if set.len() <= max_names && is_canonical(set) => Ok(set.clone()),
         // As in Loki, the labels go through the text parser, so that invalid names produce the same errors.
         PushLabels::Set(set) => parse(&set.to_string(), max_names),

@@ -116,8 +116,7 @@ impl Decoder {
 
         if self.keeps_repetitions {
             let entries = &decoded.push.entries;
-            budget
-                .try_reserve(entries.body.len() + entries.metadata.len() + size_of_val(&entries.refs[..]))?;
+            budget.try_reserve(entries.body.len() + entries.metadata.len())?;
             ties::separate_repetitions(&mut decoded.push, arrival::is_missing, budget)?;
         }
         Ok(decoded)

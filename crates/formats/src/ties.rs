@@ -1,19 +1,21 @@
 //! Gives equal entries distinct timestamps, because the server deduplicates entries with the same stream, timestamp,
 //! line and structured metadata.
 //!
-//! [`separate_repetitions`] sees a whole request, and is exact. A [`TieBreaker`] sees one line of a file at a time, in
-//! constant memory. Both are deterministic, so input that is sent again is still stored once.
+//! | Input | Mechanism |
+//! |---|---|
+//! | A whole request | [`separate_repetitions`], which is exact |
+//! | Records in order, whose timestamps must otherwise stay as they are | [`TiedRun`], which is exact for consecutive ties |
+//! | Lines of a file, in any order and across restarts | [`TieBreaker`], whose state is small |
+//!
+//! All are deterministic, so input that is sent again is still stored once.
 
 use foldhash::HashSet;
 use serde::{Deserialize, Serialize};
 use skald_model::batch::Entries;
-use skald_model::{EntryRef, LabelsRef, Push, PushLabels, PushStream, Timestamp};
-use xxhash_rust::xxh3::xxh3_64;
+use skald_model::{EntryRef, Push, PushLabels, PushStream, Timestamp};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::budget::{BudgetExceeded, DecodeBudget};
-
-/// What distinguishes the entries of a stream that have the same timestamp: the line and the structured metadata.
-type Content<'a> = (&'a [u8], LabelsRef<'a>);
 
 /// Adds nanoseconds to entries, so that none duplicates another of `push`. Skips those that satisfy `is_exempt`.
 ///
@@ -64,31 +66,62 @@ fn separate_in_stream(
     buffers: &Entries,
     budget: DecodeBudget,
 ) -> Result<(), BudgetExceeded> {
-    /// Clearing a set takes time in proportion to its capacity.
-    const MAX_REUSED_CAPACITY: usize = 64;
-    // A growing hash table has up to four buckets per element.
-    let max_tied = budget.remaining_bytes / (4 * size_of::<Content<'_>>());
-
-    let mut time = Timestamp::MIN;
-    // The entries at `time`. The first is apart, so that an entry without a tie is never hashed.
-    let mut first = None;
-    let mut others = HashSet::default();
-    for &index in order {
-        let entry = &mut refs[index];
-        let content = (buffers.line(entry), buffers.metadata(entry));
-        if others.len() > max_tied {
+    // The next free timestamp, which repetitions may have moved beyond that of the next run.
+    let mut free = Timestamp::MIN;
+    let mut run = TiedRun::default();
+    let mut rest = order;
+    while let Some(&first) = rest.first() {
+        let timestamp = refs[first].timestamp;
+        let len = rest.iter().take_while(|index| refs[**index].timestamp == timestamp).count();
+        if len.min(TiedRun::MAX_ENTRIES) * TiedRun::ENTRY_BYTES > budget.remaining_bytes {
             return Err(BudgetExceeded);
         }
 
-        if entry.timestamp > time || first == Some(content) || !others.insert(content) {
-            time = entry.timestamp.max(time.saturating_add(1));
-            first = Some(content);
-            others.clear();
-            others.shrink_to(MAX_REUSED_CAPACITY);
+        let start = timestamp.max(free);
+        for &index in &rest[..len] {
+            let entry = &mut refs[index];
+            entry.timestamp = start;
+            if len > 1 {
+                let hash = xxh3_64_with_seed(buffers.line(entry), xxh3_64(buffers.metadata(entry).packed()));
+                entry.timestamp = run.assign(start, hash);
+            }
+            free = entry.timestamp.saturating_add(1);
         }
-        entry.timestamp = time;
+        rest = &rest[len..];
     }
     Ok(())
+}
+
+/// Separates equal entries within each run of consecutive entries that have the same timestamp.
+#[derive(Debug, Default)]
+pub struct TiedRun {
+    timestamp: Timestamp,
+    /// Nanoseconds added to the timestamp. Incremented by each repetition.
+    offset: i64,
+    /// The hashes of the entries that were given the current offset.
+    seen: HashSet<u64>,
+}
+
+impl TiedRun {
+    /// Beyond this many distinct entries, the offset is incremented too.
+    const MAX_ENTRIES: usize = 1 << 20;
+    /// The memory per entry, while the hash table grows.
+    const ENTRY_BYTES: usize = 32;
+    /// Clearing a set takes time in proportion to its capacity.
+    const MAX_REUSED_CAPACITY: usize = 64;
+
+    /// Returns the timestamp for the next entry. `hash` covers its labels, line and structured metadata.
+    pub fn assign(&mut self, timestamp: Timestamp, hash: u64) -> Timestamp {
+        let is_tied = timestamp == self.timestamp;
+        if !is_tied || self.seen.len() == Self::MAX_ENTRIES || self.seen.contains(&hash) {
+            self.timestamp = timestamp;
+            self.offset = if is_tied { self.offset + 1 } else { 0 };
+            self.seen.clear();
+            self.seen.shrink_to(Self::MAX_REUSED_CAPACITY);
+        }
+        self.seen.insert(hash);
+        timestamp.saturating_add(self.offset)
+    }
 }
 
 /// Number of recent timestamps whose lines a [`TieBreaker`] tracks.

@@ -147,10 +147,10 @@ pub fn is_label_name(name: &str) -> bool {
 /// Returns the character that stands for `c` in a label name that is derived from a key.
 ///
 /// As in Loki, that is `_` for punctuation and for Latin letters outside ASCII, so that existing queries keep working. The
-/// letters of other scripts are kept, because nothing else would remain of such a key.
+/// letters and marks of other scripts are kept, because nothing else would remain of such a key.
 pub fn name_char(c: char) -> char {
     let is_extended_latin = matches!(c, '\u{80}'..='\u{36f}' | '\u{1e00}'..='\u{1eff}');
-    if c.is_alphanumeric() && !is_extended_latin { c } else { '_' }
+    if unicode_ident::is_xid_continue(c) && !is_extended_latin { c } else { '_' }
 }
 
 /// Appends the name that ingestion gives to a label or to structured metadata: it maps each character with [`name_char`],
@@ -178,6 +178,28 @@ pub fn sanitized_name(name: &str) -> String {
     let mut out = Vec::with_capacity(name.len());
     sanitize_name(name.as_bytes(), &mut out);
     String::from_utf8(out).expect("a sanitized name consists of whole characters")
+}
+
+/// Returns `true` if `name` can be that of a stored label: it is valid, or has [letters of other scripts](name_char).
+pub fn is_sanitized_name(name: &str) -> bool {
+    !name.is_empty() && sanitized_name(name) == name
+}
+
+/// Returns a sanitized `name` in ASCII, for receivers that accept nothing else. It uses Prometheus' escaping by values.
+///
+/// ```
+/// assert_eq!(skald_model::label_text::ascii_name("user_名"), "U__user___540d_");
+/// ```
+pub fn ascii_name(name: &str) -> String {
+    if name.is_ascii() {
+        return name.to_owned();
+    }
+    let escaped = name.chars().map(|c| match c {
+        '_' => "__".to_owned(),
+        c if c.is_ascii() => c.to_string(),
+        c => format!("_{:x}_", u32::from(c)),
+    });
+    format!("U__{}", escaped.collect::<String>())
 }
 
 fn is_name_start(b: u8) -> bool {

@@ -11,8 +11,8 @@ pub struct Config {
     /// Enables retention by age and size. If disabled, `retention_period`, `retention_stream` and
     /// `retention_bytes` have no effect.
     pub retention_enabled: bool,
-    /// The largest forward clock jump that retention accepts immediately. Downtime counts as a jump. 0
-    /// disables the check.
+    /// Retention is [paused](recovery.md#clock-jumps) if the clock jumps forward by more than this. Downtime counts as
+    /// a jump. 0 disables the check.
     #[serde(with = "skald_config::units::duration")]
     pub max_clock_jump: Duration,
     /// How long a delete request can be cancelled. Queries hide the matching entries immediately; they are

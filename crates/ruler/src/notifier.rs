@@ -12,6 +12,7 @@ use std::sync::Arc;
 use chrono::{DateTime, SecondsFormat};
 use parking_lot::Mutex;
 use serde::Serialize;
+use skald_model::label_text::ascii_name;
 use skald_model::relabel::Relabeling;
 use skald_model::{Labels, TenantId, TenantLimits, TimeRange, Timestamp};
 use skald_runtime::{CancellationToken, Clock, Tasks};
@@ -148,7 +149,7 @@ impl Notifier {
             ends_at: format_time(notification.ends_at),
             starts_at: format_time(notification.starts_at),
             generator_url: explore_link(&self.external.url, &notification.query, &self.datasource_uid, range),
-            labels,
+            labels: labels.into_iter().map(|(name, value)| (ascii_name(&name), value)).collect(),
             expires_at,
         };
         Some((notification.labels, alert))

@@ -9,6 +9,7 @@ mod support;
 use std::path::Path;
 
 use serde_json::{Value, json};
+
 use support::{Server, list_files, now, poll_until, run, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
@@ -248,7 +249,7 @@ fn hides_expired_entries() {
         plan(&["retention", "plan", "--tenant", "fake", "--data", data, "--config.file", disabled_config]);
     assert!(report.starts_with("retention is off (compactor.retention_enabled)"), "{report}");
     let mut server = Server::start(Path::new(data), &["--config.file", disabled_config]);
-    assert!(server.wait_for_log("ignoring retention limits").contains("compactor.retention_enabled"));
+    assert!(server.wait_for_log("retention_period has no effect").contains("compactor.retention_enabled"));
     assert_eq!(lines(&server), ["new", "old", "x", "y"]);
 }
 

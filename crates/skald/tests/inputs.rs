@@ -267,7 +267,7 @@ fn syslog_yields_the_same_entries_with_level_and_local_time() {
 fn documents_and_otlp_yield_the_same_entries() {
     let (_dir, server) = Server::start_temp(&[]);
     let documents = fill(&json!({"m": "@"}));
-    let paths = ["/one/_doc", "/one/_doc/", "/one/_doc/7", "/one/_create/8", "/elasticsearch/one/_doc"];
+    let paths = ["/one/_doc", "/one/events", "/one/_doc/7", "/one/_create/8", "/elasticsearch/one/log"];
     for (path, document) in paths.into_iter().zip(&documents) {
         post(server.address(), path, "gzip", &compress("gzip", document));
     }

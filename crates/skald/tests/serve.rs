@@ -8,6 +8,7 @@ use std::net::{TcpListener, TcpStream};
 use skald_rpc::Distributor as _;
 use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
 use skald_runtime::grpc::MessageLimits;
+
 use support::{
     Server, assert_contains, expect_failure, list_files, now, poll_until, run, single_line_push, skald,
 };
@@ -253,7 +254,7 @@ fn explains_invalid_config() {
     for arguments in [vec!["serve", "--config.file", name], vec!["config", "check", name]] {
         let error = expect_failure(&arguments);
         let expected = "unknown key server.http_listen_prt; did you mean server.http_listen_port?";
-        assert_eq!(error, format!("error: {name}: {expected}"));
+        assert_eq!(error, format!("error: {name}: line 2: {expected}"));
     }
     let error = expect_failure(&["serve", "--target", "rulers"]);
     assert!(error.contains("rulers"), "{error}");

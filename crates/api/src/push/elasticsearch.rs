@@ -70,8 +70,16 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
     upload.reservation.run_cpu_bound(move || bulk::response_body(&items)).await
 }
 
-/// `/{index}/_doc`, `/{index}/_doc/{id}` and `/{index}/_create/{id}`
+/// `/{index}/_doc` and its variants with an ID or a type.
 pub(crate) async fn push_document(state: PushState, request: RequestContext) -> Response {
+    if request.path_param("type").starts_with('_') {
+        return unsupported_api();
+    }
+    // Clients of Elasticsearch 6 put the type before `_bulk`.
+    if request.path_param("id") == "_bulk" {
+        return push_bulk(state, request).await;
+    }
+
     match store_document(&state, request).await {
         Ok(body) => with_json(StatusCode::CREATED.into_response(), body),
         Err(error) => error_response(error),
@@ -143,11 +151,12 @@ pub(crate) async fn probe(state: PushState, request: RequestContext) -> Response
     };
     match body {
         Some(body) => json_response(body.to_string()),
-        None => error_response(Error::new(
-            Kind::NotFound,
-            "unsupported Elasticsearch API; use _bulk or INDEX/_doc",
-        )),
+        None => unsupported_api(),
     }
+}
+
+fn unsupported_api() -> Response {
+    error_response(Error::new(Kind::NotFound, "unsupported Elasticsearch API; use _bulk or INDEX/_doc"))
 }
 
 /// Returns the response of a read-only API. The first of `segments` lacks its underscore.

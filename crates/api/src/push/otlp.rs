@@ -52,6 +52,12 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
         return Err(Error::invalid("EOF").into());
     }
 
+    let is_loki_push = format == Format::Json
+        && memchr::memmem::find(&message[..message.len().min(32)], br#""streams""#).is_some();
+    if is_loki_push && !loki_strict {
+        return Err(Error::invalid("body is a Loki push, not OTLP; send it to /loki/api/v1/push").into());
+    }
+
     let partial = Export { tenant, message, format, reservation }.store(&state).await?;
     match partial {
         None if loki_strict => Err(no_streams_error().into()),

@@ -28,7 +28,7 @@ enum Kind {
     Operate,
 }
 
-const PUSH_PATHS: [&str; 23] = [
+const PUSH_PATHS: [&str; 25] = [
     "/loki/api/v1/push",
     "/api/prom/push",
     "/otlp/v1/logs",
@@ -44,6 +44,8 @@ const PUSH_PATHS: [&str; 23] = [
     "/elasticsearch/{index}/_doc/",
     "/elasticsearch/{index}/_doc/{id}",
     "/elasticsearch/{index}/_create/{id}",
+    "/elasticsearch/{index}/{type}",
+    "/{index}/events",
     "/{index}/_doc",
     "/{index}/_doc/",
     "/{index}/_doc/{id}",

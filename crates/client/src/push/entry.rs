@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use skald_formats::documents::replace_lone_surrogates;
 use skald_formats::lines;
-use skald_model::label_text::sanitized_name;
+use skald_model::label_text::{is_label_name, sanitized_name};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_push::Entry;
 
@@ -84,7 +84,10 @@ pub(super) fn parse_json(
         Some(other) => time::parse(&other.to_string(), now)?,
     };
     let mut builder = LabelsBuilder::from_labels(labels);
-    for (name, value) in &text_pairs(json.labels)? {
+    let mut pairs = text_pairs(json.labels)?;
+    // As on the server, a valid name wins over one that is converted to it.
+    pairs.sort_by_key(|(name, _)| is_label_name(name));
+    for (name, value) in &pairs {
         if name.is_empty() {
             return Err(format!("invalid label name {name:?}"));
         }
@@ -150,7 +153,7 @@ mod tests {
         let error = |text: &str| parse_jsonl(text).unwrap_err();
         assert!(error("plain").contains("invalid JSON entry"));
         assert!(error(r#"{"msg":"x"}"#).contains("msg"));
-        assert!(error(r#"{"line":"x","labels":{"a b":"c"}}"#).contains("invalid label name \"a b\""));
+        assert!(error(r#"{"line":"x","labels":{"":"c"}}"#).contains("invalid label name"));
         assert!(error(r#"{"line":"x","timestamp":"noon"}"#).contains("invalid time"));
         let error = parse_json(r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err();
         assert!(error.contains("--label"), "{error}");

@@ -8,9 +8,9 @@ use skald_model::time::SECOND;
 use crate::response::Entry;
 
 /// A reconnect resumes this far before the newest entry, to pick up late arrivals.
-const RESUME_OVERLAP_NANOS: i64 = 10 * SECOND;
+const RESUME_OVERLAP_NANOS: i64 = 300 * SECOND;
 
-/// The oldest entries are evicted beyond this count, which takes about 3 MB.
+/// The oldest entries are evicted beyond this count, which takes about 8 MB.
 const MAX_ENTRIES: usize = 50_000;
 
 /// A bounded FIFO of the timestamps and fingerprints (content hashes) of recently emitted entries.
@@ -21,6 +21,8 @@ pub(super) struct RecentEntries {
     complete_since: Timestamp,
     order: VecDeque<(Timestamp, u128)>,
     counts: HashMap<(Timestamp, u128), u32>,
+    /// How many more copies of an entry the current replay may contain.
+    duplicates: HashMap<(Timestamp, u128), u32>,
     /// Overrides [`MAX_ENTRIES`] in tests.
     capacity: Option<usize>,
 }
@@ -32,20 +34,26 @@ impl RecentEntries {
         self.newest.map(|newest| newest.saturating_sub(RESUME_OVERLAP_NANOS).max(self.complete_since))
     }
 
-    /// Drops entries that were already emitted and tracks the rest. Identical entries within one response are
-    /// not duplicates of each other.
+    /// Starts a backfill or a connection, which may send every emitted entry once more.
+    pub(super) fn start_replay(&mut self) {
+        self.duplicates.clear();
+    }
+
+    /// Drops entries that were already emitted and tracks the rest. Identical entries within one replay are
+    /// not duplicates of each other: the query has dropped what tells them apart.
     pub(super) fn deduplicate(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
         if self.newest.is_none() {
             // The first response holds only the newest `--limit` entries. Older entries were left out on
             // purpose, so a reconnect must not resume before the oldest entry of this response.
             self.complete_since = entries.iter().map(|entry| entry.timestamp).min().unwrap_or_default();
         }
-        let mut duplicates: HashMap<(Timestamp, u128), u32> = HashMap::new();
         let mut new = Vec::with_capacity(entries.len());
         for entry in entries {
             let key = (entry.timestamp, entry.fingerprint());
-            let remaining =
-                duplicates.entry(key).or_insert_with(|| self.counts.get(&key).copied().unwrap_or_default());
+            let remaining = self
+                .duplicates
+                .entry(key)
+                .or_insert_with(|| self.counts.get(&key).copied().unwrap_or_default());
             if *remaining > 0 {
                 *remaining -= 1;
                 continue;
@@ -69,6 +77,7 @@ impl RecentEntries {
                 *count -= 1;
                 if *count == 0 {
                     self.counts.remove(&oldest);
+                    self.duplicates.remove(&oldest);
                 }
             }
         }
@@ -82,6 +91,7 @@ mod tests {
 
     fn new_lines(recent: &mut RecentEntries, input: &[(i64, &str)]) -> Vec<String> {
         let entries = input.iter().map(|&(timestamp, line)| entry(timestamp, line)).collect();
+        recent.start_replay();
         recent.deduplicate(entries).into_iter().map(|entry| entry.line).collect()
     }
 
@@ -91,17 +101,18 @@ mod tests {
         assert_eq!(recent.resume_from(), None);
         assert_eq!(new_lines(&mut recent, &[(94 * SECOND, "a"), (100 * SECOND, "b")]), ["a", "b"]);
         assert_eq!(recent.resume_from(), Some(94 * SECOND), "must not resume before the first entry");
-        assert_eq!(new_lines(&mut recent, &[(106 * SECOND, "c")]), ["c"]);
+        assert_eq!(new_lines(&mut recent, &[(396 * SECOND, "c")]), ["c"]);
         assert_eq!(recent.resume_from(), Some(96 * SECOND));
-        let replayed = [(97 * SECOND, "late"), (106 * SECOND, "c"), (100 * SECOND, "b"), (107 * SECOND, "d")];
+        let replayed = [(97 * SECOND, "late"), (396 * SECOND, "c"), (100 * SECOND, "b"), (397 * SECOND, "d")];
         assert_eq!(new_lines(&mut recent, &replayed), ["late", "d"]);
     }
 
     #[test]
-    fn keeps_identical_entries_within_one_response() {
+    fn keeps_identical_entries_within_one_replay() {
         let mut recent = RecentEntries::default();
         assert_eq!(new_lines(&mut recent, &[(1, "a"), (1, "a")]).len(), 2);
         assert_eq!(new_lines(&mut recent, &[(1, "a"), (1, "a"), (1, "a")]).len(), 1);
+        assert_eq!(recent.deduplicate(vec![entry(1, "a")]).len(), 1);
     }
 
     #[test]

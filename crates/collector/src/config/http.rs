@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use skald_model::{Secret, SecretUrl};
+
 pub(crate) use skald_push::settings::{Authorization, BasicAuth, OAuth2, TlsConfig};
 
 /// Authentication, TLS and proxy settings of an HTTP client.
@@ -48,7 +49,7 @@ macro_rules! with_http {
             follow_redirects: bool,
             enable_http2: bool,
             #[serde(skip_serializing_if = "Option::is_none")]
-            http_headers: Option<$crate::config::values::Ignored>,
+            http_headers: Option<$crate::config::ignored::Ignored>,
         }
 
         impl Default for $name {

@@ -18,6 +18,11 @@ use super::timestamps::{StreamTimestamps, Timestamps};
 use crate::metrics::ClientMetrics;
 use crate::pipeline::{Context, Entry, NameId, NameInterner, TENANT_LABEL, TimeSource};
 
+/// Structured metadata of a source that is sent as `detected_level`, unless relabeling or the pipeline sets a level.
+pub(crate) const FALLBACK_LEVEL: &str = "__level";
+
+const LEVEL_NAMES: [&[u8]; 3] = [b"detected_level", b"level", b"severity"];
+
 /// Sealing a batch clears the stream cache if it exceeds this size and less than an eighth of it was used.
 const MIN_CACHED_STREAMS: usize = 1_000;
 
@@ -87,6 +92,8 @@ struct Stream {
     entry_count: u64,
     bytes: u64,
     timestamps: StreamTimestamps,
+    /// Whether a label has one of [`LEVEL_NAMES`].
+    has_level: bool,
 }
 
 impl Batch {
@@ -164,6 +171,8 @@ impl Batch {
                 metadata.push((name, value));
             }
         }
+        resolve_fallback_level(&mut metadata, stream.has_level);
+
         let metadata_bytes: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
         let mut add = |text: &[u8], piece: Option<u32>| {
             stream.entries.add(
@@ -242,6 +251,7 @@ impl Batch {
             entry_count: 0,
             bytes: 0,
             timestamps: StreamTimestamps::new(&labels),
+            has_level: labels.iter().any(|(name, _)| LEVEL_NAMES.contains(&name.as_bytes())),
         });
         self.by_labels.insert(labels, self.streams.len() - 1);
         Some(self.streams.len() - 1)
@@ -293,6 +303,17 @@ impl Batch {
             }
         };
         tenants.into_iter().filter_map(push).collect()
+    }
+}
+
+fn resolve_fallback_level(metadata: &mut SmallVec<[(&[u8], &[u8]); 8]>, has_level_label: bool) {
+    let Some(index) = metadata.iter().position(|(name, _)| *name == FALLBACK_LEVEL.as_bytes()) else {
+        return;
+    };
+    if has_level_label || metadata.iter().any(|(name, _)| LEVEL_NAMES.contains(name)) {
+        metadata.remove(index);
+    } else {
+        metadata[index].0 = b"detected_level";
     }
 }
 

@@ -74,6 +74,12 @@ impl Content {
                 }
             }
         };
+        // A file without content is never read, so nothing else would report it.
+        if len == 0
+            && let Some(error) = self.corruption()
+        {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, error.to_string()));
+        }
 
         self.head.clear();
         self.head.extend_from_slice(&head[..len]);
@@ -307,6 +313,8 @@ mod tests {
 
     #[test]
     fn rejects_archives_that_it_cannot_decode() {
+        let encrypted = [&b"PK\x03\x04\0\0\x01"[..], &[0; 99]].concat();
+        assert!(open(&encrypted).err().unwrap().to_string().contains("extract it first"));
         assert_eq!(open(b"\xfd7zXZ\0...").err().unwrap().kind(), io::ErrorKind::Unsupported);
     }
 }

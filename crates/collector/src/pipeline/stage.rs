@@ -7,6 +7,7 @@ use rustc_hash::FxHashSet;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value as Yaml;
+use skald_config::yaml::Node;
 use skald_model::Timestamp;
 
 use super::buffer::{BufferView, Release};
@@ -88,7 +89,7 @@ impl<'c> Context<'c> {
 pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, String> {
     match value {
         Yaml::Null => Ok(T::default()),
-        value => serde_json::from_value(value).map_err(|e| e.to_string()),
+        value => T::deserialize(&Node::from_json(&value)).map_err(|e| e.to_string()),
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
+use skald_formats::arrival::ArrivalClock;
 use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
 use skald_push::{RecordId, Spool};
@@ -38,6 +39,7 @@ pub(crate) struct ReceiverSpool {
     /// Wakes blocked senders when records are released.
     space_freed: Notify,
     ties: Mutex<TieBreaker>,
+    arrival: ArrivalClock,
     error_log: LogThrottle,
 }
 
@@ -105,6 +107,7 @@ impl ReceiverSpool {
             state,
             space_freed: Notify::new(),
             ties: Mutex::default(),
+            arrival: ArrivalClock::default(),
             error_log: LogThrottle::default(),
         }))
     }
@@ -118,7 +121,8 @@ impl ReceiverSpool {
         if batch.time_source == TimeSource::Logged {
             self.break_ties(&mut batch);
         }
-        let batch = SpooledBatch::new(batch, now);
+        let arrival = self.arrival.reserve(batch.lines.len(), now);
+        let batch = SpooledBatch::new(batch, arrival);
         let record = bytes::Bytes::from(batch.encode_to_vec());
         loop {
             let space_freed = self.space_freed.notified();

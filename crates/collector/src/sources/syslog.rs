@@ -13,11 +13,13 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::{IncomingLine, LineBatch, Outbox, bind_udp};
 use crate::app::load_server_tls;
 use crate::config::Syslog;
 use crate::discovery::sanitize_label_name;
+use crate::feed::FALLBACK_LEVEL;
 use crate::metrics::Metrics;
 use crate::relabel::{Relabeling, TargetLabels};
 
@@ -28,6 +30,9 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection may be silent if `idle_timeout` is unset.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long the time of a header applies to text without one.
+const MAX_HEADER_AGE: Duration = Duration::from_secs(5);
 
 /// The first piece of a message must hold its header. RFC 5424 requires receivers to accept this size.
 const MIN_MESSAGE_BYTES: usize = 480;
@@ -52,13 +57,14 @@ struct Peer {
     address: IpAddr,
     /// The last header, which also applies to the frames that have none.
     header: Header,
+    header_received: Instant,
     /// The labels for `header`, once they are needed.
     labels: Option<Vec<(String, String)>>,
 }
 
 impl Peer {
     fn new(address: IpAddr) -> Self {
-        Self { address, header: Header::default(), labels: None }
+        Self { address, header: Header::default(), header_received: Instant::now(), labels: None }
     }
 }
 
@@ -259,13 +265,10 @@ impl SyslogServer {
             if self.config.use_incoming_timestamp {
                 line.timestamp = peer.header.timestamp;
             }
-            // The server takes the level from either of these labels.
-            let has_level = labels.iter().any(|(name, _)| name == "level" || name == "severity");
             if self.config.use_incoming_severity
-                && !has_level
                 && let Some(level) = peer.header.priority.level()
             {
-                line.metadata.push(("detected_level".to_owned(), level.to_owned()));
+                line.metadata.push((FALLBACK_LEVEL.to_owned(), level.to_owned()));
             }
 
             match batches.last_mut() {
@@ -287,12 +290,17 @@ impl SyslogServer {
             if let Some(messages) = self.malformed_log.record() {
                 tracing::warn!(from = %peer.address, messages, "syslog message has no header, forwarding it as it is");
             }
+            // The rest of a message follows its header at once. Later text has nothing to do with that time.
+            if peer.header_received.elapsed() > MAX_HEADER_AGE {
+                peer.header.timestamp = None;
+            }
             return message;
         };
 
         // Some devices send everything as structured data.
         let is_only_data = text.is_empty() && !header.structured_data.is_empty();
         peer.header = header;
+        peer.header_received = Instant::now();
         peer.labels = None;
         if self.config.use_rfc5424_message || is_only_data { message } else { text }
     }

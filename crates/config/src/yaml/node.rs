@@ -17,7 +17,7 @@ pub struct Node {
 pub(super) enum NodeKind {
     Scalar {
         text: Arc<str>,
-        /// `None` if the scalar is quoted or tagged, and so is always a string.
+        /// `None` if the scalar is quoted or tagged as text, and so is always a string.
         schema: Option<Schema>,
     },
     Sequence(Arc<Vec<Node>>),
@@ -82,15 +82,6 @@ impl Node {
     pub fn get(&self, key: &str) -> Option<&Node> {
         let (_, value) = self.pairs().iter().find(|(name, _)| name.as_str() == Some(key))?;
         (!value.is_null()).then_some(value)
-    }
-
-    /// Returns all scalars at or below this node, other than keys.
-    pub fn leaves(&self) -> Vec<&Node> {
-        match &self.kind {
-            NodeKind::Scalar { .. } => vec![self],
-            NodeKind::Sequence(items) => items.iter().flat_map(Self::leaves).collect(),
-            NodeKind::Mapping(pairs) => pairs.iter().flat_map(|(_, value)| value.leaves()).collect(),
-        }
     }
 
     /// Sets the value at a key path to the plain scalar `text`, creating mappings as needed. Used for

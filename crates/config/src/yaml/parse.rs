@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle};
 
 use super::error::{Error, ErrorKind};
 use super::node::{Node, NodeKind};
@@ -28,21 +28,47 @@ impl Default for Options {
     }
 }
 
-/// Parses the first document of `text`. Without one, the result is null.
+/// Parses the only document of `text`. Without one, the result is null.
 ///
 /// # Errors
-/// Fails if the document is malformed, has a duplicate key, or exceeds a limit.
+/// Fails if the document is malformed, has a duplicate key, exceeds a limit, or is followed by another one.
 pub fn parse(text: &str, options: Options) -> Result<Node, Error> {
+    let mut documents =
+        documents(text, options).filter(|document| !document.as_ref().is_ok_and(Node::is_null));
+    let first = documents.next().transpose()?;
+    match documents.next().transpose()? {
+        Some(second) => Err(Error::invalid(second.line, "expected one YAML document; remove the --- above")),
+        None => Ok(first.unwrap_or_default()),
+    }
+}
+
+/// Like [`parse`], but ignores further documents, as Go programs do.
+///
+/// # Errors
+/// Fails if the first document is invalid.
+pub fn parse_first(text: &str, options: Options) -> Result<Node, Error> {
+    // The parser rejects a tab as indentation everywhere else.
+    if text.starts_with('\t') {
+        return Err(Error { line: 1, kind: ErrorKind::Syntax("indent with spaces, not tabs".into()) });
+    }
     documents(text, options).next().transpose().map(Option::unwrap_or_default)
 }
 
 /// Yields the documents of `text`, up to the first error. See [`parse`].
 pub fn documents(text: &str, options: Options) -> impl Iterator<Item = Result<Node, Error>> {
     let mut builder = TreeBuilder { options, stack: Vec::new(), anchors: HashMap::new(), alias_bytes: 0 };
-    let documents = Parser::new_from_str(text).filter_map(move |event| match event {
-        Ok((event, span)) => builder.handle_event(event, span.start.line()).transpose(),
-        Err(error) => Some(Err(Error { line: error.marker().line(), kind: ErrorKind::Syntax(error.info()) })),
-    });
+    let mut parser_options = granit_parser::Options::default();
+    // The parser would otherwise buffer comments, and fail on a long block of them.
+    parser_options.emit_comments = false;
+    parser_options.block_scalar_eof_without_line_feed = true;
+
+    let documents =
+        Parser::new_from_str_with_options(text, parser_options).filter_map(move |event| match event {
+            Ok((event, span)) => builder.handle_event(event, span.start.line()).transpose(),
+            Err(error) => {
+                Some(Err(Error { line: error.marker().line(), kind: ErrorKind::Syntax(error.info()) }))
+            }
+        });
 
     let mut has_failed = false;
     documents.take_while(move |document| !std::mem::replace(&mut has_failed, document.is_err()))
@@ -78,7 +104,13 @@ impl TreeBuilder {
     fn handle_event(&mut self, event: Event<'_>, line: usize) -> Result<Option<Node>, Error> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let is_plain = style == ScalarStyle::Plain && tag.is_none();
+                let is_plain = match tag {
+                    Some(tag) if text.is_empty() && !tag.is_yaml_core_schema() => {
+                        return Err(Error::invalid(line, "quote a value that starts with !"));
+                    }
+                    Some(tag) => ["null", "bool", "int", "float"].contains(&tag.suffix()),
+                    None => style == ScalarStyle::Plain,
+                };
                 let node = Node::scalar(line, &text, is_plain.then_some(self.options.schema));
                 self.add(Subtree { node, bytes: NODE_BYTES + text.len(), depth: 0 }, anchor)
             }

@@ -51,7 +51,10 @@ impl Decompressor {
                 window_bytes = frame.window_size;
                 window_bytes.saturating_add(ZSTD_DECODER_BYTES).min(usize::MAX / 4)
             }
-            Compression::Lz4 => lz4_decoder_bytes(&body),
+            Compression::Lz4 => {
+                window_bytes = lz4_decoder_bytes(&body);
+                window_bytes
+            }
             Compression::Bzip2 => BZIP2_DECODER_BYTES,
         };
 
@@ -101,12 +104,19 @@ impl Decompressor {
                 Ok(0) => {
                     let mut out = std::mem::take(&mut self.out);
                     out.truncate(self.len);
-                    return self.check_limit().map(|()| Some(Bytes::from(out)));
+                    self.check_limit()?;
+                    return match Compression::detect(&out) {
+                        Ok(None) => Ok(Some(out.into())),
+                        Ok(Some(_)) => Err(Error::invalid("body is compressed twice; compress it once")),
+                        Err(unsupported) => Err(Error::invalid(unsupported.to_string())),
+                    };
                 }
                 Ok(n) => self.len += n,
                 Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
                 // Matches Loki, whose JSON decoder sees empty input in this case.
-                Err(_) if self.len == 0 => return Err(Error::invalid("EOF")),
+                Err(e) if self.len == 0 && e.kind() != std::io::ErrorKind::InvalidData => {
+                    return Err(Error::invalid("EOF"));
+                }
                 Err(e) => return Err(Error::invalid(format!("corrupt compressed body: {e}"))),
             }
         }

@@ -12,8 +12,6 @@ use super::zip::ZipDecoder;
 /// The smallest window of libzstd, and its default maximum, in bytes.
 const MIN_ZSTD_WINDOW: usize = 1 << 10;
 const MAX_ZSTD_WINDOW: usize = 1 << 27;
-/// The bytes of an LZ4 frame up to its block size.
-const LZ4_HEADER_BYTES: usize = 6;
 
 /// Decompresses `R`. Of corrupt or truncated input, it yields the intact part and then an error.
 pub struct Decoder<R: BufRead>(Inner<R>);
@@ -37,7 +35,7 @@ impl<R: BufRead> Decoder<R> {
         Self::with_max_window(input, compression, MAX_ZSTD_WINDOW)
     }
 
-    /// Like [`Self::new`], but rejects Zstandard frames whose window exceeds `window_bytes` rounded up to a power of two.
+    /// Like [`Self::new`], but rejects Zstandard and LZ4 frames that need more than about `window_bytes`.
     pub(super) fn with_max_window(
         mut input: R,
         compression: Compression,
@@ -60,7 +58,7 @@ impl<R: BufRead> Decoder<R> {
                 Inner::Zstd(decoder)
             }
             Compression::Lz4 => {
-                Inner::Lz4(Lz4Frames { max_bytes: lz4_decoder_bytes(head), frame: FrameDecoder::new(input) })
+                Inner::Lz4(Lz4Frames { max_bytes: window_bytes, frame: Some(FrameDecoder::new(input)) })
             }
             Compression::Bzip2 => Inner::Bzip2(MultiBzDecoder::new(input)),
             Compression::Zip => Inner::Zip(ZipDecoder::new(input)),
@@ -87,30 +85,31 @@ impl<R: BufRead> Read for Decoder<R> {
 
 /// Continues where a `FrameDecoder` reports the end of one frame as the end of the input.
 struct Lz4Frames<R: BufRead> {
-    frame: FrameDecoder<R>,
-    /// The memory that the first frame needs, which is what callers reserve.
+    /// `None` after the last frame.
+    frame: Option<FrameDecoder<R>>,
     max_bytes: usize,
 }
 
 impl<R: BufRead> Read for Lz4Frames<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let len = self.frame.read(buffer)?;
+        while let Some(frame) = &mut self.frame {
+            let len = frame.read(buffer)?;
             if len > 0 {
                 return Ok(len);
             }
 
-            let next = self.frame.get_mut().fill_buf()?;
-            if next.is_empty() {
-                return Ok(0);
-            }
-            if next.len() >= LZ4_HEADER_BYTES && lz4_decoder_bytes(next) > self.max_bytes {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "LZ4 frame has larger blocks than the first",
-                ));
-            }
+            self.frame = match frame.get_mut().fill_buf()? {
+                [] => None,
+                next if lz4_decoder_bytes(next) > self.max_bytes => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "LZ4 frame has larger blocks than the first",
+                    ));
+                }
+                _ => self.frame.take().map(|frame| FrameDecoder::new(frame.into_inner())),
+            };
         }
+        Ok(0)
     }
 }
 

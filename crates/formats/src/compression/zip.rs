@@ -90,7 +90,8 @@ impl<R: BufRead> ZipDecoder<R> {
         let name = String::from_utf8_lossy(&fields[..name_len]).into_owned();
 
         let has_descriptor = flags & FLAG_DATA_DESCRIPTOR != 0;
-        let has_size = size < u32::MAX && (size > 0 || !has_descriptor || name.ends_with('/'));
+        let is_empty = self.input.get_mut().fill_buf()?.starts_with(&DATA_DESCRIPTOR) || name.ends_with('/');
+        let has_size = size < u32::MAX && (size > 0 || !has_descriptor || is_empty);
         let stored_bytes = match (method, flags & FLAG_ENCRYPTED) {
             (METHOD_DEFLATED, 0) => None,
             (METHOD_STORED, 0) if has_size => Some(u64::from(size)),

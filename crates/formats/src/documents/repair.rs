@@ -1,6 +1,7 @@
 //! Replaces invalid Unicode in a body with U+FFFD. Line numbers stay the same, and a valid body is not copied.
 
 use bytes::Bytes;
+use skald_model::Error;
 
 use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
 use crate::utf8;
@@ -10,6 +11,10 @@ pub(super) fn repair_text(body: Bytes, budget: &mut DecodeBudget) -> Result<Byte
     if simdutf8::basic::from_utf8(&body).is_ok() {
         return Ok(body);
     }
+    if let [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..] = body[..] {
+        return Err(Error::invalid("UTF-16 is not supported; convert the body to UTF-8").into());
+    }
+
     let len = utf8::repaired_len(&body);
     if len > SizeLimit::ENTRY_OFFSETS.bytes {
         return Err(SizeLimit::ENTRY_OFFSETS.error(len as u64).into());

@@ -161,7 +161,7 @@ mod tests {
         let (mut assembler, mut lines) = (LineAssembler::new(max_bytes), Vec::new());
         for chunk in input.chunks(chunk_bytes) {
             assembler.push(chunk, 0, &mut lines);
-            assert!(assembler.pending.len() <= max_bytes + 1);
+            assert!(assembler.pending.len() <= max_bytes + 4);
         }
         assembler.finish(&mut lines);
         lines

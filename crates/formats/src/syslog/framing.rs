@@ -24,6 +24,8 @@ pub struct Framer {
     pending: Vec<u8>,
     state: State,
     is_continued: bool,
+    /// Whether the previous message had an octet count. The next count is then trusted, whatever follows it.
+    was_counted: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +43,13 @@ enum State {
 impl Framer {
     /// Creates a framer that splits messages of more than `max_bytes`, and buffers no more than that between calls.
     pub fn new(max_bytes: usize) -> Self {
-        Self { max_bytes, pending: Vec::new(), state: State::Between, is_continued: false }
+        Self {
+            max_bytes,
+            pending: Vec::new(),
+            state: State::Between,
+            is_continued: false,
+            was_counted: false,
+        }
     }
 
     /// Consumes `bytes`, and appends the frames that they complete to `out`.
@@ -61,6 +69,10 @@ impl Framer {
         let pending = std::mem::take(&mut self.pending);
         if !pending.is_empty() {
             self.emit_piece(&pending, out);
+        }
+        if let State::Delimited { .. } = self.state {
+            self.state = State::Between;
+            self.is_continued = false;
         }
     }
 
@@ -95,19 +107,21 @@ impl Framer {
         }
 
         let digits = input.iter().take(MAX_DIGITS).take_while(|byte| byte.is_ascii_digit()).count();
-        match input[digits..] {
-            [] | [b' '] => None,
-            [b' ', b'<', ..] if digits > 0 => {
-                let remaining =
-                    input[..digits].iter().fold(0, |count, digit| 10 * count + usize::from(digit - b'0'));
-                self.state = State::Counted { remaining };
-                Some(digits + 1)
-            }
-            _ => {
-                self.state = State::Delimited { searched: 0 };
-                Some(0)
-            }
+        self.was_counted = match input[digits..] {
+            _ if digits == 0 => false,
+            [b' ', ..] if self.was_counted => true,
+            [] | [b' '] | [b' ', b'<'] => return None,
+            [b' ', b'<', b'0'..=b'9', ..] => true,
+            _ => false,
+        };
+        if !self.was_counted {
+            self.state = State::Delimited { searched: 0 };
+            return Some(0);
         }
+
+        let remaining = input[..digits].iter().fold(0, |count, digit| 10 * count + usize::from(digit - b'0'));
+        self.state = State::Counted { remaining };
+        Some(digits + 1)
     }
 
     fn emit_piece(&mut self, piece: &[u8], out: &mut Vec<Frame>) {
@@ -174,7 +188,7 @@ mod tests {
                 1 => format!("{text}\r\n"),
                 _ => format!("{text}\0"),
             });
-            let input = framed.collect::<String>() + "12 unterminated";
+            let input = framed.collect::<String>() + "4 <1>a0 1 b<1>c\n12 <html>";
 
             let mut framer = Framer::new(20);
             let mut frames = Vec::new();
@@ -187,7 +201,7 @@ mod tests {
             let joined = frames.chunk_by(|_, next| next.is_continuation).map(|pieces| {
                 pieces.iter().map(|piece| str::from_utf8(&piece.bytes).unwrap()).collect::<String>()
             });
-            let expected = messages.iter().map(|(text, _)| text.as_str()).chain(["12 unterminated"]);
+            let expected = messages.iter().map(|(text, _)| text.as_str()).chain(["<1>a", "b", "<1>c", "12 <html>"]);
             prop_assert_eq!(joined.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
         }
     }

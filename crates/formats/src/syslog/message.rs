@@ -2,7 +2,7 @@
 
 use chrono::TimeZone;
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use skald_model::time::{DAY, SECOND};
 
 use crate::line_time;
 
@@ -37,8 +37,15 @@ const FACILITIES: [&str; 24] = [
     "local7",
 ];
 
-/// The server's default `creation_grace_period`.
+/// The server's default `creation_grace_period` and `reject_old_samples_max_age`.
 const MAX_FUTURE_NANOS: i64 = 600 * SECOND;
+const MAX_AGE_NANOS: i64 = 7 * DAY;
+/// A clock that was never set starts in 1970 or 2000.
+const UNSET_CLOCK_UNTIL: Timestamp = 32 * 365 * DAY;
+
+/// Bounds on a header, which a receiver keeps for each connection. Beyond them, it counts as text.
+const MAX_FIELD_BYTES: usize = 255;
+const MAX_PARAMETERS: usize = 256;
 
 /// The facility of a message times 8, plus its severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,11 +129,19 @@ pub struct Message<'a> {
 impl<'a> Message<'a> {
     /// Parses a message of either RFC that arrived at `now`. Returns `None` if it does not start with a priority.
     ///
-    /// A time without a zone is in `zone`. If that puts it in the future, the sender is in another zone, and it is ignored.
+    /// A time without a zone is in `zone`. A time that shows a wrong zone or an unset clock is ignored, because the
+    /// server would reject the entry.
     pub fn parse(message: &'a str, zone: &impl TimeZone, now: Timestamp) -> Option<Self> {
         let header = Header { priority: Priority::parse(message.as_bytes())?, ..Header::default() };
         let (_, rest) = message.split_once('>')?;
-        parse_rfc5424(header.clone(), rest).or_else(|| Some(parse_rfc3164(header, rest, zone, now)))
+        let mut parsed = parse_rfc5424(header.clone(), rest)
+            .unwrap_or_else(|| parse_rfc3164(header.clone(), rest, zone, now));
+        parsed.header.timestamp.take_if(|time| !(UNSET_CLOCK_UNTIL..=now + MAX_FUTURE_NANOS).contains(time));
+
+        let Header { hostname, app_name, proc_id, msg_id, .. } = &parsed.header;
+        let is_oversized =
+            [hostname, app_name, proc_id, msg_id].iter().any(|field| field.len() > MAX_FIELD_BYTES);
+        Some(if is_oversized { Self { header, text: rest } } else { parsed })
     }
 }
 
@@ -151,14 +166,16 @@ fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
 /// Parses `[id name="value" …]…` into `parameters`, and returns the remaining input.
 fn parse_structured_data<'t>(mut text: &'t str, parameters: &mut Vec<Parameter>) -> Option<&'t str> {
     while let Some(element) = text.strip_prefix('[') {
-        // Every parameter copies the ID, which has at most 32 bytes in a valid message.
-        let end = element.find([' ', ']']).filter(|len| *len <= 128)?;
+        let end = element.find([' ', ']']).filter(|len| *len <= MAX_FIELD_BYTES)?;
         let (id, mut rest) = element.split_at(end);
         loop {
             rest = rest.trim_start_matches(' ');
             if let Some(after) = rest.strip_prefix(']') {
                 text = after;
                 break;
+            }
+            if parameters.len() == MAX_PARAMETERS {
+                return None;
             }
             let (name, after) = rest.split_once("=\"")?;
             let mut value = String::new();
@@ -194,11 +211,13 @@ fn parse_rfc3164<'a>(
     zone: &impl TimeZone,
     now: Timestamp,
 ) -> Message<'a> {
+    let mut has_time = false;
     if let Some(len) = time_len(text)
         && let Some(time) = line_time::find(&text.as_bytes()[..len])
     {
         header.timestamp =
-            time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved <= now + MAX_FUTURE_NANOS);
+            time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved > now - MAX_AGE_NANOS);
+        has_time = true;
         text = text[len..].trim_start_matches(' ');
 
         // Local senders omit the host name.
@@ -215,14 +234,15 @@ fn parse_rfc3164<'a>(
     let (name, after) = text.split_at(tag_len);
     let (proc_id, after) =
         after.strip_prefix('[').and_then(|inside| inside.split_once(']')).unwrap_or(("", after));
-    // Without a host name, the text may have no header at all, and start with a URL or a time.
-    let separator = if after.starts_with(": ") || header.hostname.is_empty() { ": " } else { ":" };
-    if let Some(content) = after.strip_prefix(separator)
+    if let Some(content) = after.strip_prefix(':')
         && !name.is_empty()
     {
         header.app_name = name.to_owned();
         header.proc_id = proc_id.to_owned();
-        text = content;
+        // What only resembles a tag stays in the text, as in `ValueError: bad` and `CEF:0|Vendor`.
+        if !proc_id.is_empty() || (has_time && content.starts_with(' ')) {
+            text = content.strip_prefix(' ').unwrap_or(content);
+        }
     }
     Message { header, text }
 }
@@ -265,7 +285,9 @@ mod tests {
             ("<34>Jan  1 07:59:00 db su[42]: text", "2024-12-31T22:59:00Z|db|su|42|text"),
             ("<34>Dec 31 23:00:00 su: text", "2024-12-31T14:00:00Z||su||text"),
             ("<34>Jan  1 11:00:00 east su: text", "|east|su||text"),
-            ("<34>2024-12-31T20:00:00-01:00 db su:text", "2024-12-31T21:00:00Z|db|su||text"),
+            ("<34>2024-12-31T20:00:00-01:00 db CEF:0", "2024-12-31T21:00:00Z|db|CEF||CEF:0"),
+            ("<11>ValueError: bad", "||ValueError||ValueError: bad"),
+            ("<11>1 1970-01-02T00:00:00Z - - - - - text", "||||text"),
             ("<13>1 job has no header", "||||1 job has no header"),
             (r#"<13>{"a": 1}"#, r#"||||{"a": 1}"#),
         ] {

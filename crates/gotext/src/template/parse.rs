@@ -72,7 +72,9 @@ fn is_space(c: char) -> bool {
 
 /// Returns the identifier characters at the start of `text`.
 fn leading_word(text: &str) -> &str {
-    &text[..text.find(|c: char| !(c.is_alphanumeric() || c == '_')).unwrap_or(text.len())]
+    &text[..text
+        .find(|c: char| !(c.is_alphanumeric() || unicode_ident::is_xid_continue(c)))
+        .unwrap_or(text.len())]
 }
 
 impl<'t> Parser<'t> {

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use skald_model::label_text::name_char;
+
 /// One step of a JSON path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -108,7 +110,7 @@ fn next_token(rest: &mut &str) -> Result<Token, String> {
             (Token::Index(text[..len].parse().unwrap_or(usize::MAX)), len)
         }
         c if c.is_alphabetic() || c == '_' => {
-            let len = text.find(|c: char| !(c.is_alphanumeric() || c == '_')).unwrap_or(text.len());
+            let len = text.find(|c: char| !(c.is_alphanumeric() || name_char(c) == c)).unwrap_or(text.len());
             (Token::Field(text[..len].to_owned()), len)
         }
         c => return Err(format!("unexpected char {c}")),

@@ -33,6 +33,7 @@ fn logfmt_keeps_backslashes_in_unquoted_values() {
 
 #[test]
 fn keys_in_other_scripts_keep_their_letters() {
+    assert_passes(r#"| logfmt | ไม่="1" | label_format x="{{.ไม้}}" | x="2""#, "ไม่=1 ไม้=2", true);
     for (parser, line) in [
         ("json", r#"{"Москва":"a","Казань":"b","用户":{"名":"c"}}"#),
         ("logfmt", "Москва=a Казань=b 用户.名=c"),

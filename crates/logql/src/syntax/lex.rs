@@ -4,6 +4,7 @@
 //! operators) report line 0. Loki does the same, and the line number appears in its error messages.
 
 use skald_gotext::strings::unquote;
+use skald_model::label_text::name_char;
 
 use super::grammar::{Grammar, Token};
 use crate::error::ParseError;
@@ -183,7 +184,7 @@ impl<'a> Lexer<'a> {
         let Some(c) = self.peek() else { return Ok(TokenKind::End) };
         match c {
             c if c == '_' || c.is_alphabetic() => {
-                self.skip_while(|c| c == '_' || c.is_alphanumeric());
+                self.skip_while(|c| c.is_alphanumeric() || name_char(c) == c);
                 Ok(TokenKind::Identifier)
             }
             '0'..='9' => self.scan_number().map(|()| TokenKind::Number),

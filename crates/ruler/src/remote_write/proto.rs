@@ -1,6 +1,7 @@
 //! Protobuf messages of the Prometheus remote write protocol, version 0.1.0.
 
 use skald_model::Labels;
+use skald_model::label_text::ascii_name;
 
 /// A batch of series. Concatenating two encoded requests yields a valid request with the series of both.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -38,8 +39,12 @@ pub(crate) struct Sample {
 impl TimeSeries {
     /// Creates a series from `(timestamp in milliseconds, value)` pairs.
     pub(crate) fn new(labels: &Labels, samples: &[(i64, f64)]) -> Self {
-        let label = |(name, value): (&str, &str)| Label { name: name.to_owned(), value: value.to_owned() };
+        let label = |(name, value): (&str, &str)| Label { name: ascii_name(name), value: value.to_owned() };
         let sample = |(timestamp, value): &(i64, f64)| Sample { value: *value, timestamp: *timestamp };
-        Self { labels: labels.iter().map(label).collect(), samples: samples.iter().map(sample).collect() }
+
+        let mut labels: Vec<_> = labels.iter().map(label).collect();
+        // Escaping may change the order, which the protocol prescribes.
+        labels.sort_by(|a, b| a.name.cmp(&b.name));
+        Self { labels, samples: samples.iter().map(sample).collect() }
     }
 }

@@ -36,7 +36,7 @@ pub fn parse_group(text: &str) -> skald_model::Result<RuleGroup> {
 /// Like [`parse_group`], but does not compile the group's queries and templates to validate them.
 pub(crate) fn parse_unvalidated_group(text: &str) -> skald_model::Result<RuleGroup> {
     let options = Options { max_alias_bytes: MAX_ALIAS_BYTES, ..Options::default() };
-    yaml::parse(text, options).and_then(|node| RuleGroup::deserialize(&node)).map_err(|error| {
+    yaml::parse_first(text, options).and_then(|node| RuleGroup::deserialize(&node)).map_err(|error| {
         if let ErrorKind::ExcessiveAliasing(_) = error.kind {
             return Error::invalid(error.to_string());
         }
@@ -55,7 +55,7 @@ pub(crate) fn parse_memory_bytes(text: &str) -> usize {
 /// # Errors
 /// Fails on malformed YAML, unknown keys or invalid rules.
 pub fn parse_file(text: &str) -> Result<Vec<RuleGroup>, String> {
-    let file = yaml::parse(text, Options::default()).map_err(|e| e.to_string())?;
+    let file = yaml::parse_first(text, Options::default()).map_err(|e| e.to_string())?;
     reject_unknown_fields(&file).map_err(|e| e.to_string())?;
     parse_groups(&file)
 }

@@ -93,8 +93,11 @@ mod tests {
 
     #[test]
     fn disabled_config_has_no_provider() {
-        let disabled =
-            TracingConfig { enabled: false, endpoint: "http://localhost:4317".into(), ..TracingConfig::default() };
+        let disabled = TracingConfig {
+            enabled: false,
+            endpoint: "http://localhost:4317".into(),
+            ..TracingConfig::default()
+        };
         assert!(provider(&disabled).unwrap().is_none());
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
-use skald_config::expand::{Dialect, Expanded, expand};
+use skald_config::expand::{Dialect, Expanded, Reference, expand, find_references};
 use skald_config::yaml::{self, Node, Options};
 
 use super::{Error, Sources, read_file};
@@ -92,15 +92,9 @@ impl ConfigFile {
     /// Fails if a value in `applied`, the part of the file that has an effect, refers to an environment variable.
     pub(super) fn reject_references(&self, applied: &Value) -> Result<(), Error> {
         let applied = applied.to_string();
-        for value in self.root.leaves() {
-            if let Some(name) = value.as_str().and_then(skald_config::expand::find_reference)
-                && applied.contains(&format!("${{{name}"))
-            {
-                return Err(Error(format!(
-                    "{}: line {}: unexpanded variable ${{{name}}}",
-                    self.name,
-                    value.line()
-                )));
+        for Reference { name, line } in find_references(&self.root) {
+            if applied.contains(&format!("${{{name}")) {
+                return Err(Error(format!("{}: line {line}: unexpanded variable ${{{name}}}", self.name)));
             }
         }
         Ok(())

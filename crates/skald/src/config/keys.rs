@@ -185,7 +185,7 @@ pub(super) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
     let scores = keys.into_iter().map(|key| {
         let flat_key = key.replace('.', "_");
         let is_suffix =
-            name.contains('_') && flat_key.ends_with(&format!("_{name}")) && !key.starts_with("audit.");
+            name.contains('_') && flat_key.ends_with(&format!("_{name}")) && may_suggest(&key, &name);
         (strsim::normalized_damerau_levenshtein(&flat_key, &name) + f64::from(is_suffix), key)
     });
     match scores.max_by(|a, b| a.0.total_cmp(&b.0)) {
@@ -262,11 +262,17 @@ fn unknown_key_message(path: &str, defaults: &Value) -> String {
     let mut known = Vec::new();
     collect_paths(defaults, "", &mut known);
     known.extend(LOKI_KEYS.ignored.iter().map(|(key, _)| key.trim_end_matches(['*', '.', '_']).to_owned()));
+    known.retain(|key| may_suggest(key, path));
     let nearest = known.iter().map(|k| (similarity(path, k), k)).max_by(|a, b| a.0.total_cmp(&b.0));
     match nearest {
         Some((score, nearest)) if score > 0.6 => format!("unknown key {path}; did you mean {nearest}?"),
         _ => format!("unknown key {path}; run `skald config show` to list all keys"),
     }
+}
+
+/// A misplaced `retention_period` is meant for the logs, not for the audit log.
+fn may_suggest(key: &str, given: &str) -> bool {
+    key != "audit.retention_period" || given.starts_with("audit")
 }
 
 /// Scores similarity from 0 to 1. A key in the wrong section scores almost as high as one with a typo.

@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(limits.for_tenant(&tenant("a")).retention_period, 86_400_000_000_000);
         assert_eq!(
             limits.to_yaml(LimitsView::Diff),
-            "overrides:\n  '7': {}\n  a:\n    max_line_size: 1KB\n    retention_period: 24h\n"
+            "overrides:\n  \"7\": {}\n  a:\n    max_line_size: 1KB\n    retention_period: 24h\n"
         );
         assert!(limits.to_yaml(LimitsView::All).contains("query_timeout: 1m"));
 

@@ -434,7 +434,7 @@ impl Default for DistributorSection {
 pub(crate) struct QuerierSection {
     /// Maximum concurrent scans. 0 uses the number of cores.
     pub(crate) max_concurrent: usize,
-    /// Allow queries across several tenants: `X-Scope-OrgID: a\|b`.
+    /// Allow queries across several tenants: `X-Scope-OrgID: a|b`.
     pub(crate) multi_tenant_queries_enabled: bool,
     /// Allow a request to lower its own limits with the header `X-Loki-Query-Limits`.
     pub(crate) per_request_limits_enabled: bool,

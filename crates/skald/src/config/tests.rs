@@ -73,6 +73,7 @@ fn errors_name_the_file_and_the_line() {
         "limits_config:\n  max_line_size: huge",
         "common:\n  path_prefix: ${DATA:-hunter2}",
         "common:\n  storage: hunter2",
+        "common:\n  path_prefix: !hunter2",
     ] {
         let error = load_yaml(&format!("target: all\n{setting}")).unwrap_err().to_string();
         assert!(error.contains("skald.yaml: line 3: ") && !error.contains("hunter2"), "{error}");
@@ -285,7 +286,7 @@ fn reports_invalid_values() {
     check_error("server: {log_level: loud}", &["server.log_level", "loud", "debug"]);
     check_error("no_auth_tenant: a/b", &["no_auth_tenant", "unsupported character"]);
     check_error("a: [", &["skald.yaml", "YAML", "line"]);
-    check_error("- a", &["expected a mapping"]);
+    check_error("- a", &["expected a map"]);
     check_error("server: {http_listen_port: 1, http_listen_port: 2}", &["duplicate", "http_listen_port"]);
     check_error(
         "common: {storage: {s3: {bucketnames: a}, gcs: {bucket_name: b}}}",

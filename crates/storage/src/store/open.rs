@@ -148,13 +148,23 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
             )));
         }
     }
+    // A secret that was made from a file often ends with a line feed.
     if !config.access_key_id.is_empty() {
         builder = builder
-            .with_access_key_id(&config.access_key_id)
-            .with_secret_access_key(config.secret_access_key.expose());
+            .with_access_key_id(config.access_key_id.trim())
+            .with_secret_access_key(config.secret_access_key.expose().trim());
     }
     if !config.session_token.is_empty() {
-        builder = builder.with_token(config.session_token.expose());
+        builder = builder.with_token(config.session_token.expose().trim());
+    }
+    // `object_store` panics if it cannot put these into a header.
+    for key in [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::Token, AmazonS3ConfigKey::Region] {
+        if builder.get_config_value(&key).is_some_and(|value| value.contains(char::is_control)) {
+            return Err(Error::Config(format!(
+                "{} contains a line break or another control character",
+                key.as_ref()
+            )));
+        }
     }
     builder = with_encryption(builder, &config.sse)?;
     let name = format!("bucket {bucket:?}");

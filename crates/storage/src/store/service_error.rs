@@ -41,6 +41,7 @@ fn summarize(description: &str) -> Option<String> {
 
     let mut summary = code.to_owned();
     if let Some(message) = element(document, "Message").and_then(|message| message.lines().next()) {
+        let message = message.replace("&apos;", "'").replace("&#39;", "'");
         summary = format!("{summary}: {}", message.trim_end_matches('.'));
     }
     if let Some((_, remedy)) = REMEDIES.iter().find(|(codes, _)| codes.contains(&code)) {

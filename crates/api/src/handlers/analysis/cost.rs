@@ -4,7 +4,7 @@ use skald_analysis::cost;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::syntax::parse_selector_with_budget;
-use skald_model::label_text::is_label_name;
+use skald_model::label_text::is_sanitized_name;
 use skald_model::regex::RegexBudget;
 use skald_model::{QueryBounds, Selector};
 
@@ -21,7 +21,7 @@ const MAX_PATTERNS: usize = 100;
 pub(crate) async fn cost(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let by = Some(request.params.first("by")).filter(|by| !by.is_empty()).unwrap_or(cost::SERVICE_NAME);
-    if !is_label_name(by) || by.starts_with("__") {
+    if !is_sanitized_name(by) || by.starts_with("__") {
         return Err(invalid("by", format!("expected the name of one stream label, got {by:?}")));
     }
     let selector = selector(&request).await?;

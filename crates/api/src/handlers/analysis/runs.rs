@@ -2,7 +2,7 @@
 
 use skald_analysis::runs;
 use skald_http::error::{ApiError, HandlerResult, invalid};
-use skald_model::label_text::is_label_name;
+use skald_model::label_text::is_sanitized_name;
 
 use super::AnalysisRequest;
 use crate::handlers::query::QueryState;
@@ -39,7 +39,7 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
 /// Returns the parameter `by`.
 fn key(request: &RequestContext) -> Result<Option<&str>, ApiError> {
     let by = request.params.first("by");
-    if by.len() > MAX_KEY_BYTES || !(by.is_empty() || is_label_name(by)) {
+    if by.len() > MAX_KEY_BYTES || !(by.is_empty() || is_sanitized_name(by)) {
         return Err(invalid("by", format!("expected the name of a label or field, got {by:?}")));
     }
     Ok(Some(by).filter(|by| !by.is_empty()))

@@ -1,7 +1,9 @@
 //! Converts the bytes of each source into entries, and tallies the problems.
 
 use skald_formats::lines::{Line, LineAssembler};
+use skald_formats::ties::TiedRun;
 use skald_model::{Labels, Timestamp};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::InputFlags;
 use super::reader::{Event, Source};
@@ -26,6 +28,8 @@ pub(super) struct Parser {
     source: Source,
     labels: Labels,
     line_number: u64,
+    /// Separates equal JSON records, which may be in different batches.
+    ties: TiedRun,
     assembler: LineAssembler,
     stamper: Stamper,
     /// The output.
@@ -47,6 +51,7 @@ impl Parser {
             source: Source::default(),
             labels: Labels::empty(),
             line_number: 0,
+            ties: TiedRun::default(),
             assembler: LineAssembler::new(if is_json { MAX_RECORD_BYTES } else { limits.max_line_bytes }),
             stamper: Stamper::new(Settings {
                 mode: flags.timestamps,
@@ -71,6 +76,7 @@ impl Parser {
                 let labels = self.flags.labels(source.path.as_deref());
                 self.stamper.start(source.modified_at, labels != self.labels);
                 (self.source, self.labels, self.line_number) = (source, labels, 0);
+                self.ties = TiedRun::default();
             }
             Event::Data(bytes) => {
                 let mut lines = Vec::new();
@@ -155,6 +161,7 @@ impl Parser {
                 if self.flags.timestamps == TimestampMode::Now {
                     entry.timestamp = now;
                 }
+                entry.timestamp = self.ties.assign(entry.timestamp, xxh3_64(text.as_bytes()));
                 entry.split(self.max_line_bytes).into_iter().for_each(|piece| self.add_entry(piece));
             }
             Err(reason) => {
