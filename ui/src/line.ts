@@ -32,10 +32,13 @@ const MESSAGE_KEYS = ['message', 'msg', 'event', 'log', 'text', 'body', 'error',
 const MAX_PARSED_LENGTH = 100_000
 /** Objects that are nested more deeply are displayed as written. */
 const MAX_DEPTH = 16
+/** Punctuation and Latin letters outside ASCII. The server keeps the letters of other scripts. */
+const REPLACED_IN_NAMES = /[\P{XID_Continue}\u0080-\u036f\u1e00-\u1eff]/gu
 
 /** Returns the label name for a key path, or '' if LogQL's parsers skip it. */
 function labelName(path: string[]): string {
-  const parts = path.map((key) => key.replace(/^\p{White_Space}+|\p{White_Space}+$/gu, '').replace(/\W/gu, '_'))
+  const keys = path.map((key) => key.replace(/^\p{White_Space}+|\p{White_Space}+$/gu, ''))
+  const parts = keys.map((key) => key.replace(REPLACED_IN_NAMES, '_'))
   return parts.includes('') ? '' : parts.join('_').replace(/^\d/, '_$&')
 }
 
