@@ -129,11 +129,11 @@ async fn reconnects_without_loss_or_duplicates() {
     let calls: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
     let expected = [
         ("tail", second(0)),
-        // The backfill starts 10 s before the newest entry, to pick up late arrivals.
-        ("query_range", second(10)),
-        ("tail", second(11)),
-        ("query_range", second(12)),
-        ("tail", second(12)),
+        // The backfill reaches back five minutes for late arrivals, but not before the start.
+        ("query_range", second(0)),
+        ("tail", second(0)),
+        ("query_range", second(0)),
+        ("tail", second(0)),
     ];
     assert_eq!(calls, expected);
 }

@@ -38,19 +38,9 @@ fn valid_push() -> Value {
 /// Generates a push whose headers do not match its body.
 fn bad_headers(random: &mut Random) -> Request {
     let request = json_push("headers", valid_push().to_string());
-    match random.within(0..5) {
-        0 => request.without_header("Content-Type"),
-        1 => {
-            let types =
-                ["/", "application/", "a/b/c", "application/json; x", "application json", ";", "\"\"", "*"];
-            request.with_header("Content-Type", random.pick(&types))
-        }
-        // Any content type other than JSON is decoded as protobuf, which this body is not.
-        2 => {
-            let types = ["text/plain", "application/x-protobuf", "image/png", "x"];
-            request.with_header("Content-Type", random.pick(&types))
-        }
-        3 => request.with_header(
+    // A wrong `Content-Type` is no error, because the body shows its format.
+    match random.within(0..2) {
+        0 => request.with_header(
             "Content-Encoding",
             random.pick(&["br", "zstd", "identity, x", "GZIP2", "é", "gzip, gzip"]),
         ),
@@ -120,10 +110,8 @@ fn bad_content(random: &mut Random) -> Request {
     // The lengths and counts below exceed the default limits.
     let long = |length: usize| "x".repeat(length);
     let body = match random.within(0..10) {
-        0 => {
-            let names = ["1a", "a-b", "a b", "a.b", "", "ä", "{", "a=\"b\"", "a\u{0}"];
-            push_body(json!({random.pick(&names): "b"}), json!([timestamp, "x"]))
-        }
+        // Other invalid names are converted.
+        0 => push_body(json!({"": "b"}), json!([timestamp, "x"])),
         1 => push_body(json!({long(1025): "b"}), json!([timestamp, "x"])),
         2 => push_body(json!({"a": long(16_385)}), json!([timestamp, "x"])),
         3 => {
@@ -173,7 +161,7 @@ fn bad_protobuf(random: &mut Random) -> Request {
         2 => [&[0xff, 0xff, 0xff, 0xff, 0x0f][..], &valid].concat(),
         // Snappy's framing format, which the push API does not accept.
         3 => [&b"\xff\x06\x00\x00sNaPpY"[..], &valid].concat(),
-        4 => plain,
+        4 => plain[..plain.len() - 1].to_vec(),
         // Invalid label strings.
         5 => {
             let invalid =
@@ -210,7 +198,7 @@ fn bad_otlp(random: &mut Random) -> Request {
         }
         4 => request
             .with_header("Content-Type", random.pick(&["text/plain", "application/xml", "x/y"]))
-            .body(valid),
+            .body("<logs/>"),
         5 => request.with_header("Content-Encoding", random.pick(&["gzip", "zstd", "lz4", "br"])).body(valid),
         _ => request.body(format!("{{\"resourceLogs\":{}", "[".repeat(random.within(1..50_000) as usize))),
     }
