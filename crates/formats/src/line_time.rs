@@ -2,7 +2,7 @@
 //!
 //! [`parse`] reads a value that is known to be a time, such as a time field of a document. [`find`] looks for
 //! a line's own timestamp. It is stricter, because most numbers and many dates in a line are something else.
-//! Use [`rfc3339`](crate::rfc3339) where Loki's exact syntax is required.
+//! Use [`rfc3339`](skald_model::rfc3339) where Loki's exact syntax is required.
 //!
 //! # Example
 //! ```
