@@ -2761,7 +2761,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: b3544d47b1189add0a8c1d92a93083dd66591123b57d1b259b7d555506295beb
+        checksum/config: 77224f3f896d5e95cce85460955582fe179089b84eb12cce3b24f7adadfafe55
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false
