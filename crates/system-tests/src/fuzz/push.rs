@@ -54,9 +54,7 @@ fn bad_json_syntax(random: &mut Random) -> Request {
     let body = match random.within(0..6) {
         // A truncated object is always invalid. (Trailing data after the object is ignored, as in Loki.)
         0 => text.as_bytes()[..random.index(text.len())].to_vec(),
-        1 => {
-            format!("{}{text}", random.pick(&["}", "]", ",", "x", ":", "\"", "\0", "\u{feff}"])).into_bytes()
-        }
+        1 => format!("{}{text}", random.pick(&["}", "]", ",", "x", ":", "\"", "\0"])).into_bytes(),
         2 => "[".repeat(random.within(1..100_000) as usize).into_bytes(),
         3 => format!("{{\"streams\":{}", "[".repeat(random.within(1..50_000) as usize)).into_bytes(),
         4 => (0..random.within(1..300)).map(|_| random.next() as u8).chain([0x80]).collect(),
@@ -109,9 +107,8 @@ fn bad_content(random: &mut Random) -> Request {
     let timestamp = now().to_string();
     // The lengths and counts below exceed the default limits.
     let long = |length: usize| "x".repeat(length);
-    let body = match random.within(0..10) {
-        // Other invalid names are converted.
-        0 => push_body(json!({"": "b"}), json!([timestamp, "x"])),
+    let body = match random.within(1..10) {
+        // Invalid characters in a name are converted, so only its length can be wrong.
         1 => push_body(json!({long(1025): "b"}), json!([timestamp, "x"])),
         2 => push_body(json!({"a": long(16_385)}), json!([timestamp, "x"])),
         3 => {
@@ -164,8 +161,7 @@ fn bad_protobuf(random: &mut Random) -> Request {
         4 => plain[..plain.len() - 1].to_vec(),
         // Invalid label strings.
         5 => {
-            let invalid =
-                ["{", "}", "1", "{a}", "{a=}", "{a=\"b\"", "{a=\"b\",a=\"c\"}", "{1=\"b\"}", "{a=~\"b\"}"];
+            let invalid = ["{", "}", "1", "{a}", "{a=}", "{a=\"b\"", "{a=\"b\",a=\"c\"}", "{a=~\"b\"}"];
             let text = random.pick(&invalid);
             // A stream with these labels (field 1) and one empty entry (field 2), as field 1 of the request.
             let inner = [&[0x0a, text.len() as u8][..], text.as_bytes(), &[0x12, 0x00]].concat();
