@@ -46,13 +46,13 @@ async fn tail(State(state): State<ServerState>, uri: Uri, upgrade: WebSocketUpgr
     let connection = state.connections.fetch_add(1, Ordering::SeqCst);
     upgrade.on_upgrade(move |mut socket: WebSocket| async move {
         let frames = match connection {
-            0 => vec![json!({"streams": streams(&[(0, "a"), (20, "b")])})],
+            0 => vec![json!({"streams": streams(&[(0, "a"), (420, "b")])})],
             // The reconnect overlaps the previous connection, so this frame contains duplicates.
             1 => vec![json!({
-                "streams": streams(&[(20, "b"), (21, "c"), (22, "d")]),
+                "streams": streams(&[(420, "b"), (421, "c"), (422, "d")]),
                 "dropped_entries": [{"timestamp": "1", "labels": {"app": "x"}}]
             })],
-            _ => vec![json!({"streams": streams(&[(22, "d"), (30, "e")])})],
+            _ => vec![json!({"streams": streams(&[(422, "d"), (430, "e")])})],
         };
         for frame in frames {
             socket.send(Message::Text(frame.to_string().into())).await.unwrap();
@@ -69,7 +69,7 @@ async fn query_range(State(state): State<ServerState>, uri: Uri) -> String {
     state.requests.send(("query_range", start_parameter(&uri))).unwrap();
     // Entry "c" arrived while the client was disconnected.
     let is_first_reconnect = state.connections.load(Ordering::SeqCst) == 1;
-    let result = if is_first_reconnect { streams(&[(20, "b"), (21, "c")]) } else { json!([]) };
+    let result = if is_first_reconnect { streams(&[(420, "b"), (421, "c")]) } else { json!([]) };
     json!({"data": {"resultType": "streams", "result": result}}).to_string()
 }
 
@@ -129,11 +129,11 @@ async fn reconnects_without_loss_or_duplicates() {
     let calls: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
     let expected = [
         ("tail", second(0)),
-        // The backfill reaches back five minutes for late arrivals, but not before the start.
-        ("query_range", second(0)),
-        ("tail", second(0)),
-        ("query_range", second(0)),
-        ("tail", second(0)),
+        // The backfill reaches back five minutes from the newest entry, for late arrivals.
+        ("query_range", second(120)),
+        ("tail", second(121)),
+        ("query_range", second(122)),
+        ("tail", second(122)),
     ];
     assert_eq!(calls, expected);
 }
