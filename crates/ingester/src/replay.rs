@@ -1,8 +1,9 @@
 //! Crash recovery: replays unflushed WAL records into memory at startup.
 //!
 //! A record is skipped if the tenant's table already contains it, and [quarantined](crate::quarantine) if it
-//! is undecodable or may contain deleted entries. If the table is unreadable, the record is *deferred*: it
-//! stays in the WAL, and replay is retried in the background.
+//! is undecodable or may contain deleted entries. If the table is unreadable, or only a
+//! [stalled](crate::stalled) flush could make room for the record, it is *deferred*: it stays in the WAL with
+//! the tenant's later records, and replay resumes in the background.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use rustc_hash::FxHashMap;
 use skald_model::{Batch, Error, Kind, Result, TenantId};
+use skald_runtime::memory::Reservation;
 use skald_runtime::{CancellationToken, blocking};
 
 use crate::core::Core;
@@ -19,7 +21,7 @@ use crate::flush::backoff;
 use crate::quarantine;
 use crate::segment::memory_cost;
 use crate::table::TableWatermark;
-use crate::tenant::SealReason;
+use crate::tenant::{SealReason, Tenant};
 use crate::wal::{Record, Replay, WalWatermark};
 
 /// Approximate size of each chunk of records read from the WAL.
@@ -27,10 +29,12 @@ const READ_CHUNK_BYTES: usize = 1 << 20;
 /// Retries of transient table errors per replay, shared by all tenants.
 const MAX_TABLE_RETRIES: u32 = 8;
 const MAX_CONCURRENT_TABLE_LOADS: usize = 16;
-/// Interval between attempts to replay tenants whose tables were unreadable.
+/// How long replay waits for one table while the rest of the object store responds.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval between attempts to replay deferred tenants.
 const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between warnings while replay waits for memory.
-const MEMORY_WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// How often replay checks whether flushes have freed memory.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Record counts by outcome.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +43,7 @@ struct ReplayStats {
     /// Already flushed.
     skipped: u64,
     quarantined: u64,
-    /// Left in the WAL because the tenant's table is unreadable.
+    /// Left in the WAL because the tenant's table is unreadable or unwritable.
     deferred: u64,
 }
 
@@ -54,7 +58,7 @@ struct ReplayBounds {
 }
 
 /// Replays the WAL into memory, skipping flushed records and flushing whenever memory fills up. Records of
-/// tenants with unreadable tables are deferred: they stay in the WAL for [`retry_deferred`].
+/// tenants with unusable tables are deferred: they stay in the WAL for [`retry_deferred`].
 pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
     let started = tokio::time::Instant::now();
     let metrics = &core.metrics.wal;
@@ -81,7 +85,7 @@ pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
         tracing::error!(
             records = deferred,
             tenants = tenants.join(", "),
-            "deferred WAL replay for tenants with unreadable tables; see `skald table check`"
+            "deferred WAL replay for tenants with unreadable or unwritable tables; see `skald table check`"
         );
     }
     Ok(())
@@ -102,15 +106,17 @@ pub(crate) async fn retry_deferred(core: Arc<Core>, token: CancellationToken) {
                 result = retry_tenant(&core, &tenant) => result,
             };
             if let Err(error) = result {
-                tracing::error!(%tenant, %error, "failed to replay deferred WAL records, will retry at next startup");
-                return;
+                tracing::error!(%tenant, %error, "failed to replay deferred WAL records, will retry");
             }
         }
     }
 }
 
-/// Replays a deferred tenant's records if its table has become readable.
+/// Replays a deferred tenant's records if its table has become usable.
 async fn retry_tenant(core: &Arc<Core>, tenant: &TenantId) -> Result<()> {
+    if core.get_tenant(tenant).is_some_and(|tenant| tenant.lock().is_stalled(core.clock.now())) {
+        return Ok(());
+    }
     if core.table.watermark(tenant).await.is_err() || core.table.delete_horizon(tenant).await.is_err() {
         return Ok(());
     }
@@ -118,7 +124,7 @@ async fn retry_tenant(core: &Arc<Core>, tenant: &TenantId) -> Result<()> {
     let stats = replay_records(core, wal.restart_replay()?, Some(tenant)).await?;
     if stats.deferred == 0 {
         core.unusable_tables.mark_replayed(tenant);
-        tracing::info!(%tenant, records = stats.replayed, "table is readable again, replayed deferred WAL records");
+        tracing::info!(%tenant, records = stats.replayed, "table is usable again, replayed deferred WAL records");
     }
     Ok(())
 }
@@ -153,6 +159,12 @@ async fn replay_records(
                 Ok(bounds) if bounds.table.flushed_lsn.is_some_and(|lsn| record.lsn <= lsn) => {
                     stats.skipped += 1;
                 }
+                // An earlier pass got this far before it deferred the tenant.
+                Ok(_)
+                    if core.get_tenant(&record.tenant).is_some_and(|t| t.lock().has_inserted(record.lsn)) =>
+                {
+                    stats.skipped += 1;
+                }
                 Ok(bounds) => {
                     // Create the tenant only now, so that fully flushed tenants use no memory.
                     if core.get_tenant(&record.tenant).is_none() {
@@ -169,8 +181,19 @@ async fn replay_records(
         for (is_stale, batch, record) in decoded {
             match batch {
                 Some(batch) if !is_stale => {
-                    insert(core, record, batch).await;
-                    stats.replayed += 1;
+                    // Once a record is deferred, so are the tenant's later ones. Flushing them would
+                    // advance the watermark past it.
+                    let inserted = match &tables.bounds[&record.tenant] {
+                        Ok(_) => insert(core, &record, batch).await,
+                        Err(reason) => Err(reason.clone()),
+                    };
+                    if let Err(reason) = inserted {
+                        core.unusable_tables.mark_unreplayed(&record.tenant, &reason, record.stamp.second);
+                        tables.bounds.insert(record.tenant, Err(reason));
+                        stats.deferred += 1;
+                    } else {
+                        stats.replayed += 1;
+                    }
                 }
                 batch => {
                     quarantine_record(core, record, batch).await?;
@@ -184,7 +207,7 @@ async fn replay_records(
 /// The table state loaded during one replay.
 #[derive(Default)]
 struct TableCache {
-    /// Each tenant's replay bounds, or the error that made its table unreadable.
+    /// Each tenant's replay bounds, or the error for which its records are deferred.
     bounds: FxHashMap<TenantId, Result<ReplayBounds>>,
     /// Number of loads that failed because the object store was unavailable.
     failures: Arc<AtomicU32>,
@@ -194,7 +217,7 @@ impl TableCache {
     /// Concurrently loads the replay bounds of the tenants that are not cached yet.
     ///
     /// # Errors
-    /// Fails if the object store was unavailable for every table so far.
+    /// Fails if the object store was unavailable for every table so far, and still is.
     async fn load_missing(
         &mut self,
         core: &Arc<Core>,
@@ -203,7 +226,7 @@ impl TableCache {
         let missing: BTreeSet<&TenantId> = tenants.filter(|t| !self.bounds.contains_key(*t)).collect();
         let mut missing = missing.into_iter().cloned();
         let failures = self.failures.clone();
-        let load = |tenant| load_bounds_with_retries(core.clone(), tenant, failures.clone());
+        let load = |tenant| load_bounds_or_give_up(core.clone(), tenant, failures.clone());
         let mut loads: FuturesUnordered<_> =
             missing.by_ref().take(MAX_CONCURRENT_TABLE_LOADS).map(load).collect();
         while let Some((tenant, bounds)) = loads.next().await {
@@ -215,12 +238,35 @@ impl TableCache {
         }
         let is_unavailable = |bounds: &Result<_>| bounds.as_ref().is_err_and(|e| e.kind == Kind::Unavailable);
         match self.bounds.iter().next() {
-            Some((tenant, Err(error))) if self.bounds.values().all(is_unavailable) => {
+            Some((tenant, Err(error)))
+                if self.bounds.values().all(is_unavailable) && !core.table.is_reachable().await =>
+            {
                 let context = format!("failed to replay WAL: cannot read table of tenant {tenant}");
                 Err(error.clone().context(&context))
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Calls [`load_bounds_with_retries`], but gives up on a table that alone is unavailable.
+async fn load_bounds_or_give_up(
+    core: Arc<Core>,
+    tenant: TenantId,
+    failures: Arc<AtomicU32>,
+) -> (TenantId, Result<ReplayBounds>) {
+    let store_responds = async {
+        loop {
+            tokio::time::sleep(TABLE_TIMEOUT).await;
+            if core.table.is_reachable().await {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        loaded = load_bounds_with_retries(core.clone(), tenant.clone(), failures) => loaded,
+        () = store_responds => (tenant, Err(Error::unavailable(format!("it was not read within {TABLE_TIMEOUT:?}")))),
     }
 }
 
@@ -315,7 +361,10 @@ pub(crate) fn decompress(block: &[u8], len: usize) -> Option<Vec<u8>> {
 }
 
 /// Inserts a record into memory. Flushes all tenants if the replay memory ceiling is exceeded.
-async fn insert(core: &Arc<Core>, record: Record, mut batch: Batch) {
+///
+/// # Errors
+/// Fails if the record must be deferred.
+async fn insert(core: &Arc<Core>, record: &Record, mut batch: Batch) -> Result<()> {
     batch.entries.compressed = None;
     // Clamp the cost, so that replay succeeds even if the budget was lowered after the record was written.
     let bytes = memory_cost(&batch).min(core.memory.total());
@@ -325,23 +374,53 @@ async fn insert(core: &Arc<Core>, record: Record, mut batch: Batch) {
     if core.memory.used() + bytes > threshold && active_bytes(core) >= threshold / 8 {
         flush_all(core);
     }
-    let reservation = loop {
-        if let Some(reservation) = core.memory.try_reserve(bytes) {
-            break reservation;
+
+    let reservation = reserve_memory(core, &core.get_or_create_tenant(&record.tenant), bytes).await?;
+    core.insert_replayed(&record.tenant, batch, record.lsn, record.stamp, reservation);
+    Ok(())
+}
+
+/// Waits until flushes have made room for `bytes`. A tenant that awaits a flush leaves the last eighth of the
+/// budget to the others, because that flush may yet stall.
+///
+/// # Errors
+/// Fails if the flushes that it waits for are stalled.
+async fn reserve_memory(core: &Core, tenant: &Arc<Tenant>, bytes: usize) -> Result<Reservation> {
+    let mut has_sealed = false;
+    loop {
+        let must_leave_reserve = core.is_memory_low(bytes) && awaits_flush(tenant);
+        if !must_leave_reserve && let Some(reservation) = core.memory.try_reserve(bytes) {
+            return Ok(reservation);
         }
+
+        // A deferred replay runs beside pushes, each of which would otherwise become a block.
+        if !has_sealed || !core.all_tenants().iter().any(|tenant| awaits_flush(tenant)) {
+            flush_all(core);
+            has_sealed = true;
+        }
+        let mut awaited = if awaits_flush(tenant) { vec![tenant.clone()] } else { core.all_tenants() };
+        awaited.retain(|tenant| awaits_flush(tenant));
         // Housekeeping starts after replay, so nothing else resumes a flush that failed or that waits for
         // another replica.
-        flush_all(core);
-        if let Some(reservation) = core.memory.reserve(bytes, MEMORY_WARN_INTERVAL).await {
-            break reservation;
+        for tenant in &awaited {
+            tenant.lock().sealed.expedite();
+            core.schedule_flush(tenant);
         }
-        let flush_error = core.all_tenants().into_iter().find_map(|t| t.progress().borrow().error.clone());
-        let error = flush_error.map(|e| e.message);
-        tracing::warn!(error, "WAL replay is waiting for flushes to free memory");
-    };
-    // The decoded batch may share the encoded buffer, which then outlives the record.
-    let Record { lsn, tenant, stamp, batch: _encoded } = record;
-    core.insert_replayed(&tenant, batch, lsn, stamp, reservation);
+
+        let now = core.clock.now();
+        if !awaited.is_empty() && awaited.iter().all(|tenant| tenant.lock().is_stalled(now)) {
+            return Err(Error::limit(
+                "its write-ahead log does not fit into memory (setting ingester.memory_budget), and flushes are \
+                 stalled; replay resumes when they succeed",
+                DEFERRED_RETRY_INTERVAL,
+            ));
+        }
+        tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
+    }
+}
+
+fn awaits_flush(tenant: &Tenant) -> bool {
+    tenant.lock().sealed.bytes() > 0
 }
 
 fn active_bytes(core: &Core) -> usize {

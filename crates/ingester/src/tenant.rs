@@ -63,6 +63,8 @@ pub(crate) struct Tenant {
 pub(crate) struct TenantState {
     active: Segment,
     active_since: Timestamp,
+    /// The LSN of the newest record that was inserted.
+    inserted_lsn: Option<Lsn>,
     pub(crate) in_flight: InFlightPushes,
     pub(crate) sealed: SealedSegments,
     streams: ActiveStreams,
@@ -101,6 +103,7 @@ impl Tenant {
         let state = TenantState {
             active: Segment::new(is_replicated),
             active_since: now,
+            inserted_lsn: None,
             in_flight: InFlightPushes::default(),
             sealed: SealedSegments::new(is_replicated),
             streams: ActiveStreams::new(stream_memory),
@@ -163,7 +166,13 @@ impl TenantState {
         if self.active.is_empty() {
             self.active_since = now;
         }
+        self.inserted_lsn = Some(batch.lsn);
         self.active.insert(batch)
+    }
+
+    /// Returns `true` if the record `lsn`, or a later one, was inserted.
+    pub(crate) fn has_inserted(&self, lsn: Lsn) -> bool {
+        self.inserted_lsn >= Some(lsn)
     }
 
     /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if it

@@ -144,3 +144,26 @@ async fn failing_tenant_cannot_pin_unbounded_wal() {
     push(&node, "healthy", 0, 8 << 10).await.unwrap();
     node.crash().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn unwritable_tenant_with_large_wal_does_not_block_startup() {
+    let (dir, table) = storage();
+    let node = Node::start(config(dir.path()), &table).await;
+    *table.unwritable.lock() = Some(tenant("stalled"));
+    for n in 0..100 {
+        push(&node, "stalled", n, 8 << 10).await.unwrap();
+        push(&node, "healthy", n, 4 << 10).await.unwrap();
+    }
+    node.crash().await;
+
+    let node = Node::start(small_config(dir.path()), &table).await;
+    push(&node, "healthy", 100, 4 << 10).await.unwrap();
+    assert_eq!(node.visible("healthy").await.len(), 101);
+    assert_eq!(push(&node, "stalled", 100, 16).await.unwrap_err().kind, Kind::Unavailable);
+
+    *table.unwritable.lock() = None;
+    while !node.ingester.core.unusable_tables.unreplayed_tenants().is_empty() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(node.visible("stalled").await.len(), 100);
+}
