@@ -59,9 +59,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use prometheus::Registry;
 use serde::{Deserialize, Serialize};
-use skald_cluster::Topology;
+use skald_cluster::{Topology, View};
 use skald_model::time::SECOND;
-use skald_model::{Error, Kind, Limits, Push, PushStamp, Result, TenantId, TenantLimits, Timestamp};
+use skald_model::{Batch, Error, Kind, Limits, Push, PushStamp, Result, TenantId, TenantLimits, Timestamp};
 use skald_rpc::Rejections;
 use skald_runtime::Clock;
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
@@ -73,6 +73,9 @@ use crate::replicate::Replicator;
 use crate::shards::Sharder;
 use crate::streams::{StreamCache, labels_len};
 use crate::validate::ValidatedPush;
+
+/// A push needs another stamp for each delete request that overtakes it.
+const MAX_STAMPS: usize = 4;
 
 /// Distributor configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -175,6 +178,34 @@ impl Distributor {
         task.await.map(|(validated, _)| validated)
     }
 
+    /// Returns a stamp, which gives all replicas of a push the same ID and receive time.
+    fn new_stamp(&self, second: i64, imported: bool) -> PushStamp {
+        let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
+        PushStamp { origin: self.origin, sequence, second, partial: false, imported }
+    }
+
+    /// Replicates `batch`. If this process's clock is behind an earlier delete request, which would thus apply
+    /// to the batch, stamps it again with the first second after that request.
+    async fn replicate(
+        &self,
+        view: &Arc<View>,
+        tenant: &TenantId,
+        mut stamp: PushStamp,
+        batch: Batch,
+        shard_size: usize,
+    ) -> Result<Rejections> {
+        let batch = Arc::new(batch);
+        for _ in 0..MAX_STAMPS {
+            match self.replicator.replicate(view, tenant, stamp, batch.clone(), shard_size).await {
+                Err(Error { kind: Kind::StaleStamp(fence), .. }) => {
+                    stamp = self.new_stamp(i64::from(fence) + 1, stamp.imported);
+                }
+                result => return result,
+            }
+        }
+        Err(Error::unavailable("push raced with delete requests; retry the push"))
+    }
+
     /// Stops replicating new pushes, and waits up to 15 seconds for acknowledged pushes to reach their
     /// remaining replicas.
     pub async fn shutdown(&self) {
@@ -223,13 +254,9 @@ impl skald_rpc::Distributor for Distributor {
             self.sharder.shard_streams(tenant, &mut batch, &limits.shard_streams, now);
         }
         self.metrics.record_received(tenant, lines, bytes);
-        let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
-        let second = now.div_euclid(SECOND);
-        // The stamp gives all replicas of the push the same ID and receive time. An ingester sets `partial`
-        // if it rejects some of the entries.
-        let stamp = PushStamp { origin: self.origin, sequence, second, partial: false, imported };
-        let shard_size = limits.ingestion_tenant_shard_size;
-        let replicated = self.replicator.replicate(&view, tenant, stamp, batch, shard_size).await;
+        let stamp = self.new_stamp(now.div_euclid(SECOND), imported);
+        let replicated =
+            self.replicate(&view, tenant, stamp, batch, limits.ingestion_tenant_shard_size).await;
         if !replicated.as_ref().is_ok_and(|rejections| rejections.iter().next().is_none()) {
             self.metrics.append_failures.inc();
         }

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use skald_cluster::View;
-use skald_model::{Batch, Error, PushStamp, Result, TenantId};
+use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId};
 use skald_rpc::Rejections;
 use skald_rpc::ingester::IngesterPush;
 use skald_runtime::Tasks;
@@ -69,19 +69,18 @@ impl Replicator {
     ///
     /// # Errors
     ///
-    /// Failure to reach a quorum is retryable.
+    /// Failure to reach a quorum is retryable. After `Kind::StaleStamp`, the push needs a new stamp.
     pub(crate) async fn replicate(
         &self,
         view: &Arc<View>,
         tenant: &TenantId,
         stamp: PushStamp,
-        batch: Batch,
+        batch: Arc<Batch>,
         shard_size: usize,
     ) -> Result<Rejections> {
         if view.writable_count() == 0 {
             return Err(Error::unavailable("no ingester is accepting pushes yet; retry the push"));
         }
-        let batch = Arc::new(batch);
         // Fast path: a single unreplicated ingester needs no quorum tracking.
         if let [only] = view.ingesters()
             && view.write_quorum() == 1
@@ -163,7 +162,14 @@ impl ReplicationTask {
             }
             tokio::select! {
                 biased;
-                Some((id, result)) = in_flight.next() => self.quorum.record_result(id, result),
+                Some((id, result)) = in_flight.next() => match result {
+                    Err(error @ Error { kind: Kind::StaleStamp(_), .. }) if reply_tx.is_some() => {
+                        // The other replicas may not know the delete request, so their responses do not count.
+                        let _ = reply_tx.map(|reply_tx| reply_tx.send(Err(error)));
+                        return;
+                    }
+                    result => self.quorum.record_result(id, result),
+                },
                 () = caller_cancelled(&mut reply_tx), if reservation.is_none() => {
                     // The request no longer accounts for this memory. The push is unacknowledged, so it can
                     // be dropped if the budget is exhausted.

@@ -15,7 +15,7 @@ use skald_model::{
     Chunk, Digest, Direction, EntryHash, EntryLabels, Error, GroupVolume, Labels, LabelsRef, Limits,
     LogEntry, LogMerger, RemovalSpec, Result, StreamId, TenantId, VolumeCollector,
 };
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{TailStream, TailTask};
@@ -271,6 +271,10 @@ impl Ingester for FakeIngester {
         self.apply_pending();
         Ok(found)
     }
+    async fn fence(&self, _: TenantId, _: Option<i64>) -> Result<ReceiveTimes> {
+        Ok(ReceiveTimes::default())
+    }
+
     async fn flush_progress(&self) -> Result<FlushProgress> {
         self.handle_call("flush_progress").await?;
         Ok(FlushProgress { name: String::new(), oldest_stamp: None })

@@ -12,7 +12,7 @@ use skald_model::{
     LogEntry, LogMerger, Result, StreamId, TenantId, TimeRange, VolumeCollector,
 };
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, RangeQuery, VolumeQuery};
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
@@ -107,6 +107,10 @@ impl Ingester for FakeIngester {
     async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(Error::internal("unexpected call"))
     }
+    async fn fence(&self, _: TenantId, _: Option<i64>) -> Result<ReceiveTimes> {
+        Ok(ReceiveTimes::default())
+    }
+
     async fn flush_progress(&self) -> Result<FlushProgress> {
         Err(Error::internal("unexpected call"))
     }

@@ -59,7 +59,7 @@ pub fn http_status(kind: Kind) -> StatusCode {
         Kind::LimitExceeded => StatusCode::TOO_MANY_REQUESTS,
         // 499 is nginx's "client closed request". The `http` crate has no constant for it.
         Kind::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
-        Kind::Unavailable | Kind::SnapshotTooOld => StatusCode::SERVICE_UNAVAILABLE,
+        Kind::Unavailable | Kind::SnapshotTooOld | Kind::StaleStamp(_) => StatusCode::SERVICE_UNAVAILABLE,
         Kind::Timeout => StatusCode::GATEWAY_TIMEOUT,
         Kind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
     }

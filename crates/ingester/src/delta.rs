@@ -15,7 +15,7 @@ use futures::stream::{self, StreamExt as _};
 use skald_cluster::{Role, Topology};
 use skald_model::limits::DeletionMode;
 use skald_model::{Error, Result, TenantId};
-use skald_removal::{CompiledDelete, FlushRules};
+use skald_removal::{CompiledDelete, DeleteRequest, FlushRules};
 use skald_storage::block::{
     self, BlockOptions, BlockSummary, BlockWriter, FieldOptions, PushList, PushListLocation,
 };
@@ -149,6 +149,13 @@ impl Table for DeltaTable {
 
     async fn is_reachable(&self) -> bool {
         self.catalog.is_reachable().await
+    }
+
+    async fn delete_fence(&self, tenant: &TenantId) -> Result<i64> {
+        let Some(deletes) = &self.deletes else { return Ok(0) };
+        let table = self.catalog.view(tenant).await?;
+        let compiled = deletes.lists.for_snapshot(tenant, &table).await?.unwrap_or_default();
+        Ok(compiled.list.requests.iter().map(DeleteRequest::accepted).max().unwrap_or(0))
     }
 
     async fn delete_horizon(&self, tenant: &TenantId) -> Result<i64> {

@@ -72,7 +72,9 @@ pub(crate) async fn tick(core: Arc<Core>) {
 /// `max_flush_delay`.
 fn should_seal(config: &Config, tenant: &TenantId, active: ActiveSegment, now: Timestamp) -> bool {
     let interval = nanos(config.flush_interval).max(1);
-    let epoch = active.oldest_second.saturating_mul(SECOND).div_euclid(interval);
+    // After a backward correction of the clock, stamps can be far ahead of it.
+    let latest_start = active.since.saturating_add(interval);
+    let epoch = active.oldest_second.saturating_mul(SECOND).min(latest_start).div_euclid(interval);
     let epoch_end = epoch.saturating_add(1).saturating_mul(interval);
     let seal_at =
         epoch_end.saturating_add(nanos(config.flush_grace)).saturating_add(tenant_jitter(tenant, interval));

@@ -54,6 +54,7 @@ mod config;
 mod core;
 mod deletes;
 pub mod delta;
+mod fence;
 mod flush;
 mod housekeeping;
 mod instance;

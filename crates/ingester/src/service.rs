@@ -13,9 +13,9 @@ use async_trait::async_trait;
 use prometheus::Registry;
 use skald_cluster::Topology;
 use skald_model::time::SECOND;
-use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TenantLimits};
+use skald_model::{Error, GroupVolume, Result, StreamId, TenantId, TenantLimits};
 use skald_rpc::Rejections;
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
 use skald_rpc::tail::{TailStream, TailTask, buffer};
 use skald_rpc::tasks::{
@@ -34,7 +34,7 @@ use crate::table::Table;
 use crate::tail::TailExecutor;
 use crate::takeover::ReplicaRanker;
 use crate::wal::{self, Wal};
-use crate::{flush, housekeeping, query, replay, tail, write_through};
+use crate::{fence, flush, housekeeping, query, replay, tail, write_through};
 
 /// How long shutdown waits for background tasks to finish.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -224,21 +224,6 @@ impl Ingester {
         }
         self.instance.unlock();
     }
-
-    /// Rejects a push whose receive time, as stamped by the distributor, is more than one `flush_interval`
-    /// off this ingester's clock, because replicas schedule their flushes by that time.
-    fn check_stamp(&self, stamp: &PushStamp) -> Result<()> {
-        let now = self.core.clock.now().div_euclid(SECOND);
-        let skew = stamp.second.abs_diff(now);
-        let max_skew = self.core.config.flush_interval.as_secs().max(1);
-        if skew > max_skew {
-            return Err(Error::unavailable(format!(
-                "push stamp differs from the ingester's clock by {skew} s, maximum is {max_skew} s \
-                 (ingester.flush_interval); check for clock skew between distributors and ingesters"
-            )));
-        }
-        Ok(())
-    }
 }
 
 /// Opens the WAL and adds this process start to the lineage, which lets commits tell this WAL from a restored
@@ -275,11 +260,21 @@ impl skald_rpc::Ingester for Ingester {
             return Err(Error::unavailable("ingester is joining the cluster and does not accept pushes yet"));
         }
         self.core.unusable_tables.check(&push.tenant)?;
-        self.check_stamp(&push.stamp)?;
         let IngesterPush { tenant, stamp, batch, write_through } = push;
         if batch.entries.refs.is_empty() {
             return Ok(Rejections::default());
         }
+
+        let tenant_state = self.core.get_or_create_tenant(&tenant);
+        if write_through {
+            // No other replica checks this push, and this one may have been unreachable during a delete request.
+            let loaded = fence::load(&self.core, &tenant_state, self.core.config.write_through_wait).await;
+            loaded.map_err(|error| error.context("push has no ingester quorum, and write-through failed"))?;
+        } else {
+            fence::load_once(&self.core, &tenant_state).await;
+        }
+        fence::check_stamp(&self.core, &tenant_state, &stamp)?;
+
         let reservation = self.core.reserve_memory(&tenant, &batch).await?;
         let record = self.core.wal.admit(&tenant, &stamp, &batch).await?;
         let batch = Arc::try_unwrap(batch).unwrap_or_else(|shared| (*shared).clone());
@@ -353,6 +348,21 @@ impl skald_rpc::Ingester for Ingester {
             query::entry_keys(&segments, &task, read_lsn, &mut reservation, cancelled)
         };
         Ok(self.pool.run_for(&tenant, find).await?.0)
+    }
+
+    async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes> {
+        self.core.unusable_tables.check_replayed(&tenant)?;
+        let now = self.core.clock.now().div_euclid(SECOND);
+        // A tenant that is not in memory reads its fence from the table before its next push.
+        let Some(tenant) = self.core.get_tenant(&tenant) else {
+            return Ok(ReceiveTimes { now, latest_stamp: 0 });
+        };
+
+        if let Some(second) = second {
+            tenant.fence.raise(second);
+        }
+        let latest_stamp = tenant.lock().latest_second;
+        Ok(ReceiveTimes { now, latest_stamp })
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {

@@ -99,6 +99,12 @@ pub trait Table: Send + Sync + 'static {
         true
     }
 
+    /// Returns the latest receive time, in Unix seconds, to which one of the tenant's delete requests applies,
+    /// or 0 if it has none. It reflects all requests that were committed before the call.
+    async fn delete_fence(&self, _tenant: &TenantId) -> Result<i64> {
+        Ok(0)
+    }
+
     /// Returns the Unix second in which the tenant's newest expired delete request was accepted, or 0 if none
     /// has expired.
     ///

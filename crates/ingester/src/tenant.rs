@@ -23,6 +23,7 @@ use skald_runtime::memory::MemoryBudget;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::fence::Fence;
 use crate::push_lists::PushListCache;
 use crate::segment::{BufferedBatch, InsertStats, Segment};
 use crate::table::TableWatermark;
@@ -56,6 +57,7 @@ pub(crate) struct Tenant {
     progress: watch::Sender<FlushProgress>,
     /// Write-through pushes, which are acknowledged only after they are flushed.
     pub(crate) write_through_waiters: Mutex<WriteThroughWaiters>,
+    pub(crate) fence: Fence,
 }
 
 /// The mutable state of a [`Tenant`].
@@ -65,6 +67,8 @@ pub(crate) struct TenantState {
     active_since: Timestamp,
     /// The LSN of the newest record that was inserted.
     inserted_lsn: Option<Lsn>,
+    /// The latest receive time of all inserted pushes, in Unix seconds.
+    pub(crate) latest_second: i64,
     pub(crate) in_flight: InFlightPushes,
     pub(crate) sealed: SealedSegments,
     streams: ActiveStreams,
@@ -104,6 +108,7 @@ impl Tenant {
             active: Segment::new(is_replicated),
             active_since: now,
             inserted_lsn: None,
+            latest_second: 0,
             in_flight: InFlightPushes::default(),
             sealed: SealedSegments::new(is_replicated),
             streams: ActiveStreams::new(stream_memory),
@@ -116,7 +121,13 @@ impl Tenant {
             is_retired: false,
         };
         let progress = watch::Sender::new(FlushProgress::default());
-        Self { id, state: Mutex::new(state), progress, write_through_waiters: Mutex::default() }
+        Self {
+            id,
+            state: Mutex::new(state),
+            progress,
+            write_through_waiters: Mutex::default(),
+            fence: Fence::default(),
+        }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, TenantState> {
@@ -167,6 +178,7 @@ impl TenantState {
             self.active_since = now;
         }
         self.inserted_lsn = Some(batch.lsn);
+        self.latest_second = self.latest_second.max(batch.stamp.second);
         self.active.insert(batch)
     }
 

@@ -26,6 +26,9 @@ pub enum Kind {
     Cancelled,
     /// The requested table version is older than the ingester retains; retry with a newer snapshot.
     SnapshotTooOld,
+    /// The push is not stamped after a delete request that precedes it; retry with a receive time after this
+    /// Unix second. A wider type would enlarge every `Result`.
+    StaleStamp(u32),
     /// A component is temporarily unavailable; retry (HTTP 503).
     Unavailable,
     /// The deadline was exceeded (HTTP 504).

@@ -42,6 +42,7 @@ mod clock_guard;
 mod config;
 mod delete;
 mod delete_filter;
+mod fence;
 mod flush;
 mod lists;
 mod metrics;

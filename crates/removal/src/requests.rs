@@ -15,6 +15,8 @@ pub const PROCESSED_RETENTION: Duration = Duration::from_secs(35 * 24 * 3600);
 pub const MAX_PENDING: usize = 1000;
 /// The maximum length of a request's query, in bytes.
 pub const MAX_QUERY_BYTES: usize = 16 << 10;
+/// How far the clocks of senders may be ahead, in nanoseconds: the default of `creation_grace_period`.
+pub const OPEN_END_ALLOWANCE: i64 = 600 * SECOND;
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -29,8 +31,14 @@ pub struct DeleteRequest {
     pub start: Timestamp,
     /// The end of the time range, inclusive, in nanoseconds.
     pub end: Timestamp,
+    /// Whether the client gave no end, so that the range reaches [`OPEN_END_ALLOWANCE`] past the present.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_open_ended: bool,
     /// The time at which the request was accepted, in nanoseconds.
     pub created: Timestamp,
+    /// The latest receive time to which the request applies, in Unix seconds. `None` is the second of `created`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<i64>,
     /// The generation of the first list that contained the request.
     pub generation: u64,
     /// The time at which the request was marked as processed, in nanoseconds.
@@ -61,17 +69,22 @@ impl Default for DeleteList {
 impl DeleteRequest {
     /// Returns the request in the form that queries apply.
     pub fn rule(&self) -> DeleteRule {
+        let end = if self.is_open_ended {
+            self.end.max(self.accepted().saturating_mul(SECOND)).saturating_add(OPEN_END_ALLOWANCE)
+        } else {
+            self.end
+        };
         DeleteRule {
             generation: self.generation,
             accepted: self.accepted(),
-            range: TimeRange::inclusive(self.start, self.end),
+            range: TimeRange::inclusive(self.start, end),
             query: self.query.as_str().into(),
         }
     }
 
-    /// Returns the Unix second at which the request was accepted.
+    /// Returns the latest receive time to which the request applies, in Unix seconds.
     pub fn accepted(&self) -> i64 {
-        self.created.div_euclid(SECOND)
+        self.fence.unwrap_or(self.created.div_euclid(SECOND))
     }
 
     /// Returns whether the cancel period has ended at `now`, so matching entries may be physically removed.

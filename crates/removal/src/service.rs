@@ -12,22 +12,29 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use prometheus::Registry;
-use skald_model::time::SECOND;
-use skald_model::{Error, Result, TenantId};
+use skald_cluster::Topology;
+use skald_model::time::{DAY, SECOND};
+use skald_model::{Error, Result, TenantId, TimeRange, rfc3339};
 use skald_rpc::deletes::{DeleteProgress, DeleteRequests, DeleteStatus, NewDeleteRequest};
 use skald_runtime::Clock;
 use skald_storage::table::{ARCHIVE_APP_ID, Catalog, TableView};
 
 use crate::delete::CompiledDelete;
+use crate::fence;
 use crate::lists::{CompiledList, DeleteLists};
 use crate::metrics::Metrics;
 use crate::query_cache::CompiledQueryCache;
 use crate::requests::{DeleteRequest, MAX_QUERY_BYTES, nanos};
 
+/// How far a request's fence may be ahead of the clock. Later pushes are stamped after the fence, and the final
+/// compaction of their blocks waits until the clock has passed it.
+const MAX_FENCE_LEAD_SECONDS: i64 = 24 * 3600;
+
 /// Accepts, lists and cancels delete requests.
 pub struct Service {
     lists: Arc<DeleteLists>,
     clock: Arc<dyn Clock>,
+    topology: Arc<Topology>,
     cancel_period: Duration,
     metrics: Metrics,
     archive: Option<Arc<Catalog>>,
@@ -41,10 +48,11 @@ impl Service {
     pub fn new(
         lists: Arc<DeleteLists>,
         clock: Arc<dyn Clock>,
+        topology: Arc<Topology>,
         cancel_period: Duration,
         registry: &Registry,
     ) -> prometheus::Result<Self> {
-        Ok(Self { lists, clock, cancel_period, metrics: Metrics::new(registry)?, archive: None })
+        Ok(Self { lists, clock, topology, cancel_period, metrics: Metrics::new(registry)?, archive: None })
     }
 
     /// Sets the archive, the second store that receives expired entries. The service searches it to compute
@@ -55,9 +63,25 @@ impl Service {
         Self { archive, ..self }
     }
 
-    /// Sleeps until `second` has passed. A request applies to all entries that are received up to the end of
-    /// the second in which it was accepted. If the service responded within that second, the request would
-    /// also delete entries that the client pushes right after the response.
+    /// Returns a Unix second that is not before the stamp of any acknowledged push with entries in `range`.
+    async fn choose_fence(&self, tenant: &TenantId, range: TimeRange, now: i64) -> Result<i64> {
+        // Entries move from the ingesters to the table, so reading in this order misses none.
+        let unflushed = fence::after_unflushed(&self.topology.view(), tenant, now).await?;
+        let flushed = self.lists.catalog().view(tenant).await?.max_received_in(range);
+
+        let fence = unflushed.max(flushed);
+        if fence > now + MAX_FENCE_LEAD_SECONDS {
+            return Err(Error::invalid(format!(
+                "some entries were received at {}, over a day ahead of this server's clock; correct the clock, or \
+                 leave the days of those entries out of the request",
+                rfc3339::format_seconds(fence.saturating_mul(SECOND))
+            )));
+        }
+        Ok(fence)
+    }
+
+    /// Sleeps until `second` has passed, but for at most a second. Pushes that follow a request are stamped
+    /// after it, so a quick series of requests would otherwise drive the stamps ahead of the clocks.
     async fn sleep_until_next_second(&self, second: i64) {
         let remaining = second.saturating_add(1).saturating_mul(SECOND).saturating_sub(self.clock.now());
         tokio::time::sleep(Duration::from_nanos(remaining.clamp(0, SECOND) as u64)).await;
@@ -74,15 +98,30 @@ impl DeleteRequests for Service {
                 query.len()
             )));
         }
-        if start > end {
+        if end.is_some_and(|end| start > end) {
             return Err(Error::invalid("start time can't be greater than end time"));
         }
         let id = format!("{:016x}", skald_runtime::random());
-        // Read the clock before any I/O. A client may time out and carry on pushing while this call is still
-        // writing the request, and the request must not cover those entries.
+
+        // Choose the fence before writing. A client may time out and carry on pushing while this call is
+        // still writing the request, and the request must not cover those entries.
         let created = self.clock.now();
-        let request =
-            DeleteRequest { id: id.clone(), query, start, end, created, generation: 0, processed: None };
+        let now = created.div_euclid(SECOND);
+        let fence = self
+            .choose_fence(&tenant, TimeRange::inclusive(start, end.unwrap_or(created + DAY)), now)
+            .await?;
+        let request = DeleteRequest {
+            id: id.clone(),
+            query,
+            start,
+            end: end.unwrap_or(created),
+            is_open_ended: end.is_none(),
+            created,
+            fence: Some(fence),
+            generation: 0,
+            processed: None,
+        };
+
         // Validate the query before writing anything.
         let new = CompiledDelete::compile(request.rule())?;
         self.lists
@@ -91,10 +130,14 @@ impl DeleteRequests for Service {
                 Ok((compiled.list.with_request(request.clone(), created)?, ()))
             })
             .await?;
-        self.sleep_until_next_second(request.accepted()).await;
         self.metrics.received.with_label_values(&[tenant.as_str()]).inc();
         // Do not log the query: it may quote the deleted text, and this log is often collected into Skald.
         tracing::info!(%tenant, delete_request_id = id, start, end, "delete request added");
+
+        fence::raise(&self.topology.view(), &tenant, fence)
+            .await
+            .map_err(|error| error.context(&format!("delete request {id} is in effect")))?;
+        self.sleep_until_next_second(fence).await;
         Ok(id)
     }
 

@@ -15,8 +15,8 @@ pub struct NewDeleteRequest {
     pub query: String,
     /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// End of the range, in nanoseconds, inclusive.
-    pub end: Timestamp,
+    /// End of the range, in nanoseconds, inclusive. `None` is the present, by the clock that is furthest ahead.
+    pub end: Option<Timestamp>,
 }
 
 /// The progress of a delete request.

@@ -70,6 +70,15 @@ pub struct FlushProgress {
     pub oldest_stamp: Option<i64>,
 }
 
+/// What an ingester knows about the time of a tenant's pushes, in Unix seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReceiveTimes {
+    /// The ingester's clock.
+    pub now: i64,
+    /// No unflushed push that the ingester acknowledged has a later [`PushStamp::second`].
+    pub latest_stamp: i64,
+}
+
 /// Stores entries durably and serves them until they are flushed.
 ///
 /// A query reads the tenant's table at one `version` (−1 if there is no table), and ingesters serve the
@@ -86,6 +95,7 @@ pub trait Ingester: Send + Sync + 'static {
     ///   backpressure.
     /// - `Kind::Timeout` if a write-through was not committed in time. The entries are in memory and in the
     ///   WAL.
+    /// - `Kind::StaleStamp` if the push is not stamped after the tenant's [fence](Self::fence).
     async fn push(&self, push: IngesterPush) -> Result<Rejections>;
 
     /// Returns the first entries of a log query.
@@ -115,6 +125,10 @@ pub trait Ingester: Send + Sync + 'static {
 
     /// Returns how far the ingester has flushed its entries.
     async fn flush_progress(&self) -> Result<FlushProgress>;
+
+    /// Raises the tenant's *fence* to the Unix `second` of a committed delete request, if one is given. Later
+    /// pushes must be stamped after the fence, so that the request does not apply to them.
+    async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes>;
 
     /// Subscribes to appended entries. Every entry that becomes visible to queries after this call returns is
     /// delivered, including duplicates from retried pushes.

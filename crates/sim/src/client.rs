@@ -71,8 +71,11 @@ impl Cluster {
     /// history. Returns the request ID.
     pub async fn delete(&self, query: &str) -> Result<String> {
         let (tenant, query, end) = (self.0.tenant.clone(), query.to_owned(), self.now());
-        let result =
-            self.0.deletes.add(NewDeleteRequest { tenant, query: query.clone(), start: 0, end }).await;
+        let result = self
+            .0
+            .deletes
+            .add(NewDeleteRequest { tenant, query: query.clone(), start: 0, end: Some(end) })
+            .await;
         let status = if result.is_ok() { "accepted" } else { "rejected" };
         trace_event!(self.0.trace, "delete {query}: {status}");
         result
@@ -81,12 +84,12 @@ impl Cluster {
     /// Deletes the stream of `app` and records the request in the history. Returns the entries that are
     /// definitely deleted.
     pub async fn delete_app(&self, app: usize) -> Result<Vec<Entry>> {
-        let affected = self.0.history.lock().begin_delete(app, self.now());
+        let affected = self.0.history.lock().begin_delete(app);
         let result = self.delete(&format!("{{app=\"{}\"}}", APPS[app])).await;
-        let deleted = if result.is_ok() { &affected[..] } else { &[] };
         let mut history = self.0.history.lock();
-        history.end_delete(app, deleted, self.now());
-        result.map(|_| deleted.iter().map(|id| history.entries()[*id as usize].entry).collect())
+        result.inspect_err(|_| history.fail_delete(app, self.now()))?;
+        history.end_delete(app, &affected);
+        Ok(affected.iter().map(|id| history.entries()[*id as usize].entry).collect())
     }
 
     /// Cancels a delete request.

@@ -116,7 +116,8 @@ pub(crate) struct Inner {
     /// The cluster view of each process other than the ingesters.
     views: Vec<(&'static str, Arc<Topology>)>,
     pub(crate) distributors: Vec<Distributor>,
-    distributor_clock: SimClock,
+    distributor_clocks: [SimClock; DISTRIBUTORS.len()],
+    deletes_clock: SimClock,
     pub(crate) frontend: Frontend,
     pub(crate) deletes: skald_removal::Service,
     querier: Arc<Querier>,
@@ -191,14 +192,27 @@ impl Cluster {
             Frontend::new(&config, memory, reader_clock, provider.clone(), catalog.clone(), view, &registry)
                 .expect("failed to create frontend");
         let lists = Arc::new(DeleteLists::new(catalog.clone()));
-        let deletes_clock = Arc::new(clock.fork());
-        let deletes = skald_removal::Service::new(lists, deletes_clock, CANCEL_PERIOD, &Registry::new())
-            .expect("failed to create delete service");
-        let distributor_clock = clock.fork();
-        let distributors = views.iter().take(DISTRIBUTORS.len()).map(|(_, view)| {
-            let (config, clock) = (skald_distributor::Config::default(), Arc::new(distributor_clock.clone()));
-            Distributor::new(&config, clock, provider.clone(), view.clone(), &Registry::new())
-                .expect("failed to create distributor")
+        let deletes_clock = clock.fork();
+        let view = views[DISTRIBUTORS.len()].1.clone();
+        let deletes = skald_removal::Service::new(
+            lists,
+            Arc::new(deletes_clock.clone()),
+            view,
+            CANCEL_PERIOD,
+            &Registry::new(),
+        )
+        .expect("failed to create delete service");
+        let distributor_clocks = DISTRIBUTORS.map(|_| clock.fork());
+        let distributors = views.iter().zip(&distributor_clocks).map(|((_, view), clock)| {
+            let config = skald_distributor::Config::default();
+            Distributor::new(
+                &config,
+                Arc::new(clock.clone()),
+                provider.clone(),
+                view.clone(),
+                &Registry::new(),
+            )
+            .expect("failed to create distributor")
         });
         let distributors = distributors.collect();
         let cluster = Self(Arc::new(Inner {
@@ -211,7 +225,8 @@ impl Cluster {
             members: Mutex::default(),
             views,
             distributors,
-            distributor_clock,
+            distributor_clocks,
+            deletes_clock,
             frontend,
             deletes,
             querier: Arc::new(querier),
@@ -265,9 +280,14 @@ impl Cluster {
         &self.0.deletes
     }
 
-    /// Returns the clock shared by both distributors.
-    pub fn distributor_clock(&self) -> &SimClock {
-        &self.0.distributor_clock
+    /// Returns the clock of the distributor with the given index.
+    pub fn distributor_clock(&self, distributor: usize) -> &SimClock {
+        &self.0.distributor_clocks[distributor]
+    }
+
+    /// Returns the clock of the process that accepts delete requests.
+    pub fn deletes_clock(&self) -> &SimClock {
+        &self.0.deletes_clock
     }
 
     /// Sets the probabilities of message loss and delay.
@@ -293,7 +313,8 @@ impl Cluster {
     pub fn heal(&self) {
         trace_event!(self.0.trace, "heal");
         self.0.network.heal();
-        self.0.distributor_clock.set_skew(0);
+        self.0.distributor_clocks.iter().for_each(|clock| clock.set_skew(0));
+        self.0.deletes_clock.set_skew(0);
         self.0.members.lock().values().for_each(|m| m.clock.set_skew(0));
     }
 

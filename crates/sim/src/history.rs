@@ -1,8 +1,8 @@
 //! The history of pushes and delete requests. It is the model that determines which entries a query must, may
 //! and must not return.
 //!
-//! A delete request applies only to the entries that the cluster received before it. A distributor assigns
-//! that *receive time* to each push, from its own clock. A deleted entry that is pushed again is therefore
+//! A delete request applies only to the entries that the cluster received before it, whatever the clocks
+//! say. A deleted entry that is pushed again is therefore
 //! visible again, and if a push races with a delete request, the model allows either outcome.
 
 use std::collections::BTreeMap;
@@ -90,7 +90,7 @@ struct DeleteState {
     started: u32,
     /// Number of requests awaiting a response.
     in_flight: u32,
-    /// Completed requests may still affect entries that are pushed before this time.
+    /// Failed requests may still affect entries that are pushed before this time.
     uncertain_until: Timestamp,
 }
 
@@ -111,8 +111,6 @@ pub struct EntryRecord {
     pub acknowledged: bool,
     /// Number of started pushes that contain the entry.
     pub push_count: u32,
-    /// Start time of the most recent such push.
-    pub last_pushed_at: Timestamp,
     /// The effect of delete requests on the entry.
     pub status: EntryStatus,
 }
@@ -140,7 +138,6 @@ impl History {
             entry,
             acknowledged: false,
             push_count: 0,
-            last_pushed_at: 0,
             status: EntryStatus::Live,
         });
         entry
@@ -152,7 +149,6 @@ impl History {
         for entry in entries {
             let (record, deletes) = (&mut self.entries[entry.id as usize], &self.deletes[entry.app]);
             record.push_count += 1;
-            record.last_pushed_at = now;
             if deletes.in_flight > 0 || deletes.uncertain_until > now {
                 record.status = EntryStatus::Indeterminate;
             } else if record.status != EntryStatus::Live {
@@ -163,22 +159,20 @@ impl History {
         push
     }
 
-    /// Widens the uncertainty window around delete requests to account for skewed distributor clocks.
+    /// Widens the uncertainty window after a failed delete request to account for skewed clocks.
     pub fn allow_clock_skew(&mut self) {
         self.clock_skew = true;
     }
 
     /// Records the start of a delete request for `app`. Returns the IDs of the entries that it definitely
     /// deletes if it is accepted.
-    pub fn begin_delete(&mut self, app: usize, now: Timestamp) -> Vec<u64> {
-        let until = if self.clock_skew { now - MAX_CLOCK_SKEW } else { now };
+    pub fn begin_delete(&mut self, app: usize) -> Vec<u64> {
         self.deletes[app].started += 1;
         self.deletes[app].in_flight += 1;
         let mut affected = Vec::new();
         for record in self.entries.iter_mut().filter(|r| r.entry.app == app && r.push_count > 0) {
             // If the entry was pushed more than once, a delayed duplicate may arrive after the request.
-            let pushed_once_before = record.push_count == 1 && record.last_pushed_at <= until;
-            if record.acknowledged && pushed_once_before && record.status != EntryStatus::Indeterminate {
+            if record.acknowledged && record.push_count == 1 && record.status != EntryStatus::Indeterminate {
                 affected.push(record.entry.id);
             }
             if record.status == EntryStatus::Live {
@@ -188,15 +182,17 @@ impl History {
         affected
     }
 
-    /// Records the completion of a delete request that definitely deleted the entries in `deleted`.
-    pub fn end_delete(&mut self, app: usize, deleted: &[u64], now: Timestamp) {
+    /// Records that a delete request failed. It may be in effect without the ingesters knowing, and then also
+    /// applies to later pushes, until the clock of every distributor has passed it.
+    pub fn fail_delete(&mut self, app: usize, now: Timestamp) {
         let deletes = &mut self.deletes[app];
         deletes.in_flight -= 1;
-        // The cluster delays its response to a delete request until the next second. Without clock skew, an
-        // entry pushed after the response thus has a later receive time than the request, and is safe from
-        // it. A distributor whose clock is behind can still assign an earlier one for a while.
-        let uncertain_until = now + if self.clock_skew { 2 * MAX_CLOCK_SKEW } else { 0 };
-        deletes.uncertain_until = deletes.uncertain_until.max(uncertain_until);
+        deletes.uncertain_until = now + if self.clock_skew { 2 * MAX_CLOCK_SKEW } else { 2 * SECOND };
+    }
+
+    /// Records the success of a delete request that definitely deleted the entries in `deleted`.
+    pub fn end_delete(&mut self, app: usize, deleted: &[u64]) {
+        self.deletes[app].in_flight -= 1;
         for id in deleted {
             let record = &mut self.entries[*id as usize];
             if record.push_count == 1 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_model::{GroupVolume, Result, StreamId, TenantId};
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -52,6 +52,10 @@ impl Ingester for Link {
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
         self.call("entry_keys", |i| async move { i.entry_keys(task, version, read_lsn).await }).await
+    }
+
+    async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes> {
+        self.call("fence", |i| async move { i.fence(tenant, second).await }).await
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {

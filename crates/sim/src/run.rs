@@ -100,7 +100,7 @@ struct RunProfile {
     is_fault_free: bool,
     /// Whether an ingester may lose its disk.
     disk_loss: bool,
-    /// Whether distributor clocks may be skewed.
+    /// Whether clocks may be skewed, and jump in both directions.
     clock_skew: bool,
 }
 
@@ -127,6 +127,9 @@ struct Driver {
 impl Driver {
     async fn run_workload(&self) {
         let (mut has_joined, mut has_left, mut has_lost_disk) = (false, false, false);
+        if self.profile.clock_skew && !self.profile.is_fault_free {
+            self.skew_clocks();
+        }
         for _ in 0..self.profile.steps {
             let delay = if rng::chance(0.12) {
                 rng::millis_between(15_000, 40_000)
@@ -183,11 +186,7 @@ impl Driver {
                     response_loss: rng::below(15) as f64 / 100.0,
                     slow_calls: rng::below(20) as f64 / 100.0,
                 }),
-                104..=105 if self.profile.clock_skew => {
-                    let skew = rng::below(50 * SECOND as u64) as i64 - 25 * SECOND;
-                    trace_event!(cluster.0.trace, "skew distributor clocks by {} ms", skew / 1_000_000);
-                    cluster.distributor_clock().set_skew(skew);
-                }
+                104..=105 if self.profile.clock_skew => self.skew_clocks(),
                 106..=107 if !has_joined => {
                     has_joined = true;
                     self.spawn(|cluster| async move { cluster.join("d").await });
@@ -238,6 +237,23 @@ impl Driver {
                 _ => {}
             }
             self.check_memory(false);
+        }
+    }
+
+    /// Gives each process its own skew, so that any two differ by less than the flush interval.
+    fn skew_clocks(&self) {
+        let cluster = &self.cluster;
+        let mut clocks: Vec<_> =
+            cluster.0.members.lock().values().map(|member| member.clock.clone()).collect();
+        clocks.extend(
+            [cluster.distributor_clock(0), cluster.distributor_clock(1), cluster.deletes_clock()]
+                .map(Clone::clone),
+        );
+
+        for (index, clock) in clocks.iter().enumerate() {
+            let skew = rng::below(28 * SECOND as u64) as i64 - 14 * SECOND;
+            trace_event!(cluster.0.trace, "skew clock {index} by {} ms", skew / 1_000_000);
+            clock.set_skew(skew);
         }
     }
 

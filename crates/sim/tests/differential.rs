@@ -219,7 +219,7 @@ impl<'a> Fixture<'a> {
             tenant: tenant(),
             query: query.to_string(),
             start: range.start,
-            end: range.end - 1,
+            end: Some(range.end - 1),
         };
         self.assert_ok(self.cluster.delete_requests().add(request).await);
     }

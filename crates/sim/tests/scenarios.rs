@@ -203,18 +203,18 @@ fn rejects_stale_snapshot_version() {
 
 /// An ingester rejects a push whose receive time is more than one flush interval (30 seconds) off its clock.
 ///
-/// Mutation: accept any stamp (`check_stamp` in `ingester/src/service.rs`).
+/// Mutation: accept any stamp (`check_stamp` in `ingester/src/fence.rs`).
 #[test]
 fn rejects_stamp_from_skewed_clock() {
     scenario(6, || async {
         let cluster = start().await;
-        cluster.distributor_clock().set_skew(-40 * SECOND);
+        cluster.distributor_clock(0).set_skew(-40 * SECOND);
         let entries = cluster.entry_per_app();
         let error = cluster.push(0, &entries).await.expect_err("stamp should be too old");
         assert_eq!(error.kind, Kind::Unavailable, "error should be retryable");
         assert_eq!(query_and_check(&cluster).await, 0);
         // Skew of less than one flush interval is tolerated.
-        cluster.distributor_clock().set_skew(-20 * SECOND);
+        cluster.distributor_clock(0).set_skew(-20 * SECOND);
         cluster.push(0, &entries).await.expect("push failed");
         flush_all(&cluster).await;
         cluster.check(check_written_once(&cluster.history(), &assert_durable(&cluster).await));
@@ -737,6 +737,38 @@ fn replica_with_lost_wal_does_not_count_toward_read_quorum() {
             sleep(180.0).await;
             cluster.crash("a").await;
             assert!(query_and_check(&cluster).await > 0);
+        });
+    }
+}
+
+/// A delete request takes the push before it and spares the one after it, although their clocks say the opposite.
+#[test]
+fn orders_deletes_and_pushes_causally() {
+    for (seed, deletes_skew) in [(60, -25), (61, 0), (62, 25)] {
+        scenario(seed, || async move {
+            let cluster = start().await;
+            cluster.distributor_clock(0).set_skew(25 * SECOND);
+            cluster.distributor_clock(1).set_skew(-25 * SECOND);
+            cluster.deletes_clock().set_skew(deletes_skew * SECOND);
+            let entries = cluster.new_entries(0, 3);
+            cluster.push(0, &entries).await.expect("push failed");
+
+            cluster.partition("reader", "c");
+            cluster.delete_app(0).await.expect("delete failed");
+            cluster.push(1, &entries[..1]).await.expect("push failed");
+            assert_eq!(query_and_check(&cluster).await, 1);
+
+            restart_all(&cluster).await;
+            sleep(7.0).await;
+            cluster.push(1, &entries[1..2]).await.expect("push failed");
+            flush_all(&cluster).await;
+            assert_eq!(query_and_check(&cluster).await, 2);
+
+            // Only the table knows the stamps now.
+            restart_all(&cluster).await;
+            sleep(7.0).await;
+            cluster.delete_app(0).await.expect("delete failed");
+            assert_eq!(query_and_check(&cluster).await, 0);
         });
     }
 }

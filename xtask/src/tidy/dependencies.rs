@@ -15,7 +15,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("runtime", &["model"]),
     ("rpc", &["model", "config", "runtime"]),
     ("storage", &["model", "config", "runtime"]),
-    ("removal", &["model", "config", "logql", "rpc", "storage", "runtime"]),
+    ("removal", &["model", "config", "logql", "rpc", "storage", "cluster", "runtime"]),
     ("cluster", &["model", "config", "runtime", "rpc"]),
     ("analysis", &["model", "config", "logql", "patterns", "rpc", "runtime"]),
     ("http", &["model"]),

@@ -163,6 +163,7 @@ fn parse_request(
     if has_filter {
         check_interval(params.first("max_interval"), end.saturating_sub(start), max_interval)?;
     }
+    let end = if params.first("end").is_empty() { None } else { Some(end) };
     Ok(NewDeleteRequest { tenant, query: query.to_owned(), start, end })
 }
 

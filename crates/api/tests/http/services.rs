@@ -23,7 +23,7 @@ use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
     QueryResponse, RangeQuery, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
 };
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::rules::{GroupFilter, RuleFilter};
 use skald_rpc::tail::{TailQuery, TailStream, TailTask};
 use skald_rpc::tasks::{
@@ -91,7 +91,8 @@ fn describe_fields_call(method: &str, q: &DetectedFieldsQuery) -> String {
 #[async_trait]
 impl DeleteRequests for MockServices {
     async fn add(&self, r: NewDeleteRequest) -> Result<String> {
-        let call = format!("add tenant={} query={} start={} end={}", r.tenant, r.query, r.start, r.end);
+        let end = r.end.unwrap_or(NOW);
+        let call = format!("add tenant={} query={} start={} end={end}", r.tenant, r.query, r.start);
         self.record_call(call, "0123".to_owned())
     }
 
@@ -243,6 +244,10 @@ impl Ingester for MockServices {
     async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(unexpected_call())
     }
+    async fn fence(&self, _: TenantId, _: Option<i64>) -> Result<ReceiveTimes> {
+        Ok(ReceiveTimes::default())
+    }
+
     async fn flush_progress(&self) -> Result<FlushProgress> {
         Err(unexpected_call())
     }

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use skald_model::batch::{BatchStream, EntryRef};
 use skald_model::ring::{RingMember, generate_tokens};
 use skald_model::{GroupVolume, Kind, Labels, StreamId};
-use skald_rpc::ingester::{FlushProgress, IngesterStreams, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -96,6 +96,10 @@ impl Ingester for FakeIngester {
     async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(Error::internal("unexpected call"))
     }
+    async fn fence(&self, _: TenantId, _: Option<i64>) -> Result<ReceiveTimes> {
+        Ok(ReceiveTimes::default())
+    }
+
     async fn flush_progress(&self) -> Result<FlushProgress> {
         Err(Error::internal("unexpected call"))
     }
@@ -171,7 +175,9 @@ impl Cluster {
 
     async fn push_with_shard_size(&self, streams: usize, shard_size: usize) -> Result<Rejections> {
         let tenant = TenantId::new("t").unwrap();
-        self.replicator.replicate(&self.view, &tenant, PushStamp::default(), batch(streams), shard_size).await
+        self.replicator
+            .replicate(&self.view, &tenant, PushStamp::default(), Arc::new(batch(streams)), shard_size)
+            .await
     }
 
     /// Returns, for each line, the number of ingesters that store it.

@@ -43,8 +43,17 @@ async fn setup(limits: Limits) -> Fixture {
 impl Fixture {
     async fn delete(&self, id: &str, query: &str, start: i64, end: i64) {
         let (id, query) = (id.to_owned(), query.to_owned());
-        let request =
-            DeleteRequest { id, query, start, end, created: SECOND, generation: 0, processed: None };
+        let request = DeleteRequest {
+            id,
+            query,
+            start,
+            end,
+            created: SECOND,
+            is_open_ended: false,
+            fence: None,
+            generation: 0,
+            processed: None,
+        };
         let change =
             |loaded: &skald_removal::CompiledList| Ok((loaded.list.with_request(request.clone(), 0)?, ()));
         self.frontend.resolver.lists().update(&tenant(), change).await.unwrap();

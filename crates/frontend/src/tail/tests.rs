@@ -12,7 +12,7 @@ use skald_cluster::{Topology, View};
 use skald_model::ring::RingMember;
 use skald_model::time::SECOND;
 use skald_model::{Error, GroupVolume, Labels, Result, StreamId, TenantId};
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tail::{DroppedEntries, TailQuery, TailStream, TailTask, TailWriter, buffer};
 use skald_rpc::tasks::{
@@ -71,6 +71,10 @@ impl Ingester for FakeIngester {
     async fn entry_keys(&self, _: EntryKeysTask, _: i64, _: u64) -> Result<Vec<EntryKey>> {
         Err(Error::internal("unexpected call"))
     }
+    async fn fence(&self, _: TenantId, _: Option<i64>) -> Result<ReceiveTimes> {
+        Ok(ReceiveTimes::default())
+    }
+
     async fn flush_progress(&self) -> Result<FlushProgress> {
         Err(Error::internal("unexpected call"))
     }

@@ -30,7 +30,17 @@ fn open_lists(store: &Arc<InMemory>) -> DeleteLists {
 
 fn request(id: &str) -> DeleteRequest {
     let query = r#"{app="a"}"#.into();
-    DeleteRequest { id: id.into(), query, start: 0, end: 9, created: 5, generation: 0, processed: None }
+    DeleteRequest {
+        id: id.into(),
+        query,
+        start: 0,
+        end: 9,
+        created: 5,
+        is_open_ended: false,
+        fence: None,
+        generation: 0,
+        processed: None,
+    }
 }
 
 async fn add(lists: &DeleteLists, id: &str) -> Result<()> {

@@ -11,7 +11,17 @@ const CANCEL_PERIOD: Duration = Duration::from_secs(86_400);
 
 fn request(id: &str, created: Timestamp) -> DeleteRequest {
     let query = r#"{app="a"}"#.into();
-    DeleteRequest { id: id.into(), query, start: 0, end: 9, created, generation: 0, processed: None }
+    DeleteRequest {
+        id: id.into(),
+        query,
+        start: 0,
+        end: 9,
+        created,
+        is_open_ended: false,
+        fence: None,
+        generation: 0,
+        processed: None,
+    }
 }
 
 /// Builds a list by adding requests in order, each given as its ID and the time at which it is created.

@@ -36,14 +36,18 @@ fn fixture() -> Fixture {
     let catalog = Arc::new(Catalog::new(&CatalogConfig::default(), store, "", &Registry::new()).unwrap());
     let lists = Arc::new(DeleteLists::new(catalog.clone()));
     let clock = ManualClock::new(CREATED);
+    let topology = Topology::new(skald_cluster::View::new(Vec::new(), Vec::new(), 1));
     let service =
-        Service::new(lists.clone(), Arc::new(clock.clone()), CANCEL_PERIOD, &Registry::new()).unwrap();
+        Service::new(lists.clone(), Arc::new(clock.clone()), topology, CANCEL_PERIOD, &Registry::new())
+            .unwrap();
     Fixture { catalog, lists, service, clock }
 }
 
 impl Fixture {
     async fn add(&self, query: &str, start: i64, end: i64) -> Result<String> {
-        self.service.add(NewDeleteRequest { tenant: tenant(), query: query.into(), start, end }).await
+        self.service
+            .add(NewDeleteRequest { tenant: tenant(), query: query.into(), start, end: Some(end) })
+            .await
     }
 
     async fn progress(&self, id: &str) -> DeleteProgress {
@@ -170,4 +174,15 @@ async fn rejects_invalid_request_without_writing() {
     }
     assert_eq!(fixture.service.generation(&tenant()).await.unwrap(), 0);
     assert!(fixture.catalog.tenants().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_without_end_covers_senders_whose_clocks_are_ahead() {
+    let fixture = fixture();
+    let request = NewDeleteRequest { tenant: tenant(), query: "{app=\"a\"}".into(), start: 0, end: None };
+    fixture.service.add(request).await.unwrap();
+
+    let table = fixture.catalog.view(&tenant()).await.unwrap();
+    let compiled = fixture.lists.for_snapshot(&tenant(), &table).await.unwrap().unwrap();
+    assert!(compiled.deletes[0].rule().range.contains(CREATED + 300 * SECOND));
 }

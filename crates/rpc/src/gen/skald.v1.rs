@@ -751,6 +751,9 @@ pub struct IngesterPushRequest {
     /// Commit the batch to the table before responding, because this may be its only replica.
     #[prost(bool, tag = "4")]
     pub write_through: bool,
+    /// The number of replicas that the distributor waits for.
+    #[prost(uint32, tag = "5")]
+    pub write_quorum: u32,
 }
 /// Identifies a push: the process that received it, its sequence number there, and the Unix time in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -821,6 +824,24 @@ pub struct FlushProgressResponse {
     /// The stamp of the oldest push that is not fully flushed; unset if everything is flushed.
     #[prost(sint64, optional, tag = "2")]
     pub oldest_stamp: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FenceRequest {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// In Unix seconds. If unset, the fence stays where it is.
+    #[prost(sint64, optional, tag = "2")]
+    pub second: ::core::option::Option<i64>,
+}
+/// All times are in Unix seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FenceResponse {
+    /// The ingester's clock.
+    #[prost(sint64, tag = "1")]
+    pub now: i64,
+    /// The latest stamp of the tenant's pushes; 0 if there is none.
+    #[prost(sint64, tag = "2")]
+    pub latest_stamp: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {
@@ -1069,6 +1090,25 @@ pub mod ingester_client {
             req.extensions_mut().insert(GrpcMethod::new("skald.v1.Ingester", "Holding"));
             self.inner.unary(req, path, codec).await
         }
+        /// Rejects a tenant's later pushes unless they are stamped after a delete request.
+        pub async fn fence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FenceRequest>,
+        ) -> std::result::Result<tonic::Response<super::FenceResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/skald.v1.Ingester/Fence");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("skald.v1.Ingester", "Fence"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Streams newly appended entries. No entry appended after the response headers are sent is missed.
         pub async fn tail(
             &mut self,
@@ -1208,6 +1248,11 @@ pub mod ingester_server {
             tonic::Response<super::FlushProgressResponse>,
             tonic::Status,
         >;
+        /// Rejects a tenant's later pushes unless they are stamped after a delete request.
+        async fn fence(
+            &self,
+            request: tonic::Request<super::FenceRequest>,
+        ) -> std::result::Result<tonic::Response<super::FenceResponse>, tonic::Status>;
         /// Server streaming response type for the Tail method.
         type TailStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TailChunk, tonic::Status>,
@@ -1571,6 +1616,49 @@ pub mod ingester_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HoldingSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/skald.v1.Ingester/Fence" => {
+                    #[allow(non_camel_case_types)]
+                    struct FenceSvc<T: Ingester>(pub Arc<T>);
+                    impl<T: Ingester> tonic::server::UnaryService<super::FenceRequest>
+                    for FenceSvc<T> {
+                        type Response = super::FenceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FenceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingester>::fence(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FenceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -15,11 +15,15 @@ const RETRY_AFTER_KEY: &str = "skald-retry-after-ns";
 const HTTP_STATUS_KEY: &str = "skald-http-status";
 /// The wire name of [`Kind::Blocked`].
 const BLOCKED: &str = "blocked";
+/// Metadata key for the second of [`Kind::StaleStamp`].
+const FENCE_KEY: &str = "skald-fence";
+/// The wire name of [`Kind::StaleStamp`].
+const STALE_STAMP: &str = "stale_stamp";
 /// The maximum message length, in bytes. The message is sent percent-encoded in a header, and headers are
 /// limited to [`skald_runtime::grpc::MAX_HEADER_BYTES`].
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
-/// The status code and wire name of each error kind except [`Kind::Blocked`]. The last is the fallback.
+/// The status code and wire name of each error kind that holds no value. The last is the fallback.
 const KINDS: [(Kind, Code, &str); 11] = [
     (Kind::InvalidArgument, Code::InvalidArgument, "invalid_argument"),
     (Kind::Unauthenticated, Code::Unauthenticated, "unauthenticated"),
@@ -39,12 +43,16 @@ pub(super) fn to_status(error: Error) -> Status {
     let Error { kind, message, retry_after } = error;
     let (_, code, name) = match kind {
         Kind::Blocked(_) => (kind, Code::FailedPrecondition, BLOCKED),
+        Kind::StaleStamp(_) => (kind, Code::Unavailable, STALE_STAMP),
         _ => KINDS.iter().find(|(k, ..)| *k == kind).copied().unwrap_or(KINDS[10]),
     };
     let mut status = Status::new(code, truncate_message(message));
     status.metadata_mut().insert(KIND_KEY, MetadataValue::from_static(name));
     if let Kind::Blocked(http_status) = kind {
         status.metadata_mut().insert(HTTP_STATUS_KEY, MetadataValue::from(http_status));
+    }
+    if let Kind::StaleStamp(fence) = kind {
+        status.metadata_mut().insert(FENCE_KEY, MetadataValue::from(fence));
     }
     if let Some(after) = retry_after {
         let nanos = u64::try_from(after.as_nanos()).unwrap_or(u64::MAX);
@@ -69,6 +77,7 @@ pub(super) fn from_status(status: &Status, peer: &str) -> Error {
     let http_status = || metadata(HTTP_STATUS_KEY).and_then(|v| v.parse().ok()).unwrap_or(260);
     let remote_kind = match metadata(KIND_KEY) {
         Some(BLOCKED) => Some(Kind::Blocked(http_status())),
+        Some(STALE_STAMP) => metadata(FENCE_KEY).and_then(|v| v.parse().ok()).map(Kind::StaleStamp),
         name => name.and_then(|name| KINDS.iter().find(|(.., n)| *n == name)).map(|(kind, ..)| *kind),
     };
     if let Some(kind) = remote_kind {

@@ -18,7 +18,7 @@ use super::{
     Channel, Connection, EncodedBatch, Reply, convert, proto, rejections, request_with_deadline, tail, tasks,
     volumes,
 };
-use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -91,6 +91,16 @@ impl Ingester for IngesterClient {
         let mut client = self.client.clone();
         let req = self.connection.query_request(tasks::entry_keys_to_proto(task, version, read_lsn));
         self.connection.query("entry keys", client.entry_keys(req), chunks::receive_entry_keys).await
+    }
+
+    async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes> {
+        let deadline = self.connection.config.remote_timeout;
+        let message = proto::FenceRequest { tenant: tenant.as_str().to_owned(), second };
+        let mut client = self.client.clone();
+        let response = client.fence(request_with_deadline(message, deadline));
+        let response = self.connection.call("ingester fence", deadline, response).await?;
+        let proto::FenceResponse { now, latest_stamp } = response.into_inner();
+        Ok(ReceiveTimes { now, latest_stamp })
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -194,6 +204,13 @@ impl ingester_server::Ingester for Adapter {
     async fn holding(&self, _: Request<proto::FlushProgressRequest>) -> Reply<proto::FlushProgressResponse> {
         let FlushProgress { name, oldest_stamp } = self.0.flush_progress().await.map_err(to_status)?;
         Ok(Response::new(proto::FlushProgressResponse { name, oldest_stamp }))
+    }
+
+    async fn fence(&self, req: Request<proto::FenceRequest>) -> Reply<proto::FenceResponse> {
+        let proto::FenceRequest { tenant, second } = req.into_inner();
+        let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
+        let ReceiveTimes { now, latest_stamp } = self.0.fence(tenant, second).await.map_err(to_status)?;
+        Ok(Response::new(proto::FenceResponse { now, latest_stamp }))
     }
 
     async fn tail(&self, req: Request<proto::TailTask>) -> Reply<Self::TailStream> {

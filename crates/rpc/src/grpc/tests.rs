@@ -31,7 +31,7 @@ use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
     QueryResponse, RangeQuery, Series, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
 };
-use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use crate::querier::BlockRef;
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
 use crate::tasks::{
@@ -171,6 +171,10 @@ impl Ingester for FakeService {
     ) -> Result<Vec<GroupVolume>> {
         self.respond(&(task, version, skip), volumes)
     }
+    async fn fence(&self, _: TenantId, _: Option<i64>) -> Result<ReceiveTimes> {
+        Ok(ReceiveTimes::default())
+    }
+
     async fn flush_progress(&self) -> Result<FlushProgress> {
         self.respond(&(), || FlushProgress { name: "i".into(), oldest_stamp: Some(-1) })
     }
@@ -538,6 +542,7 @@ macro_rules! assert_same_response {
             Some(Error::invalid("line one\nline two: 100 % \"wrong\" ü")),
             Some(Error::limit("slow down", Duration::new(3, 7))),
             Some(Error::new(Kind::SnapshotTooOld, "")),
+            Some(Error::new(Kind::StaleStamp(7), "stale")),
             Some(Error::internal("x".repeat(60_000))),
         ] {
             *$fake.error.lock() = error;

@@ -119,8 +119,13 @@ impl NodeContext {
         let removal = &config.compactor.removal;
         let archive = Box::pin(open_archive(config, &targets)).await?;
         let cancel_period = removal.delete_request_cancel_period;
-        let deletes =
-            skald_removal::Service::new(delete_lists.clone(), clock.clone(), cancel_period, &registry)?;
+        let deletes = skald_removal::Service::new(
+            delete_lists.clone(),
+            clock.clone(),
+            topology.clone(),
+            cancel_period,
+            &registry,
+        )?;
         let max_jump = if removal.retention_enabled { removal.max_clock_jump } else { Duration::ZERO };
         let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
         let start_audit = || Audit::start(config, &clock, &limits, &topology, &tasks, &registry);

@@ -125,6 +125,11 @@ impl TableState {
         self.days.values().map(|day| day.max_received()).max().unwrap_or(0)
     }
 
+    /// Like [`Self::max_received`], for the days that overlap `range`.
+    pub fn max_received_in(&self, range: TimeRange) -> i64 {
+        self.dates(range).iter().map(|date| self.days[date].max_received()).max().unwrap_or(0)
+    }
+
     /// Returns the number of blocks of a day. Blocks that changed since the checkpoint may be miscounted.
     pub fn estimated_blocks(&self, date: i32) -> usize {
         self.days.get(&date).map_or(0, |day| {
