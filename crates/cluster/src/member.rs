@@ -89,7 +89,8 @@ impl State {
 pub struct MemberInfo {
     /// The name, unique in the cluster. An ingester with a WAL keeps its name across restarts.
     pub name: String,
-    /// Increases with each restart of the member: it is the start time in nanoseconds since the Unix epoch.
+    /// Increases with each restart of the member. It is the start time in nanoseconds since the Unix epoch,
+    /// unless an ingester's clock was set back.
     pub generation: u64,
     /// The advertised gossip address.
     pub gossip_addr: SocketAddr,

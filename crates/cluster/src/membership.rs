@@ -37,6 +37,8 @@ const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
 pub struct Identity {
     /// The name, unique in the cluster.
     pub name: String,
+    /// See [`MemberInfo::generation`].
+    pub generation: u64,
     /// The roles of this process.
     pub roles: Vec<Role>,
     /// The availability zone, empty when zones are not used.
@@ -94,7 +96,7 @@ impl Membership {
         let bind = bind_address(config, addresses).await?;
         let ip = advertised_ip(config, addresses, bind.ip(), &seeds).await?;
         let port = if config.advertise_port == 0 { bind.port() } else { config.advertise_port };
-        let self_id = ChitchatId::new(identity.name.as_str(), clock.now().unsigned_abs(), (ip, port).into());
+        let self_id = ChitchatId::new(identity.name.as_str(), identity.generation, (ip, port).into());
         let info = MemberInfo {
             name: identity.name.clone(),
             generation: self_id.generation_id,

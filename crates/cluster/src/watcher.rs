@@ -8,7 +8,7 @@ use chitchat::{ChitchatId, Heartbeat};
 use skald_model::Timestamp;
 use tokio::time::Instant;
 
-use crate::member::MemberInfo;
+use crate::member::{MemberInfo, Role};
 
 /// A snapshot of one node in the gossip state.
 #[derive(Clone, Debug)]
@@ -101,23 +101,38 @@ impl Watcher {
     }
 }
 
-/// Keeps the node with the highest generation for each member name.
+/// Keeps the node with the highest [`Precedence`] for each member name.
 fn latest_incarnations(observed: Vec<ObservedNode>) -> BTreeMap<String, (ObservedNode, MemberInfo)> {
     let mut latest: BTreeMap<String, (ObservedNode, MemberInfo)> = BTreeMap::new();
     for node in observed {
         let Some(info) = node.info.clone() else { continue };
         match latest.get(&info.name) {
-            Some((_, existing)) if existing.generation > info.generation => {}
+            Some((other, existing)) if Precedence::new(other, existing) > Precedence::new(&node, &info) => {}
             _ => drop(latest.insert(info.name.clone(), (node, info))),
         }
     }
     latest
 }
 
+/// Orders the incarnations of one member.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence {
+    /// Only an ingester persists its generation. That of another member falls if its clock is set back, so its
+    /// dead predecessor must not count. A dead ingester does, because it may hold unflushed entries.
+    counts: bool,
+    generation: u64,
+}
+
+impl Precedence {
+    fn new(node: &ObservedNode, info: &MemberInfo) -> Self {
+        Self { counts: node.alive || info.has_role(Role::Ingester), generation: info.generation }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::{Role, State};
+    use crate::member::State;
 
     const GRACE_PERIOD: Duration = Duration::from_millis(600);
 
@@ -168,6 +183,16 @@ mod tests {
         assert!(watcher.update(vec![observed("a", 1, State::Left, true)], now, 1).is_some());
         let members = watcher.update(vec![observed("a", 1, State::Left, false)], now, 2);
         assert_eq!(addresses(members), Some(Vec::new()));
+    }
+
+    #[test]
+    fn live_querier_replaces_dead_one_from_the_future() {
+        let mut nodes = vec![observed("a", 9, State::Active, false), observed("a", 2, State::Active, true)];
+        for node in &mut nodes {
+            node.info.as_mut().unwrap().roles = vec![Role::Querier];
+        }
+        let seen = Watcher::new(GRACE_PERIOD).update(nodes, Instant::now(), 1);
+        assert_eq!(addresses(seen), Some(vec!["a:2".into()]));
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! rejects writes, flushes its entries, deregisters, and announces that it has left; see
 //! [`super::lifecycle`].
 
+mod generation;
 mod members;
 mod registry_watcher;
 #[cfg(test)]
@@ -88,7 +89,13 @@ impl Cluster {
         let roles = Targets::parse(&config.target)?.roles();
         let lifecycler = config.ingester.lifecycler.clone();
         let configured = Some(config.memberlist.node_name.clone()).filter(|n| !n.is_empty());
+        let generation = if roles.contains(&Role::Ingester) && config.ingester.wal.enabled {
+            generation::next(&config.ingester.wal.dir, clock.now())
+        } else {
+            clock.now().unsigned_abs()
+        };
         let identity = Identity {
+            generation,
             name: name.or(configured).unwrap_or_else(random_name),
             roles: roles.clone(),
             zone: lifecycler.availability_zone.clone(),
