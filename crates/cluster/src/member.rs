@@ -110,6 +110,8 @@ pub struct MemberInfo {
     /// no writes until every query frontend lists it here, because a frontend reads only from the ingesters
     /// that it knows. `None` if the member runs an older version that does not publish the list.
     pub known_ingesters: Option<Vec<String>>,
+    /// The [written factor](crate::View::written_factor) of an ingester that serves requests.
+    pub written_factor: Option<usize>,
 }
 
 impl MemberInfo {
@@ -142,6 +144,7 @@ impl MemberInfo {
             ("grpc", self.grpc_addr.clone()),
             ("http", self.http_addr.clone()),
             ("tokens", self.num_tokens.to_string()),
+            ("factor", self.written_factor.map(|factor| factor.to_string()).unwrap_or_default()),
             ("knows", self.known_ingesters.iter().flatten().cloned().collect::<Vec<_>>().join(",")),
         ]
         .map(|(key, value)| (key.to_owned(), value))
@@ -163,6 +166,7 @@ impl MemberInfo {
             grpc_addr: get("grpc")?.to_owned(),
             http_addr: get("http")?.to_owned(),
             num_tokens: get("tokens")?.parse().ok()?,
+            written_factor: get("factor").and_then(|factor| factor.parse().ok()),
             known_ingesters: get("knows")
                 .map(|k| k.split(',').filter(|k| !k.is_empty()).map(str::to_owned).collect()),
         })
@@ -192,6 +196,7 @@ mod tests {
             grpc_addr: "10.0.0.1:9095".into(),
             http_addr: String::new(),
             num_tokens: 128,
+            written_factor: Some(3),
             known_ingesters: Some(vec!["b/3".into(), "c/4".into()]),
         };
         let id = chitchat::ChitchatId::new("a", 7, info.gossip_addr);
@@ -222,6 +227,7 @@ mod tests {
             grpc_addr: String::new(),
             http_addr: String::new(),
             num_tokens: 0,
+            written_factor: None,
             known_ingesters: known_ingesters.map(|k| k.iter().map(|k| (*k).to_owned()).collect()),
         };
         let frontend = |state, known_ingesters| {

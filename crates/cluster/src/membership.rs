@@ -108,6 +108,7 @@ impl Membership {
             http_addr: SocketAddr::new(ip, addresses.http_port).to_string(),
             num_tokens: identity.num_tokens,
             known_ingesters: Some(Vec::new()),
+            written_factor: None,
         };
         let keys = Keys::load(&config.gossip_key_file)
             .map_err(|reason| StartError(format!("memberlist.gossip_key_file: {reason}")))?;
@@ -175,6 +176,11 @@ impl Membership {
     pub async fn set_grpc_port(&self, port: u16) {
         let address = SocketAddr::new(self.ip, port).to_string();
         self.handle.with_chitchat(|c| c.self_node_state().set("grpc", &address)).await;
+    }
+
+    /// Publishes the local ingester's [`MemberInfo::written_factor`].
+    pub async fn set_written_factor(&self, factor: usize) {
+        self.handle.with_chitchat(|c| c.self_node_state().set("factor", factor)).await;
     }
 
     /// Publishes the joining ingesters that this process has discovered, each as its

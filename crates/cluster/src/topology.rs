@@ -50,6 +50,8 @@ pub struct View {
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
     replication_factor: usize,
+    /// See [`View::written_factor`].
+    written_factors: BTreeMap<String, usize>,
     /// Sorted names of the active members, by role.
     active: BTreeMap<Role, Vec<String>>,
     /// `false` until this process has read the ingester registry.
@@ -77,6 +79,7 @@ impl View {
             queriers,
             frontends: Vec::new(),
             replication_factor: replication_factor.max(1),
+            written_factors: BTreeMap::new(),
             active: BTreeMap::new(),
             is_complete: true,
         }
@@ -98,6 +101,13 @@ impl View {
     #[must_use]
     pub fn with_absent(mut self, absent: Vec<AbsentIngester>) -> Self {
         self.absent = absent;
+        self
+    }
+
+    /// Sets the [written factor](Self::written_factor) of ingesters, by name.
+    #[must_use]
+    pub fn with_written_factors(mut self, factors: BTreeMap<String, usize>) -> Self {
+        self.written_factors = factors;
         self
     }
 
@@ -177,6 +187,12 @@ impl View {
         self.replication_factor
     }
 
+    /// Returns the lowest replication factor with which the unflushed entries of the ingester `name` were
+    /// written. It differs from this process's factor while that setting changes.
+    pub fn written_factor(&self, name: &str) -> usize {
+        self.written_factors.get(name).copied().unwrap_or(self.replication_factor)
+    }
+
     /// Returns `true` if a read that skips the `missing` ingesters (name and zone) still sees every
     /// acknowledged entry.
     ///
@@ -184,22 +200,32 @@ impl View {
     /// if fewer ingesters than that are missing. With zone-aware replication, the missing ingesters of one
     /// zone count as one, because a zone holds at most one replica. An incomplete view never has a read
     /// quorum, because it cannot tell which ingesters are missing.
+    ///
+    /// The write quorum is that of the lowest [written factor](Self::written_factor) among the missing.
     pub fn has_read_quorum_without<'a>(&self, missing: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
         if !self.is_complete {
             return false;
         }
-        let by_zone = self.is_zone_aware();
+
+        let missing: Vec<_> = missing.into_iter().collect();
+        let factors = missing.iter().map(|(name, _)| self.written_factor(name));
+        let Some(lowest) = factors.clone().min() else { return true };
+        let by_zone = self.has_zones(factors.fold(self.replication_factor, usize::max));
+
         let domains =
-            missing.into_iter().map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name });
-        let missing: HashSet<&str> = domains.collect();
-        missing.len() < self.write_quorum()
+            missing.iter().map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name });
+        domains.collect::<HashSet<_>>().len() < write_quorum(lowest)
     }
 
     /// Returns `true` if replicas are placed in distinct zones: every ingester has a zone, and the number of
     /// zones is at least the replication factor.
     pub fn is_zone_aware(&self) -> bool {
+        self.has_zones(self.replication_factor)
+    }
+
+    fn has_zones(&self, count: usize) -> bool {
         let zones: HashSet<&String> = self.zones.iter().collect();
-        zones.len() >= self.replication_factor && self.zones.iter().all(|z| !z.is_empty())
+        zones.len() >= count && self.zones.iter().all(|z| !z.is_empty())
     }
 
     /// Returns the tenant's shuffle shard: `size` ingesters or slightly more, and at least the replication
@@ -230,7 +256,7 @@ impl View {
 
     /// Returns the number of replicas that must store an entry before it is acknowledged.
     pub fn write_quorum(&self) -> usize {
-        self.replication_factor / 2 + 1
+        write_quorum(self.replication_factor)
     }
 
     /// Returns all queriers, in no particular order.
@@ -258,6 +284,11 @@ impl View {
             many => choose(key, many.iter().map(|m| m.name.as_str())).map(|i| &many[i]),
         }
     }
+}
+
+/// Returns a majority of `replication_factor` replicas.
+fn write_quorum(replication_factor: usize) -> usize {
+    replication_factor / 2 + 1
 }
 
 /// Holds the current view. Loads are lock-free, and updates replace the view atomically.

@@ -149,6 +149,7 @@ mod tests {
             http_addr: String::new(),
             num_tokens: 1,
             known_ingesters: None,
+            written_factor: None,
         };
         ObservedNode { id, heartbeat: Heartbeat::default(), alive, info: Some(info) }
     }

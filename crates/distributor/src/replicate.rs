@@ -85,7 +85,8 @@ impl Replicator {
         if let [only] = view.ingesters()
             && view.write_quorum() == 1
         {
-            let push = IngesterPush { tenant: tenant.clone(), stamp, batch, write_through: false };
+            let push =
+                IngesterPush { tenant: tenant.clone(), stamp, batch, write_through: false, write_quorum: 1 };
             return only.service.push(push).await;
         }
         let shuffle_shard = view.shuffle_shard(tenant, shard_size);
@@ -212,7 +213,13 @@ impl ReplicationTask {
                     continue;
                 }
             };
-            let push = IngesterPush { tenant: self.tenant.clone(), stamp: self.stamp, batch, write_through };
+            let push = IngesterPush {
+                tenant: self.tenant.clone(),
+                stamp: self.stamp,
+                batch,
+                write_through,
+                write_quorum: self.view.write_quorum(),
+            };
             let service = self.view.ingesters()[ingester].service.clone();
             in_flight.push(Box::pin(async move {
                 if is_retry {

@@ -191,7 +191,13 @@ fn benches(c: &mut Criterion<CpuTime>) {
                 runtime.block_on(async {
                     for batch in batches {
                         let stamp = PushStamp::default();
-                        let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false };
+                        let push = IngesterPush {
+                            tenant: tenant(),
+                            stamp,
+                            batch,
+                            write_through: false,
+                            write_quorum: 1,
+                        };
                         ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
                     }
                     ingester.flush(None).await.expect("flush failed");
@@ -206,8 +212,13 @@ fn benches(c: &mut Criterion<CpuTime>) {
         let ingester = start_ingester(dir.path(), false).await;
         for (batch, _) in &pushes {
             let batch = Arc::new(batch.clone());
-            let push =
-                IngesterPush { tenant: tenant(), stamp: PushStamp::default(), batch, write_through: false };
+            let push = IngesterPush {
+                tenant: tenant(),
+                stamp: PushStamp::default(),
+                batch,
+                write_through: false,
+                write_quorum: 1,
+            };
             ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
         }
         ingester

@@ -22,7 +22,7 @@ use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
 use skald_runtime::pool::{Cancellation, WorkPool};
-use skald_runtime::{Clock, Tasks};
+use skald_runtime::{Clock, LogThrottle, Tasks};
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -52,6 +52,7 @@ pub struct Ingester {
     instance: Instance,
     pool: Arc<WorkPool>,
     query_memory: QueryMemory,
+    underreplicated_warning: LogThrottle,
 }
 
 /// An error from [`Ingester::start`].
@@ -111,7 +112,14 @@ impl Ingester {
             write_through::run_scheduler(write_through_core, token)
         });
         let pool = Arc::new(WorkPool::new(core.config.concurrent_queries.max(1)));
-        let ingester = Arc::new(Self { core, tasks, instance, pool, query_memory });
+        let ingester = Arc::new(Self {
+            core,
+            tasks,
+            instance,
+            pool,
+            query_memory,
+            underreplicated_warning: LogThrottle::default(),
+        });
         if let Some(replay) = replay
             && let Err(e) = replay::replay(&ingester.core, replay).await
         {
@@ -141,9 +149,61 @@ impl Ingester {
         &self.instance
     }
 
-    /// Divides `max_global_streams_per_user` among the ingesters of `topology`. Only the first call has an effect.
+    /// Divides `max_global_streams_per_user` among the ingesters of `topology`, and takes the replication factor
+    /// from it. Only the first call has an effect.
     pub fn set_topology(&self, topology: Arc<Topology>) {
         self.core.membership.get_or_init(|| (topology, self.instance.id.clone()));
+    }
+
+    /// Returns the lowest replication factor of the entries that the ingester has replayed or will accept.
+    /// `previous` is the last value that it published, if any: a standalone process publishes none.
+    ///
+    /// After [`Self::flush_replayed`], the configured factor holds for all entries.
+    pub fn written_factor(&self, previous: Option<usize>) -> usize {
+        let configured =
+            self.core.membership.get().map_or(1, |(topology, _)| topology.view().replication_factor());
+        if self.oldest_stamp().is_none() {
+            return configured;
+        }
+        configured.min(previous.unwrap_or(1))
+    }
+
+    /// Flushes until all entries from before this start are in the tables, however long that takes.
+    pub async fn flush_replayed(&self) {
+        loop {
+            let is_replayed = self.core.unusable_tables.unreplayed_tenants().is_empty();
+            let mut tenants = self.core.all_tenants();
+            let first_lsn = self.core.wal.get().map_or(0, Wal::first_lsn);
+            tenants.retain(|tenant| tenant.lock().oldest_lsn().is_some_and(|lsn| lsn < first_lsn));
+
+            // The flush workers log their errors.
+            if flush::flush_now(&self.core, tenants).await.is_ok() && is_replayed {
+                return;
+            }
+            tokio::time::sleep(self.core.config.flush_op_backoff_max).await;
+        }
+    }
+
+    /// Returns the receive time of the oldest unflushed push, in Unix seconds.
+    fn oldest_stamp(&self) -> Option<i64> {
+        let tenants = self.core.all_tenants();
+        let buffered = tenants.iter().filter_map(|tenant| tenant.lock().oldest_second());
+        buffered.chain(self.core.unusable_tables.oldest_unreplayed_second()).min()
+    }
+
+    /// Returns `true` if queries expect more than `write_quorum` copies of this ingester's entries.
+    fn is_underreplicated(&self, write_quorum: usize) -> bool {
+        let expected = self.core.membership.get().map_or(0, |(topology, _)| topology.view().write_quorum());
+        if write_quorum >= expected {
+            return false;
+        }
+        if let Some(pushes) = self.underreplicated_warning.record() {
+            tracing::warn!(
+                pushes,
+                "a distributor has a lower common.replication_factor than this ingester, so its pushes are written through"
+            );
+        }
+        true
     }
 
     /// Returns the current health status.
@@ -260,7 +320,8 @@ impl skald_rpc::Ingester for Ingester {
             return Err(Error::unavailable("ingester is joining the cluster and does not accept pushes yet"));
         }
         self.core.unusable_tables.check(&push.tenant)?;
-        let IngesterPush { tenant, stamp, batch, write_through } = push;
+        let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
+        let write_through = write_through || self.is_underreplicated(write_quorum);
         if batch.entries.refs.is_empty() {
             return Ok(Rejections::default());
         }
@@ -271,7 +332,7 @@ impl skald_rpc::Ingester for Ingester {
             let loaded = fence::load(&self.core, &tenant_state, self.core.config.write_through_wait).await;
             loaded.map_err(|error| error.context("push has no ingester quorum, and write-through failed"))?;
         } else {
-            fence::load_once(&self.core, &tenant_state).await;
+            fence::load_once(&self.core, &tenant_state, &self.tasks).await;
         }
         fence::check_stamp(&self.core, &tenant_state, &stamp)?;
 
@@ -353,11 +414,7 @@ impl skald_rpc::Ingester for Ingester {
     async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes> {
         self.core.unusable_tables.check_replayed(&tenant)?;
         let now = self.core.clock.now().div_euclid(SECOND);
-        // A tenant that is not in memory reads its fence from the table before its next push.
-        let Some(tenant) = self.core.get_tenant(&tenant) else {
-            return Ok(ReceiveTimes { now, latest_stamp: 0 });
-        };
-
+        let tenant = self.core.get_or_create_tenant(&tenant);
         if let Some(second) = second {
             tenant.fence.raise(second);
         }
@@ -366,11 +423,7 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        let oldest = |t: &Arc<crate::tenant::Tenant>| t.lock().oldest_second();
-        let tenants = self.core.all_tenants();
-        let buffered = tenants.iter().filter_map(oldest);
-        let oldest_stamp = buffered.chain(self.core.unusable_tables.oldest_unreplayed_second()).min();
-        Ok(FlushProgress { name: self.instance.id.clone(), oldest_stamp })
+        Ok(FlushProgress { name: self.instance.id.clone(), oldest_stamp: self.oldest_stamp() })
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {

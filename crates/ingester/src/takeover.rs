@@ -40,6 +40,10 @@ pub struct RingRanker {
 impl ReplicaRanker for RingRanker {
     fn rank_fn(&self, tenant: &TenantId) -> RankFn {
         let view = self.topology.view();
+        if view.replication_factor() == 1 {
+            return Box::new(|_| 0);
+        }
+
         let shuffle_shard =
             view.shuffle_shard(tenant, self.limits.for_tenant(tenant).ingestion_tenant_shard_size);
         let own_index = view.ingesters().iter().position(|m| m.name == self.name);

@@ -240,6 +240,11 @@ impl TenantState {
         self.sealed.oldest_second().into_iter().chain(active).chain(self.in_flight.oldest_second()).min()
     }
 
+    /// Returns the LSN of the oldest record in a segment.
+    pub(crate) fn oldest_lsn(&self) -> Option<Lsn> {
+        self.sealed.first_lsn().or(self.active.lsn_range().map(|(first, _)| first))
+    }
+
     /// Seals the active segment. Returns its reserved bytes, or `None` if it is empty.
     pub(crate) fn seal(&mut self, reason: SealReason, now: Timestamp) -> Option<usize> {
         let lsn_range = self.active.lsn_range()?;

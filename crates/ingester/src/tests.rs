@@ -246,7 +246,13 @@ impl Node {
     async fn push_batch(&self, id: &TenantId, batch: Batch) -> Result<()> {
         use skald_runtime::Clock as _;
         let stamp = PushStamp::unnumbered(self.clock.now().div_euclid(SECOND));
-        let push = IngesterPush { tenant: id.clone(), stamp, batch: Arc::new(batch), write_through: false };
+        let push = IngesterPush {
+            tenant: id.clone(),
+            stamp,
+            batch: Arc::new(batch),
+            write_through: false,
+            write_quorum: 1,
+        };
         self.ingester.push(push).await?.into_result()
     }
 
@@ -440,6 +446,7 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
         stamp: PushStamp::unnumbered(START / SECOND),
         batch: Arc::new(batch(&tenant("t"), &[("a", &[(START, "late", "")])])),
         write_through: false,
+        write_quorum: 1,
     };
     let error = node.ingester.push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::Unavailable);

@@ -75,8 +75,13 @@ impl Process {
 
     async fn push(&self, entries: &[Entry]) {
         let stamp = PushStamp::unnumbered(self.clock.now().div_euclid(SECOND));
-        let push =
-            IngesterPush { tenant: tenant(), stamp, batch: Arc::new(batch(entries)), write_through: false };
+        let push = IngesterPush {
+            tenant: tenant(),
+            stamp,
+            batch: Arc::new(batch(entries)),
+            write_through: false,
+            write_quorum: 1,
+        };
         self.ingester.push(push).await.unwrap().into_result().unwrap();
     }
 

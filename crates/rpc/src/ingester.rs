@@ -25,6 +25,9 @@ pub struct IngesterPush {
     pub batch: Arc<Batch>,
     /// Commit the entries to the table before responding, because no quorum of ingesters is available.
     pub write_through: bool,
+    /// The number of replicas that the distributor waits for. If queries expect more copies of this ingester's
+    /// entries, it writes the push through.
+    pub write_quorum: usize,
 }
 
 /// Selects the in-memory entries of an ingester that a metric task reads.

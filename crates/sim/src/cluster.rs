@@ -42,7 +42,7 @@ pub(crate) const CANCEL_PERIOD: Duration = Duration::from_secs(30);
 /// Names of the distributor processes.
 const DISTRIBUTORS: [&str; 2] = ["distributor-0", "distributor-1"];
 /// Name of the process that hosts the query frontend and the querier.
-const READER: &str = "reader";
+pub(crate) const READER: &str = "reader";
 
 /// Initial configuration of a simulated cluster.
 #[derive(Clone, Debug)]
@@ -115,6 +115,8 @@ pub(crate) struct Inner {
     pub(crate) members: Mutex<BTreeMap<String, Member>>,
     /// The cluster view of each process other than the ingesters.
     views: Vec<(&'static str, Arc<Topology>)>,
+    /// The processes whose replication factor differs from the initial one.
+    replication_factors: Mutex<BTreeMap<String, usize>>,
     pub(crate) distributors: Vec<Distributor>,
     distributor_clocks: [SimClock; DISTRIBUTORS.len()],
     deletes_clock: SimClock,
@@ -224,6 +226,7 @@ impl Cluster {
             limits,
             members: Mutex::default(),
             views,
+            replication_factors: Mutex::default(),
             distributors,
             distributor_clocks,
             deletes_clock,
@@ -356,7 +359,35 @@ impl Cluster {
         }
         let service: Arc<dyn skald_rpc::Querier> = self.0.querier.clone();
         let queriers = vec![ViewMember { name: READER.to_owned(), service }];
-        View::new(ingesters, queriers, self.0.config.replication_factor).with_absent(absent)
+        let factors =
+            members.iter().filter_map(|(name, member)| Some((name.clone(), member.written_factor?)));
+        View::new(ingesters, queriers, self.replication_factor(caller))
+            .with_absent(absent)
+            .with_written_factors(factors.collect())
+    }
+
+    /// Returns the replication factor that `process` is configured with.
+    pub(crate) fn replication_factor(&self, process: &str) -> usize {
+        self.0.replication_factors.lock().get(process).copied().unwrap_or(self.0.config.replication_factor)
+    }
+
+    /// Restarts a distributor, the reader or a running ingester with another replication factor.
+    pub async fn set_replication_factor(&self, process: &str, factor: usize) {
+        if self.dead().iter().any(|name| name == process) {
+            return;
+        }
+        trace_event!(self.0.trace, "set replication factor of {process} to {factor}");
+        self.crash(process).await;
+        self.0.replication_factors.lock().insert(process.to_owned(), factor);
+        self.publish_view(process);
+        self.restart(process).await;
+    }
+
+    /// Brings the view of `process` up to date.
+    pub(crate) fn publish_view(&self, process: &str) {
+        for (_, topology) in self.topologies().into_iter().filter(|(name, _)| name == process) {
+            topology.publish(self.view_for(process));
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::SimClock;
-use crate::cluster::{CANCEL_PERIOD, Cluster, empty_topology};
+use crate::cluster::{CANCEL_PERIOD, Cluster, READER, empty_topology};
 use crate::rng;
 use crate::trace::trace_event;
 
@@ -48,6 +48,8 @@ pub(crate) struct Member {
     snapshot: Option<TempDir>,
     /// The incarnation ID recorded in the ingester's registration.
     registered_incarnation: Option<String>,
+    /// The written factor recorded in the ingester's registration.
+    pub(crate) written_factor: Option<usize>,
     pub(crate) clock: SimClock,
     pub(crate) topology: Arc<Topology>,
     pub(crate) running: Option<RunningIngester>,
@@ -194,6 +196,30 @@ impl Cluster {
         }
     }
 
+    /// Registers the written factor of a starting ingester, and raises it once the replayed entries are flushed.
+    fn register_written_factor(&self, name: &str, ingester: &Arc<Ingester>, stopped: &CancellationToken) {
+        let previous = self.update_member(name, |m| m.written_factor).flatten();
+        let factor = ingester.written_factor(previous);
+        self.update_member(name, |m| m.written_factor = Some(factor));
+        if previous != Some(factor) {
+            // An ingester accepts no push until the frontends have discovered it, and thus its factor.
+            self.publish_view(READER);
+        }
+
+        let configured = self.replication_factor(name);
+        if factor == configured {
+            return;
+        }
+        let cluster = self.clone();
+        let name = name.to_owned();
+        let ingester = ingester.clone();
+        self.0.tasks.spawn(stopped.clone().run_until_cancelled_owned(async move {
+            ingester.flush_replayed().await;
+            cluster.update_member(&name, |m| m.written_factor = Some(configured));
+            cluster.propagate_views();
+        }));
+    }
+
     /// Returns `true` if all other ingesters are running and have flushed every push received up to the Unix
     /// `second`.
     async fn peers_flushed_through(&self, name: &str, second: i64) -> bool {
@@ -245,14 +271,16 @@ impl Cluster {
             };
             let ranker =
                 RingRanker { topology: topology.clone(), limits: limits.clone(), name: name.to_owned() };
-            let ranker =
-                (self.0.config.replication_factor > 1).then(|| Arc::new(ranker) as Arc<dyn ReplicaRanker>);
+            let is_standalone = self.0.config.ingesters.len() == 1 && self.0.config.replication_factor == 1;
+            let ranker = (!is_standalone).then(|| Arc::new(ranker) as Arc<dyn ReplicaRanker>);
             let (config, memory) = (self.ingester_config(name, &dir), QueryMemory::default());
             let start = Ingester::start(config, memory, clock, limits, &registry, open_table, |_| ranker);
             match Box::pin(start).await {
                 Ok(ingester) => {
                     self.register_incarnation(name, &ingester.instance().lineage).await;
                     let stopped = CancellationToken::new();
+                    ingester.set_topology(topology);
+                    self.register_written_factor(name, &ingester, &stopped);
                     self.0.network.bind(name, ingester.clone(), stopped.clone());
                     self.update_member(name, |m| {
                         m.running = Some(RunningIngester { ingester, registry, stopped });
@@ -329,6 +357,7 @@ impl Cluster {
             dir: tempfile::tempdir().expect("failed to create WAL directory"),
             snapshot: None,
             registered_incarnation: None,
+            written_factor: None,
             clock: self.0.clock.fork(),
             topology: empty_topology(self.0.config.replication_factor),
             running: None,

@@ -102,6 +102,9 @@ struct RunProfile {
     disk_loss: bool,
     /// Whether clocks may be skewed, and jump in both directions.
     clock_skew: bool,
+    /// Whether processes restart with other replication factors. No volume is lost then, because it could hold the
+    /// only copy of an entry.
+    factor_changes: bool,
 }
 
 impl RunProfile {
@@ -114,6 +117,7 @@ impl RunProfile {
             is_fault_free: rng::chance(0.12),
             disk_loss: rng::chance(0.3),
             clock_skew: rng::chance(0.4),
+            factor_changes: rng::chance(0.25),
         }
     }
 }
@@ -147,6 +151,9 @@ impl Driver {
             let action =
                 if self.profile.is_fault_free && action >= 66 { FIRST_COMPACTION_ACTION } else { action };
             match action {
+                0..=9 | 110..=111 if self.profile.factor_changes && !self.profile.is_fault_free => {
+                    self.change_factor()
+                }
                 0..=43 => self.spawn_push(),
                 44..=58 => self.spawn(|cluster| async move {
                     let direction = if rng::chance(0.5) { Direction::Forward } else { Direction::Backward };
@@ -238,6 +245,15 @@ impl Driver {
             }
             self.check_memory(false);
         }
+    }
+
+    /// Restarts a random process with a random replication factor.
+    fn change_factor(&self) {
+        let processes = self.cluster.topologies().into_iter().map(|(name, _)| name).collect();
+        let factor = 1 + rng::index(3);
+        self.spawn_on_random(processes, |cluster, name| async move {
+            cluster.set_replication_factor(&name, factor).await;
+        });
     }
 
     /// Gives each process its own skew, so that any two differ by less than the flush interval.

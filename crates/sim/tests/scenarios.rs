@@ -772,3 +772,30 @@ fn orders_deletes_and_pushes_causally() {
         });
     }
 }
+
+/// The factor is raised from 1 to 3, the reader first. Queries need an ingester until its old entries are flushed.
+#[test]
+fn read_quorum_follows_the_written_factor() {
+    scenario(63, || async {
+        let cluster = start_with(ClusterConfig { replication_factor: 1, ..ClusterConfig::default() }).await;
+        cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
+        cluster.set_replication_factor("reader", 3).await;
+        for name in ["a", "b", "c"] {
+            cluster.partition("reader", name);
+            cluster.query(Direction::Forward, NO_LIMIT).await.expect_err("each entry has one copy");
+            cluster.heal();
+        }
+
+        for name in ["a", "b", "c"] {
+            cluster.set_replication_factor(name, 3).await;
+        }
+        sleep(30.0).await;
+        // This distributor still writes one copy.
+        cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
+        for name in ["a", "b", "c"] {
+            cluster.partition("reader", name);
+            assert_eq!(query_and_check(&cluster).await, 12);
+            cluster.heal();
+        }
+    });
+}

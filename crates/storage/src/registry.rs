@@ -40,6 +40,9 @@ pub struct Registration {
     /// start. Empty if unknown.
     #[serde(default)]
     pub incarnation: String,
+    /// The lowest replication factor with which the ingester's unflushed entries were written, if known.
+    #[serde(default)]
+    pub written_factor: Option<usize>,
 }
 
 /// Separates the ingester name from the incarnation in the name of a lost WAL.
@@ -164,6 +167,7 @@ mod tests {
             started_at: 7,
             address: address.into(),
             incarnation: "i".into(),
+            written_factor: Some(3),
         }
     }
 

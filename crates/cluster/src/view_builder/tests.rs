@@ -20,6 +20,7 @@ fn member(name: &str, state: State, roles: &[Role], has_grpc: bool) -> MemberInf
         http_addr: String::new(),
         num_tokens: 16,
         known_ingesters: None,
+        written_factor: None,
     }
 }
 

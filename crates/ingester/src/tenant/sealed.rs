@@ -155,6 +155,11 @@ impl SealedSegments {
         self.queue.iter().map(|s| s.bytes).sum()
     }
 
+    /// Returns the first LSN of the oldest sealed segment.
+    pub(super) fn first_lsn(&self) -> Option<Lsn> {
+        self.queue.front().map(|s| s.lsn_range.0)
+    }
+
     /// Returns the last LSN of the newest sealed segment.
     pub(crate) fn last_lsn(&self) -> Option<Lsn> {
         self.queue.back().map(|s| s.lsn_range.1)

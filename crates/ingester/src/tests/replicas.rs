@@ -109,7 +109,13 @@ impl Cluster {
         self.pushed.extend(entries(&batch));
         for member in targets {
             let Some(node) = &self.nodes[*member] else { continue };
-            let push = IngesterPush { tenant: id.clone(), stamp, batch: batch.clone(), write_through: false };
+            let push = IngesterPush {
+                tenant: id.clone(),
+                stamp,
+                batch: batch.clone(),
+                write_through: false,
+                write_quorum: 1,
+            };
             node.ingester.push(push).await.unwrap().into_result().unwrap();
         }
     }
@@ -275,7 +281,10 @@ async fn write_through_commits_before_acknowledging() {
         let stamp = PushStamp { origin: 9, sequence: n as u64, second, partial: false, imported: false };
         // The clock is frozen, so no takeover occurs.
         tokio::spawn(async move {
-            ingester.push(IngesterPush { tenant: id, stamp, batch, write_through: true }).await?.into_result()
+            ingester
+                .push(IngesterPush { tenant: id, stamp, batch, write_through: true, write_quorum: 1 })
+                .await?
+                .into_result()
         })
     };
     let tenant_state = node.ingester.core.get_or_create_tenant(&tenant("t"));

@@ -47,7 +47,7 @@ impl IngesterClient {
 impl Ingester for IngesterClient {
     async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         let deadline = self.connection.config.remote_timeout;
-        let IngesterPush { tenant, stamp, batch, write_through } = push;
+        let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
         // The stamp is the push's ID and receive time. Its `partial` flag says that the ingester rejected
         // some of the entries, so only the ingester sets it, and it is not sent.
         let PushStamp { origin, sequence, second, partial: _, imported } = stamp;
@@ -56,6 +56,7 @@ impl Ingester for IngesterClient {
             stamp: Some(proto::PushStamp { origin, sequence, second, imported }),
             batch: Some(EncodedBatch::from_batch(&batch)),
             write_through,
+            write_quorum: u32::try_from(write_quorum).unwrap_or(u32::MAX),
         };
         self.connection.check_push_size(&message)?;
         let mut client = self.client.clone();
@@ -163,14 +164,19 @@ impl ingester_server::Ingester for Adapter {
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
     async fn push(&self, req: Request<proto::IngesterPushRequest>) -> Reply<proto::IngesterPushResponse> {
-        let proto::IngesterPushRequest { tenant, stamp, batch, write_through } = req.into_inner();
+        let proto::IngesterPushRequest { tenant, stamp, batch, write_through, write_quorum } =
+            req.into_inner();
         let result = async {
             let tenant = convert::parse_tenant(&tenant)?;
             let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
             let proto::PushStamp { origin, sequence, second, imported } =
                 stamp.ok_or_else(|| Error::invalid("request is missing the stamp"))?;
             let stamp = PushStamp { origin, sequence, second, partial: false, imported };
-            self.0.push(IngesterPush { tenant, stamp, batch: Arc::new(batch), write_through }).await
+            // A distributor that does not state its quorum is trusted.
+            let write_quorum = if write_quorum == 0 { usize::MAX } else { write_quorum as usize };
+            self.0
+                .push(IngesterPush { tenant, stamp, batch: Arc::new(batch), write_through, write_quorum })
+                .await
         };
         let rejections = Some(rejections::to_proto(&result.await.map_err(to_status)?));
         Ok(Response::new(proto::IngesterPushResponse { written: write_through, rejections }))

@@ -587,6 +587,7 @@ async fn ingester_client_matches_local_service() {
         stamp: PushStamp { origin: u64::MAX, sequence: 1, second: -3, partial: false, imported: true },
         batch: Arc::new(batch()),
         write_through: false,
+        write_quorum: 1,
     };
     assert_same_response!(fake, client, Ingester, |s| s.push(push.clone()));
     let push = IngesterPush { write_through: true, ..push };
@@ -734,7 +735,7 @@ async fn push_above_message_limit_is_too_large() {
     let (mut connection, _server) = serve(Arc::new(FakeService::default()), &ClientConfig::default()).await;
     connection.limits.send = 1;
     let (stamp, batch) = (PushStamp::default(), Arc::new(batch()));
-    let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false };
+    let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false, write_quorum: 1 };
     let error = IngesterClient::new(connection.clone(), "i").push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::TooLarge);
     let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();

@@ -26,7 +26,7 @@ use prometheus::Registry;
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
 use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{LifecyclerConfig, Membership, PeerTokens, Role, State, Topology, View};
-use skald_ingester::{Ingester, Lineage};
+use skald_ingester::Ingester;
 use skald_rpc::grpc::Services;
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
@@ -163,7 +163,7 @@ impl Cluster {
     ) {
         match &ingester {
             Some(ingester) => {
-                let joining = self.register_ingester(grpc_port, &ingester.instance().lineage);
+                let joining = self.register_ingester(grpc_port, ingester);
                 if token.run_until_cancelled(joining).await.is_none() {
                     return;
                 }
@@ -177,12 +177,31 @@ impl Cluster {
             }
             is_joining
         });
-        if activated {
-            if let Some(ingester) = ingester {
-                ingester.finish_joining();
-            }
-            self.membership.set_state(State::Active).await;
+        if !activated {
+            return;
         }
+
+        if let Some(ingester) = &ingester {
+            ingester.finish_joining();
+        }
+        self.membership.set_state(State::Active).await;
+        if let Some(ingester) = &ingester {
+            token.run_until_cancelled(self.raise_written_factor(ingester)).await;
+        }
+    }
+
+    /// Flushes the entries that were written with a lower replication factor than the configured one, and then
+    /// lets queries rely on the configured one.
+    async fn raise_written_factor(&self, ingester: &Ingester) {
+        let factor = self.topology.view().replication_factor();
+        if self.registry_watcher.own_written_factor() == Some(factor) {
+            return;
+        }
+
+        ingester.flush_replayed().await;
+        self.membership.set_written_factor(factor).await;
+        retry_forever(|| self.registry_watcher.set_written_factor(factor)).await;
+        tracing::info!(factor, "flushed the entries that may have had fewer replicas");
     }
 
     /// Registers the ingester and returns once every query frontend either queries it or counts it as absent.
@@ -191,7 +210,8 @@ impl Cluster {
     /// that reads the registry after the registration finds the ingester there. A frontend that read it
     /// earlier is already a member, so this process discovers it through gossip within the `join_after`
     /// delay. This process then waits until that frontend announces that it has discovered the ingester.
-    async fn register_ingester(&self, grpc_port: u16, lineage: &Lineage) {
+    async fn register_ingester(&self, grpc_port: u16, ingester: &Ingester) {
+        let lineage = &ingester.instance().lineage;
         let name = self.membership.name();
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
         // Each start on a WAL gets a random ID (its incarnation), and the WAL records them (its lineage). If
@@ -199,6 +219,10 @@ impl Cluster {
         if let Some(lost) = previous.as_ref().filter(|p| !lineage.descends_from(&p.incarnation)) {
             self.register_lost_wal(lost).await;
         }
+
+        let written_factor = ingester.written_factor(previous.as_ref().and_then(|p| p.written_factor));
+        // Gossip delivers keys in order, so whoever discovers the ingester also knows its factor.
+        self.membership.set_written_factor(written_factor).await;
         self.membership.set_grpc_port(grpc_port).await;
         let registration = Registration {
             name: name.to_owned(),
@@ -206,6 +230,7 @@ impl Cluster {
             started_at: previous.as_ref().map_or_else(|| self.clock.now(), |previous| previous.started_at),
             address: std::net::SocketAddr::new(self.membership.advertised_ip(), grpc_port).to_string(),
             incarnation: lineage.current().to_owned(),
+            written_factor: Some(written_factor),
         };
         retry_forever(|| self.registry_watcher.register(registration.clone())).await;
         // `join_after` counts from the first registration, so a later restart does not wait again.
@@ -232,7 +257,7 @@ impl Cluster {
         tracing::error!(
             "this ingester's write-ahead log is empty or outdated; its unflushed entries remain only on other replicas, if any"
         );
-        if self.topology.view().write_quorum() > 1 {
+        if previous.written_factor.unwrap_or(self.topology.view().replication_factor()) > 1 {
             let lost = previous.for_lost_wal();
             retry_forever(|| self.registry_watcher.store.register(&lost)).await;
             // Wait for two polls of the registry, so that every frontend has seen the lost WAL.
@@ -245,15 +270,15 @@ impl Cluster {
         let (mut members, mut registered) = (self.membership.members(), self.registry_watcher.subscribe());
         let mut local = self.local.subscribe();
         loop {
-            let (plan, is_complete, joining) = {
-                let members = members.borrow_and_update();
-                let registered = registered.borrow_and_update();
-                let joining =
-                    members.iter().filter(|m| m.has_role(Role::Ingester) && m.state == State::Joining);
-                let joining: Vec<String> =
-                    joining.filter(|m| !m.grpc_addr.is_empty()).map(|m| m.incarnation()).collect();
-                (ViewPlan::new(&members, &registered.to_absent()), registered.is_complete(), joining)
-            };
+            let current = members.borrow_and_update().clone();
+            // The registry watcher may not have seen these members yet.
+            let mut ingesters = registered.borrow_and_update().clone();
+            ingesters.apply_members(&current);
+            let plan = ViewPlan::new(&current, &ingesters.to_absent());
+            let joining = current.iter().filter(|m| m.has_role(Role::Ingester) && m.state == State::Joining);
+            let joining: Vec<String> =
+                joining.filter(|m| !m.grpc_addr.is_empty()).map(|m| m.incarnation()).collect();
+
             let services = local.borrow_and_update().clone();
             tracing::debug!(
                 ingesters = plan.ingesters.len(),
@@ -261,8 +286,8 @@ impl Cluster {
                 queriers = plan.queriers.len(),
                 "updating cluster view"
             );
-            let view = view_builder.build(&plan, &services);
-            self.topology.publish(if is_complete { view } else { view.into_incomplete() });
+            let view = view_builder.build(&plan, &services).with_written_factors(ingesters.written_factors());
+            self.topology.publish(if ingesters.is_complete() { view } else { view.into_incomplete() });
             *self.plan.lock() = plan;
             // A joining ingester accepts pushes once the frontends announce that they have discovered it.
             // Announce that only after publishing the view, so that every new query includes the ingester.

@@ -85,12 +85,11 @@ impl Roles {
             ruler,
             ruler_storage,
         } = config;
-        let replication_factor = common.replication_factor;
         let removal = &compactor.removal;
 
         let mut starter = RoleStarter { targets: &context.targets, roles: Self::default() };
         // Roles stop in reverse order.
-        let create = ingester::create(ingester, replication_factor, compactor, context);
+        let create = ingester::create(ingester, compactor, context);
         starter.add(Role::Ingester, create).await?;
         starter.add(Role::Querier, querier::create(querier, query_range, context)).await?;
         let create = compactor::create(compactor, &common.storage, table, ingester, context);

@@ -64,7 +64,7 @@ impl Cluster {
                 view.ingesters().iter().map(|m| timeout(FLUSH_PROGRESS_TIMEOUT, m.service.flush_progress()));
             let progress =
                 join_all(requests).await.into_iter().map(|result| result.ok().and_then(|p| p.ok()));
-            if !is_flushed_through(&view, &progress.collect::<Vec<_>>(), horizon) {
+            if !is_flushed_through(&view, &dead.name, &progress.collect::<Vec<_>>(), horizon) {
                 continue;
             }
             match self.registry_watcher.deregister(&dead.name).await {
@@ -104,10 +104,16 @@ impl Cluster {
 /// The state shown for a member that should be running but has stopped sending heartbeats.
 const UNHEALTHY: &str = "Unhealthy";
 
-/// Returns `true` if the write quorum is above 1 and every ingester in `view` has flushed all entries stamped
-/// up to `horizon` (Unix seconds). `progress` has one item per ingester, `None` if it did not respond.
-pub(super) fn is_flushed_through(view: &View, progress: &[Option<FlushProgress>], horizon: i64) -> bool {
-    view.write_quorum() > 1
+/// Returns `true` if the entries of the ingester `dead` were replicated, and every ingester in `view` has flushed
+/// all entries stamped up to `horizon` (Unix seconds). `progress` has one item per ingester, `None` if it did not
+/// respond.
+pub(super) fn is_flushed_through(
+    view: &View,
+    dead: &str,
+    progress: &[Option<FlushProgress>],
+    horizon: i64,
+) -> bool {
+    view.written_factor(dead) > 1
         && !progress.is_empty()
         && progress.len() == view.ingesters().len()
         && progress.iter().zip(view.ingesters()).all(|(report, member)| {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use skald_cluster::{AbsentIngester, MemberInfo, Role, State};
 use skald_runtime::CancellationToken;
 use skald_storage::registry::{self, Registration, Registry};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 /// The poll interval while an ingester is absent or after a membership change.
@@ -47,6 +47,11 @@ impl RegisteredIngesters {
         self.iter().map(|r| AbsentIngester { name: r.name.clone(), zone: r.zone.clone() }).collect()
     }
 
+    /// Returns the known written factors, by ingester name.
+    pub(super) fn written_factors(&self) -> BTreeMap<String, usize> {
+        self.iter().filter_map(|r| Some((r.name.clone(), r.written_factor?))).collect()
+    }
+
     /// Merges a registry listing with the current members, which may have registered since.
     pub(super) fn from_listing(listing: Vec<Registration>, members: &[MemberInfo]) -> Self {
         let by_name = listing.into_iter().map(|r| (r.name.clone(), r)).collect();
@@ -62,12 +67,15 @@ impl RegisteredIngesters {
             if info.state == State::Left {
                 self.by_name.remove(&info.name);
             } else if !info.grpc_addr.is_empty() {
-                self.by_name.entry(info.name.clone()).or_insert_with(|| Registration {
+                let registration = self.by_name.entry(info.name.clone()).or_insert_with(|| Registration {
                     name: info.name.clone(),
                     zone: info.zone.clone(),
                     address: info.grpc_addr.clone(),
                     ..Registration::default()
                 });
+                // Either source may be outdated, and the lower factor is the safe one.
+                registration.written_factor =
+                    registration.written_factor.into_iter().chain(info.written_factor).min();
             }
         }
     }
@@ -82,6 +90,8 @@ pub(super) struct RegistryWatcher {
     registration: parking_lot::Mutex<Option<Registration>>,
     /// Disables that restoration during shutdown.
     is_leaving: AtomicBool,
+    /// Keeps an update of the registration from overtaking its removal.
+    write_lock: Semaphore,
 }
 
 impl RegistryWatcher {
@@ -92,6 +102,7 @@ impl RegistryWatcher {
             registered: watch::Sender::new(RegisteredIngesters::default()),
             registration: parking_lot::Mutex::new(None),
             is_leaving: AtomicBool::new(false),
+            write_lock: Semaphore::new(1),
         }
     }
 
@@ -108,12 +119,30 @@ impl RegistryWatcher {
         Ok(())
     }
 
+    /// Returns the written factor in this process's registration.
+    pub(super) fn own_written_factor(&self) -> Option<usize> {
+        self.registration.lock().as_ref()?.written_factor
+    }
+
+    /// Changes the written factor in this process's registration, unless it is leaving.
+    pub(super) async fn set_written_factor(&self, factor: usize) -> registry::Result<()> {
+        let _guard = self.write_lock.acquire().await;
+        let registration = self.registration.lock().clone();
+        match registration {
+            Some(registration) if !self.is_leaving.load(Ordering::Acquire) => {
+                self.register(Registration { written_factor: Some(factor), ..registration }).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Stops this process from registering again if its registration is removed.
     pub(super) fn mark_leaving(&self) {
         self.is_leaving.store(true, Ordering::Release);
     }
 
     pub(super) async fn deregister(&self, name: &str) -> registry::Result<()> {
+        let _guard = self.write_lock.acquire().await;
         self.store.deregister(name).await?;
         self.registered.send_modify(|e| drop(e.by_name.remove(name)));
         Ok(())

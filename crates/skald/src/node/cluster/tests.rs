@@ -25,6 +25,7 @@ fn member(name: &str, state: State) -> MemberInfo {
         http_addr: String::new(),
         num_tokens: 4,
         known_ingesters: None,
+        written_factor: None,
     }
 }
 
@@ -35,6 +36,7 @@ fn registration(name: &str) -> Registration {
         started_at: 1,
         address: "x".into(),
         incarnation: String::new(),
+        written_factor: None,
     }
 }
 
@@ -81,7 +83,7 @@ fn view(replication_factor: usize) -> Arc<View> {
 async fn cleanup_requires_all_peers_flushed() {
     let progress = |name: &str, oldest_stamp| Some(FlushProgress { name: name.into(), oldest_stamp });
     let view = view(3);
-    let is_flushed = |reports: &[Option<FlushProgress>]| is_flushed_through(&view, reports, 100);
+    let is_flushed = |reports: &[Option<FlushProgress>]| is_flushed_through(&view, "dead", reports, 100);
     assert!(is_flushed(&[progress("a", None), progress("b", Some(101))]));
     assert!(!is_flushed(&[progress("a", None), progress("b", Some(100))]), "unflushed at the horizon");
     assert!(!is_flushed(&[progress("a", None), None]), "no response");
@@ -92,5 +94,5 @@ async fn cleanup_requires_all_peers_flushed() {
 #[tokio::test]
 async fn no_cleanup_without_replication() {
     let progress = |name: &str| Some(FlushProgress { name: name.into(), oldest_stamp: None });
-    assert!(!is_flushed_through(&view(1), &[progress("a"), progress("b")], 100));
+    assert!(!is_flushed_through(&view(1), "dead", &[progress("a"), progress("b")], 100));
 }

@@ -31,7 +31,6 @@ pub(in crate::node) fn resolve_name(config: &Config, node_name: &str) -> Result<
 /// Starts the ingester, which opens and replays its WAL.
 pub(super) async fn create(
     config: &Config,
-    replication_factor: usize,
     compactor: &CompactorSection,
     context: &NodeContext,
 ) -> Result<Arc<Ingester>> {
@@ -60,8 +59,9 @@ pub(super) async fn create(
         Arc::new(table.with_deletes(deletes).with_topology(context.topology.clone()))
     };
     // With replication, several ingesters hold each stream. The ranker orders them by the hash ring: the
-    // first one flushes the stream, and the others take over if it does not.
-    let is_replicated = context.cluster.is_some() && replication_factor > 1;
+    // first one flushes the stream, and the others take over if it does not. Every member of a cluster must
+    // expect replicas, because a distributor's replication factor may be higher than its own.
+    let is_replicated = context.cluster.is_some();
     let ranker = |instance: &Instance| -> Option<Arc<dyn ReplicaRanker>> {
         let (topology, limits, name) =
             (context.topology.clone(), context.limits.clone(), instance.id.clone());
