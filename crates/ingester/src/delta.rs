@@ -14,14 +14,14 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use skald_cluster::{Role, Topology};
 use skald_model::limits::DeletionMode;
-use skald_model::{Error, Result, TenantId};
+use skald_model::{Error, Kind, Result, TenantId};
 use skald_removal::{CompiledDelete, DeleteRequest, FlushRules};
 use skald_storage::block::{
     self, BlockOptions, BlockSummary, BlockWriter, FieldOptions, PushList, PushListLocation,
 };
 use skald_storage::table::{
-    self, AppendCommit, BlockEntry, BlockOrigin, Catalog, FlushCommit, INGESTER_APP_PREFIX, NewBlock,
-    TableHeader, block_path,
+    self, AppendCommit, BlockEntry, BlockOrigin, Catalog, CommitReceipt, FlushCommit, INGESTER_APP_PREFIX,
+    IngestCommit, NewBlock, TableHeader, TableView, block_path,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -36,6 +36,8 @@ use crate::wal::Lsn;
 
 /// Maximum number of push lists that one call reads from the object store concurrently.
 const MAX_CONCURRENT_LIST_READS: usize = 4;
+/// After losing this many races, a flush commits without checking for duplicates, so that it cannot starve.
+const MAX_COMMIT_RACES: usize = 16;
 
 /// Writes one ingester's segments to the tenants' Delta tables in a [`Catalog`].
 pub struct DeltaTable {
@@ -112,6 +114,68 @@ impl DeltaTable {
         Ok(blocks)
     }
 
+    /// Adds to `lists` the uncached push lists of blocks with entries received in or after the second `since`.
+    async fn read_new_lists(
+        &self,
+        tenant: &TenantId,
+        table: &TableView,
+        lists: &mut PushListCache,
+        since: i64,
+    ) -> Result<()> {
+        let snapshot = table.load(table.dates_received_since(since)).await?;
+        let is_unread = |b: &&Arc<BlockEntry>| {
+            b.origin.pushes.is_some() && b.origin.max_received >= since && !lists.contains(&b.path)
+        };
+        let unread: Vec<_> = snapshot.blocks.iter().filter(is_unread).cloned().collect();
+        let reads = unread.into_iter().map(|block| async move {
+            let list = self.catalog.read_push_list(tenant, &block).await;
+            (block, list)
+        });
+        let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_LIST_READS);
+        while let Some((block, list)) = reads.next().await {
+            let list = match list {
+                // Treat a corrupt block as holding no pushes, so that this replica flushes its own copy.
+                Err(table::Error::Unreadable { .. }) => PushList::default(),
+                list => list?,
+            };
+            lists.insert(&block.path, block.origin.max_received, list);
+        }
+        Ok(())
+    }
+
+    /// Commits the blocks of `part`, unless another replica has committed one of its pushes since the part was
+    /// selected. Queries would deduplicate the copies, but other engines would not.
+    async fn commit_once(
+        &self,
+        tenant: &TenantId,
+        part: &FlushPart,
+        commit: &IngestCommit,
+    ) -> Result<CommitReceipt> {
+        let Some(pushes) = &part.pushes else {
+            return Ok(self.catalog.commit_after(tenant, commit, None).await?);
+        };
+        let (since, _) = part.segment.received_range().unwrap_or_default();
+
+        let mut lists = part.known_lists.for_later_blocks();
+        for _ in 0..MAX_COMMIT_RACES {
+            // A lost race refreshes the cached version.
+            let table = match self.catalog.cached(tenant) {
+                Some(table) => table,
+                None => self.catalog.view(tenant).await?,
+            };
+            self.read_new_lists(tenant, &table, &mut lists, since).await?;
+            if lists.iter_from(0).0.any(|list| pushes.overlaps(list)) {
+                return Err(Error::new(Kind::SnapshotTooOld, "another replica has flushed the same pushes"));
+            }
+
+            match self.catalog.commit_after(tenant, commit, Some(table.version)).await {
+                Err(table::Error::Conflict { .. }) => lists = lists.for_later_blocks(),
+                receipt => return Ok(receipt?),
+            }
+        }
+        Ok(self.catalog.commit_after(tenant, commit, None).await?)
+    }
+
     fn app_id(&self, incarnation: &str) -> String {
         format!("{INGESTER_APP_PREFIX}{}-{incarnation}", self.writer)
     }
@@ -172,25 +236,8 @@ impl Table for DeltaTable {
         since: i64,
     ) -> Result<TableWatermark> {
         let table = self.catalog.view(tenant).await?;
-        let snapshot = table.load(table.dates_received_since(since)).await?;
-        let is_unread = |b: &&Arc<BlockEntry>| {
-            b.origin.pushes.is_some() && b.origin.max_received >= since && !lists.contains(&b.path)
-        };
-        let unread: Vec<_> = snapshot.blocks.iter().filter(is_unread).cloned().collect();
-        let reads = unread.into_iter().map(|block| async move {
-            let list = self.catalog.read_push_list(tenant, &block).await;
-            (block, list)
-        });
-        let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_LIST_READS);
-        while let Some((block, list)) = reads.next().await {
-            let list = match list {
-                // Treat a corrupt block as holding no pushes, so that this replica flushes its own copy.
-                Err(table::Error::Unreadable { .. }) => PushList::default(),
-                list => list?,
-            };
-            lists.insert(&block.path, block.origin.max_received, list);
-        }
-        Ok(self.watermark_at(&snapshot))
+        self.read_new_lists(tenant, &table, lists, since).await?;
+        Ok(self.watermark_at(&table))
     }
 
     async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<PartCommit> {
@@ -203,19 +250,20 @@ impl Table for DeltaTable {
         // Both kinds of commit are idempotent. The catalog recognizes a repeated complete part by its last
         // LSN (a Delta transaction version), even after its blocks were compacted. It recognizes a repeated
         // partial part by its block names.
-        let committed = match part.watermark {
+        let commit = match part.watermark {
             PartWatermark::Complete(last_lsn) => {
                 let app_id = self.app_id(self.lineage.incarnation_at(last_lsn));
                 let app_version = i64::try_from(last_lsn)
                     .map_err(|_| Error::internal("LSN overflows the Delta transaction version"))?;
-                self.catalog.commit_flush(tenant, &FlushCommit { blocks, app_id, app_version }).await?
+                IngestCommit::Flush(FlushCommit { blocks, app_id, app_version })
             }
             PartWatermark::Partial(flushed_lsn) => {
                 let app_id = self.app_id(self.lineage.incarnation_at(flushed_lsn.unwrap_or(Lsn::MAX)));
                 let app_version = flushed_lsn.and_then(|lsn| i64::try_from(lsn).ok());
-                self.catalog.commit_append(tenant, &AppendCommit { blocks, app_id, app_version }).await?
+                IngestCommit::Append(AppendCommit { blocks, app_id, app_version })
             }
         };
+        let committed = self.commit_once(tenant, part, &commit).await?;
         self.maintain(tenant).await;
         Ok(PartCommit { version: committed.table.version, block_bytes })
     }

@@ -138,7 +138,11 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
         let _permit = core.flush_limiter.acquire(&due.part).await;
         let timer = core.metrics.flush_seconds.start_timer();
         tenant.lock().sealed.begin_commit(&due);
-        let commit = core.table.commit(&tenant.id, &due.part).await?;
+        let commit = match core.table.commit(&tenant.id, &due.part).await {
+            // The next step selects what the other replica has left.
+            Err(error) if error.kind == Kind::SnapshotTooOld => return Ok(Some(Duration::ZERO)),
+            commit => commit?,
+        };
         timer.observe_duration();
         core.metrics.flushed_bytes.inc_by(commit.block_bytes);
         commit.version

@@ -39,6 +39,11 @@ impl PushListCache {
         }
     }
 
+    /// Returns an empty cache that skips the blocks whose lists this one has.
+    pub(crate) fn for_later_blocks(&self) -> Self {
+        Self { paths: self.paths.clone(), ..Self::default() }
+    }
+
     /// Returns the lists from index `from` onward, and the index of the next list to be inserted.
     pub(crate) fn iter_from(&self, from: u64) -> (impl Iterator<Item = &PushList>, u64) {
         let skip = from.saturating_sub(self.first_index) as usize;

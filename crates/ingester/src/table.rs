@@ -43,6 +43,8 @@ pub struct FlushPart {
     pub attempt: u32,
     /// The push list that tells other replicas which pushes the part contains. `None` without replication.
     pub pushes: Option<PushList>,
+    /// Knows the blocks whose push lists were considered when the part was selected.
+    pub(crate) known_lists: Arc<PushListCache>,
     /// The flush watermark after this part is committed.
     pub watermark: PartWatermark,
 }
@@ -87,6 +89,7 @@ pub trait Table: Send + Sync + 'static {
     ///
     /// # Errors
     /// The commit may have succeeded despite an error. Call [`Table::read_push_lists`] to find out.
+    /// `Kind::SnapshotTooOld` means that another replica has just committed some of the pushes.
     async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<PartCommit>;
 
     /// Returns the delete requests that the tenant's queries must apply.

@@ -799,3 +799,20 @@ fn read_quorum_follows_the_written_factor() {
         }
     });
 }
+
+/// While the factor is raised, every replica believes that it has the only copy, and all flush at once.
+#[test]
+fn racing_replicas_write_each_push_once() {
+    for seed in 64..70 {
+        scenario(seed, || async {
+            let cluster =
+                start_with(ClusterConfig { replication_factor: 1, ..ClusterConfig::default() }).await;
+            cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
+            cluster.set_replication_factor("distributor-0", 3).await;
+            cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
+
+            flush_all(&cluster).await;
+            assert_eq!(assert_durable(&cluster).await.len(), 12);
+        });
+    }
+}

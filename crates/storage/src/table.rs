@@ -49,7 +49,9 @@ mod verify;
 mod view;
 
 pub use catalog::Catalog;
-pub use commit::{AppendCommit, CommitReceipt, DeletesAppliedCommit, FlushCommit, RewriteCommit};
+pub use commit::{
+    AppendCommit, CommitReceipt, DeletesAppliedCommit, FlushCommit, IngestCommit, RewriteCommit,
+};
 pub use config::CatalogConfig;
 pub use entry::{BlockEntry, BlockOrigin, NewBlock};
 

@@ -183,11 +183,12 @@ def compare(state, skald, spark, cursor):
     assert all(result == results["DuckDB"][: len(result)] for result in results.values()), "the engines disagree"
 
     document = DOCUMENT.replace("data/tables/fake", str(skald.table))
-    timeouts, lines, per_minute, per_app, levels, view_levels = (
+    timeouts, lines, per_minute, per_app, levels, view_levels, distinct_lines = (
         duckdb.connect().execute(recipe).fetchall() for recipe in re.findall("```sql\n(.*?)```", document, re.S)
     )
     assert (len(timeouts), lines, per_minute[0][1], per_app) == (50, [results["Skald"][:1]], 50, [("checkout", 100)])
     assert dict(levels) == dict(view_levels)
+    assert distinct_lines == lines
     return results["Skald"][0]
 
 

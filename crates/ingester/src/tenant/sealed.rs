@@ -272,6 +272,7 @@ impl SealedSegments {
                 fingerprint: selection_hash(&sealed.segment, &selection),
                 attempt: sealed.attempt(now, abandon_after),
                 pushes: self.is_replicated.then(|| push_list(&sealed.segment, &selection)),
+                known_lists: Arc::new(self.push_lists.for_later_blocks()),
                 segment: select_part(&sealed.segment, &selection),
                 watermark,
             };

@@ -87,6 +87,15 @@ impl PushList {
         self.pushes.is_empty()
     }
 
+    /// Returns `true` if both lists name the same push for some stream.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        other.streams().any(|(stream, mut pushes)| {
+            let Ok(index) = self.streams.binary_search_by_key(&stream, |(id, _)| *id) else { return false };
+            let positions = &self.streams[index].1;
+            pushes.any(|push| positions.binary_search_by_key(&push, |p| self.pushes[*p as usize]).is_ok())
+        })
+    }
+
     /// Iterates over the streams and their pushes.
     pub fn streams(&self) -> impl Iterator<Item = (StreamId, impl Iterator<Item = PushId> + '_)> + '_ {
         self.streams

@@ -20,8 +20,8 @@ use skald_model::TenantId;
 use skald_runtime::LogThrottle;
 
 use super::commit::{
-    AppendCommit, Commit, CommitReceipt, DeletesAppliedCommit, DeletesCommit, FlushCommit, RestoreCommit,
-    RewriteCommit,
+    AppendCommit, Commit, CommitReceipt, ConditionalCommit, DeletesAppliedCommit, DeletesCommit, FlushCommit,
+    IngestCommit, RestoreCommit, RewriteCommit,
 };
 use super::config::CatalogConfig;
 use super::delete_lists::DeleteListCodec;
@@ -263,6 +263,24 @@ impl Catalog {
         commit: &'a AppendCommit,
     ) -> BoxFuture<'a, Result<CommitReceipt>> {
         Box::pin(async move { self.commit(tenant, commit).await })
+    }
+
+    /// Like [`Self::commit_flush`] or [`Self::commit_append`], but only directly after the version `base`, if
+    /// one is given.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] if another commit follows `base`.
+    pub fn commit_after<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        commit: &'a IngestCommit,
+        base: Option<i64>,
+    ) -> BoxFuture<'a, Result<CommitReceipt>> {
+        let commit: &(dyn Commit + Sync) = match commit {
+            IngestCommit::Flush(commit) => commit,
+            IngestCommit::Append(commit) => commit,
+        };
+        Box::pin(async move { self.commit(tenant, &ConditionalCommit { commit, base }).await })
     }
 
     /// Reads the list of pushes that a block's entries came from. It is empty if the block has no push list.

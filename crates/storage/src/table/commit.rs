@@ -34,6 +34,21 @@ pub struct AppendCommit {
     pub app_version: Option<i64>,
 }
 
+/// Either kind of commit by which an ingester adds blocks.
+#[derive(Clone, Debug)]
+pub enum IngestCommit {
+    /// Idempotent by transaction version.
+    Flush(FlushCommit),
+    /// Idempotent by path.
+    Append(AppendCommit),
+}
+
+/// A commit that conflicts with every commit after the version `base`, if one is given.
+pub(super) struct ConditionalCommit<'a> {
+    pub(super) commit: &'a (dyn Commit + Sync),
+    pub(super) base: Option<i64>,
+}
+
 /// Replaces or removes blocks.
 #[derive(Clone, Debug)]
 pub struct RewriteCommit {
@@ -185,6 +200,29 @@ impl Commit for AppendCommit {
         let is_newer = |version: &i64| snapshot.txn(&self.app_id).is_none_or(|current| current < *version);
         actions.extend(self.app_version.filter(is_newer).map(|version| txn(&self.app_id, version, now_ms)));
         Ok(actions)
+    }
+}
+
+impl Commit for ConditionalCommit<'_> {
+    fn adds(&self) -> &[NewBlock] {
+        self.commit.adds()
+    }
+
+    fn dates(&self) -> Vec<i32> {
+        self.commit.dates()
+    }
+
+    fn state(&self, snapshot: &Snapshot) -> CommitState {
+        match self.commit.state(snapshot) {
+            CommitState::Pending if self.base.is_some_and(|base| snapshot.version > base) => {
+                CommitState::Conflict(format!("the table has advanced to version {}", snapshot.version))
+            }
+            state => state,
+        }
+    }
+
+    fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+        self.commit.actions(snapshot, now_ms)
     }
 }
 
