@@ -241,3 +241,49 @@ tests:
       exp_annotations:
         summary: "a: auth.file failed to reload, so revoked access still applies"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid
+- interval: 1m
+  input_series:
+  - {series: 'skald_ruler_group_stalled_seconds{job="skald", rule_group="g"}', values: "0+60x20"}
+  - {series: 'loki_ruler_config_last_reload_successful{job="skald"}', values: "0x20"}
+  - {series: 'skald_cluster_members{role="distributor"}', values: "1 0x20"}
+  # A cluster that never had a ruler needs none.
+  - {series: 'skald_cluster_members{role="ruler"}', values: "0x20"}
+  - {series: skald_cluster_missing_ingesters, values: "2x20"}
+  - {series: 'loki_runtime_config_last_reload_successful{instance="a"}', values: "0x20"}
+  alert_rule_test:
+  - {eval_time: 2m, alertname: SkaldAlertingStalled}
+  - eval_time: 3m
+    alertname: SkaldAlertingStalled
+    exp_alerts:
+    - exp_labels: {severity: critical, job: skald}
+      exp_annotations:
+        summary: "skald: the ruler cannot query logs or read its rules, so alerts on logs cannot start or end"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertingstalled
+  - eval_time: 12m
+    alertname: SkaldRulesNotLoaded
+    exp_alerts:
+    - exp_labels: {severity: warning, job: skald}
+      exp_annotations:
+        summary: "skald: some rules cannot be loaded, and may not be evaluated"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesnotloaded
+  - eval_time: 4m
+    alertname: SkaldRoleMissing
+    exp_alerts:
+    - exp_labels: {severity: critical, role: distributor}
+      exp_annotations:
+        summary: "the cluster has no distributor"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrolemissing
+  - eval_time: 3m
+    alertname: SkaldIngesterMissing
+    exp_alerts:
+    - exp_labels: {severity: critical}
+      exp_annotations:
+        summary: "2 ingesters with unflushed entries are missing from the ring"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldingestermissing
+  - eval_time: 5m
+    alertname: SkaldOverridesInvalid
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: a}
+      exp_annotations:
+        summary: "a: runtime_config.file is invalid, so changed limits do not apply"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldoverridesinvalid

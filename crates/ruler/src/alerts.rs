@@ -146,7 +146,7 @@ impl Alerts {
     ///
     /// This affects the alerts that were last seen before the request took effect. Resolved ones are dropped. In
     /// the others, each annotation is replaced by a placeholder, unless it equals its unexpanded template in
-    /// `templates` and therefore contains only fixed text.
+    /// `templates` and therefore contains only fixed text. `Timestamp::MAX` stands for an unknown time.
     pub(crate) fn redact(&mut self, templates: &Pairs, created_at: Timestamp) {
         // A request takes effect when it is committed, which can take long. The extra second allows for query
         // frontends that see the commit later than the ruler.
@@ -154,10 +154,16 @@ impl Alerts {
             alert.known_delete < Some(created_at) || alert.last_seen_at <= created_at.saturating_add(SECOND)
         };
         self.0.retain(|_, alert| alert.is_active() || !is_stale(alert));
+
+        let placeholder = if created_at == Timestamp::MAX {
+            "<hidden while delete requests cannot be read>"
+        } else {
+            "<redacted after a delete request>"
+        };
         let stale = self.0.values_mut().filter(|alert| is_stale(alert));
         for (name, annotation) in stale.flat_map(|alert| &mut alert.annotations) {
             if templates.get(name) != Some(annotation) {
-                *annotation = "<redacted after a delete request>".to_owned();
+                *annotation = placeholder.to_owned();
             }
         }
     }

@@ -1,6 +1,8 @@
 //! Runtime representation of a rule group: its compiled rules, schedule and state.
 
+mod notify;
 mod run;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use crate::schedule::{Schedule, nanos};
 use crate::state::GroupState;
 
 pub(crate) use run::GroupContext;
+use watchdog::Watchdog;
 
 /// Identifies a rule group across tenants and namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -51,6 +54,7 @@ pub(crate) struct Group {
     pub(crate) interval: i64,
     pub(crate) query_offset: i64,
     pub(crate) state: Mutex<GroupState>,
+    watchdog: Mutex<Watchdog>,
     pub(crate) memory: Arc<TenantMemory>,
     /// The charge for the definition and the compiled rules.
     reservation: Reservation,
@@ -79,6 +83,7 @@ impl Group {
         Ok(Self {
             schedule: Schedule::new(interval, &id.key()),
             state: Mutex::new(state.align_with(&rules)),
+            watchdog: Mutex::default(),
             id,
             definition,
             defaults,

@@ -10,6 +10,7 @@
 //!   and does not reset its `for` timer. All rulers use the same evaluation timestamps and resume from the
 //!   last persisted evaluation.
 //! - Evaluations missed during an outage are backfilled, up to [`Config::for_outage_tolerance`].
+//!   Meanwhile they count as failed, and firing alerts are sent again so that they do not expire.
 //! - A failing rule does not affect other rules, and a slow Alertmanager or remote write endpoint does not
 //!   delay other endpoints.
 //! - Rules, alerts and queues are charged to [`Config::memory_budget`], of which each tenant gets a fair share.

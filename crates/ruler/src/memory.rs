@@ -58,8 +58,10 @@ struct Usage {
 pub(crate) struct TenantMemory {
     pub(crate) definitions: Account,
     pub(crate) state: Account,
-    /// Admits one API request at a time, which bounds the copies that responses make.
-    pub(crate) requests: Arc<Semaphore>,
+    /// Admits one API request at a time that changes rules.
+    pub(crate) changes: Arc<Semaphore>,
+    /// Admits one at a time that reads them. It does not wait for a change, which hangs during an outage.
+    pub(crate) reads: Arc<Semaphore>,
 }
 
 /// Reservations that count toward one share of the budget. Clones share the account.
@@ -108,7 +110,8 @@ impl Budget {
             let memory = Arc::new(TenantMemory {
                 definitions: self.account("rule groups"),
                 state: self.account("alerts and series"),
-                requests: Arc::new(Semaphore::new(1)),
+                changes: Arc::new(Semaphore::new(1)),
+                reads: Arc::new(Semaphore::new(1)),
             });
             tenants.insert(tenant.clone(), Arc::downgrade(&memory));
             memory

@@ -15,11 +15,13 @@ pub(crate) struct Metrics {
     backfilled: IntCounterVec,
     last_evaluation: GaugeVec,
     last_duration: GaugeVec,
+    stalled: GaugeVec,
     last_samples: IntGaugeVec,
     evaluations: IntCounterVec,
     failures: IntCounterVec,
     /// Per tenant: 1 if the last sync loaded all rules, otherwise 0.
     pub(crate) last_reload_successful: IntGaugeVec,
+    pub(crate) sync_failures: IntCounter,
     pub(crate) writes: WriteMetrics,
     pub(crate) notifications: NotificationMetrics,
 }
@@ -31,6 +33,7 @@ pub(crate) struct GroupMetrics {
     pub(crate) backfilled: IntCounter,
     pub(crate) last_evaluation: Gauge,
     pub(crate) last_duration: Gauge,
+    pub(crate) stalled: Gauge,
     pub(crate) last_samples: IntGauge,
     pub(crate) evaluations: IntCounter,
     pub(crate) failures: IntCounter,
@@ -96,6 +99,10 @@ impl Metrics {
                 "loki_prometheus_rule_group_last_duration_seconds",
                 "Duration of the last rule group evaluation.",
             )?,
+            stalled: group_gauge(
+                "skald_ruler_group_stalled_seconds",
+                "How long the rule group has waited for any of its queries to be answered.",
+            )?,
             last_samples: factory.gauge_vec(
                 "loki_prometheus_rule_group_last_evaluation_samples",
                 "Number of samples produced by the last rule group evaluation.",
@@ -110,6 +117,10 @@ impl Metrics {
                 "loki_ruler_config_last_reload_successful",
                 "Whether the last sync loaded all of the tenant's rules.",
                 &["user"],
+            )?,
+            sync_failures: factory.counter(
+                "skald_ruler_sync_failures_total",
+                "Total failed attempts to read rules or their state from the store.",
             )?,
             writes: WriteMetrics {
                 appended: factory.counter_vec(
@@ -188,6 +199,7 @@ impl Metrics {
             backfilled: self.backfilled.with_label_values(&labels),
             last_evaluation: self.last_evaluation.with_label_values(&labels),
             last_duration: self.last_duration.with_label_values(&labels),
+            stalled: self.stalled.with_label_values(&labels),
             last_samples: self.last_samples.with_label_values(&labels),
             evaluations: self.evaluations.with_label_values(&labels),
             failures: self.failures.with_label_values(&labels),
@@ -201,7 +213,7 @@ impl Metrics {
         {
             let _ = counters.remove_label_values(&labels);
         }
-        for gauges in [&self.interval, &self.last_evaluation, &self.last_duration] {
+        for gauges in [&self.interval, &self.last_evaluation, &self.last_duration, &self.stalled] {
             let _ = gauges.remove_label_values(&labels);
         }
         for gauges in [&self.rules, &self.last_samples] {

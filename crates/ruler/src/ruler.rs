@@ -10,7 +10,7 @@ use object_store::ObjectStore;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::Ownership;
-use skald_model::{Kind, Result, TenantId, TenantLimits};
+use skald_model::{Kind, Result, TenantId, TenantLimits, Timestamp};
 use skald_rpc::deletes::DeleteRequests;
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{CancellationToken, Clock, FairQueue, Tasks};
@@ -252,6 +252,7 @@ impl Ruler {
                 () = self.wake.notified() => Ok(()),
             };
             if let Err(error) = result {
+                self.metrics.sync_failures.inc();
                 tracing::warn!(%error, "failed to sync rules, keeping loaded groups");
                 next_poll = next_poll.min(Instant::now() + SYNC_RETRY_DELAY);
             }
@@ -515,17 +516,23 @@ impl Ruler {
 
     /// Redacts the alerts that were last seen before the tenant's newest delete request, because their
     /// annotations may quote log lines that are now deleted. Redacts all alerts if the delete requests cannot
-    /// be read.
+    /// be read within `timeout`.
     pub(crate) async fn redact_alerts(
         &self,
         tenant: &TenantId,
         mut groups: Vec<(Arc<Group>, GroupState)>,
+        timeout: Duration,
     ) -> Vec<(Arc<Group>, GroupState)> {
         let has_alerts =
             |state: &GroupState| state.rules.iter().any(|r| r.alerts.state_summary().next().is_some());
         let has_alerts = groups.iter().any(|(_, state)| has_alerts(state));
         let Some(deletes) = self.context.deletes.as_ref().filter(|_| has_alerts) else { return groups };
-        if let Some(created_at) = deletes.latest_created_at(tenant).await.unwrap_or(Some(i64::MAX)) {
+        let latest_delete = match tokio::time::timeout(timeout, deletes.latest_created_at(tenant)).await {
+            Ok(Ok(created_at)) => created_at,
+            Ok(Err(_)) | Err(_) => Some(Timestamp::MAX),
+        };
+
+        if let Some(created_at) = latest_delete {
             for (group, state) in &mut groups {
                 for (rule, state) in group.rules.iter().zip(&mut state.rules) {
                     state.alerts.redact(&rule.rule.annotations, created_at);
@@ -548,7 +555,8 @@ impl Ruler {
                 group: group.id.name.clone(),
                 state,
             };
-            let groups: Vec<_> = self.redact_alerts(&tenant, groups).await.into_iter().map(stored).collect();
+            let groups: Vec<_> =
+                self.redact_alerts(&tenant, groups, Duration::MAX).await.into_iter().map(stored).collect();
             if let Err(error) = self.state_store.save(&tenant, &groups).await {
                 tracing::warn!(%tenant, %error, "failed to persist alert state, will retry");
             }

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::TryFutureExt as _;
 use serde::Serialize;
 use skald_model::{Error, Kind, LabelPolicy, Result, TenantId};
 use skald_rpc::Rules;
@@ -18,10 +20,31 @@ use crate::rules::{
     RuleGroup, group_to_yaml, groups_to_yaml, parse_memory_bytes, parse_unvalidated_group, validate_groups,
 };
 use crate::state::GroupState;
-use crate::store::{group_not_found, namespace_not_found};
+use crate::store::{NamespaceRules, group_not_found, namespace_not_found};
 
-/// The one request of a tenant that the ruler is serving. A change therefore cannot come between the checks of
-/// another request and its write.
+/// How long a read waits for the store before it answers from what the ruler has loaded.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+
+const UNKNOWN_STATE: &str =
+    "the state of rules that another ruler evaluates cannot be read from the object store";
+
+/// What a request does about the groups of other rulers during an outage.
+#[derive(Clone, Copy)]
+enum UnknownState {
+    /// It shows their rules with an error.
+    Show,
+    /// It fails, because its response has no way to say that alerts are missing.
+    Fail,
+}
+
+#[derive(Clone, Copy)]
+enum Access {
+    Read,
+    Change,
+}
+
+/// The one read, or the one change, of a tenant that the ruler is serving. A change therefore cannot come between
+/// the checks of another and its write.
 struct Request {
     memory: Arc<TenantMemory>,
     /// Covers what the request parses or loads.
@@ -48,8 +71,9 @@ impl Rules for Ruler {
     }
 
     async fn groups(&self, tenant: &TenantId, policy: &LabelPolicy, filter: &GroupFilter) -> Result<String> {
-        let request = self.begin_request(tenant).await?;
-        let mut by_namespace = self.visible_groups(tenant, policy, filter.namespace.as_deref()).await?;
+        let request = self.begin_request(tenant, Access::Read).await?;
+        let stored = read_or_loaded(self.rules.groups(tenant), || self.loaded_groups(tenant)).await?;
+        let mut by_namespace = Self::visible_groups(stored, tenant, policy, filter.namespace.as_deref())?;
         if by_namespace.values().all(Vec::is_empty) {
             return Err(Error::new(Kind::NotFound, "no rule groups found"));
         }
@@ -67,8 +91,9 @@ impl Rules for Ruler {
         namespace: &str,
         name: &str,
     ) -> Result<String> {
-        let request = self.begin_request(tenant).await?;
-        let group = self.rules.group(tenant, namespace, name).await?;
+        let request = self.begin_request(tenant, Access::Read).await?;
+        let stored = self.rules.group(tenant, namespace, name);
+        let group = read_or_loaded(stored, || self.loaded_group(tenant, namespace, name)).await?;
         if !policy.contains(tenant, &group.policy) {
             return Err(group_not_found());
         }
@@ -83,7 +108,7 @@ impl Rules for Ruler {
         yaml: &str,
     ) -> Result<String> {
         validate_namespace(namespace)?;
-        let request = self.begin_request(tenant).await?;
+        let request = self.begin_request(tenant, Access::Change).await?;
         let (yaml, owned_namespace, group_policy) =
             (yaml.to_owned(), namespace.to_owned(), policy.for_tenant(tenant));
         let parse = move |request: &Request| {
@@ -121,7 +146,7 @@ impl Rules for Ruler {
         namespace: &str,
         group: Option<&str>,
     ) -> Result<()> {
-        let _request = self.begin_request(tenant).await?;
+        let _request = self.begin_request(tenant, Access::Change).await?;
         if let Some(name) = group
             && is_restricted(tenant, policy)
             && let Some(stored) = self.stored_policy(tenant, policy, namespace, name).await?
@@ -132,7 +157,8 @@ impl Rules for Ruler {
         if group.is_some() || !is_restricted(tenant, policy) {
             self.rules.delete(tenant, namespace, group).await?;
         } else {
-            let visible = self.visible_groups(tenant, policy, Some(namespace)).await?.remove(namespace);
+            let stored = self.rules.groups(tenant).await?;
+            let visible = Self::visible_groups(stored, tenant, policy, Some(namespace))?.remove(namespace);
             for group in visible.filter(|groups| !groups.is_empty()).ok_or_else(namespace_not_found)? {
                 self.rules.delete(tenant, namespace, Some(&group.name)).await?;
             }
@@ -147,8 +173,9 @@ impl Rules for Ruler {
         policy: &LabelPolicy,
         filter: &RuleFilter,
     ) -> Result<String> {
-        let request = self.begin_request(tenant).await?;
-        let (groups, filter) = (self.groups_with_state(tenant, policy, &request).await?, filter.clone());
+        let request = self.begin_request(tenant, Access::Read).await?;
+        let groups = self.groups_with_state(tenant, policy, &request, UnknownState::Show).await?;
+        let filter = filter.clone();
         let render = move |_: &Request| {
             let selectors = parse_selectors(&filter.selectors)?;
             to_json_array(
@@ -159,8 +186,8 @@ impl Rules for Ruler {
     }
 
     async fn alerts(&self, tenant: &TenantId, policy: &LabelPolicy) -> Result<String> {
-        let request = self.begin_request(tenant).await?;
-        let groups = self.groups_with_state(tenant, policy, &request).await?;
+        let request = self.begin_request(tenant, Access::Read).await?;
+        let groups = self.groups_with_state(tenant, policy, &request, UnknownState::Fail).await?;
         let render = move |_: &Request| {
             let rules = groups.iter().flat_map(|(_, state)| &state.rules);
             to_json_array(rules.flat_map(|rule| alert_responses(&rule.alerts)))
@@ -170,24 +197,41 @@ impl Rules for Ruler {
 }
 
 impl Ruler {
-    /// Waits until the tenant's earlier requests have finished.
-    async fn begin_request(&self, tenant: &TenantId) -> Result<Arc<Request>> {
+    /// Waits until the tenant's earlier requests of the same kind have finished.
+    async fn begin_request(&self, tenant: &TenantId, access: Access) -> Result<Arc<Request>> {
         let memory = self.memory.tenant(tenant);
-        let permit =
-            memory.requests.clone().acquire_owned().await.map_err(|e| Error::internal(e.to_string()))?;
+        let queue = match access {
+            Access::Read => &memory.reads,
+            Access::Change => &memory.changes,
+        };
+        let permit = queue.clone().acquire_owned().await.map_err(|e| Error::internal(e.to_string()))?;
         let reservation = self.memory.account("rule API requests").reservation();
         Ok(Arc::new(Request { memory, reservation, _permit: permit }))
     }
 
+    /// Returns the groups of the last sync, by namespace, or `None` if it found none.
+    fn loaded_groups(&self, tenant: &TenantId) -> Option<BTreeMap<String, NamespaceRules>> {
+        let mut by_namespace = BTreeMap::<String, Vec<_>>::new();
+        for ((namespace, _), loaded) in self.tenants.lock().get(tenant)? {
+            by_namespace.entry(namespace.clone()).or_default().push(loaded.group.definition.clone());
+        }
+        Some(by_namespace.into_iter().map(|(namespace, groups)| (namespace, Ok(groups))).collect())
+    }
+
+    fn loaded_group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Option<Arc<RuleGroup>> {
+        let key = (namespace.to_owned(), name.to_owned());
+        Some(self.tenants.lock().get(tenant)?.get(&key)?.group.definition.clone())
+    }
+
     /// Returns the stored groups within `policy`, of one namespace or of all.
-    async fn visible_groups(
-        &self,
+    fn visible_groups(
+        stored: BTreeMap<String, NamespaceRules>,
         tenant: &TenantId,
         policy: &LabelPolicy,
         only: Option<&str>,
     ) -> Result<BTreeMap<String, Vec<RuleGroup>>> {
         let mut by_namespace = BTreeMap::new();
-        for (namespace, groups) in self.rules.groups(tenant).await? {
+        for (namespace, groups) in stored {
             // The error of an invalid namespace can quote its rules.
             if only.is_some_and(|only| only != namespace)
                 || (groups.is_err() && is_restricted(tenant, policy))
@@ -229,6 +273,7 @@ impl Ruler {
         tenant: &TenantId,
         policy: &LabelPolicy,
         request: &Request,
+        unknown: UnknownState,
     ) -> Result<Vec<(Arc<Group>, GroupState)>> {
         let mut groups: Vec<_> = {
             let tenants = self.tenants.lock();
@@ -238,21 +283,25 @@ impl Ruler {
         groups.retain(|(group, _)| policy.contains(tenant, &group.definition.policy));
         let has_unowned = groups.iter().any(|(_, is_owned)| !is_owned);
         let mut stored = if has_unowned {
-            self.state_store.load(tenant, &request.reservation).await?
+            let load = self.state_store.load(tenant, &request.reservation).map_ok(Some);
+            read_or_loaded(load, || matches!(unknown, UnknownState::Show).then_some(None)).await?
         } else {
-            HashMap::new()
+            Some(HashMap::new())
         };
+
         let state = |(group, is_owned): (Arc<Group>, bool)| {
             let name = (group.id.namespace.clone(), group.id.name.clone());
             let state = if is_owned {
-                group.state.lock().clone()
-            } else {
+                group.reported_state()
+            } else if let Some(stored) = &mut stored {
                 stored.remove(&name).unwrap_or_default().align_with(&group.rules)
+            } else {
+                unknown_state(&group)
             };
             (group, state)
         };
         let groups = groups.into_iter().map(state).collect();
-        Ok(self.redact_alerts(tenant, groups).await)
+        Ok(self.redact_alerts(tenant, groups, STORE_TIMEOUT).await)
     }
 
     /// Checks that the tenant stays within its limits and its share of memory if it stores `group`.
@@ -287,6 +336,33 @@ impl Ruler {
         let bytes = group.memory_bytes(namespace);
         if bytes > replaced_bytes { memory.definitions.check_total(other_bytes + bytes) } else { Ok(()) }
     }
+}
+
+/// Awaits `read`. If the store is unavailable or slow, returns what `loaded` has instead, if anything.
+async fn read_or_loaded<T>(
+    read: impl Future<Output = Result<T>>,
+    loaded: impl FnOnce() -> Option<T>,
+) -> Result<T> {
+    let mut read = std::pin::pin!(read);
+    match tokio::time::timeout(STORE_TIMEOUT, &mut read).await {
+        Ok(Err(error)) if error.kind == Kind::Unavailable => loaded().ok_or(error),
+        Ok(result) => result,
+        Err(_) => match loaded() {
+            Some(loaded) => Ok(loaded),
+            None => tokio::time::timeout(STORE_TIMEOUT * 4, read)
+                .await
+                .unwrap_or_else(|_| Err(Error::unavailable("the rule store does not respond"))),
+        },
+    }
+}
+
+/// Returns the state that is shown for another ruler's group during an outage.
+fn unknown_state(group: &Group) -> GroupState {
+    let mut state = GroupState::default().align_with(&group.rules);
+    for rule in &mut state.rules {
+        rule.error = UNKNOWN_STATE.into();
+    }
+    state
 }
 
 fn is_restricted(tenant: &TenantId, policy: &LabelPolicy) -> bool {

@@ -7,17 +7,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_model::{Kind, Labels, TenantId, Timestamp};
+use skald_model::{Error, Kind, Labels, TenantId, Timestamp};
 use skald_rpc::deletes::DeleteRequests;
-use skald_runtime::pool::{Cancellation, MAX_INLINE_BYTES};
 use skald_runtime::{Backoff, Clock, FairQueue};
 use tokio::time::Instant;
 
 use super::Group;
+use super::watchdog::Outcome;
 use crate::compiled::CompiledRule;
 use crate::evaluator::{Evaluator, RuleOutput, is_retryable};
 use crate::metrics::GroupMetrics;
-use crate::notifier::{Notification, Notifier};
+use crate::notifier::Notifier;
 use crate::remote_write::RemoteWriter;
 use crate::schedule::BackfillWindow;
 use crate::state::RuleState;
@@ -72,6 +72,14 @@ impl Group {
     /// Evaluates the group on its schedule until the future is dropped. Cancellation is safe at any point: an
     /// interrupted evaluation is repeated later with the same result.
     pub(crate) async fn run(&self, evaluator: &Evaluator, context: &GroupContext, metrics: &GroupMetrics) {
+        self.watchdog.lock().reset(&self.state.lock(), context.clock.now() - context.outage_tolerance);
+        tokio::join!(
+            self.run_schedule(evaluator, context, metrics),
+            self.run_watchdog(evaluator, context, metrics)
+        );
+    }
+
+    async fn run_schedule(&self, evaluator: &Evaluator, context: &GroupContext, metrics: &GroupMetrics) {
         let mut last_evaluation = self.state.lock().last_evaluation;
         // Treat the time before this call as an outage: the group was not being evaluated.
         let mut backfill = BackfillWindow { until: context.clock.now(), tolerance: context.outage_tolerance };
@@ -115,6 +123,7 @@ impl Group {
         let mut state_changed = false;
         let mut hit_outage = false;
         let mut samples = 0;
+        self.watchdog.lock().begin_waiting(start);
         let has_annotations = self.rules.iter().any(|rule| !rule.annotations.is_empty());
         let known_delete = match context.deletes.as_ref().filter(|_| has_annotations) {
             // After an error, the annotations count as older than every request.
@@ -128,6 +137,7 @@ impl Group {
             hit_outage |= outcome.hit_outage;
             samples += outcome.samples;
         }
+        self.watchdog.lock().end_evaluation();
         let seconds = start.elapsed().as_secs_f64();
         {
             let mut state = self.state.lock();
@@ -177,6 +187,7 @@ impl Group {
 
         let mut notifications = vec![];
         let mut samples_to_write = vec![];
+        let outcome;
         let mut state_changed = false;
         {
             let mut group = self.state.lock();
@@ -186,7 +197,15 @@ impl Group {
                 summary.map(|(labels, state, active_at)| (labels.clone(), state, active_at)).collect()
             };
             let before = summarize(state);
-            let result = output.and_then(|output| state.update(rule, output, time, self.limit()));
+            let is_answered = !output.as_ref().is_err_and(|error| error.kind != Kind::InvalidArgument);
+            let result = output
+                .map_err(|error| error.message)
+                .and_then(|output| state.update(rule, output, time, self.limit()));
+            outcome = match &result {
+                Ok(_) => Outcome::Evaluated,
+                Err(_) if is_answered => Outcome::Invalid,
+                Err(_) => Outcome::Unanswered,
+            };
             for (labels, active_at) in backdated {
                 // `look_back` returns query times, which are `query_offset` before the evaluation times.
                 let shift = time - query_time;
@@ -212,42 +231,17 @@ impl Group {
             }
             state_changed |= summarize(state) != before;
         }
+        self.watchdog.lock().record(index, outcome, Instant::now());
         metrics.evaluations.inc();
         let count = samples_to_write.len();
         if !samples_to_write.is_empty() {
             context.writer.append(&self.id.tenant, samples_to_write, query_time).await;
         }
         if !notifications.is_empty() {
-            // Alertmanager resolves an alert at `ends_at` unless the ruler resends it before then. As in
-            // Prometheus, `ends_at` is four resend periods after the evaluation. For a backfilled evaluation,
-            // that may already be in the past, so the periods are counted from the current time instead.
+            // Counted from a backfilled evaluation, the alerts could already have expired.
             let now = context.clock.now();
             let sent_at = if now - time >= self.interval { now } else { time };
-            let ends_at = sent_at + 4 * self.interval.max(context.resend_delay);
-            let query = Arc::<str>::from(rule.display_query.as_str());
-            let notifications = notifications.into_iter().map(|(labels, alert)| Notification {
-                labels,
-                annotations: alert.annotations,
-                starts_at: alert.fired_at.unwrap_or(alert.active_at),
-                ends_at: alert.resolved_at.unwrap_or(ends_at),
-                is_resolved: alert.resolved_at.is_some(),
-                query: query.clone(),
-                trigger_range: rule.line_source.as_ref().map(|source| {
-                    let range = |evaluated_at: Timestamp| source.range(evaluated_at - (time - query_time));
-                    range(alert.active_at).hull(&range(alert.fired_at.unwrap_or(alert.active_at)))
-                }),
-            });
-            let notifications: Vec<_> = notifications.collect();
-            // Each notification is relabeled, and gets a link that contains the query.
-            let is_short = notifications.len() * (4096 + query.len()) <= MAX_INLINE_BYTES;
-            let (notifier, tenant) = (context.notifier.clone(), self.id.tenant.clone());
-            let send = move |_: &Cancellation| {
-                notifier.send(&tenant, notifications);
-                Ok(())
-            };
-            if let Err(error) = evaluator.pool.run_inline_if(is_short, &self.id.tenant, send).await {
-                tracing::warn!(tenant = %self.id.tenant, %error, "failed to enqueue alerts");
-            }
+            self.notify(rule, notifications, sent_at, evaluator, context).await;
         }
         RuleEvaluation { state_changed, hit_outage: restore_hit_outage || hit_outage, samples: count }
     }
@@ -295,7 +289,7 @@ impl Group {
         evaluator: &Evaluator,
         context: &GroupContext,
         time: Timestamp,
-    ) -> (Result<RuleOutput, String>, bool) {
+    ) -> (Result<RuleOutput, Error>, bool) {
         let start = context.clock.now();
         let mut failures = 0;
         let mut hit_outage = false;
@@ -314,7 +308,7 @@ impl Group {
             let is_outage = error.kind == Kind::Unavailable;
             let retry_timeout = if is_outage { context.outage_tolerance } else { self.interval };
             if !is_retryable(&error) || context.clock.now() - start >= retry_timeout {
-                return (Err(error.message), hit_outage);
+                return (Err(error), hit_outage);
             }
             failures += 1;
             hit_outage |= is_outage;

@@ -1,12 +1,13 @@
 //! Read-only rule store on the local file system: one directory per tenant, one file per namespace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skald_model::{Error, Result, TenantId};
 
 use super::{NamespaceRules, RuleStore};
@@ -18,12 +19,38 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 /// A read-only [`RuleStore`] that loads `<directory>/<tenant>/<namespace>`.
 pub struct LocalRuleStore {
     directory: PathBuf,
+    /// The one tenant that has logs, without multi-tenancy.
+    only_tenant: Option<String>,
+    /// The misplaced files and directories that have been reported.
+    misplaced: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl LocalRuleStore {
     /// Creates a store rooted at `directory`, which need not exist yet.
     pub fn new(directory: PathBuf) -> Self {
-        Self { directory }
+        Self { directory, only_tenant: None, misplaced: Mutex::default() }
+    }
+
+    /// Also warns about the directories of tenants other than `only_tenant`, whose rules see no logs.
+    #[must_use]
+    pub fn with_only_tenant(self, only_tenant: Option<String>) -> Self {
+        Self { only_tenant, ..self }
+    }
+
+    /// Warns once about each path whose rules have no effect.
+    async fn report_misplaced(&self) {
+        let only_tenant = self.only_tenant.clone();
+        let found =
+            self.read_blocking(move |directory| find_misplaced(directory, only_tenant.as_deref())).await;
+        // Loading the rules reports the same error.
+        let Ok(found) = found else { return };
+
+        let expected = self.directory.join(self.only_tenant.as_deref().unwrap_or("TENANT"));
+        let mut reported = self.misplaced.lock();
+        for path in found.difference(&reported) {
+            tracing::warn!(path = %path.display(), "rules here have no effect; put their files directly into {}", expected.display());
+        }
+        *reported = found;
     }
 
     async fn read_blocking<T: Send + 'static>(
@@ -43,6 +70,7 @@ impl LocalRuleStore {
 #[async_trait]
 impl RuleStore for LocalRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
+        self.report_misplaced().await;
         let read = |directory: &Path| {
             let tenant_dirs = list_visible(directory)?.into_iter().filter(|path| path.is_dir());
             Ok(tenant_dirs.filter_map(|path| TenantId::new(path.file_name()?.to_str()?).ok()).collect())
@@ -78,6 +106,23 @@ impl RuleStore for LocalRuleStore {
         let method = if group.is_some() { "DeleteRuleGroup" } else { "DeleteNamespace" };
         Err(Error::internal(format!("{method} unsupported in rule local store")))
     }
+}
+
+/// Returns the paths below `directory` that are neither a tenant's directory nor a file in one.
+fn find_misplaced(directory: &Path, only_tenant: Option<&str>) -> io::Result<BTreeSet<PathBuf>> {
+    let mut misplaced = BTreeSet::new();
+    for path in list_visible(directory)? {
+        let tenant = path.file_name().and_then(|name| TenantId::new(name.to_str()?).ok());
+        let has_logs = tenant.is_some_and(|tenant| {
+            tenant.is_audit() || only_tenant.is_none_or(|only| only == tenant.as_str())
+        });
+        if has_logs && path.is_dir() {
+            misplaced.extend(list_visible(&path)?.into_iter().filter(|path| !path.is_file()));
+        } else {
+            misplaced.insert(path);
+        }
+    }
+    Ok(misplaced)
 }
 
 fn read_file(path: &Path) -> NamespaceRules {
@@ -132,5 +177,20 @@ mod tests {
         assert!(groups["b"].as_ref().unwrap_err().starts_with("error parsing /"));
         assert!(rules.groups(&TenantId::new("u").unwrap()).await.unwrap().is_empty());
         assert!(LocalRuleStore::new("/none".into()).tenants().await.unwrap().is_empty());
+    }
+
+    #[test]
+    fn finds_rules_outside_the_tenant_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        for file in ["fake/a.yaml", "beside.yaml", "fake/nested/a.yaml", "other/a.yaml", "..data/a.yaml"] {
+            fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+            fs::write(root.join(file), "").unwrap();
+        }
+
+        let mut expected = BTreeSet::from([root.join("beside.yaml"), root.join("fake/nested")]);
+        assert_eq!(find_misplaced(root, None).unwrap(), expected);
+        expected.insert(root.join("other"));
+        assert_eq!(find_misplaced(root, Some("fake")).unwrap(), expected);
     }
 }

@@ -11,6 +11,7 @@
 
 mod generation;
 mod members;
+mod metrics;
 mod registry_watcher;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use tokio::sync::watch;
 
 use super::target::Targets;
 use crate::config::Config;
+use metrics::ViewMetrics;
 use registry_watcher::RegistryWatcher;
 
 /// Ring tokens per ingester, the same as in Loki.
@@ -71,6 +73,7 @@ pub(super) struct Cluster {
     state: watch::Sender<State>,
     /// Latches readiness, so that failures of other members do not make this process unready.
     was_ready: AtomicBool,
+    metrics: ViewMetrics,
 }
 
 impl Cluster {
@@ -125,6 +128,7 @@ impl Cluster {
             plan: Mutex::new(ViewPlan::default()),
             state: watch::Sender::new(State::Joining),
             was_ready: AtomicBool::new(false),
+            metrics: ViewMetrics::new(registry)?,
         });
         // A client's limits mirror those of the servers that it calls.
         let limits = MessageLimits {
@@ -198,6 +202,9 @@ impl Cluster {
             return;
         }
 
+        tracing::info!(
+            "flushing the replayed entries; until then, queries count them with a lower replication factor"
+        );
         ingester.flush_replayed().await;
         self.membership.set_written_factor(factor).await;
         retry_forever(|| self.registry_watcher.set_written_factor(factor)).await;
@@ -220,7 +227,9 @@ impl Cluster {
             self.register_lost_wal(lost).await;
         }
 
-        let written_factor = ingester.written_factor(previous.as_ref().and_then(|p| p.written_factor));
+        let configured = self.topology.view().replication_factor();
+        let written_factor =
+            ingester.written_factor(previous.as_ref().map(|p| p.written_factor.unwrap_or(configured)));
         // Gossip delivers keys in order, so whoever discovers the ingester also knows its factor.
         self.membership.set_written_factor(written_factor).await;
         self.membership.set_grpc_port(grpc_port).await;
@@ -287,6 +296,7 @@ impl Cluster {
                 "updating cluster view"
             );
             let view = view_builder.build(&plan, &services).with_written_factors(ingesters.written_factors());
+            self.metrics.update(&view);
             self.topology.publish(if ingesters.is_complete() { view } else { view.into_incomplete() });
             *self.plan.lock() = plan;
             // A joining ingester accepts pushes once the frontends announce that they have discovered it.

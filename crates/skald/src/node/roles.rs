@@ -59,11 +59,11 @@ impl Roles {
         let Config {
             // Used by the process, the HTTP API or `NodeContext`.
             target: _,
-            auth_enabled: _,
+            auth_enabled,
             lbac: _,
             storage_config: _,
             chunk_store_config: _,
-            auth: _,
+            auth,
             audit: _,
             server: _,
             common,
@@ -96,7 +96,10 @@ impl Roles {
         starter.add(Role::Compactor, create).await?;
         starter.add(Role::Distributor, distributor::create(distributor, context)).await?;
         starter.add(Role::QueryFrontend, query_frontend::create(frontend, querier, removal, context)).await?;
-        starter.add(Role::Ruler, ruler::create(ruler, ruler_storage, no_auth_tenant, context)).await?;
+        let only_tenant =
+            if *auth_enabled || auth.is_enabled() { None } else { Some(no_auth_tenant.clone()) };
+        let create = ruler::create(ruler, ruler_storage, no_auth_tenant, only_tenant, context);
+        starter.add(Role::Ruler, create).await?;
         Ok(starter.roles)
     }
 

@@ -17,10 +17,12 @@ use crate::config::RulerStorage;
 use crate::node::context::NodeContext;
 
 /// Starts the ruler, which queries the frontends in the cluster view, possibly including the local one.
+/// `only_tenant` is set unless the server has several tenants.
 pub(super) async fn create(
     config: &Config,
     storage: &RulerStorage,
     no_auth_tenant: &str,
+    only_tenant: Option<String>,
     context: &NodeContext,
 ) -> Result<Arc<Ruler>> {
     let name = context.member_name();
@@ -30,7 +32,7 @@ pub(super) async fn create(
         limits: context.limits.clone(),
         ownership: Ownership::new(context.topology.clone(), Role::Ruler, name.to_owned()),
         query_client: Arc::new(FrontendQueryClient::new(context.topology.clone())),
-        rules: open_rule_store(storage, context).await?,
+        rules: open_rule_store(storage, only_tenant, context).await?,
         kubernetes: open_kubernetes_rules(&config.kubernetes, no_auth_tenant, context)?,
         state_storage: context.catalog.store().clone(),
         deletes: Some(context.deletes.clone()),
@@ -72,10 +74,17 @@ fn open_kubernetes_rules(
 
 /// Opens the rule store. A dedicated bucket exports no metrics, because their names would collide with those
 /// of the table store.
-async fn open_rule_store(storage: &RulerStorage, context: &NodeContext) -> Result<Arc<dyn RuleStore>> {
+async fn open_rule_store(
+    storage: &RulerStorage,
+    only_tenant: Option<String>,
+    context: &NodeContext,
+) -> Result<Arc<dyn RuleStore>> {
     if let Some(directory) = storage.local_directory() {
         tracing::info!(directory = %directory.display(), "loading rules from files; the rules API is read-only");
-        return Ok(Arc::new(LocalRuleStore::new(directory.to_owned())));
+        if !directory.is_dir() {
+            tracing::warn!(directory = %directory.display(), "the rule directory does not exist, so there are no rules yet");
+        }
+        return Ok(Arc::new(LocalRuleStore::new(directory.to_owned()).with_only_tenant(only_tenant)));
     }
     match storage.bucket() {
         Some(bucket) => {
