@@ -1,16 +1,21 @@
 //! Per-tenant limit overrides from `runtime_config.file`, reloaded at runtime.
 
+mod retention_grace;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus::{IntGauge, Registry};
 use serde_json::{Map, Value};
 use skald_model::limits::TenantLimits;
 use skald_model::{Limits, TenantId};
 use skald_runtime::reload::{FileSource, FileWatcher};
 use skald_runtime::{MetricFactory, Tasks};
+use tokio::time::Instant;
 
+use self::retention_grace::{GRACE_PERIOD, Paused, RetentionGrace, without_retention};
 use super::file::ConfigFile;
 use super::limits::{RULER_SETTINGS, to_config_map};
 use super::{Config, Error, LimitsSection, RuntimeConfig, keys, read_file, to_tree, tree_to_yaml};
@@ -25,6 +30,7 @@ struct OverrideFiles {
     paths: Vec<PathBuf>,
     last_reload_successful: IntGauge,
     invalid_tenants: IntGauge,
+    grace: Mutex<RetentionGrace>,
 }
 
 #[derive(Default)]
@@ -32,6 +38,10 @@ struct TenantOverrides {
     limits: HashMap<TenantId, Arc<Limits>>,
     /// Each tenant's overrides, in the file format. The ruler's settings are not redacted.
     overrides: BTreeMap<TenantId, LimitOverrides>,
+    /// The tenants that have just lost a retention override.
+    paused: HashMap<TenantId, Paused>,
+    /// Set if a file was empty at startup, when it is unknown which tenants it lacks.
+    paused_default: Option<Paused>,
 }
 
 /// The limits that `/runtime_config` shows.
@@ -71,6 +81,7 @@ impl Overrides {
             paths,
             last_reload_successful,
             invalid_tenants,
+            grace: Mutex::default(),
         })?;
         Ok(Arc::new(Self(Arc::new(files))))
     }
@@ -150,11 +161,16 @@ impl FileSource for OverrideFiles {
         self.invalid_tenants.set(invalid.len() as i64);
         // Disable retention: the ignored overrides may specify longer periods than the defaults.
         for tenant in invalid.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
-            let base = (*self.base_for(&tenant).limits).clone();
-            let no_retention =
-                Limits { retention_period: 0, retention_bytes: 0, retention_stream: vec![], ..base };
+            let no_retention = without_retention(&self.base_for(&tenant).limits);
             tenants.overrides.remove(&tenant);
             tenants.limits.insert(tenant, Arc::new(no_retention));
+        }
+
+        if contents.iter().any(|text| looks_truncated(text)) {
+            tracing::warn!(
+                "runtime_config.file is empty or truncated, so retention is paused for an hour or until the file changes; if there are no overrides, write `overrides: {{}}`"
+            );
+            tenants.paused_default = Some(Paused::new(&self.base.limits, Instant::now() + GRACE_PERIOD));
         }
         Ok(tenants)
     }
@@ -197,13 +213,29 @@ impl OverrideFiles {
                 Err(e) => on_invalid(tenant.as_str(), Error(format!("overrides of tenant {tenant}: {e}")))?,
             }
         }
-        Ok(TenantOverrides { limits, overrides })
+
+        let mut paused = HashMap::new();
+        for (tenant, until) in self.grace.lock().update(&overrides, Instant::now()) {
+            let current = limits.get(&tenant).unwrap_or(&self.base_for(&tenant).limits);
+            paused.insert(tenant, Paused::new(current, until));
+        }
+        Ok(TenantOverrides { limits, overrides, paused, paused_default: None })
     }
 }
 
 impl TenantLimits for Overrides {
     fn for_tenant(&self, tenant: &TenantId) -> Arc<Limits> {
-        self.0.current().limits.get(tenant).unwrap_or(&self.0.source().base_for(tenant).limits).clone()
+        let tenants = self.0.current();
+        if let Some(limits) = tenants.paused.get(tenant).and_then(Paused::limits) {
+            return limits;
+        }
+        if let Some(limits) = tenants.limits.get(tenant) {
+            return limits.clone();
+        }
+        match tenants.paused_default.as_ref().and_then(Paused::limits) {
+            Some(limits) if !tenant.is_audit() => limits,
+            _ => self.0.source().base_for(tenant).limits.clone(),
+        }
     }
 }
 
@@ -212,6 +244,13 @@ type LimitOverrides = Map<String, Value>;
 
 /// A tenant's name as written in the file, and the result of parsing its overrides.
 type ParsedOverrides = (String, Result<(TenantId, LimitOverrides), Error>);
+
+/// Returns `true` if a file has no content, or ends with a key that has no value.
+fn looks_truncated(text: &str) -> bool {
+    let last =
+        text.lines().map(str::trim).rfind(|line| !matches!(*line, "" | "---") && !line.starts_with('#'));
+    last.is_none_or(|line| line.ends_with(':'))
+}
 
 /// Parses the overrides of each tenant in a file.
 fn parse(file: &Path, text: &str) -> Result<Vec<ParsedOverrides>, Error> {
@@ -296,6 +335,29 @@ mod tests {
         assert!(limits.0.poll().unwrap().is_none() && limits.0.poll().unwrap().is_some());
         assert_eq!(limits.for_tenant(&tenant("a")).max_line_size, 2048);
         assert_eq!(last_reload_successful(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn briefly_empty_file_expires_nothing() {
+        const DAY: i64 = skald_model::time::DAY;
+        const LONG: &str = "overrides: {a: {retention_period: 72h}}";
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("overrides.yaml");
+        std::fs::write(&file, "").unwrap();
+        let config = RuntimeConfig { file: file.display().to_string(), ..RuntimeConfig::default() };
+        let base = serde_json::from_value(serde_json::json!({"retention_period": "24h"})).unwrap();
+        let limits = Overrides::load(base, &config, &Registry::new()).unwrap();
+        assert_eq!(limits.for_tenant(&tenant("a")).retention_period, 0);
+
+        for (text, period) in [(LONG, 3 * DAY), ("", 0), (LONG, 3 * DAY), ("overrides: {a: {}}", 0)] {
+            std::fs::write(&file, text).unwrap();
+            assert!(limits.0.poll().unwrap().is_none() && limits.0.poll().unwrap().is_some());
+            assert_eq!(limits.for_tenant(&tenant("a")).retention_period, period, "{text}");
+            assert_eq!(limits.for_tenant(&tenant("b")).retention_period, DAY, "{text}");
+        }
+
+        tokio::time::advance(GRACE_PERIOD).await;
+        assert_eq!(limits.for_tenant(&tenant("a")).retention_period, DAY);
     }
 
     #[test]

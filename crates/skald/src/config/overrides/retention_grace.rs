@@ -1,0 +1,67 @@
+//! Pauses retention for a tenant whose retention overrides have disappeared.
+//!
+//! A file that is being rewritten, or whose generator failed, is often empty or truncated and yet valid. The
+//! default period may be shorter than the missing override, and removing entries cannot be undone.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skald_model::{Limits, TenantId};
+use tokio::time::Instant;
+
+use super::LimitOverrides;
+
+/// How long an override must be absent before the default applies.
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(3600);
+const RETENTION_KEYS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
+
+/// The retention overrides seen so far. A missing one has the end of its grace period.
+#[derive(Default)]
+pub(super) struct RetentionGrace(BTreeMap<(TenantId, &'static str), Option<Instant>>);
+
+impl RetentionGrace {
+    /// Records the current `overrides`. Returns until when retention is paused, by tenant.
+    pub(super) fn update(
+        &mut self,
+        overrides: &BTreeMap<TenantId, LimitOverrides>,
+        now: Instant,
+    ) -> HashMap<TenantId, Instant> {
+        self.0.retain(|_, end| *end.get_or_insert(now + GRACE_PERIOD) > now);
+        for (tenant, limits) in overrides {
+            for key in RETENTION_KEYS.into_iter().filter(|key| limits.contains_key(*key)) {
+                self.0.insert((tenant.clone(), key), None);
+            }
+        }
+
+        let mut paused = HashMap::new();
+        for ((tenant, key), end) in &self.0 {
+            let Some(end) = *end else { continue };
+            tracing::warn!(%tenant, key, "a retention override was removed, so the tenant's retention is paused for an hour");
+            let until = paused.entry(tenant.clone()).or_insert(end);
+            *until = end.max(*until);
+        }
+        paused
+    }
+}
+
+/// Limits without retention, which apply for a while.
+pub(super) struct Paused {
+    limits: Arc<Limits>,
+    until: Instant,
+}
+
+impl Paused {
+    pub(super) fn new(limits: &Limits, until: Instant) -> Self {
+        Self { limits: Arc::new(without_retention(limits)), until }
+    }
+
+    /// Returns the limits, unless the pause has ended.
+    pub(super) fn limits(&self) -> Option<Arc<Limits>> {
+        (Instant::now() < self.until).then(|| self.limits.clone())
+    }
+}
+
+pub(super) fn without_retention(limits: &Limits) -> Limits {
+    Limits { retention_period: 0, retention_bytes: 0, retention_stream: Vec::new(), ..limits.clone() }
+}
