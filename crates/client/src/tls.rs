@@ -35,6 +35,12 @@ impl TlsFlags {
         self.with_env_fallback(env).into_config()
     }
 
+    /// Returns a copy that accepts any server certificate, for a server that is identified by other means.
+    #[must_use]
+    pub fn without_verification(&self) -> Self {
+        Self { tls_skip_verify: true, ..self.clone() }
+    }
+
     /// Returns a copy in which unset flags are filled from environment variables.
     pub(crate) fn with_env_fallback(&self, env: impl Fn(&str) -> Option<String>) -> Self {
         let path = |flag: &Option<PathBuf>, name: &str| {

@@ -4,9 +4,10 @@
 //! from which Skald may delete obsolete files, and lets a restore detect a missing table or a corrupt rule. A
 //! server that starts on a backup promotes it to a live store by deleting the manifest.
 
+mod flush;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -15,21 +16,18 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use serde::{Deserialize, Serialize};
-use skald_client::{CredentialFlags, TlsFlags};
+use skald_ingester::Instance;
 use skald_model::TenantId;
 use skald_ruler::store::decode_group;
-use skald_storage::checksum;
 use skald_storage::store::{delete_if_exists, read_if_exists};
-use skald_storage::table::{Catalog, MirrorMode, NO_VERSION};
+use skald_storage::table::{self, Catalog, MirrorMode, NO_VERSION, Shrinkage};
+use skald_storage::{checksum, presence};
 
 use crate::cli::{BackupArgs, RestoreArgs};
-use crate::config::{Config, Storage, env_var};
-use crate::last_start::LastStart;
+use crate::config::{Config, Storage};
 use crate::stores::{self, Access, default_rule_store};
 
 const MANIFEST_PATH: &str = "_skald/backup.json";
-/// Timeout for the local server to flush before a backup.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Manifest {
@@ -38,6 +36,9 @@ struct Manifest {
     tables: BTreeMap<String, i64>,
     /// The CRC-32 of each rule group, by path.
     rules: BTreeMap<String, u32>,
+    /// The tenants whose table has shrunk. They stay refused, or new entries would soon outweigh the lost ones.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    shrunk: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +95,12 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
     let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
     let source = stores::open(&config, &config.common.storage, Access::Read).await?;
     let location = storage.location();
-    flush_local_server(&config, &args.credentials);
+    // Without a flush, the copy is still better than the previous one.
+    let flushed = Box::pin(flush::flush_servers(&config, args, &source)).await;
+    if let Err(error) = &flushed {
+        println!("warning: the newest entries are not included: {error:#}");
+    }
+
     let tenants = stores::list_tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
     let rules = match open_rule_store(&config, &source, Access::Read).await? {
         Some(store) => Some(read_rules(&store, &args.tenants).await?),
@@ -123,13 +129,33 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
     manifest.write(&target).await?;
     let mut failures = 0;
     let mode = if args.verify { MirrorMode::VerifiedBackup } else { MirrorMode::Backup };
+    let shrinkage = if args.allow_shrink { Shrinkage::Allowed } else { Shrinkage::Refused };
     // If a table is missing from the source or fails to copy, its tenant's rules may have been lost too. Keep
     // the backed-up rules of those tenants unchanged.
     let mut frozen_tenants: Vec<_> =
         manifest.tables.keys().filter(|tenant| !tenants.contains(*tenant)).cloned().collect();
     for tenant in &tenants {
-        let copy = TableCopy { source: &source, target: &target, mode };
-        let version = copy.run(tenant, &mut failures).await;
+        if manifest.shrunk.contains(tenant) && !args.allow_shrink {
+            println!(
+                "error: tenant {tenant}: an earlier run found that the table had shrunk; to replace its backup, pass --tenant {tenant} --allow-shrink"
+            );
+            failures += 1;
+            frozen_tenants.push(tenant.clone());
+            continue;
+        }
+
+        let copy = TableCopy { source: &source, target: &target, mode, shrinkage };
+        let copied = copy.run(tenant, &mut failures).await;
+        if copied.is_ok() {
+            manifest.shrunk.remove(tenant);
+        } else if copied
+            .as_ref()
+            .is_err_and(|error| matches!(error.downcast_ref(), Some(table::Error::Shrunk { .. })))
+        {
+            manifest.shrunk.insert(tenant.clone());
+        }
+
+        let version = copied.ok();
         let recorded = manifest.tables.entry(tenant.clone()).or_insert(NO_VERSION);
         *recorded = version.unwrap_or(*recorded);
         frozen_tenants.extend(version.is_none().then(|| tenant.clone()));
@@ -144,7 +170,14 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
     manifest.state = ManifestState::Complete;
     manifest.write(&target).await?;
     ensure!(failures == 0, "the backup in {location} is incomplete because of the {failures} errors above");
-    println!("backup in {location} is complete");
+    ensure!(
+        flushed.is_ok() || args.allow_unflushed,
+        "the backup in {location} was updated, but lacks unflushed entries; remove the cause in the warning above, or pass --allow-unflushed"
+    );
+    println!(
+        "backup in {location} {}",
+        if flushed.is_ok() { "is complete" } else { "has all flushed entries" }
+    );
     Ok(())
 }
 
@@ -152,8 +185,33 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
 pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
     let config = crate::load_config(&args.config)?.config;
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
+    Box::pin(ensure_servers_stopped(&config)).await?;
     let was_found = Box::pin(copy_store(&config, &storage, &args.tenants)).await?;
     ensure!(was_found, "no backup found in {}", storage.location());
+    Ok(())
+}
+
+/// Fails if a server uses the configured store. It would go on from the table version in its cache, and corrupt
+/// the Delta log of the restored table.
+async fn ensure_servers_stopped(config: &Config) -> Result<()> {
+    const REMEDY: &str = "stop all servers before a restore";
+    let storage = &config.common.storage;
+    ensure!(
+        !Instance::is_running(&config.ingester.wal.dir),
+        "a server is running on this data directory; {REMEDY}"
+    );
+
+    // The lock above covers a lone server. Others could have lost their heartbeats together with the tables.
+    let is_private = !config.is_clustered()
+        && storage.directory().is_some_and(|directory| directory.starts_with(&config.common.path_prefix));
+    if is_private && storage.directory().is_some_and(|directory| !directory.join("_skald").exists()) {
+        return Ok(());
+    }
+
+    println!("checking that no server uses {}", storage.location());
+    let target = stores::open(config, storage, Access::Write).await?;
+    let running = presence::find_running(target.store(), crate::node::presence_interval(storage)).await?;
+    ensure!(running.is_empty(), "{} servers use the store ({}); {REMEDY}", running.len(), running.join(", "));
     Ok(())
 }
 
@@ -189,8 +247,13 @@ pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[S
     let mut failures = 0;
     let mut is_finished = true;
     for tenant in &tenants {
-        let copy = TableCopy { source: &source, target: &target, mode: MirrorMode::Restore };
-        is_finished &= copy.run(tenant, &mut failures).await.is_some();
+        let copy = TableCopy {
+            source: &source,
+            target: &target,
+            mode: MirrorMode::Restore,
+            shrinkage: Shrinkage::Allowed,
+        };
+        is_finished &= copy.run(tenant, &mut failures).await.is_ok();
     }
     // Skip the rule groups that do not match their checksum in the backup's manifest.
     for (path, crc) in manifest.rules.iter().filter(|(path, _)| is_selected_rule(path, selected)) {
@@ -267,15 +330,16 @@ struct TableCopy<'a> {
     source: &'a Catalog,
     target: &'a Catalog,
     mode: MirrorMode,
+    shrinkage: Shrinkage,
 }
 
 impl TableCopy<'_> {
-    /// Copies a table, prints any errors and adds them to `failures`. Returns the copied version, or `None`
-    /// if the copy was aborted.
-    async fn run(&self, tenant: &str, failures: &mut usize) -> Option<i64> {
+    /// Copies a table, prints any errors and adds them to `failures`. Returns the copied version, or the
+    /// error that aborted the copy.
+    async fn run(&self, tenant: &str, failures: &mut usize) -> Result<i64> {
         let copied = Box::pin(self.try_run(tenant, failures)).await;
         *failures += usize::from(copied.is_err());
-        copied.inspect_err(|error| println!("error: tenant {tenant}: {error}")).ok()
+        copied.inspect_err(|error| println!("error: tenant {tenant}: {error}"))
     }
 
     async fn try_run(&self, tenant: &str, failures: &mut usize) -> Result<i64> {
@@ -291,7 +355,7 @@ impl TableCopy<'_> {
             bar.set_length(total);
             bar.set_position(done);
         };
-        let report = self.source.mirror(&tenant, self.target, self.mode, progress).await;
+        let report = self.source.mirror(&tenant, self.target, self.mode, self.shrinkage, progress).await;
         bar.finish_and_clear();
         let report = report?;
         report.failed.iter().for_each(|(path, reason)| println!("error: {tenant}/{path}: {reason}"));
@@ -306,40 +370,6 @@ impl TableCopy<'_> {
             HumanBytes(report.copied_bytes)
         );
         Ok(report.snapshot.version)
-    }
-}
-
-/// Requests a flush from the server that uses this data directory, and warns about entries that the backup
-/// will not include.
-fn flush_local_server(config: &Config, credentials: &CredentialFlags) {
-    let last_start = LastStart::read(config);
-    if last_start.is_none() || config.is_clustered() {
-        println!(
-            "note: entries that other processes have not flushed are not included; POST /flush to each ingester first"
-        );
-    }
-    let unflushed = skald_ingester::wal::count_unflushed(&config.ingester.wal.dir).unwrap_or(0);
-    if unflushed == 0 {
-        return;
-    }
-    let running = last_start.filter(|_| skald_ingester::Instance::is_running(&config.ingester.wal.dir));
-    let flushed = running.context("the server is not running").and_then(|last_start| {
-        let url = format!("http://{}{}/flush", last_start.address, config.server.http_path_prefix);
-        let authorization = credentials.header(env_var)?;
-        crate::health::request(
-            "POST",
-            &url.into(),
-            authorization.as_ref(),
-            &TlsFlags::default(),
-            FLUSH_TIMEOUT,
-        )
-    });
-    if let Err(error) = flushed {
-        println!(
-            "warning: {unflushed} pushes are only in the write-ahead log ({}) and are not included; POST /flush to the server first. \
-             Flushing failed: {error}",
-            config.ingester.wal.dir.display()
-        );
     }
 }
 

@@ -214,10 +214,18 @@ pub(crate) struct BackupArgs {
     /// Also verify the blocks that earlier runs copied, and replace corrupt ones.
     #[arg(long)]
     pub(crate) verify: bool,
+    /// Succeed even if the servers cannot be flushed, so that the backup lacks their newest entries.
+    #[arg(long)]
+    pub(crate) allow_unflushed: bool,
+    /// Update the backup of a table that has lost half of its rows or more since the last run.
+    #[arg(long)]
+    pub(crate) allow_shrink: bool,
     #[command(flatten)]
     pub(crate) config: ServeArgs,
     #[command(flatten, next_help_heading = "Credentials for flushing the server")]
     pub(crate) credentials: skald_client::CredentialFlags,
+    #[command(flatten)]
+    pub(crate) tls: skald_client::TlsFlags,
 }
 
 #[derive(Debug, Args)]

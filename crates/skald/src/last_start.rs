@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures::{StreamExt as _, stream};
@@ -20,6 +21,8 @@ use crate::stores::{self, Access, TableVersion};
 const FILE_NAME: &str = "last-start.json";
 
 const MAX_CONCURRENT_TABLES: usize = 16;
+/// One table that does not respond must not hold up the start for all tenants.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings that the ingester on this volume last started with.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +124,9 @@ pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<
 /// Reports tables whose version is older than the last flushed version recorded in the WAL.
 pub(crate) async fn report_lost_commits(config: &Config, catalog: &Catalog) {
     // Ignore errors here: an unreadable table is reported when it is used.
-    let compare = |(tenant, version)| async move { drop(catalog.expect_version(&tenant, version).await) };
+    let compare = |(tenant, version)| async move {
+        drop(tokio::time::timeout(TABLE_TIMEOUT, catalog.expect_version(&tenant, version)).await)
+    };
     let flushed = flushed_versions(&config.ingester.wal.dir);
     stream::iter(flushed).for_each_concurrent(MAX_CONCURRENT_TABLES, compare).await;
 }
@@ -184,7 +189,7 @@ async fn ensure_tables_present(
 fn storage_changed_error(config: &Config, previous: &str, missing: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "the storage location has changed to {}, which is missing {missing} from {previous}. Point common.storage at the old location, or \
-         copy the data: `skald restore --from OLD` with the new settings, or `skald backup --to NEW` with the old ones. To start \
+         copy the data: `skald restore --from OLD` with the new settings, or `skald backup --to NEW --allow-unflushed` with the old ones. To start \
          without that data, set common.abandon_previous_storage=true",
         config.common.storage.location()
     )

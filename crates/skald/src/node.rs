@@ -52,6 +52,8 @@ use process::{Phase, ProcessStatus};
 use roles::Roles;
 use target::{Role, Targets};
 
+pub(crate) use peers::load_tokens;
+pub(crate) use safeguards::{STANDALONE_IDENTITY, presence_interval};
 pub(crate) use target::{is_all, names as target_names, roles as target_roles};
 
 /// Timeout for exporting the remaining traces at shutdown.

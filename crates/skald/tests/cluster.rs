@@ -44,6 +44,19 @@ impl Cluster {
         Server::spawn(&mut self.command(name, target, gossip_port))
     }
 
+    fn start_with_factor(&self, name: &str, target: &str, factor: usize) -> Server {
+        let gossip_port = if name == "gateway" { self.seed_port } else { 0 };
+        Server::spawn(
+            self.command(name, target, gossip_port).arg(format!("--set=common.replication_factor={factor}")),
+        )
+    }
+
+    /// Runs a command with the settings of a member, in the cluster's directory.
+    fn run(&self, arguments: &[&str]) -> std::process::Output {
+        let serve = self.command("tool", "querier", 0);
+        skald(arguments).args(serve.get_args().skip(1)).current_dir(&self.dir).output().unwrap()
+    }
+
     fn command(&self, name: &str, target: &str, gossip_port: u16) -> std::process::Command {
         let set = |key: &str, value: String| format!("--set={key}={value}");
         let mut command = skald(&["serve", "--listen", "127.0.0.1:0", "--target", target, "--data"]);
@@ -307,4 +320,51 @@ fn bootstrap_member_migrates_standalone_data() {
     assert!(!first.log().contains("copying"));
     first.wait_for_status(query, 200);
     assert_eq!(first.lines(), ["flushed", "unflushed"]);
+}
+
+const GATEWAY: &str = "distributor,query-frontend,querier";
+
+#[test]
+fn raised_replication_factor_does_not_hide_a_missing_ingester() {
+    let cluster = Cluster::new();
+    let gateway = cluster.start_with_factor("gateway", GATEWAY, 1);
+    let ingester = cluster.start_with_factor("a", "ingester", 1);
+    gateway.wait_for_status("/ready", 200);
+    let mut pushed = Vec::new();
+    push_and_check(&gateway, &mut pushed, 60);
+    gateway.terminate();
+    ingester.kill();
+
+    let gateway = cluster.start_with_factor("gateway", GATEWAY, 3);
+    let _others = ["b", "c"].map(|name| cluster.start_with_factor(name, "ingester", 3));
+    gateway.wait_for_status("/ready", 200);
+    assert_eq!(gateway.get("/loki/api/v1/labels").0, 503);
+    assert_eq!(gateway.post("/flush", "text/plain", "").0, 503);
+    assert_contains(&gateway.get("/metrics").1, &["skald_cluster_missing_ingesters 1"]);
+
+    let mut ingester = cluster.start_with_factor("a", "ingester", 3);
+    ingester.wait_for_log("may have had fewer replicas");
+    ingester.kill();
+    gateway.wait_for_status("/loki/api/v1/labels", 200);
+    assert_eq!(gateway.lines(), pushed);
+}
+
+#[test]
+fn backup_needs_the_ingesters_and_restore_refuses_them() {
+    let cluster = Cluster::new();
+    let gateway = cluster.start_with_factor("gateway", GATEWAY, 1);
+    let ingester = cluster.start_with_factor("a", "ingester", 1);
+    gateway.wait_for_status("/ready", 200);
+    push_and_check(&gateway, &mut Vec::new(), 5);
+
+    let backup = ["backup", "--to", "backup"];
+    assert_contains(&String::from_utf8_lossy(&cluster.run(&backup).stdout), &["5 rows", "is complete"]);
+    ingester.kill();
+    assert!(!cluster.run(&backup).status.success());
+
+    let restore = ["restore", "--from", "backup"];
+    std::fs::rename(cluster.data("tables/fake"), cluster.data("corrupt")).unwrap();
+    assert_contains(&String::from_utf8_lossy(&cluster.run(&restore).stderr), &["stop all servers"]);
+    gateway.kill();
+    assert!(cluster.run(&restore).status.success());
 }

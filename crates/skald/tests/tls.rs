@@ -50,7 +50,8 @@ fn pushes_and_queries_over_tls() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
     let ca = authority.write(dir.path(), "ca.pem");
     let trust = ["--ca-cert", ca.to_str().unwrap()];
-    let mut server = start(dir.path(), &write_server_cert(&authority, dir.path(), "server.http_tls_config"));
+    let settings = write_server_cert(&authority, dir.path(), "server.http_tls_config");
+    let mut server = start(dir.path(), &settings);
     assert!(server.wait_for_log("msg=\"listening\"").contains("tls=true"), "{}", server.log());
     assert!(run_client(&server, &["health"], &trust).status.success());
     assert_rejected(&run_client(&server, &["health"], &[]), "UnknownIssuer");
@@ -66,6 +67,11 @@ fn pushes_and_queries_over_tls() {
     assert!(run_client(&server, &query, &["--tls-skip-verify"]).status.success());
     let other = Authority::new("other").write(dir.path(), "other.pem");
     assert_rejected(&run_client(&server, &query, &["--ca-cert", other.to_str().unwrap()]), "UnknownIssuer");
+
+    let mut backup = skald(&["backup", "--data", "data", "--to", "backup"]);
+    backup.args(settings.iter().map(|setting| format!("--set={setting}")));
+    let output = String::from_utf8(backup.current_dir(&dir).output().unwrap().stdout).unwrap();
+    support::assert_contains(&output, &["1 rows", "is complete"]);
 
     let mut plain = TcpStream::connect(server.address()).unwrap();
     plain.write_all(b"GET /ready HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();

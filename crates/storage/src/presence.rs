@@ -1,5 +1,5 @@
 //! Detects processes that claim the same identity on one store: two standalone servers, or two ingesters with
-//! one name.
+//! one name. Also tells commands whether any server uses the store.
 //!
 //! Each process refreshes a heartbeat object, `_skald/processes/<identity>/<incarnation>.alive`. The
 //! *identity* is the name that must be unique, and the *incarnation* is a random ID of one process start.
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::store::delete_if_exists;
 
+const DIRECTORY: &str = "_skald/processes";
 const SUFFIX: &str = ".alive";
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
 /// A heartbeat this much older than the process's own belongs to a dead process.
@@ -43,7 +44,7 @@ impl Presence {
         incarnation: &str,
         predecessors: Vec<String>,
     ) -> Self {
-        let directory = Path::from("_skald/processes").join(identity);
+        let directory = Path::from(DIRECTORY).join(identity);
         Self {
             store,
             path: directory.clone().join(format!("{incarnation}{SUFFIX}")),
@@ -95,6 +96,35 @@ impl Presence {
     async fn list(&self) -> Result<Vec<ObjectMeta>> {
         self.store.list(Some(&self.directory)).try_collect().await
     }
+}
+
+/// Returns the identity of each heartbeat in `store`. A process that was killed leaves its heartbeat behind.
+///
+/// # Errors
+/// Fails if the store fails.
+pub async fn identities(store: &dyn ObjectStore) -> Result<Vec<String>> {
+    let heartbeats = list_all(store).await?;
+    Ok(heartbeats
+        .iter()
+        .filter_map(|object| Some(object.location.parts().nth(2)?.as_ref().to_owned()))
+        .collect())
+}
+
+/// Returns the identities of the running processes, which call [`Presence::poll`] every `poll_interval`. It
+/// deletes all heartbeats, and waits to see which ones return.
+///
+/// # Errors
+/// Fails if the store fails.
+pub async fn find_running(store: &dyn ObjectStore, poll_interval: Duration) -> Result<Vec<String>> {
+    for object in list_all(store).await? {
+        delete_if_exists(store, &object.location).await?;
+    }
+    tokio::time::sleep(poll_interval * 2).await;
+    identities(store).await
+}
+
+async fn list_all(store: &dyn ObjectStore) -> Result<Vec<ObjectMeta>> {
+    store.list(Some(&Path::from(DIRECTORY))).try_collect().await
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ pub use delete_lists::DeleteListCodec;
 pub use error::{Error, Result};
 pub use files::DataFile;
 pub use metrics::ObjectKind;
-pub use mirror::{MirrorMode, MirrorReport};
+pub use mirror::{MirrorMode, MirrorReport, Shrinkage};
 pub(crate) use paths::parse_date;
 pub use paths::{block_path, format_date, partition_date};
 pub use repair::{QUARANTINE_DIR, RepairOptions};

@@ -53,7 +53,7 @@ pub(super) fn check_protected(config: &Config) -> Result<()> {
 }
 
 /// Derives the gRPC tokens from the cluster's keys.
-pub(super) fn load_tokens(config: &Config) -> Result<PeerTokens> {
+pub(crate) fn load_tokens(config: &Config) -> Result<PeerTokens> {
     PeerTokens::load(&config.memberlist.gossip_key_file)
         .map_err(|reason| anyhow!("memberlist.gossip_key_file: {reason}"))
 }

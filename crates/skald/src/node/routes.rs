@@ -176,6 +176,13 @@ impl Flush for FlushAll {
             .iter()
             .map(|m| async { m.service.flush(tenant.clone()).await.map_err(|e| e.context(&m.name)) });
         // Wait for all flushes, even if one fails.
-        join_all(flushes).await.into_iter().collect()
+        join_all(flushes).await.into_iter().collect::<skald_model::Result<()>>()?;
+
+        if !view.has_read_quorum_without(view.absent().iter().map(|absent| (&*absent.name, &*absent.zone))) {
+            return Err(skald_model::Error::unavailable(
+                "some entries may be only on missing ingesters; see /ring",
+            ));
+        }
+        Ok(())
     }
 }

@@ -18,6 +18,8 @@ use super::context::NodeContext;
 use super::target::Role;
 use crate::config::{Config, Storage};
 
+/// The identity in the heartbeat of a process that is not part of a cluster.
+pub(crate) const STANDALONE_IDENTITY: &str = "standalone";
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CLOCK_CHECKS_PER_SAVE: u64 = 60;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,6 +35,8 @@ pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Ar
     watch_clock(context)?;
     if let Some(ingester) = ingester {
         watch_duplicates(config, context, ingester.clone())?;
+    } else if context.targets.has(Role::Compactor) || context.cluster.is_some() {
+        announce_presence(config, context);
     }
     let (catalog, period) = (context.catalog.clone(), config.compactor.compaction.vacuum_interval);
     context.tasks.spawn_cancellable("disk-cache-purge", async move {
@@ -104,7 +108,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
         )
     } else {
         (
-            "standalone".to_owned(),
+            STANDALONE_IDENTITY.to_owned(),
             "another standalone Skald uses this store; stop one of them, or form a cluster with memberlist.join_members",
         )
     };
@@ -112,8 +116,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
     let predecessors = instance.lineage.predecessors().map(str::to_owned).collect();
     let mut presence =
         Presence::new(catalog.store().clone(), &identity, instance.lineage.current(), predecessors);
-    let is_directory = config.common.storage.directory().is_some();
-    let period = if is_directory { DIRECTORY_PRESENCE_INTERVAL } else { BUCKET_PRESENCE_INTERVAL };
+    let period = presence_interval(&config.common.storage);
     context.tasks.spawn("duplicate-processes", move |token| async move {
         let throttle = LogThrottle::default();
         let watch = async {
@@ -142,4 +145,30 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
         drop(timeout(WITHDRAW_TIMEOUT, presence.withdraw()).await);
     });
     Ok(())
+}
+
+/// Keeps a heartbeat of a process without an ingester in the store, where `skald restore` looks for it.
+fn announce_presence(config: &Config, context: &NodeContext) {
+    let incarnation = format!("{:016x}", skald_runtime::random());
+    let mut presence = Presence::new(context.catalog.store().clone(), "member", &incarnation, Vec::new());
+    let period = presence_interval(&config.common.storage);
+
+    context.tasks.spawn("presence", move |token| async move {
+        let refresh = async {
+            loop {
+                // A querier may have read-only credentials.
+                if let Err(error) = presence.poll().await {
+                    tracing::debug!(%error, "failed to write the heartbeat");
+                }
+                sleep(period).await;
+            }
+        };
+        token.run_until_cancelled(refresh).await;
+        drop(timeout(WITHDRAW_TIMEOUT, presence.withdraw()).await);
+    });
+}
+
+/// Returns how often a process checks that its heartbeat is in `storage`.
+pub(crate) fn presence_interval(storage: &Storage) -> Duration {
+    if storage.directory().is_some() { DIRECTORY_PRESENCE_INTERVAL } else { BUCKET_PRESENCE_INTERVAL }
 }

@@ -38,6 +38,6 @@ fn backup_flushes_with_the_credentials_of_an_operator() {
         let output = run(&["backup", "--data", &data, "--to", &to, "--bearer-token", &token(account)]);
         String::from_utf8(output.stdout).unwrap()
     };
-    assert_contains(&backup("nobody"), &["only in the write-ahead log", "401"]);
+    assert_contains(&backup("nobody"), &["newest entries are not included", "401"]);
     assert_contains(&backup("root"), &["1 blocks, 1 rows", "is complete"]);
 }

@@ -29,6 +29,8 @@ fn online_backup_restores_entries_deletes_and_rules() {
     assert_fails(&dir.path().join("other"), &restore_args, "checksum mismatch");
     assert_succeeds(&data, &[&backup_args[..], &["--verify"]].concat());
 
+    assert_fails(&data, &restore_args, "stop all servers");
+    server.terminate();
     assert_fails(&data, &restore_args, "already has data");
     assert_succeeds(&restored, &restore_args);
     let server = Server::start(&restored, &[]);
@@ -47,7 +49,8 @@ fn rejects_changed_storage_until_data_is_copied() {
         server.push_lines("a", 0, &[line]).flush().push_lines("a", 0, &["wal"]);
         server.terminate();
         assert_fails(&data, &["serve", "--listen", "127.0.0.1:0", &setting], "skald backup");
-        let output = assert_succeeds(&data, &["backup", "--to", path_str(&new)]);
+        assert_fails(&data, &["backup", "--to", path_str(&new)], "lacks unflushed entries");
+        let output = assert_succeeds(&data, &["backup", "--to", path_str(&new), "--allow-unflushed"]);
         assert!(output.contains("1 pushes are only in the write-ahead log"));
     }
     assert_eq!(Server::start(&data, &[&setting]).all_lines().unwrap(), ["one", "two", "wal", "wal"]);
@@ -180,4 +183,28 @@ fn rejects_store_with_missing_tables_or_rules() {
     fs::remove_dir_all(data.join("tables")).unwrap();
     assert_fails(&data, &serve, "is empty");
     Server::start(&data, &["--set=common.abandon_previous_storage=true"]);
+}
+
+#[test]
+fn backup_survives_a_mistake_in_the_retention_period() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, backup, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
+    let backup_args = ["backup", "--to", path_str(&backup)];
+    let server = Server::start(&data, &[NO_COMPACTION]);
+    server.push_lines("a", 4, &["one", "two"]).push_lines("a", 0, &["new"]).flush();
+    assert_succeeds(&data, &backup_args);
+    server.terminate();
+
+    let server = start_compacting(
+        &data,
+        &["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=30h"],
+    );
+    wait_until("the old block to expire", || live_blocks(&data).len() == 1);
+    assert_fails(&data, &backup_args, "shrunk from 3 to 1 rows");
+    server.push_lines("a", 0, &["more", "lines"]);
+    assert_fails(&data, &backup_args, "had shrunk");
+    assert_succeeds(&restored, &["restore", "--from", path_str(&backup)]);
+    assert_eq!(Server::start(&restored, &[]).all_lines().unwrap(), ["new", "one", "two"]);
+
+    assert_succeeds(&data, &[&backup_args[..], &["--allow-shrink"]].concat());
 }

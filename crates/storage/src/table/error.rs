@@ -51,6 +51,18 @@ pub enum Error {
         /// The tenant.
         tenant: TenantId,
     },
+    /// Updating a backup would remove half of its rows or more.
+    #[error(
+        "the table of tenant {tenant} has shrunk to {kept_rows} of the {backup_rows} rows in its backup, which was left unchanged; check the retention settings and delete requests, and if this is intended, pass --tenant {tenant} --allow-shrink"
+    )]
+    Shrunk {
+        /// The tenant.
+        tenant: TenantId,
+        /// The number of rows in the backup.
+        backup_rows: u64,
+        /// How many of them the table still has, at most.
+        kept_rows: u64,
+    },
     /// A block in a commit violates a table invariant.
     #[error("cannot commit invalid block {path}: {reason}")]
     InvalidBlock {
@@ -146,6 +158,7 @@ impl Error {
             | Error::Corrupt { .. }
             | Error::Modified { .. }
             | Error::Diverged { .. }
+            | Error::Shrunk { .. }
             | Error::InvalidBlock { .. }
             | Error::Unreadable { .. } => Kind::Internal,
             Error::Conflict { .. }

@@ -38,6 +38,43 @@ pub enum MirrorMode {
     Restore,
 }
 
+/// Whether one update may remove half of a backup's rows or more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shrinkage {
+    /// It may not. A backup must survive a mistake in the retention settings or in a delete request.
+    Refused,
+    /// It may.
+    Allowed,
+}
+
+impl Shrinkage {
+    fn check(self, tenant: &TenantId, backup: &Snapshot, table: &Snapshot) -> Result<()> {
+        let backup_days = rows_by_day(backup);
+        let table_days = rows_by_day(table);
+        let backup_rows: u64 = backup_days.values().sum();
+        let table_rows: u64 = table_days.values().sum();
+        let kept_rows: u64 = backup_days
+            .iter()
+            .map(|(date, rows)| table_days.get(date).map_or(0, |kept| *kept.min(rows)))
+            .sum();
+
+        // Regular expiry also replaces the rows between infrequent backups, but keeps as many rows and days.
+        let is_smaller = table_rows <= backup_rows / 2 || table_days.len() * 3 <= backup_days.len() * 2;
+        if self == Self::Refused && backup_rows > 0 && kept_rows <= backup_rows / 2 && is_smaller {
+            return Err(Error::Shrunk { tenant: tenant.clone(), backup_rows, kept_rows });
+        }
+        Ok(())
+    }
+}
+
+fn rows_by_day(snapshot: &Snapshot) -> BTreeMap<i32, u64> {
+    let mut rows = BTreeMap::new();
+    for block in snapshot.blocks.iter() {
+        *rows.entry(block.date).or_default() += block.summary.rows;
+    }
+    rows
+}
+
 /// The result of [`Catalog::mirror`].
 #[derive(Clone, Debug)]
 pub struct MirrorReport {
@@ -69,12 +106,13 @@ impl Catalog {
     ///
     /// # Errors
     /// Fails if a store fails, or if the source's Delta log or delete requests are corrupt. Returns
-    /// [`Error::Diverged`] if updating a backup could lose data.
+    /// [`Error::Diverged`] or [`Error::Shrunk`] if updating a backup could lose data.
     pub async fn mirror(
         &self,
         tenant: &TenantId,
         target: &Self,
         mode: MirrorMode,
+        shrinkage: Shrinkage,
         progress: impl Fn(u64, u64),
     ) -> Result<MirrorReport> {
         let previous = target.table(tenant).scan_log().await?;
@@ -90,6 +128,7 @@ impl Catalog {
         let mut report = MirrorReport { snapshot, copied_blocks: 0, copied_bytes: 0, failed: Vec::new() };
         // A block that failed and has since left the table was probably vacuumed: copy the newer version.
         for catch_ups in 0.. {
+            shrinkage.check(tenant, &previous.snapshot, &report.snapshot)?;
             self.copy_version(tenant, target, &mut report, &mut verified, &progress).await?;
             let latest = self.snapshot(tenant).await?;
             if catch_ups == MAX_CATCH_UPS

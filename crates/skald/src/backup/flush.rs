@@ -1,0 +1,137 @@
+//! Gets all acknowledged entries into the tables before a backup, which copies nothing else.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::future::join_all;
+use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
+use skald_cluster::{AbsentIngester, View};
+use skald_ingester::Instance;
+use skald_model::TenantId;
+use skald_model::ring::RingMember;
+use skald_rpc::Ingester;
+use skald_runtime::grpc::MessageLimits;
+use skald_runtime::tls::ClientTls;
+use skald_storage::presence;
+use skald_storage::registry::{Registration, Registry};
+use skald_storage::table::Catalog;
+
+use crate::cli::BackupArgs;
+use crate::config::{CLIENT_TLS, Config, env_var};
+use crate::last_start::LastStart;
+use crate::node::{STANDALONE_IDENTITY, load_tokens};
+
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Flushes the servers that write to `source`.
+///
+/// # Errors
+/// Fails if some acknowledged entries may still be missing from the tables.
+pub(super) async fn flush_servers(config: &Config, args: &BackupArgs, source: &Catalog) -> Result<()> {
+    let registered = Registry::new(source.store().clone()).list().await?;
+    if !registered.is_empty() {
+        flush_cluster(&connect(config, registered)?, &args.tenants).await?;
+    }
+    if config.is_clustered() {
+        return Ok(());
+    }
+
+    if let Some(last_start) = LastStart::read(config) {
+        return flush_local_server(config, args, &last_start);
+    }
+    let identities = presence::identities(source.store()).await?;
+    ensure!(
+        !identities.iter().any(|identity| identity == STANDALONE_IDENTITY),
+        "a server uses the store, but not the data directory {}; run the command with that server's --data",
+        config.common.path_prefix.display()
+    );
+    Ok(())
+}
+
+/// Returns a view of the registered ingesters, with the credentials of a member.
+fn connect(config: &Config, registered: Vec<Registration>) -> Result<View> {
+    let factors = registered.iter().map(|r| (r.name.clone(), r.written_factor.unwrap_or(1))).collect();
+    let mut plan = ViewPlan::default();
+    for Registration { name, zone, address, .. } in registered {
+        if address.is_empty() {
+            plan.absent.push(AbsentIngester { name, zone });
+        } else {
+            plan.ingesters.push((RingMember { name, zone, tokens: Vec::new() }, address));
+        }
+    }
+
+    let client = &config.ingester_client;
+    let tls = ClientTls::load(CLIENT_TLS, &client.grpc_client_config)?;
+    let builder =
+        ViewBuilder::new(client.rpc.clone(), MessageLimits::default(), tls, config.common.replication_factor);
+    let view = builder.with_tokens(load_tokens(config)?).build(&plan, &LocalServices::default());
+    Ok(view.with_written_factors(factors))
+}
+
+/// Flushes a read quorum of ingesters, which holds every acknowledged entry.
+async fn flush_cluster(view: &View, tenants: &[String]) -> Result<()> {
+    let results =
+        join_all(view.ingesters().iter().map(|member| flush_ingester(&*member.service, tenants))).await;
+
+    let mut missing: Vec<_> = view.absent().iter().map(|absent| (&*absent.name, &*absent.zone)).collect();
+    for (index, result) in results.into_iter().enumerate() {
+        if let Err(error) = result {
+            let name = &*view.ingesters()[index].name;
+            println!("warning: failed to flush ingester {name}: {error:#}");
+            missing.push((name, view.zone(index)));
+        }
+    }
+
+    let names: Vec<_> = missing.iter().map(|(name, _)| *name).collect();
+    ensure!(view.has_read_quorum_without(missing), "these ingesters were not flushed: {}", names.join(", "));
+    Ok(())
+}
+
+/// Flushes `tenants`, or all tenants if it is empty.
+async fn flush_ingester(ingester: &dyn Ingester, tenants: &[String]) -> Result<()> {
+    if tenants.is_empty() {
+        ingester.flush(None).await?;
+    }
+    for tenant in tenants {
+        ingester.flush(Some(TenantId::new(tenant)?)).await?;
+    }
+    Ok(())
+}
+
+/// Flushes the standalone server that uses this data directory.
+fn flush_local_server(config: &Config, args: &BackupArgs, last_start: &LastStart) -> Result<()> {
+    let wal = &config.ingester.wal;
+    let is_running = Instance::is_running(&wal.dir);
+    // The files of a running server can change while they are counted.
+    match skald_ingester::wal::count_unflushed(&wal.dir) {
+        Ok(0) if wal.enabled => return Ok(()),
+        unflushed if !is_running && wal.enabled => bail!(
+            "{} pushes are only in the write-ahead log ({}), and the server is not running",
+            unflushed?,
+            wal.dir.display()
+        ),
+        _ => {}
+    }
+
+    let mut address = last_start.address;
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    // A certificate rarely names the loopback address. The process that holds the WAL's lock has bound that port.
+    let tls = if is_running && address.ip().is_loopback() {
+        args.tls.without_verification()
+    } else {
+        args.tls.clone()
+    };
+    let scheme = if config.server.http_tls_config.is_enabled() { "https" } else { "http" };
+    let url = format!("{scheme}://{address}{}/flush", config.server.http_path_prefix);
+
+    let authorization = args.credentials.header(env_var)?;
+    crate::health::request("POST", &url.into(), authorization.as_ref(), &tls, FLUSH_TIMEOUT)
+        .context("failed to flush the server")
+}
