@@ -26,7 +26,7 @@ x-skald: &skald
 
 x-store-keys: &store-keys
   AWS_ACCESS_KEY_ID: skald
-  AWS_SECRET_ACCESS_KEY: only-for-this-machine
+  AWS_SECRET_ACCESS_KEY: ${STORE_SECRET_KEY:-only-for-this-machine}
 
 services:
   # Distributor, query frontend and ruler in one process, so that one port serves pushes, queries, rules and the web UI.
@@ -138,27 +138,28 @@ services:
       rules:
         condition: service_completed_successfully
 
-  # The object store. It creates the bucket on startup.
+  # The object store's address. SeaweedFS listens on the loopback interface of this container, which forwards only S3.
+  s3:
+    image: nginxinc/nginx-unprivileged:1.28-alpine
+    restart: unless-stopped
+    entrypoint: ["nginx", "-c", "/etc/object-store/nginx.conf", "-g", "daemon off;"]
+    volumes:
+      - ./deploy/helm/files/object-store:/etc/object-store:ro
+    networks:
+      default:
+        aliases: [seaweedfs]
+
   seaweedfs:
     image: chrislusf/seaweedfs:4.48
     restart: unless-stopped
-    entrypoint: ["weed"]
-    command:
-      - mini
-      - -dir=/data
-      - -ip=127.0.0.1
-      - -ip.bind=0.0.0.0
-      - -bucket=skald
-      - -admin.ui=false
-      - -webdav=false
-      - -s3.port.iceberg=0
-      - -s3.port.lance=0
-      - -master.telemetry=false
+    entrypoint: ["sh", "/etc/object-store/start.sh"]
+    network_mode: service:s3
     environment: *store-keys
     volumes:
+      - ./deploy/helm/files/object-store:/etc/object-store:ro
       - objects:/data
     healthcheck:
-      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:8333/healthz"]
+      test: ["CMD", "sh", "/etc/object-store/ready.sh"]
       interval: 2s
       timeout: 5s
       retries: 60

@@ -49,3 +49,7 @@ if [ -n "$migrate" ]; then
     kubectl delete statefulset -n logging loki --cascade=foreground
 fi
 sed "s|^\( *image: \)skald:.*|\1$image|" "$file" | kubectl apply -f -
+
+if grep -q 'component: object-store' "$file"; then
+    echo 'note: the bundled object store is for evaluation. See "A bucket for production" in docs/kubernetes.md.'
+fi

@@ -17,7 +17,7 @@ services:
       SKALD_COMMON__STORAGE__S3__REGION: us-east-1
       SKALD_COMMON__STORAGE__S3__S3FORCEPATHSTYLE: "true"
       AWS_ACCESS_KEY_ID: skald
-      AWS_SECRET_ACCESS_KEY: only-for-this-machine
+      AWS_SECRET_ACCESS_KEY: ${STORE_SECRET_KEY:-only-for-this-machine}
     volumes:
       - data:/var/lib/skald
     ports:
@@ -26,6 +26,11 @@ services:
     depends_on:
       seaweedfs:
         condition: service_healthy
+
+  s3:
+    extends:
+      file: ../../docker-compose.yml
+      service: s3
 
   seaweedfs:
     extends:

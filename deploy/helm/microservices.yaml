@@ -14,7 +14,7 @@ queryFrontend:
   autoscaling: {enabled: true}
 gateway:
   autoscaling: {enabled: true}
-# To use your own bucket, disable this and set loki.storage.
+# For evaluation only. In production, disable this and set loki.storage: see "A bucket for production" in docs/kubernetes.md.
 objectStore:
   enabled: true
 networkPolicy:

@@ -8,7 +8,7 @@ singleBinary:
   resources:
     requests: {cpu: 250m, memory: 512Mi}
     limits: {memory: 3Gi}
-# To use your own bucket, disable this and set loki.storage.
+# For evaluation only. In production, disable this and set loki.storage: see "A bucket for production" in docs/kubernetes.md.
 objectStore:
   enabled: true
 networkPolicy:

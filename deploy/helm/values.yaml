@@ -66,6 +66,9 @@ loki:
 # Tenant used by the collector, the Grafana data source and PrometheusRules, and for all requests if auth_enabled is
 # false.
 tenant: fake
+# Further tenants, each with its namespaces (regular expressions), such as `team-a: [training, "team-a-.*"]`. The collector
+# sends them the logs and events of those namespaces, and each gets the alerts of monitoring.rules.
+tenants: {}
 
 # Built-in authentication (docs/access.md; docs/teams.md has an example). Set `users`, `tokens` and `groups` in the
 # format of the auth file, or name a Secret that contains that file under the key `users.yaml`.
@@ -215,8 +218,8 @@ gateway:
     # A Secret with the key `.htpasswd`.
     existingSecret: ""
 
-# Bundled SeaweedFS for clusters without object storage, equivalent to `minio` in Loki's chart. It stores all data on
-# one volume.
+# Bundled SeaweedFS, equivalent to `minio` in Loki's chart. It is for evaluation: one pod stores the only copy of all
+# logs on one volume. For production, set loki.storage.
 objectStore:
   enabled: false
   image:
@@ -231,7 +234,8 @@ objectStore:
     size: 50Gi
     storageClass: ""
   accessKeyId: skald
-  secretAccessKey: only-for-this-cluster
+  # Generated in the cluster if empty.
+  secretAccessKey: ""
 
 monitoring:
   # Namespace of Prometheus and Grafana.

@@ -217,3 +217,14 @@
 - name: verifies configuration on upgrade
   arguments: [--is-upgrade, --values=deploy/helm/microservices.yaml]
   renders: [--verify-config, -check-syntax]
+
+- name: gives each tenant its namespaces and the rules
+  values:
+    loki: {auth_enabled: true}
+    tenants: {team-a: [training, "team-a-.*"]}
+  renders: ['{namespace=~"training|team-a-.*"}', 'skald/tenant: "team-a"', '{namespace=~".+"} |= "OOMKilled"']
+
+- name: rejects tenants without multi-tenancy
+  values:
+    tenants: {team-a: [training]}
+  fails_with: [tenants requires multi-tenancy]

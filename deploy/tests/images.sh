@@ -23,7 +23,7 @@ mkdir "$work/context"
 
 if is_missing debian:bookworm-slim; then
     mirror=$(apt-get indextargets --format '$(REPO_URI)' | sed -n '/security/!{p;q}')
-    debootstrap --variant=minbase --include=ca-certificates,wget,curl,jq,busybox-static,nginx-light,gcc,libc6-dev,python3 \
+    debootstrap --variant=minbase --include=ca-certificates,wget,curl,jq,busybox-static,gcc,libc6-dev,python3 \
         bookworm "$work/debian" "$mirror" >"$work/debootstrap.log"
     tar -C "$work/debian" -c --exclude=./dev --exclude=./var/cache/apt . | docker import - debian:bookworm-slim >/dev/null
 fi
@@ -50,8 +50,14 @@ FROM scratch
 COPY --from=debian /image /
 END
 
+# Debian's nginx is too old for the gateway's configuration. That of conda-forge finds its libraries in ../lib.
+nginx=$(realpath "$(dirname "$(command -v nginx)")/../sbin/nginx")
+mkdir "$work/context"/{sbin,lib}
+cp "$nginx" "$work/context/sbin"
+ldd "$nginx" | grep -o "$(dirname "$nginx")/[^ ]*" | xargs cp --target-directory "$work/context/lib"
 build nginxinc/nginx-unprivileged:1.28-alpine <<'END'
 FROM debian:bookworm-slim
+COPY . /usr/local
 USER 101
 STOPSIGNAL SIGQUIT
 END

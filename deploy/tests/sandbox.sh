@@ -8,8 +8,8 @@
 #
 # Requires root on Debian, and the binaries of these packages on the PATH:
 #   Debian       docker.io docker-registry containerd containernetworking-plugins iptables iproute2 debootstrap jq
-#   conda-forge  kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose=2 docker-buildx
-#   SeaweedFS    `weed` 4.48, the version that the chart and Compose use
+#   conda-forge  kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose=2 docker-buildx nginx
+#                seaweedfs (4.18 or later; the chart and Compose use 4.48)
 #
 # The node does not enforce NetworkPolicies and has no metrics server.
 set -euo pipefail
@@ -33,6 +33,17 @@ await() {
     done
 }
 
+# Docker and the kubelet write these settings, which apply to the whole machine. Inside, they become ordinary files.
+shield_kernel_settings() {
+    local setting copy
+    for setting in /proc/sys/{vm/{overcommit_memory,panic_on_oom},kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}}; do
+        [[ -e $setting ]] || continue
+        copy=/run/$(basename "$setting")
+        cat "$setting" >"$copy"
+        mount --bind "$copy" "$setting"
+    done
+}
+
 start_docker() {
     hostname sandbox
     ip link set lo up
@@ -47,6 +58,7 @@ start_docker() {
         mkdir -p "$directory" "$state/node$directory"
         mount --bind "$state/node$directory" "$directory"
     done
+    shield_kernel_settings
     mount --make-rshared /
     daemon dockerd --host "$DOCKER_HOST" --host unix:///run/docker.sock --data-root "$state/docker"
     await docker info

@@ -105,13 +105,26 @@ azure:
 {{- $keys := .Values.objectStore.enabled | ternary .Values.objectStore $storage.s3 -}}
 {{- with $keys.accessKeyId -}}
 AWS_ACCESS_KEY_ID: {{ quote . }}
-AWS_SECRET_ACCESS_KEY: {{ quote $keys.secretAccessKey }}
+{{- with $keys.secretAccessKey }}
+AWS_SECRET_ACCESS_KEY: {{ quote . }}
+{{- end }}
 {{- end -}}
 {{- with $storage.azure.accountKey -}}
 SKALD_COMMON__STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- if $storage.bucketNames.ruler }}
 SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The generated secret key of the bundled object store, as a YAML list of environment variables. */}}
+{{- define "skald.generatedBucketKey" -}}
+{{- if and .Values.objectStore.enabled (not .Values.objectStore.secretAccessKey) -}}
+- name: AWS_SECRET_ACCESS_KEY
+  valueFrom:
+    secretKeyRef:
+      name: {{ include "skald.name" . }}-object-store
+      key: token
 {{- end -}}
 {{- end -}}
 
@@ -128,6 +141,21 @@ SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- $pods := first $config.scrape_configs -}}
 {{- $_ := set $pods "pipeline_stages" (concat $pods.pipeline_stages $values.snippets.pipelineStages) -}}
 {{- $_ := set $pods "relabel_configs" (concat $pods.relabel_configs $values.snippets.extraRelabelConfigs) -}}
+{{- /* A pod's events belong to the tenant of its logs. */ -}}
+{{- $tenantStages := list -}}
+{{- range $tenant, $namespaces := .Values.tenants -}}
+{{- $selector := printf "{namespace=~%q}" (join "|" $namespaces) -}}
+{{- $stage := dict "match" (dict "selector" $selector "stages" (list (dict "tenant" (dict "value" $tenant)))) -}}
+{{- $tenantStages = append $tenantStages $stage -}}
+{{- end -}}
+{{- $_ := set $pods "pipeline_stages" (concat $pods.pipeline_stages $tenantStages) -}}
+{{- $events := last $config.scrape_configs -}}
+{{- $eventStages := list -}}
+{{- range $pods.pipeline_stages -}}
+{{- if contains "\"tenant\":{" (toJson .) }}{{ $eventStages = append $eventStages . }}{{ end -}}
+{{- end -}}
+{{- with $eventStages }}{{ $_ := set $events "pipeline_stages" . }}{{ end -}}
+{{- if contains "__tenant_id__" (toJson $pods.relabel_configs) }}{{ $_ := set $events "relabel_configs" $pods.relabel_configs }}{{ end -}}
 {{- $extra := $values.snippets.extraScrapeConfigs -}}
 {{- if kindIs "string" $extra }}{{ $extra = fromYamlArray $extra }}{{ end -}}
 {{- range $extra }}{{ if not (kindIs "map" .) }}{{ fail (printf "invalid extraScrapeConfigs: expected a list of scrape configs, got %v" .) }}{{ end }}{{ end -}}

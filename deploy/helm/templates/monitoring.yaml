@@ -29,6 +29,20 @@ kind: PrometheusRule
 {{ include "skald.metadata" (list $ (printf "%s-%s" $name $suffix) $values.rules.labels) }}
 spec:
   {{- toYaml $spec | nindent 2 }}
+{{- range $tenant, $_ := omit $.Values.tenants $.Values.tenant }}
+{{- $copy := deepCopy $spec }}
+{{- /* Alertmanager would otherwise merge the equal alerts of two tenants. */}}
+{{- range $copy.groups }}{{ range .rules }}{{ $_ := set .labels "tenant" $tenant }}{{ end }}{{ end }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+{{ include "skald.metadata" (list $ (printf "%s-%s-%s" $name $suffix $tenant) $values.rules.labels) }}
+  annotations:
+    skald/tenant: {{ quote $tenant }}
+spec:
+  {{- /* All logs of the tenant are the team's, in whichever namespace. */}}
+  {{- regexReplaceAllLiteral "namespace=\"ml-platform\"" (toYaml $copy) "namespace=~\".+\"" | nindent 2 }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if $values.alerts.enabled }}

@@ -78,6 +78,9 @@ spec:
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
             {{- end }}
+            {{- with include "skald.generatedBucketKey" $ }}
+            {{- nindent 12 . }}
+            {{- end }}
             {{- with $values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -87,6 +87,9 @@
 {{- $errors = printf "loki.storage.%s has no effect with loki.storage.type %s" $key $storage.type | append $errors -}}
 {{- end -}}
 {{- end -}}
+{{- if and $values.tenants (not $values.loki.auth_enabled) (not (include "skald.hasAuthFile" .)) (not $values.auth.oidc.issuer) -}}
+{{- $errors = append $errors "tenants requires multi-tenancy: configure auth, or set loki.auth_enabled" -}}
+{{- end -}}
 {{- if and $values.gossip.existingSecret (not (include "skald.hasBucket" .)) -}}
 {{- $errors = append $errors "gossip.existingSecret has no effect: a single pod with filesystem storage does not use gossip" -}}
 {{- end -}}

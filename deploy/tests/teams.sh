@@ -1,0 +1,98 @@
+#!/usr/bin/env bash
+# Installs the chart with a tenant per team and without NetworkPolicies, in an empty test cluster. A team must get its
+# logs, events and alerts, and a pod without credentials must reach no log through any port of any pod.
+#
+#   deploy/tests/teams.sh IMAGE
+#
+# IMAGE is the output of deploy/image.sh. If all checks pass, the namespaces are deleted.
+set -uo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
+. deploy/tests/lib.sh
+trap cleanup EXIT
+
+image=${1:?missing IMAGE}
+shell_image=${SHELL_IMAGE:-busybox:1.37-musl}
+secret=salary-$RANDOM$RANDOM
+selector='%7Bnamespace%3D%22payroll%22%7D'
+
+token_hash() { printf %s "token-of-$1" | sha256sum | cut -d ' ' -f 1; }
+intruder() { kubectl exec -n web intruder -- "$@"; }
+as() { intruder wget -qO- --header "Authorization: Bearer token-of-$1" "${@:3}" "http://loki.logging.svc.cluster.local:3100$2"; }
+sees() { as "$1" "$2" | grep -F "$3"; }
+sees_nothing() { as "$1" "$2" | jq -e '.data.result == []'; }
+
+# Prints the TCP ports on which a pod listens beyond its loopback interface.
+open_ports() {
+    kubectl debug --quiet -n logging "$1" --image "$shell_image" --profile baseline --container ports -- netstat -ltn >/dev/null
+    within 60 sh -c "kubectl logs -n logging $1 -c ports 2>/dev/null | grep -q LISTEN"
+    kubectl logs -n logging "$1" -c ports | awk '/LISTEN/ && $4 !~ /^(127\.|::1:)/ { sub(/.*:/, "", $4); print $4 }' | sort -nu | xargs
+}
+
+# reveals_nothing ADDRESS: no request without credentials returns the secret line, or lists the files that hold it.
+reveals_nothing() {
+    local path
+    for path in / /metrics /targets /config /skald/ '/skald?list-type=2' /buckets/skald/team-b/ \
+        /skald/team-b/_delta_log/00000000000000000000.json "/loki/api/v1/query_range?query=$selector"; do
+        intruder wget -qO- -T 5 --header 'X-Scope-OrgID: team-b' "http://$1$path" >"$work/response" 2>&1
+        ! grep -aE "$secret|_delta_log|\.parquet" "$work/response" || return 1
+    done
+}
+
+rejects_grpc_call() {
+    kubectl port-forward -n logging loki-0 39095:9095 >/dev/null 2>&1 &
+    local forward=$!
+    within 30 curl -sS --noproxy '*' --http2-prior-knowledge --dump-header "$work/grpc" -H 'Content-Type: application/grpc' -d '' \
+        http://127.0.0.1:39095/skald.v1.Ingester/QueryLogs
+    kill "$forward"
+    grep 'grpc-status: 16' "$work/grpc"
+}
+
+section "installation"
+! kubectl get namespace logging >/dev/null 2>&1 || { echo "namespace logging already exists" && exit 1; }
+hash=$(printf secret | docker run --rm --interactive "$image" auth hash | grep -o '\$argon2[^"]*')
+cat >"$work/values.yaml" <<END
+tenant: shared
+tenants: {team-a: [web], team-b: [payroll]}
+clientAuth: {username: collector, password: secret}
+auth:
+  users: [{name: collector, password: "$hash", tenants: ["*"], permissions: [write]}]
+  tokens:
+    - {name: a, sha256: "$(token_hash a)", tenants: [team-a], permissions: [read, rules]}
+    - {name: b, sha256: "$(token_hash b)", tenants: [team-b], permissions: [read, rules]}
+    - {name: platform, sha256: "$(token_hash platform)", tenants: ["*"], permissions: [operate]}
+END
+check "helm install" helm install loki deploy/helm -n logging --create-namespace --values deploy/helm/production.yaml \
+    --values "$work/values.yaml" --set-string "loki.image.repository=${image%:*},loki.image.tag=${image##*:}" || exit 1
+check "NetworkPolicies are removed" kubectl delete networkpolicy -n logging --all
+check "all workloads are ready" await_rollouts || exit 1
+kubectl create namespace web && kubectl create namespace payroll
+check "team A starts a pod" within 30 kubectl run -n web intruder --image "$shell_image" -- sleep 3600
+check "team B starts a job that runs out of memory" within 30 kubectl run -n payroll training --image "$shell_image" --restart=Never \
+    --override-type=strategic --overrides '{"spec": {"containers": [{"name": "training", "resources": {"limits": {"memory": "32Mi"}}}]}}' \
+    -- sh -c "echo $secret; sleep 5; exec tail /dev/zero"
+
+section "a team's view"
+check "team B reads its line" within 120 sees b "/loki/api/v1/query_range?query=$selector" "$secret"
+check "team B reads its event" within 120 sees b "/loki/api/v1/query_range?query=$selector" OOMKilled
+check "team B gets its alert" within 180 sees b /prometheus/api/v1/alerts TrainingJobOOM
+check "team A reads none of it" sees_nothing a "/loki/api/v1/query_range?query=$selector"
+check "the lines are flushed to the bucket" as platform /flush --post-data ''
+
+section "a pod without credentials"
+while read -r pod address; do
+    case $pod in
+        loki-object-store-*) expected=8333 ;;
+        promtail-*) expected=9080 ;;
+        *) expected='3100 4317 9095' ;;
+    esac
+    ports=$(open_ports "$pod")
+    check "$pod listens on $expected (found: $ports)" test "$ports" = "$expected"
+    for port in $ports; do
+        check "$pod:$port reveals nothing" reveals_nothing "$address:$port"
+    done
+done < <(kubectl get pods -n logging --no-headers -o custom-columns=:metadata.name,:status.podIP)
+check "gRPC requires the cluster's key" rejects_grpc_call
+
+summary || exit 1
+helm uninstall -n logging loki
+kubectl delete namespace logging web payroll
