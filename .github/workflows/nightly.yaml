@@ -18,6 +18,7 @@ jobs:
           - system-test crash --kills 100 --faults
           - system-test cluster --seconds 900 --faults
           - system-test collector --seconds 900
+          - system-test power-loss -- --share 1 --mutations --seed "$(date +%s)"
           - system-test fuzz-requests --count 200000 --seed "$(date +%s)"
           - system-test fuzz-queries --seconds 900 --seed "$(date +%s)"
           - system-test fuzz-stored --seconds 900 --seed "$(date +%s)"
@@ -30,7 +31,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-      - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
+      - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime strace
       - run: cargo ${{ matrix.command }}
 
   midnight:

@@ -24,6 +24,7 @@ mod fuzz_queries;
 mod fuzz_stored;
 mod load;
 mod ruler_conformance;
+mod script_tests;
 mod table_test;
 mod tail_test;
 mod ui_test;
@@ -52,6 +53,10 @@ enum Command {
     RulerConformance(ruler_conformance::Args),
     /// Repeatedly kill a server during pushes, and check that each acknowledged entry is stored exactly once.
     Crash(crash::Args),
+    /// Restart the server and the collector on what a power failure could have left on their disks.
+    PowerLoss(script_tests::Args),
+    /// Take away the bucket, members, disk space and Alertmanager, and check which health alerts fire.
+    Outages(script_tests::Args),
     /// Kill, pause, restart, add and remove cluster members while verifying query results.
     Cluster(cluster::Args),
     /// Kill and pause the collector and the server during log rotation, and check that each line is stored
@@ -98,6 +103,8 @@ fn main() -> ExitCode {
         Command::Alert(args) => alert_test::run(&args),
         Command::RulerConformance(args) => ruler_conformance::run(&args),
         Command::Crash(args) => crash::run(&args),
+        Command::PowerLoss(args) => script_tests::run("power_loss.py", &args),
+        Command::Outages(args) => script_tests::run("outages.py", &args),
         Command::Cluster(args) => cluster::run(&args),
         Command::Collector(args) => collector_test::run(&args),
         Command::Table(args) => table_test::run(&args),
