@@ -124,6 +124,13 @@ impl Outbox {
         self.wake.0.notify_one();
         is_sent
     }
+
+    /// Makes the spooled batches survive a power failure. A source calls this before it acknowledges them.
+    pub(crate) async fn sync(&self) {
+        if let Some(spool) = &self.spool {
+            spool.sync().await;
+        }
+    }
 }
 
 /// The receiving half of the queue, which is the job's [`Source`].

@@ -49,7 +49,7 @@ impl Instance {
     /// # Errors
     /// Fails on I/O errors, if another process holds the lock, or if the `instance` file is malformed.
     pub fn open(dir: &Path, configured: &str) -> Result<Self, Error> {
-        std::fs::create_dir_all(dir).map_err(|e| Error::io("creating", dir, e))?;
+        skald_runtime::create_dir_durably(dir).map_err(|e| Error::io("creating", dir, e))?;
         let path = dir.join("instance");
         let io_error = |action: &'static str| {
             let path = path.clone();
@@ -60,8 +60,10 @@ impl Instance {
         file.try_lock().map_err(|_| Error::InUse { path: path.clone() })?;
         let mut contents = String::new();
         file.read_to_string(&mut contents).map_err(io_error("reading"))?;
-        let stored = parse(&contents).map_err(|reason| Error::Instance { path: path.clone(), reason })?;
         let has_wal = has_files(dir)?;
+        // A power failure during the first start can leave the file with its length, but without its content.
+        let written = if has_wal { &contents } else { contents.trim_matches('\0') };
+        let stored = parse(written).map_err(|reason| Error::Instance { path: path.clone(), reason })?;
         // `history` is the incarnation ID that all records get if the lineage file is missing. A new WAL gets
         // a new one, so that commits from the lost WAL do not mark its records as flushed.
         let (id, history) = match stored {

@@ -5,12 +5,12 @@
 //! acknowledged entries. It is therefore written to a file that `skald push --format jsonl` accepts, and an
 //! operator decides. Undecodable records are quarantined as raw bytes.
 
-use std::fs;
-use std::io::{self, BufWriter, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 use skald_model::{Batch, LabelsRef, TenantId};
+use skald_runtime::{create_dir_durably, replace_file};
 
 use crate::wal::Lsn;
 
@@ -26,9 +26,9 @@ pub(crate) fn write_entries(
     batch: &Batch,
 ) -> io::Result<PathBuf> {
     let tenant_dir = wal_dir.join(QUARANTINE_DIR).join(tenant.as_str());
-    fs::create_dir_all(&tenant_dir)?;
+    create_dir_durably(&tenant_dir)?;
     let path = tenant_dir.join(format!("{lsn:020}.jsonl"));
-    let mut out = BufWriter::new(fs::File::create(&path)?);
+    let mut out = Vec::new();
     for stream in &batch.streams {
         let labels = labels_to_json(stream.labels.as_ref());
         for entry in batch.stream_entries(stream) {
@@ -40,11 +40,10 @@ pub(crate) fn write_entries(
                 "metadata": labels_to_json(batch.entries.metadata(entry)),
             });
             serde_json::to_writer(&mut out, &line)?;
-            out.write_all(b"\n")?;
+            out.push(b'\n');
         }
     }
-    out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-    fs::File::open(&tenant_dir)?.sync_all()?;
+    replace_file(&path, &out)?;
     Ok(path)
 }
 
@@ -56,10 +55,9 @@ pub(crate) fn write_raw_record(
     encoded: &[u8],
 ) -> io::Result<PathBuf> {
     let tenant_dir = wal_dir.join(QUARANTINE_DIR).join(tenant.as_str());
-    fs::create_dir_all(&tenant_dir)?;
+    create_dir_durably(&tenant_dir)?;
     let path = tenant_dir.join(format!("{lsn:020}.record"));
-    fs::write(&path, encoded)?;
-    fs::File::open(&path)?.sync_all()?;
+    replace_file(&path, encoded)?;
     Ok(path)
 }
 
@@ -78,7 +76,7 @@ mod tests {
         let batch = batch(&tenant("t"), &[("a", &[(5, "x \"y\"", "m"), (6, "z", "")])]);
         let path = write_entries(dir.path(), &tenant("t"), 7, &batch).unwrap();
         assert_eq!(path, dir.path().join("quarantine/t/00000000000000000007.jsonl"));
-        let text = fs::read_to_string(&path).unwrap();
+        let text = std::fs::read_to_string(&path).unwrap();
         let lines: Vec<Value> = text.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
         let entry = |t: &str, line: &str, metadata: Value| json!({"timestamp": t, "labels": {"app": "a"}, "line": line, "metadata": metadata});
         assert_eq!(lines, [entry("5", "x \"y\"", json!({"k": "m"})), entry("6", "z", json!({}))]);

@@ -238,7 +238,7 @@ impl Wal {
     }
 
     fn open_with(config: &WalConfig, metrics: &WalMetrics, factory: FileFactory) -> Result<(Self, Replay)> {
-        std::fs::create_dir_all(&config.dir).map_err(|e| Error::io("creating", &config.dir, e))?;
+        skald_runtime::create_dir_durably(&config.dir).map_err(|e| Error::io("creating", &config.dir, e))?;
         let files = Arc::new(SegmentFiles::new(&config.dir));
         let replay = Replay::new(&files, config.corrupt_action, metrics)?;
         let first_lsn = next_term(replay.headers(), files.max_recovered_lsn());

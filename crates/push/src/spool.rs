@@ -14,9 +14,9 @@
 //! records are lost.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 const MAGIC: [u8; 3] = *b"\xffSK";
@@ -48,6 +48,8 @@ pub struct Spool {
     bytes: u64,
     records: u64,
     corrupt_bytes: u64,
+    /// Whether a segment was created since the directory was last synced.
+    has_unsynced_names: bool,
 }
 
 #[derive(Debug, Default)]
@@ -85,6 +87,7 @@ impl Spool {
             bytes: 0,
             records: 0,
             corrupt_bytes: 0,
+            has_unsynced_names: false,
         };
         for number in existing {
             let data = fs::read(spool.path(number))?;
@@ -173,12 +176,16 @@ impl Spool {
     /// # Errors
     /// Fails if a file cannot be synced.
     pub fn sync(&mut self) -> io::Result<()> {
-        let unsynced = self
-            .segments
-            .iter_mut()
-            .filter_map(|(number, segment)| std::mem::take(&mut segment.needs_sync).then_some(*number));
+        let unsynced =
+            self.segments.iter().filter(|(_, segment)| segment.needs_sync).map(|(number, _)| *number);
         for number in unsynced.collect::<Vec<_>>() {
             self.file(number)?.sync_all()?;
+            self.segments.entry(number).or_default().needs_sync = false;
+        }
+
+        if self.has_unsynced_names {
+            skald_runtime::sync_dir(&self.dir)?;
+            self.has_unsynced_names = false;
         }
         Ok(())
     }
@@ -226,7 +233,13 @@ impl Spool {
     }
 
     fn create_segment(&mut self) -> io::Result<(u32, File)> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        if !self.dir.exists() {
+            skald_runtime::create_dir_durably(&self.dir)?;
+            // Some file systems have no permissions.
+            let _ = fs::set_permissions(&self.dir, Permissions::from_mode(0o700));
+        }
+
+        self.has_unsynced_names = true;
         let number = self.next_segment;
         self.next_segment = number.wrapping_add(1);
         Ok((number, OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.path(number))?))

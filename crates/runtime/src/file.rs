@@ -1,11 +1,11 @@
-//! Atomic replacement of small files.
+//! File operations that survive a power failure. All perform blocking I/O.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
 /// Atomically and durably replaces the file at `path`: after a crash it has either the old or the new
-/// content. Performs blocking I/O.
+/// content.
 ///
 /// # Errors
 /// Returns any I/O error from writing, syncing or renaming.
@@ -15,5 +15,27 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(temp_path, path)?;
-    File::open(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
+    sync_dir(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+}
+
+/// Creates `dir` and any missing ancestors, and makes their directory entries durable.
+///
+/// # Errors
+/// Returns any I/O error from creating or syncing.
+pub fn create_dir_durably(dir: &Path) -> io::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    let missing = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    fs::create_dir_all(&dir)?;
+    dir.ancestors().skip(1).take(missing).try_for_each(sync_dir)
+}
+
+/// Makes the creations, renames and deletions in `dir` durable. Syncing a file does not cover its name.
+///
+/// # Errors
+/// Returns any I/O error, except that of a file system that cannot sync directories.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    match File::open(dir)?.sync_all() {
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
+        result => result,
+    }
 }

@@ -299,7 +299,8 @@ impl Cluster {
     fn ingester_config(&self, name: &str, dir: &Path) -> skald_ingester::Config {
         skald_ingester::Config {
             instance_id: name.to_owned(),
-            // No fsync is needed: only processes crash, so the page cache survives.
+            // No fsync is needed: only processes crash, so the page cache survives. `cargo system-test
+            // power-loss` covers the rest.
             wal: WalConfig {
                 dir: dir.to_owned(),
                 fsync: false,

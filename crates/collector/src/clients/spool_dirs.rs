@@ -64,7 +64,7 @@ pub(super) fn assign(root: &Path, clients: &[ClientConfig]) -> Vec<PathBuf> {
             Some(previous) if fs::rename(&previous, &dir).is_err() => return previous,
             Some(_) => {}
             // The spool reports the error if it is ever needed.
-            None => drop(fs::create_dir_all(&dir)),
+            None => drop(skald_runtime::create_dir_durably(&dir)),
         }
         dir
     };

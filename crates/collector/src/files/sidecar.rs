@@ -125,15 +125,13 @@ pub(super) fn push_line(lines: &mut Vec<u8>, value: &impl Serialize) {
 /// Replaces the file at `path`, so that it is intact after a crash or a power failure. Creates its directory.
 pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let (dir, temp_path) = (or_current_dir(path.parent().unwrap_or(path)), with_suffix(path, "-new"));
-    fs::create_dir_all(dir)?;
+    skald_runtime::create_dir_durably(dir)?;
     let mut file =
         fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_data()?;
     fs::rename(&temp_path, path)?;
-    // Some file systems cannot sync a directory. The old file is a valid state, too.
-    let _ = File::open(dir).and_then(|dir| dir.sync_all());
-    Ok(())
+    skald_runtime::sync_dir(dir)
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

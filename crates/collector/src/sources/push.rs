@@ -126,11 +126,15 @@ async fn handle_push(
     body: Bytes,
     version: ApiVersion,
 ) -> Response {
-    to_response(server.receive_push(headers, body, version).await)
+    let result = server.receive_push(headers, body, version).await;
+    server.outbox.sync().await;
+    to_response(result)
 }
 
 async fn handle_raw(State(server): State<Arc<PushServer>>, headers: HeaderMap, body: Bytes) -> Response {
-    to_response(server.receive_raw(headers, body).await)
+    let result = server.receive_raw(headers, body).await;
+    server.outbox.sync().await;
+    to_response(result)
 }
 
 fn to_response(result: Result<(), Error>) -> Response {

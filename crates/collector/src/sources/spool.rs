@@ -20,7 +20,7 @@ use skald_formats::arrival::ArrivalClock;
 use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
 use skald_push::{RecordId, Spool};
-use skald_runtime::{LogThrottle, blocking, replace_file};
+use skald_runtime::{LogThrottle, blocking, create_dir_durably, replace_file};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -78,7 +78,7 @@ impl ReceiverSpool {
             let text = skald_config::yaml::to_string(&job).map_err(io::Error::other)?;
             // A full disk must not prevent reading the spool that may have filled it.
             if fs::read_to_string(dir.join(JOB_FILE)).ok().as_ref() != Some(&text) {
-                fs::create_dir_all(&dir)?;
+                create_dir_durably(&dir)?;
                 replace_file(&dir.join(JOB_FILE), text.as_bytes())?;
             }
             Self::open(&dir, max_bytes)
@@ -137,6 +137,17 @@ impl ReceiverSpool {
                     return Err(batch.into_batch());
                 }
             }
+        }
+    }
+
+    /// Makes the appended batches survive a power failure.
+    pub(super) async fn sync(self: &Arc<Self>) {
+        let spool = self.clone();
+        let synced = blocking(move || spool.state.lock().spool.sync()).await;
+        if let Err(error) = synced.map_err(io::Error::other).flatten()
+            && self.error_log.record().is_some()
+        {
+            tracing::error!(%error, "failed to sync spool, a power failure would lose received lines");
         }
     }
 

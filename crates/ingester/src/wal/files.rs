@@ -257,11 +257,6 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<u64>> {
     Ok(sequences)
 }
 
-/// Syncs `dir`, so that file creations, renames and deletions in it are durable.
-pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
-    std::fs::File::open(dir).and_then(|d| d.sync_all()).map_err(|e| Error::io("syncing", dir, e))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -140,6 +140,12 @@ impl Replay {
                     let reason = format!("unexpected end of file: {synced} bytes had been synced");
                     self.handle_corruption(&mut file, &reason)?;
                 }
+                if file.is_last {
+                    // A killed process leaves its last write unsynced. Once a later file has records, a torn
+                    // tail in this one would count as corruption.
+                    let synced = file.reader.get_ref().sync_all();
+                    synced.map_err(|e| Error::io("syncing", &self.files.path(file.sequence), e))?;
+                }
                 self.files.release(file.sequence);
                 continue;
             }
@@ -210,12 +216,8 @@ impl Replay {
         tracing::warn!(path = %path.display(), offset = file.offset, bytes = file.len - file.offset, reason,
             "truncated torn WAL tail, no acknowledged records were lost");
         self.metrics.torn_tails.inc();
-        let truncate = || {
-            let out = OpenOptions::new().write(true).open(&path)?;
-            out.set_len(file.offset)?;
-            out.sync_all()
-        };
-        truncate().map_err(|e| Error::io("truncating", &path, e))?;
+        let truncated = OpenOptions::new().write(true).open(&path).and_then(|out| out.set_len(file.offset));
+        truncated.map_err(|e| Error::io("truncating", &path, e))?;
         self.files.set_len(file.sequence, file.offset);
         file.len = file.offset;
         Ok(())

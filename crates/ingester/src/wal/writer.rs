@@ -12,7 +12,7 @@ use skald_runtime::memory::Reservation;
 use tokio::sync::oneshot;
 
 use super::error::{Error, Result};
-use super::files::{SegmentFiles, sync_dir};
+use super::files::SegmentFiles;
 use super::format::{FILE_HEADER_LEN, FileHeader, RECORD_HEADER_LEN, RecordHeader, VERSION};
 use super::{EncodedRecord, Lsn, WalConfig, WriteOutcome};
 use crate::metrics::WalMetrics;
@@ -356,7 +356,7 @@ fn create_file(factory: &FileFactory, files: &SegmentFiles, header: FileHeader) 
         let _ = std::fs::remove_file(&temp_path);
         Error::io("creating", &path, e)
     })?;
-    sync_dir(files.dir())?;
+    skald_runtime::sync_dir(files.dir()).map_err(|e| Error::io("syncing", files.dir(), e))?;
     files.add(header.sequence, FILE_HEADER_LEN as u64, header.first_lsn);
     Ok(file)
 }

@@ -37,7 +37,7 @@ pub(crate) struct Wal {
 impl Wal {
     /// Opens the WAL in `directory`, creating the directory if needed.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
-        fs::create_dir_all(directory)?;
+        skald_runtime::create_dir_durably(directory)?;
         let last = list_segments(directory)?.last().map_or(0, |(id, _)| *id);
         let end = Position { segment: last + 1, offset: 0 };
         let active_segment = Mutex::new(create_segment(directory, end.segment)?);
@@ -163,8 +163,7 @@ fn read_record(file: &mut File) -> io::Result<Option<Vec<u8>>> {
 fn create_segment(directory: &Path, id: u64) -> io::Result<File> {
     let path = directory.join(format!("{id:012}{SEGMENT_SUFFIX}"));
     let file = OpenOptions::new().write(true).create_new(true).open(path)?;
-    // Sync the directory to make the new entry durable.
-    File::open(directory)?.sync_all()?;
+    skald_runtime::sync_dir(directory)?;
     Ok(file)
 }
 

@@ -143,7 +143,7 @@ impl Lifecycle for ShutdownHandler {
 
     async fn prepare_shutdown(&self, prepared: bool) -> Result<()> {
         let result = if prepared {
-            std::fs::File::create(&self.marker).and_then(|f| f.sync_all())
+            skald_runtime::replace_file(&self.marker, b"")
         } else {
             match std::fs::remove_file(&self.marker) {
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),

@@ -27,6 +27,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
 };
 use parking_lot::Mutex;
+use skald_runtime::{create_dir_durably, sync_dir};
 use tokio::time::Instant;
 
 use super::error::io_error_kind;
@@ -54,6 +55,7 @@ impl LocalStore {
     /// Opens `root`, creating it if necessary.
     pub(crate) fn open(root: &FsPath) -> io::Result<Self> {
         create_dir_durably(root)?;
+        sync_tables(root);
         let store = Self::open_existing(root)?;
         store.housekeep();
         Ok(store)
@@ -123,12 +125,20 @@ fn write_error(location: &Path, error: Error) -> Error {
     }
 }
 
-/// Creates `dir` and any missing ancestors, and fsyncs the parent of each.
-fn create_dir_durably(dir: &FsPath) -> io::Result<()> {
-    let dir = std::path::absolute(dir)?;
-    let missing = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    fs::create_dir_all(&dir)?;
-    dir.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+/// Makes the commits below `root` durable. A process may have been killed between publishing one and syncing it,
+/// and its successor deletes the WAL records that it finds committed.
+fn sync_tables(root: &FsPath) {
+    // The directory may hold other files, and a table that cannot be synced affects only its tenant.
+    let _ = sync_dir(root);
+    for table in fs::read_dir(root)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+    {
+        let _ = sync_dir(&table).and_then(|()| sync_dir(&table.join("_delta_log")));
+    }
 }
 
 /// Runs file I/O on a blocking thread, or inline outside a Tokio runtime.
