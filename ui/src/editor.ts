@@ -140,6 +140,7 @@ const RANGE_DURATIONS = ['1m', '5m', '15m', '1h', '1d']
 
 /** A stream selector, or a call of a function. */
 const LOGQL_START = /^[\s(]*(\{|\w+(\s+(by|without)\s*)?\()|\(\{/
+const FIELD_NAME = /^[\p{L}\p{N}_]*$/u
 
 const toCompletion = ([label, detail, apply]: [string, string, string]) => ({ label, detail, apply })
 
@@ -168,7 +169,7 @@ function completionSource(completions: CompletionProvider) {
       const options = (await completions.labels()).map((name) => ({ label: name, apply: `${name}="` }))
       return { from: context.pos - (label[1]?.length ?? 0), options, validFor: /^\w*$/ }
     }
-    const field = before.match(/\|\s*([a-zA-Z_]\w*)$/)
+    const field = before.match(/\|\s*([\p{L}_][\p{L}\p{N}_]*)$/u)
     if (field) {
       const stages = [
         'json',
@@ -185,15 +186,15 @@ function completionSource(completions: CompletionProvider) {
         ...completions.fields().map((name) => ({ label: name, detail: 'field', apply: `${name}="` })),
         ...stages.map((text) => ({ label: text.trim(), apply: text })),
       ]
-      return { from: context.pos - field[1].length, options, validFor: /^\w*$/ }
+      return { from: context.pos - field[1].length, options, validFor: FIELD_NAME }
     }
-    const grouping = before.match(/\b(?:by|without)\s*\((?:[^()]*,)?\s*(\w*)$/)
+    const grouping = before.match(/\b(?:by|without)\s*\((?:[^()]*,)?\s*([\p{L}\p{N}_]*)$/u)
     if (grouping) {
       const names = [...new Set([...(await completions.labels()), ...completions.fields()])]
       return {
         from: context.pos - grouping[1].length,
         options: names.map((label) => ({ label })),
-        validFor: /^\w*$/,
+        validFor: FIELD_NAME,
       }
     }
     const range = before.match(/\[(\w*)$/)

@@ -73,7 +73,7 @@ const MATCHER_NAMES: Record<string, string> = { '=': 'is', '!=': 'is not', '=~':
 const STRING = /("(?:[^"\\]|\\.)*"|`[^`]*`)/.source
 const LINE_FILTER = new RegExp(`^([|!][=~>])\\s*${STRING}$`)
 const OPERAND = new RegExp(`(?:(\\w+)\\s*\\(\\s*)?${STRING}`, 'g')
-const MATCHER = new RegExp(`^(\\w+)\\s*(=~|!~|!=|=)\\s*${STRING}$`)
+const MATCHER = new RegExp(`^([\\p{L}\\p{N}_]+)\\s*(=~|!~|!=|=)\\s*${STRING}$`, 'u')
 
 /** Describes a simple filter in plain English. Other filters are returned verbatim in `value`. */
 function describeFilter(text: string): { description: string; value: string } {
