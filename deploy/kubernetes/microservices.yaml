@@ -235,6 +235,18 @@ metadata:
     app.kubernetes.io/name: skald
 automountServiceAccountToken: false
 ---
+# Source: skald/templates/object-store.yaml
+# Like the gossip key, the secret key is the token of a ServiceAccount without permissions, which Kubernetes generates.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: loki-object-store
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+automountServiceAccountToken: false
+---
 # Source: skald/templates/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -256,7 +268,6 @@ metadata:
     app.kubernetes.io/name: skald
 stringData:
   AWS_ACCESS_KEY_ID: "skald"
-  AWS_SECRET_ACCESS_KEY: "only-for-this-cluster"
 ---
 # Source: skald/templates/config.yaml
 apiVersion: v1
@@ -271,6 +282,19 @@ metadata:
   annotations:
     kubernetes.io/service-account.name: loki-gossip
 
+---
+# Source: skald/templates/object-store.yaml
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: loki-object-store
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+  annotations:
+    kubernetes.io/service-account.name: loki-object-store
 ---
 # Source: skald/templates/collector.yaml
 apiVersion: v1
@@ -2363,6 +2387,76 @@ data:
         uid: loki
         url: http://loki.logging.svc:3100
 ---
+# Source: skald/templates/object-store.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: loki-object-store
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+data:
+  nginx.conf: |
+    # Exposes the S3 port of SeaweedFS, and nothing else.
+    pid /tmp/nginx.pid;
+    error_log stderr warn;
+  
+    events {
+        worker_connections 4096;
+    }
+  
+    http {
+        access_log off;
+        client_body_temp_path /tmp/client_body;
+        proxy_temp_path /tmp/proxy;
+        fastcgi_temp_path /tmp/fastcgi;
+        uwsgi_temp_path /tmp/uwsgi;
+        scgi_temp_path /tmp/scgi;
+  
+        upstream s3 {
+            server 127.0.0.1:8334;
+            keepalive 64;
+        }
+  
+        server {
+            listen 8333;
+            client_max_body_size 0;
+  
+            location / {
+                proxy_pass http://s3;
+                proxy_http_version 1.1;
+                # The signature covers the host.
+                proxy_set_header Host $http_host;
+                proxy_set_header Connection "";
+                proxy_request_buffering off;
+                proxy_buffering off;
+            }
+        }
+    }
+  ready.sh: |
+    #!/bin/sh
+    # Succeeds once SeaweedFS serves S3 and has the bucket, which this script creates.
+    set -eu
+  
+    wget -q -O /dev/null http://127.0.0.1:8334/healthz
+    if ! wget -q -O /dev/null http://127.0.0.1:8888/buckets/skald/; then
+        echo 's3.bucket.create -name skald' | weed shell -master=127.0.0.1:9333
+        exit 1
+    fi
+  start.sh: |
+    #!/bin/sh
+    # Starts SeaweedFS on the loopback interface. Only its S3 port checks credentials, and nginx.conf exposes that one.
+    # `weed mini` would open its administration ports on all interfaces, and -s3.ip.bind the gRPC port of S3.
+    set -eu
+  
+    # Without a key, SeaweedFS would admit everyone.
+    : "${AWS_ACCESS_KEY_ID:?}" "${AWS_SECRET_ACCESS_KEY:?}"
+  
+    exec weed server -dir=/data -ip=127.0.0.1 -ip.bind=127.0.0.1 \
+        -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=0 -volume.preStopSeconds=0 \
+        -filer -s3 -s3.port=8334 -s3.iam=false -s3.port.iceberg=0
+---
 # Source: skald/templates/collector.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -2873,7 +2967,7 @@ spec:
         skald/member: loki
       annotations:
         checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
-        checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
+        checksum/secrets: 713416e26786cbd1a165e6b36c6618aaf0c4e9f085f82dde390b28c10bd63fb8
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
         prometheus.io/scrape: "true"
@@ -2928,6 +3022,11 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  name: loki-object-store
+                  key: token
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -3023,7 +3122,7 @@ spec:
         skald/member: loki
       annotations:
         checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
-        checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
+        checksum/secrets: 713416e26786cbd1a165e6b36c6618aaf0c4e9f085f82dde390b28c10bd63fb8
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
         prometheus.io/scrape: "true"
@@ -3078,6 +3177,11 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  name: loki-object-store
+                  key: token
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -3171,7 +3275,7 @@ spec:
         skald/member: loki
       annotations:
         checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
-        checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
+        checksum/secrets: 713416e26786cbd1a165e6b36c6618aaf0c4e9f085f82dde390b28c10bd63fb8
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
         prometheus.io/scrape: "true"
@@ -3226,6 +3330,11 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  name: loki-object-store
+                  key: token
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -3320,7 +3429,7 @@ spec:
         skald/member: loki
       annotations:
         checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
-        checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
+        checksum/secrets: 713416e26786cbd1a165e6b36c6618aaf0c4e9f085f82dde390b28c10bd63fb8
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
         prometheus.io/scrape: "true"
@@ -3375,6 +3484,11 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  name: loki-object-store
+                  key: token
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -3469,7 +3583,7 @@ spec:
         skald/member: loki
       annotations:
         checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
-        checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
+        checksum/secrets: 713416e26786cbd1a165e6b36c6618aaf0c4e9f085f82dde390b28c10bd63fb8
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
         prometheus.io/scrape: "true"
@@ -3524,6 +3638,11 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  name: loki-object-store
+                  key: token
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -3708,7 +3827,8 @@ spec:
         app.kubernetes.io/name: skald
         app.kubernetes.io/instance: loki
       annotations:
-        checksum/secrets: 52643aa403368993e452b091ee77f60b5eb54aaa7d32327000bcb6b702fc7c38
+        checksum/secrets: 38a4e03d4760602539780a7b0e57673e4b7308567088ff48e341a96621f1ae7f
+        checksum/config: 37808603d9956a6ed6fff599ead6372304a3b2d56b70a609209a9baa19c6d519
     spec:
       automountServiceAccountToken: false
       securityContext:
@@ -3724,33 +3844,26 @@ spec:
         - name: seaweedfs
           image: docker.io/chrislusf/seaweedfs:4.48
           imagePullPolicy: IfNotPresent
-          command: ["weed", "mini"]
-          args:
-            - -dir=/data
-            - -ip=127.0.0.1
-            - -ip.bind=0.0.0.0
-            - -bucket=skald
-            - -admin.ui=false
-            - -webdav=false
-            - -s3.port.iceberg=0
-            - -s3.port.lance=0
-            - -master.telemetry=false
+          command: ["sh", "/etc/object-store/start.sh"]
+          env:
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  name: loki-object-store
+                  key: token
           envFrom:
             - secretRef:
                 name: loki-bucket
-          ports:
-            - name: s3
-              containerPort: 8333
           readinessProbe:
-            httpGet:
-              path: /healthz
-              port: s3
-            periodSeconds: 2
+            exec:
+              command: ["sh", "/etc/object-store/ready.sh"]
+            periodSeconds: 5
+            timeoutSeconds: 5
           livenessProbe:
-            tcpSocket:
-              port: s3
-            initialDelaySeconds: 30
-            periodSeconds: 10
+            exec:
+              command: ["wget", "-q", "-O", "/dev/null", "http://127.0.0.1:8334/healthz"]
+            initialDelaySeconds: 120
+            timeoutSeconds: 10
           resources:
             limits:
               memory: 2Gi
@@ -3765,11 +3878,48 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            - name: config
+              mountPath: /etc/object-store
+              readOnly: true
             # For Unix sockets.
             - name: temporary
               mountPath: /tmp
+        - name: s3
+          image: docker.io/nginxinc/nginx-unprivileged:1.28-alpine
+          imagePullPolicy: IfNotPresent
+          command: ["nginx", "-c", "/etc/object-store/nginx.conf", "-g", "daemon off;"]
+          ports:
+            - name: s3
+              containerPort: 8333
+          readinessProbe:
+            httpGet:
+              path: /healthz
+              port: s3
+            periodSeconds: 2
+          livenessProbe:
+            tcpSocket:
+              port: s3
+          resources:
+            requests: {cpu: 10m, memory: 16Mi}
+            limits: {memory: 128Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: ["ALL"]
+          volumeMounts:
+            - name: config
+              mountPath: /etc/object-store
+              readOnly: true
+            - name: proxy-temporary
+              mountPath: /tmp
       volumes:
+        - name: config
+          configMap:
+            name: loki-object-store
         - name: temporary
+          emptyDir: {}
+        - name: proxy-temporary
           emptyDir: {}
   # The volume may hold the only copy of some entries, so it outlives its pod and the release.
   persistentVolumeClaimRetentionPolicy:
@@ -3829,7 +3979,7 @@ spec:
         skald/member: loki
       annotations:
         checksum/config: 3a26cab15af5bad8ee16612d450055fe967c39f62d2d97ee7c37ec804d57b5f5
-        checksum/secrets: 0e6a46f0281d2085664e0c285aa07dad6e2418d4436da269d4a54cfe47d9a1d4
+        checksum/secrets: 713416e26786cbd1a165e6b36c6618aaf0c4e9f085f82dde390b28c10bd63fb8
         prometheus.io/port: "3100"
         prometheus.io/scheme: http
         prometheus.io/scrape: "true"
@@ -3884,6 +4034,11 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  name: loki-object-store
+                  key: token
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -4082,6 +4237,25 @@ spec:
       for: 10m
       labels:
         severity: warning
+    - alert: SkaldAlertingStalled
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertingstalled
+        summary: '{{ $labels.job }}: the ruler cannot query logs or read its rules,
+          so alerts on logs cannot start or end'
+      expr: |
+        max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
+          or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0
+      for: 1m
+      labels:
+        severity: critical
+    - alert: SkaldRulesNotLoaded
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesnotloaded
+        summary: '{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated'
+      expr: min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+      for: 10m
+      labels:
+        severity: warning
     - alert: SkaldRulesFail
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
@@ -4154,6 +4328,26 @@ spec:
       for: 5m
       labels:
         severity: critical
+    - alert: SkaldRoleMissing
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrolemissing
+        summary: the cluster has no {{ $labels.role }}
+      expr: |
+        max by (namespace, role) (skald_cluster_members) == 0
+          and max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
+          or max by (namespace, role) (skald_cluster_members{role=~"querier|compactor"}) == 0
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldIngesterMissing
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldingestermissing
+        summary: '{{ $value }} ingesters with unflushed entries are missing from the
+          ring'
+      expr: max by (namespace) (skald_cluster_missing_ingesters) > 0
+      for: 3m
+      labels:
+        severity: critical
     - alert: SkaldDiskFilling
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
@@ -4190,6 +4384,16 @@ spec:
       for: 2m
       labels:
         severity: critical
+    - alert: SkaldOverridesInvalid
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldoverridesinvalid
+        summary: '{{ $labels.instance }}: runtime_config.file is invalid, so changed
+          limits do not apply'
+      expr: loki_runtime_config_last_reload_successful == 0 or skald_runtime_config_invalid_tenants
+        > 0
+      for: 5m
+      labels:
+        severity: warning
     - alert: SkaldCollectorDown
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown

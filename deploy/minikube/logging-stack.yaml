@@ -2570,6 +2570,25 @@ spec:
       for: 10m
       labels:
         severity: warning
+    - alert: SkaldAlertingStalled
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertingstalled
+        summary: '{{ $labels.job }}: the ruler cannot query logs or read its rules,
+          so alerts on logs cannot start or end'
+      expr: |
+        max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
+          or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0
+      for: 1m
+      labels:
+        severity: critical
+    - alert: SkaldRulesNotLoaded
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesnotloaded
+        summary: '{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated'
+      expr: min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+      for: 10m
+      labels:
+        severity: warning
     - alert: SkaldRulesFail
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
@@ -2642,6 +2661,26 @@ spec:
       for: 5m
       labels:
         severity: critical
+    - alert: SkaldRoleMissing
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrolemissing
+        summary: the cluster has no {{ $labels.role }}
+      expr: |
+        max by (namespace, role) (skald_cluster_members) == 0
+          and max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
+          or max by (namespace, role) (skald_cluster_members{role=~"querier|compactor"}) == 0
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldIngesterMissing
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldingestermissing
+        summary: '{{ $value }} ingesters with unflushed entries are missing from the
+          ring'
+      expr: max by (namespace) (skald_cluster_missing_ingesters) > 0
+      for: 3m
+      labels:
+        severity: critical
     - alert: SkaldDiskFilling
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
@@ -2678,6 +2717,16 @@ spec:
       for: 2m
       labels:
         severity: critical
+    - alert: SkaldOverridesInvalid
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldoverridesinvalid
+        summary: '{{ $labels.instance }}: runtime_config.file is invalid, so changed
+          limits do not apply'
+      expr: loki_runtime_config_last_reload_successful == 0 or skald_runtime_config_invalid_tenants
+        > 0
+      for: 5m
+      labels:
+        severity: warning
     - alert: SkaldCollectorDown
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown

@@ -1854,6 +1854,22 @@ data:
         annotations:
           summary: "{{ $labels.job }}: pushes are being rejected because ingester.memory_budget is exhausted"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrejections
+      - alert: SkaldAlertingStalled
+        expr: |
+          max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
+            or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the ruler cannot query logs or read its rules, so alerts on logs cannot start or end"
+          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertingstalled
+      - alert: SkaldRulesNotLoaded
+        expr: min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated"
+          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesnotloaded
       - alert: SkaldRulesFail
         expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m])) > 0
         for: 10m
@@ -1908,6 +1924,23 @@ data:
         annotations:
           summary: "{{ $labels.job }} {{ $labels.instance }}: Skald is down"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldprocessdown
+      - alert: SkaldRoleMissing
+        expr: |
+          max by (namespace, role) (skald_cluster_members) == 0
+            and max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
+            or max by (namespace, role) (skald_cluster_members{role=~"querier|compactor"}) == 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "the cluster has no {{ $labels.role }}"
+          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrolemissing
+      - alert: SkaldIngesterMissing
+        expr: max by (namespace) (skald_cluster_missing_ingesters) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} ingesters with unflushed entries are missing from the ring"
+          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldingestermissing
       - alert: SkaldDiskFilling
         expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
         for: 10m
@@ -1935,6 +1968,13 @@ data:
         annotations:
           summary: "{{ $labels.instance }}: auth.file failed to reload, so revoked access still applies"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid
+      - alert: SkaldOverridesInvalid
+        expr: loki_runtime_config_last_reload_successful == 0 or skald_runtime_config_invalid_tenants > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: runtime_config.file is invalid, so changed limits do not apply"
+          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldoverridesinvalid
       - alert: SkaldCollectorDown
         expr: up == 0 and on (namespace, job, instance) max_over_time(promtail_build_info{product="skald-collector"}[6h])
         for: 5m
