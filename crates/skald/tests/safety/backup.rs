@@ -191,20 +191,40 @@ fn backup_survives_a_mistake_in_the_retention_period() {
     let [data, backup, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
     let backup_args = ["backup", "--to", path_str(&backup)];
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_lines("a", 4, &["one", "two"]).push_lines("a", 0, &["new"]).flush();
+    server.push_lines("a", 4, &["one", "two"]).push_lines("a", 1, &["new"]).flush();
     assert_succeeds(&data, &backup_args);
     server.terminate();
 
     let server = start_compacting(
         &data,
-        &["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=30h"],
+        &["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=60h"],
     );
     wait_until("the old block to expire", || live_blocks(&data).len() == 1);
-    assert_fails(&data, &backup_args, "shrunk from 3 to 1 rows");
-    server.push_lines("a", 0, &["more", "lines"]);
+    server.push_lines("a", 1, &["more", "lines"]);
+    assert_fails(&data, &backup_args, "shrunk to 1 of the 3 rows");
     assert_fails(&data, &backup_args, "had shrunk");
     assert_succeeds(&restored, &["restore", "--from", path_str(&backup)]);
     assert_eq!(Server::start(&restored, &[]).all_lines().unwrap(), ["new", "one", "two"]);
 
     assert_succeeds(&data, &[&backup_args[..], &["--allow-shrink"]].concat());
+}
+
+/// The server does not notice the restore, as if it had been paused meanwhile.
+#[test]
+fn server_does_not_commit_to_a_table_that_was_restored_under_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
+    let server = Server::start(&data, &[NO_COMPACTION]);
+    server.push_lines("a", 0, &["kept"]);
+    assert_succeeds(&data, &["backup", "--to", path_str(&backup)]);
+    server.push_lines("a", 0, &["undone"]).flush();
+    fs::remove_dir_all(data.join("tables/fake")).unwrap();
+    copy_dir(&backup.join("fake"), &data.join("tables/fake"));
+
+    let (_, error) = server.push_lines("a", 0, &["new"]).post("/flush", "text/plain", "");
+    assert!(error.contains("restart the process"), "{error}");
+    server.kill();
+
+    let lines = Server::start(&data, &[]).flush().all_lines().unwrap();
+    assert_eq!(lines[..2], ["kept", "new"]);
 }

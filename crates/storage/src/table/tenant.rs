@@ -52,6 +52,8 @@ pub(super) struct TenantTable {
     last_successful_refresh: AtomicU64,
     /// Serializes the commits of this process, so that they do not race each other in the store.
     commit_lock: tokio::sync::Mutex<()>,
+    /// When a commit of this process last found its version taken.
+    lost_race_at: Mutex<Option<Instant>>,
 }
 
 /// The latest state that this process has seen.
@@ -102,6 +104,7 @@ impl TenantTable {
             last_started_refresh: AtomicU64::new(0),
             last_successful_refresh: AtomicU64::new(0),
             commit_lock: tokio::sync::Mutex::default(),
+            lost_race_at: Mutex::default(),
         }
     }
 

@@ -6,9 +6,10 @@
 //! is either still free, and is retried, or exists, and is read. A commit is therefore never applied twice.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::{ObjectStore, PutMode, PutOptions};
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutOptions};
 
 use super::{TenantTable, now, unix_millis};
 use crate::store::is_full;
@@ -18,8 +19,11 @@ use crate::table::commit::{Commit, CommitReceipt, CommitState};
 use crate::table::entry::NewBlock;
 use crate::table::error::{Error, Result};
 use crate::table::paths::commit_path;
-use crate::table::snapshot::Snapshot;
+use crate::table::snapshot::{NO_VERSION, Snapshot};
 use crate::table::state::TableState;
+
+/// How long a lost race proves that the log was not rolled back. `skald restore` waits longer before it writes.
+const RACE_EVIDENCE_LIFETIME: Duration = Duration::from_secs(2);
 
 impl TenantTable {
     /// Validates `commit` and writes it to the Delta log, retrying for up to `commit_timeout`.
@@ -112,6 +116,18 @@ impl TenantTable {
         base: &TableState,
         snapshot: &Snapshot,
     ) -> Result<std::result::Result<Arc<TableState>, object_store::Error>> {
+        // Another request would make the retry after a lost race more likely to lose again.
+        let is_log_growing = self.lost_race_at.lock().is_some_and(|at| at.elapsed() < RACE_EVIDENCE_LIFETIME);
+        if base.version != NO_VERSION && !is_log_growing {
+            match self.store.head(&commit_path(&self.path, base.version)).await {
+                Ok(_) => {}
+                Err(object_store::Error::NotFound { .. }) => {
+                    self.ensure_not_rolled_back(base.version).await?
+                }
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+
         let started_at = now();
         let (version, now_ms) = (base.version + 1, unix_millis(started_at.1));
         let actions = commit.actions(snapshot, now_ms);
@@ -120,10 +136,25 @@ impl TenantTable {
         let changes = self.decode_commit(version, &bytes)?.changes;
         let options = PutOptions { mode: PutMode::Create, ..Default::default() };
         if let Err(e) = self.store.put_opts(&commit_path(&self.path, version), bytes.into(), options).await {
+            if matches!(e, object_store::Error::AlreadyExists { .. }) {
+                *self.lost_race_at.lock() = Some(started_at.0);
+            }
             return Ok(Err(e));
         }
         // A concurrent refresh may already have published a later version, which also includes the commit.
         Ok(Ok(self.publish(Arc::new(base.apply(&[changes])), started_at)))
+    }
+
+    /// Fails if the log ends before `version`, whose commit file is gone. This fences a process that was paused
+    /// while its table was restored: its next commit would leave a gap in the log.
+    async fn ensure_not_rolled_back(&self, version: i64) -> Result<()> {
+        let latest = Box::pin(self.load()).await?.version;
+        if latest < version {
+            return Err(self.corrupt(format!(
+                "it went back from version {version} to {latest} while this process was running; if it was restored, restart the process"
+            )));
+        }
+        Ok(())
     }
 
     /// Encodes the commit file for `version`. Version 0 also gets `protocol` and `metaData` actions. A later

@@ -61,7 +61,8 @@ async fn uncontended_commit_writes_only_commit_and_head_files() {
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = fixture.metrics.requests_total();
     catalog.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
-    assert_eq!(fixture.metrics.requests_total() - before, 2);
+    // The first request checks that the previous commit still exists.
+    assert_eq!(fixture.metrics.requests_total() - before, 3);
 }
 
 /// Runs three concurrent writers with 40 flushes each, and asserts that no commit is lost or duplicated.
