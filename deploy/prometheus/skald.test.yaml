@@ -287,3 +287,16 @@ tests:
       exp_annotations:
         summary: "a: runtime_config.file is invalid, so changed limits do not apply"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldoverridesinvalid
+- interval: 1m
+  input_series:
+  - {series: 'skald_collector_backlog_entries{instance="stuck", host="h"}', values: "0+9x20"}
+  - {series: 'skald_collector_backlog_entries{instance="busy", host="h"}', values: "9x20"}
+  - {series: 'promtail_sent_entries_total{instance="busy", host="h"}', values: "0+9x20"}
+  alert_rule_test:
+  - eval_time: 12m
+    alertname: SkaldCollectorStalled
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: stuck}
+      exp_annotations:
+        summary: "stuck: the collector cannot deliver entries"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
