@@ -67,7 +67,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
     let receivers = Receivers::start(directory.path())?;
     let setup = Setup::new(&binary, &directory.path().join("skald"), &config(&receivers))?;
-    let server = setup.start()?;
+    let mut server = setup.start()?;
     let client = setup.client();
     push_logs(&client)?;
     let response = client.post("/loki/api/v1/rules/guide", "application/yaml", RULES.as_bytes())?;
@@ -78,6 +78,15 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     };
     wait("all alerts to fire", &|received| ALERTS.iter().all(|name| received.count(name, "firing") > 0))?;
     println!("all four alerts have fired");
+
+    // A new group's state is saved a second after its first evaluation. Without it, nothing is backfilled.
+    let states = setup.data_dir().join("tables/_skald/ruler/fake");
+    server.wait_for("the ruler's state", skald_harness::process::TIMEOUT, |_| {
+        std::fs::read_dir(&states)
+            .ok()?
+            .flatten()
+            .find(|file| file.path().extension() == Some("json".as_ref()))
+    })?;
     server.kill()?;
     let server = setup.start()?;
     // The ruler saves its state only when an alert changes, which does not happen during this sleep. After
