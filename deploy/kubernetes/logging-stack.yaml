@@ -3123,7 +3123,11 @@ spec:
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
         summary: '{{ $labels.instance }}: the collector cannot deliver entries'
-      expr: skald_collector_oldest_unacknowledged_seconds > 300
+      expr: |
+        max without (host) (
+          skald_collector_oldest_unacknowledged_seconds > 300
+            or min_over_time(skald_collector_backlog_entries[5m]) > 0 unless rate(promtail_sent_entries_total[5m]) > 0
+            or min_over_time(skald_collector_spool_bytes[5m]) > 0 and ignoring (tenant) rate(promtail_batch_retries_total[5m]) > 0)
       for: 5m
       labels:
         severity: warning

@@ -1983,7 +1983,12 @@ data:
           summary: "{{ $labels.instance }}: the collector is down"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown
       - alert: SkaldCollectorStalled
-        expr: skald_collector_oldest_unacknowledged_seconds > 300
+        # Lines wait in their files, or a client sends nothing, or it keeps retrying some that it has spooled.
+        expr: |
+          max without (host) (
+            skald_collector_oldest_unacknowledged_seconds > 300
+              or min_over_time(skald_collector_backlog_entries[5m]) > 0 unless rate(promtail_sent_entries_total[5m]) > 0
+              or min_over_time(skald_collector_spool_bytes[5m]) > 0 and ignoring (tenant) rate(promtail_batch_retries_total[5m]) > 0)
         for: 5m
         labels: {severity: warning}
         annotations:
