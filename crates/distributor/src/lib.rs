@@ -2,7 +2,7 @@
 //!
 //! The entry point is [`Distributor`], which implements [`skald_rpc::Distributor`]. For each push it:
 //!
-//! 1. resolves labels to stream IDs, validates the entries, and detects their log [`level`],
+//! 1. resolves labels to stream IDs, validates the entries, and detects their log [level](skald_formats::level),
 //! 2. applies the tenant's ingestion rate limit and shards high-volume streams,
 //! 3. sends each ingester the streams for which it is a replica.
 //!
@@ -42,7 +42,6 @@
 //! }
 //! ```
 
-pub mod level;
 mod metrics;
 mod prepared_limits;
 mod rate_limit;

@@ -11,7 +11,7 @@ use rustc_hash::FxHashMap;
 use skald_model::label_text::parse_selector;
 use skald_model::{LabelsRef, Limits, Selector, Timestamp};
 
-use crate::level::LevelDetector;
+use skald_formats::level::LevelDetector;
 
 /// Configuration key for streams that match no policy.
 const NO_POLICY: &str = "*";

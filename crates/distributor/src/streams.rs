@@ -9,9 +9,9 @@ use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_lim
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId};
 use skald_rpc::DiscardReason;
 
-use crate::level::Level;
 use crate::prepared_limits::PreparedLimits;
 use crate::rejections::truncate_message;
+use skald_formats::level::Level;
 
 /// A parsed label set with its stream ID and validation result.
 #[derive(Clone, Debug)]

@@ -9,10 +9,10 @@ use skald_model::{
 };
 use skald_rpc::DiscardReason;
 
-use crate::level::{DETECTED_LEVEL, Level, add_detected_levels};
 use crate::prepared_limits::PreparedLimits;
 use crate::rejections::RejectionsBuilder;
 use crate::streams::{Stream, StreamCache};
+use skald_formats::level::{DETECTED_LEVEL, Level, add_detected_levels};
 
 /// A push after validation.
 pub(crate) struct ValidatedPush {

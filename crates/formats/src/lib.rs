@@ -4,6 +4,7 @@
 //! - Requests: [`loki`] pushes, [`otlp`] exports, and [`documents`] (Elasticsearch, JSON lines and plain text).
 //! - Byte streams: [`compression`], [`lines`], [`syslog`] and [`utf8`] repair.
 //! - Timestamps: read from lines by [`line_time`], issued on [`arrival`], and made distinct by [`ties`].
+//! - The [`level`] that a line declares.
 //!
 //! A malformed record affects only itself, and a request is decoded within a memory [`budget`].
 //!
@@ -14,6 +15,7 @@ pub mod budget;
 pub mod compression;
 pub mod documents;
 mod json;
+pub mod level;
 pub mod line_time;
 pub mod lines;
 pub mod loki;

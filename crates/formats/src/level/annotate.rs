@@ -22,11 +22,7 @@ impl SharedMetadata {
 
 /// Adds `detected_level` to each entry that does not have it. `stream_levels` holds, for each stream of the
 /// batch, the level detected in its labels.
-pub(crate) fn add_detected_levels(
-    batch: &mut Batch,
-    stream_levels: &[Option<Level>],
-    detector: &LevelDetector,
-) {
+pub fn add_detected_levels(batch: &mut Batch, stream_levels: &[Option<Level>], detector: &LevelDetector) {
     let entries = &mut batch.entries;
     let mut refs = std::mem::take(&mut entries.refs);
     let mut metadata = Vec::with_capacity(entries.metadata.len() * 5 / 4 + 64);

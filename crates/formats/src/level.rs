@@ -22,7 +22,7 @@ mod tokens;
 
 use skald_model::{LabelsRef, Limits};
 
-pub(crate) use self::annotate::add_detected_levels;
+pub use self::annotate::add_detected_levels;
 use self::fields::LevelFields;
 use self::loki::LokiDetector;
 

@@ -2,7 +2,7 @@
 
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use skald_distributor::level::LevelDetector;
+use skald_formats::level::LevelDetector;
 use skald_model::Limits;
 
 /// Measures process CPU time in nanoseconds.
